@@ -13,13 +13,15 @@ from pathlib import Path
 from types import FrameType
 from typing import TypeVar
 
+from bench.columns import FIGURES
 from bench.page import PAGE, around_section, write
 from bench.report import text
 from bench.results import Results, Unusable, load, place, put_aside, to_json
 from bench.rig import ROOT
 from bench.runner import Runner
-from bench.scenario import FULL, QUICK
+from bench.scenario import FULL, QUICK, Scenario
 from bench.scenarios import SCENARIOS
+from bench.system import Kind
 from bench.systems import SYSTEMS
 
 _EPILOG = """\
@@ -28,6 +30,8 @@ What jobs write goes to shared memory. Let the machine do nothing else meanwhile
 """
 #: Who takes part in a quick run, if nobody is named.
 _SMOKE = "dibs,dibs-rabbitmq,sqlite3,pika-1"
+#: Who takes part otherwise: the queues of the page, and the release that a target compares with.
+_QUEUES = [system for system in SYSTEMS.values() if system.kind in {Kind.DIBS, Kind.PEER, Kind.RELEASE}]
 _ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 T = TypeVar("T")
@@ -62,13 +66,30 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 def _runner(options: argparse.Namespace, earlier: Results | None) -> Runner:
-    systems = options.systems or _chosen(SYSTEMS, _SMOKE if options.quick else "")
+    systems = options.systems or (_chosen(SYSTEMS, _SMOKE) if options.quick else _QUEUES)
     size = QUICK if options.quick else FULL
     size = replace(size, rounds=options.rounds or size.rounds)
     options.folder.mkdir(parents=True, exist_ok=True)
-    runner = Runner(systems, options.scenarios, size, options.folder.resolve(), earlier)
+    runner = Runner(
+        systems,
+        options.scenarios or [_published(each) for each in SCENARIOS.values()],
+        size,
+        options.folder.resolve(),
+        earlier,
+    )
     _announce(runner.expected_seconds(), len(systems), size.rounds)
     return runner
+
+
+def _published(scenario: Scenario) -> Scenario:
+    """Return a scenario with only the parts that give a figure of the benchmarks page."""
+    shown = {key for keys in FIGURES.values() for key in keys}
+    return replace(
+        scenario,
+        parts=lambda size: tuple(
+            part for part in scenario.parts(size) if f"{scenario.name}.{part.metrics[0].key}" in shown
+        ),
+    )
 
 
 def _end_in_order() -> None:
@@ -92,14 +113,16 @@ def _parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument(
-        "--systems", type=partial(_chosen, SYSTEMS), metavar="A,B", help=f"only these of: {', '.join(SYSTEMS)}"
+        "--systems",
+        type=partial(_chosen, SYSTEMS),
+        metavar="A,B",
+        help=f"these of: {', '.join(SYSTEMS)} (default: all work queues)",
     )
     parser.add_argument(
         "--scenarios",
         type=partial(_chosen, SCENARIOS),
         metavar="A,B",
-        default="",
-        help=f"only these of: {', '.join(SCENARIOS)}",
+        help=f"these, in full, of: {', '.join(SCENARIOS)} (default: the figures of the benchmarks page)",
     )
     parser.add_argument("--rounds", type=_rounds, metavar="N", help=f"readings of each figure ({FULL.rounds})")
     parser.add_argument(
@@ -112,7 +135,10 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--json", action="store_true", help="print the results as JSON")
     parser.add_argument(
-        "--docs", type=_docs, metavar="FOLDER", help=f"write {PAGE} there, with picture and raw results"
+        "--docs",
+        type=_docs,
+        metavar="FOLDER",
+        help=f"write {PAGE} there, with picture, raw results and README's table",
     )
     parser.add_argument("--folder", type=Path, default=ROOT / ".bench", help="for all that is set up (.bench)")
     parser.add_argument(

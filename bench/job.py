@@ -18,16 +18,17 @@ RECORD = struct.Struct("<QQQQ")
 WARM_UP = 1 << 32
 
 
-def run(number: int, seconds: float = 0.0, padding: str = "") -> None:  # noqa: ARG001
-    """Do the job: sleep for so many seconds, then say that it was done."""
+def run(number: int, seconds: float = 0.0, padding: str = "") -> int:  # noqa: ARG001
+    """Do the job: sleep for so many seconds, record the run, and return the job's number as its result."""
     start = time.monotonic_ns()
     if seconds:
         _write(number, start, 0)
         time.sleep(seconds)
     _write(number, start, time.monotonic_ns())
+    return number
 
 
-async def arun(number: int, seconds: float = 0.0, padding: str = "") -> None:  # noqa: ARG001
+async def arun(number: int, seconds: float = 0.0, padding: str = "") -> int:  # noqa: ARG001
     """Do the job on an event loop, for systems whose own way that is."""
     start = time.monotonic_ns()
     if seconds:
@@ -36,6 +37,12 @@ async def arun(number: int, seconds: float = 0.0, padding: str = "") -> None:  #
 
         await asyncio.sleep(seconds)
     _write(number, start, time.monotonic_ns())
+    return number
+
+
+#: Whether the scenario asks for async jobs, and the task of the systems that run both kinds.
+IS_ASYNC = "BENCH_ASYNC" in os.environ
+TASK = arun if IS_ASYNC else run
 
 
 def _write(number: int, start: int, end: int) -> None:

@@ -1,39 +1,32 @@
-"""The generated section of the manual's benchmarks page: the main figures of dibs and the other queues."""
+"""The generated sections of the manual's benchmarks page and of the README."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
+from itertools import takewhile
+from operator import is_not
 from pathlib import Path
 
+from bench.columns import COLUMNS, DRAIN, FIGURES, MISSING, cell, queues, ranking
 from bench.picture import svg
 from bench.results import Results, save
+from bench.rig import ROOT
 from bench.system import Kind, Store, System
 from bench.systems import SYSTEMS
 
 PAGE, PICTURE, RAW = "benchmarks.md", "benchmarks.svg", "benchmarks.json"
 BEGIN, END = "<!-- bench:begin -->", "<!-- bench:end -->"
-#: Each column shows a system's best median among these metrics.
-_COLUMNS = {
-    "Enqueue (jobs/s)": ("enqueue.one",),
-    "Drain (jobs/s)": ("drain.slot", "drain.slots", "drain.executors"),
-    "Latency (ms)": ("latency.p50",),
-    "Memory (MB)": ("latency.memory",),
-    "Recovery (s)": ("redelivery.median",),
-}
-#: Shown only if dibs loses.
-_OTHERS = {
-    "Bulk enqueue (jobs/s)": ("enqueue.bulk",),
-    "Enqueue of 100 KiB (jobs/s)": ("payload.enqueue-102400",),
-    "Worker startup (ms)": ("startup.first",),
-}
-_CONDITIONS = ("Machine", "fsync of 4 KiB", "PostgreSQL", "RabbitMQ", "dibs at", "Readings")
+_CONDITIONS = ("Machine", "fsync of 4 KiB", "PostgreSQL", "RabbitMQ", "Redis", "dibs at")
 
 
 def write(results: Results, folder: Path) -> None:
-    """Write the section, its picture and the raw results."""
+    """Write the section, its picture and the raw results. With the manual's page, update the README too."""
     (folder / PICTURE).write_text(svg(results))
     save(results, folder / RAW)
     replace_section(folder / PAGE, markdown(results))
+    if folder.resolve() == ROOT / "docs" / "background":
+        replace_section(ROOT / "README.md", headline(results))
 
 
 def replace_section(page: Path, section: str) -> None:
@@ -59,63 +52,93 @@ def markdown(results: Results) -> str:
     """Return the section."""
     lines = [f"![Medians by system]({PICTURE})", ""]
     for store in Store:
-        lines += _table(results, store)
-    losses = [line for store in Store for line in _losses(results, store)]
-    lines += ["## Where dibs loses", "", *(losses or ["In none of these figures."]), "", "## Hardware", ""]
+        lines += _store(results, store)
+    lines += ["## Where dibs loses", "", *_losses(results), "", "## Hardware", ""]
     lines += (f"- {name}: {results.conditions[name]}" for name in _CONDITIONS if name in results.conditions)
     return "\n".join(lines)
 
 
-def _queues(store: Store) -> list[System]:
-    """Return the work queues on a store, dibs first."""
-    return [s for kind in (Kind.DIBS, Kind.PEER) for s in SYSTEMS.values() if s.kind is kind and s.store is store]
+def headline(results: Results) -> str:
+    """Return the README's table: the drain of dibs and of the fastest other queues."""
+    rows = []
+    for own in _measured(results, Kind.DIBS):
+        peers = [each for each in _measured(results, Kind.PEER) if each.store is own.store and each.is_python]
+        fastest = [f"{cell(results, DRAIN, peer)} ({peer.name})" for peer, _ in ranking(results, DRAIN, peers)]
+        rows.append([own.store.value, cell(results, DRAIN, own), fastest[0] if fastest else MISSING])
+    lines = _table(["", "dibs", "Fastest other Python queue measured"], rows, texts=1)
+    if others := [
+        f"{peer.name} reaches {cell(results, DRAIN, peer)} on {peer.store.value}"
+        for peer in _measured(results, Kind.PEER)
+        if not peer.is_python
+    ]:
+        lines += ["", f"Of the queues for Node.js, {', and '.join(others)}."]
+    return "\n".join(lines)
 
 
-def _table(results: Results, store: Store) -> Iterator[str]:
+def _measured(results: Results, kind: Kind) -> list[System]:
+    return [system for store in Store for system in queues(results, store) if system.kind is kind]
+
+
+def _store(results: Results, store: Store) -> Iterator[str]:
+    """Yield a store's table, without empty columns, and the reasons for its gaps."""
+    systems = queues(results, store)
+    titles = [title for title in COLUMNS if any(cell(results, title, system) != MISSING for system in systems)]
     rows = [
-        [system.name, *(_cell(results, keys, system) for keys in _COLUMNS.values())]
-        for system in _queues(store)
-        if system.name in results.versions
+        [_label(system), "yes" if system.keeps_results else "no", *(cell(results, title, system) for title in titles)]
+        for system in systems
     ]
     if rows:
-        header, *body = (f"| {' | '.join(row)} |" for row in [["Queue", *_COLUMNS], *rows])
-        yield from (f"## {store.value}", "", header, "|---|" + "--:|" * len(_COLUMNS), *body, "")
-    if failures := [line for system in _queues(store) for line in _failures(results, system)]:
-        yield from (*failures, "")
+        yield from (f"## {store.value}", "", *_table(["Queue", "Keeps results", *titles], rows, texts=2), "")
+    if gaps := [line for system in SYSTEMS.values() if system.store is store for line in _gaps(results, system)]:
+        yield from (*gaps, "")
 
 
-def _failures(results: Results, system: System) -> Iterator[str]:
+def _gaps(results: Results, system: System) -> Iterator[str]:
+    """Say why a queue's row lacks figures."""
+    if system.kind not in {Kind.DIBS, Kind.PEER}:
+        return
     if reason := results.absent.get(system.name):
         yield f"- {system.name} ({system.store.value}) was not run: {reason}"
-    for key, reasons in results.reasons.items():
-        if reasons.get(system.name, "").startswith("failed"):
-            yield f"- {system.name} ({results.metrics[key].title}): {reasons[system.name]}"
+    reasons = {key: each[system.name] for key, each in results.reasons.items() if system.name in each}
+    empty = [keys[0] for title, keys in COLUMNS.items() if cell(results, title, system) == MISSING]
+    if lacks := dict.fromkeys(reasons[key] for key in empty if key in reasons and not _is_failure(reasons[key])):
+        yield f"- {system.name} {', and '.join(lacks)}."
+    for key, reason in reasons.items():
+        if _is_failure(reason):
+            yield f"- {system.name} ({results.metrics[key].title}): {reason}"
 
 
-def _losses(results: Results, store: Store) -> Iterator[str]:
-    own = next((system for system in _queues(store) if system.kind is Kind.DIBS), None)
-    for title, keys in (_COLUMNS | _OTHERS).items():
-        scores = [(best[0], system) for system in _queues(store) if (best := _best(results, keys, system))]
-        if own and _best(results, keys, own):
-            _, winner = max(scores, key=lambda pair: pair[0])
-            theirs, ours = _cell(results, keys, winner), _cell(results, keys, own)
-            if theirs != ours:
-                yield f"- {title} on {store.value}: {winner.name} {theirs}, dibs {ours}"
+def _is_failure(reason: str) -> bool:
+    return reason.startswith("failed")
 
 
-def _cell(results: Results, keys: tuple[str, ...], system: System) -> str:
-    best = _best(results, keys, system)
-    has_lost = any(results.figure(key, system.name).lost for key in keys)
-    if best is None:
-        return "lost" if has_lost else "–"
-    return f"{best[1]}, lost jobs" if has_lost else best[1]
+def _losses(results: Results) -> list[str]:
+    """Return a table of every figure in which a peer beats dibs, on the same store, on Redis or on Node.js."""
+    rows = []
+    for own in _measured(results, Kind.DIBS):
+        rivals = [
+            peer
+            for peer in _measured(results, Kind.PEER)
+            if peer.store in {own.store, Store.REDIS} or not peer.is_python
+        ]
+        for title in FIGURES:
+            ours = cell(results, title, own)
+            ranked = (system for system, _ in ranking(results, title, [own, *rivals]))
+            ahead = takewhile(partial(is_not, own), ranked)
+            better = [f"{peer.name} {theirs}" for peer in ahead if (theirs := cell(results, title, peer)) != ours]
+            if better and ours != MISSING:
+                rows.append([own.store.value, title, "; ".join(better), ours])
+    if not rows:
+        return ["In none of these figures."]
+    about = "dibs on each broker is compared with the other queues on that broker, on Redis and on Node.js."
+    return [about, "", *_table(["Broker", "Figure", "Better than dibs", "dibs"], rows, texts=3)]
 
 
-def _best(results: Results, keys: tuple[str, ...], system: System) -> tuple[float, str] | None:
-    """Return a system's best median as a score (higher is better) and as text."""
-    found = []
-    for key in keys:
-        if (median := results.median(key, system.name)) is not None:
-            metric = results.metrics[key]
-            found.append((median if metric.more_is_better else -median, f"{median:,.{metric.digits}f}"))
-    return max(found, default=None)
+def _label(system: System) -> str:
+    return system.name if system.is_python else f"{system.name} (Node.js)"
+
+
+def _table(header: list[str], rows: list[list[str]], *, texts: int) -> list[str]:
+    """Return a table whose first `texts` columns are aligned left, and the others right."""
+    first, *body = (f"| {' | '.join(row)} |" for row in (header, *rows))
+    return [first, "|" + "---|" * texts + "--:|" * (len(header) - texts), *body]

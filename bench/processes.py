@@ -65,13 +65,11 @@ class Tree:
         parents = dict(_parents())
         mark = f"{_MARK}={self._mark}".encode()
         found = {process.pid for process in self._processes} | {pid for pid in parents if mark in _environment(pid)}
-        while more := {pid for pid, parent in parents.items() if parent in found} - found:
-            found |= more
-        return found & parents.keys()
+        return _with_descendants(found, parents)
 
     def cpu_seconds(self) -> float:
-        """Return the CPU time that the living processes have used."""
-        return sum(_cpu_nanoseconds(pid) for pid in self.members()) / 1e9
+        """Return the CPU time that the tree has used."""
+        return sum(map(_cpu_seconds, self.members()))
 
     def memory_bytes(self) -> int:
         """Return the memory that the tree costs: shared pages count by their share (PSS)."""
@@ -96,6 +94,17 @@ class Tree:
         return killed
 
 
+def cpu_seconds(pid: int) -> float:
+    """Return the CPU time that a process and its descendants have used."""
+    return sum(map(_cpu_seconds, _with_descendants({pid}, dict(_parents()))))
+
+
+def _with_descendants(pids: set[int], parents: Mapping[int, int]) -> set[int]:
+    while more := {pid for pid, parent in parents.items() if parent in pids} - pids:
+        pids = pids | more
+    return pids & parents.keys()
+
+
 def _parents() -> Iterator[tuple[int, int]]:
     """Yield each living process with its parent."""
     for entry in os.scandir("/proc"):
@@ -113,13 +122,16 @@ def _environment(pid: int) -> bytes:
     return b""
 
 
-def _cpu_nanoseconds(pid: int) -> int:
-    used = 0
-    with contextlib.suppress(OSError):
-        for thread in os.scandir(f"/proc/{pid}/task"):
-            with contextlib.suppress(OSError):  # one that ends as we look
-                used += int(Path(thread.path, "schedstat").read_text().split()[0])
-    return used
+def _cpu_seconds(pid: int) -> float:
+    """Return the time of a process, with its ended threads and children.
+
+    The process's clock counts nanoseconds. Linux reports the sum for ended children only in ticks.
+    """
+    with contextlib.suppress(OSError):  # it has just ended
+        user, system = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()[13:15]
+        clock = ~pid << 3 | 2  # as clock_getcpuclockid(3) computes it
+        return time.clock_gettime(clock) + (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+    return 0.0
 
 
 def _pss_bytes(pid: int) -> int:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Sequence
+from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
@@ -70,14 +72,15 @@ class Records:
 
         Args:
             count: how many were handed over.
-            limit: seconds after which a slow system is cut short.
+            limit: seconds after which a slow system is cut short. They count from the first record, because
+                workers need different times to start.
             quiet: seconds without any news after which what is missing counts as lost.
         """
-        deadline = time.monotonic() + limit
+        deadline = math.inf
         size, changed = 0, time.monotonic()
         while (now := time.monotonic()) < deadline and now - changed < quiet:
             if size != (found := self.path.stat().st_size):
-                size, changed = found, now
+                size, changed, deadline = found, now, min(deadline, now + limit)
                 # Reading is left until there can be enough: it would cost the system that is measured.
                 if size >= count * RECORD.size and len(_done(self.read())) >= count:
                     break
@@ -100,6 +103,12 @@ def summary(records: Sequence[Record], count: int, *, is_cut: bool) -> Drain:
     last = max(record.end for record in done.values())
     was_cut = is_cut and missing > 0
     return Drain(len(done), (last - first) / 1e9, 0 if was_cut else missing, was_cut)
+
+
+def overlap(records: Sequence[Record]) -> bool:
+    """Tell whether a job began before another one ended."""
+    runs = sorted((record.start, record.end) for record in records if record.end)
+    return any(start < end for (_, end), (start, _) in pairwise(runs))
 
 
 def _done(records: Sequence[Record]) -> dict[int, Record]:

@@ -19,15 +19,15 @@ from pathlib import Path
 
 from bench.job import WARM_UP
 from bench.processes import Tree
-from bench.records import Record, Records
+from bench.records import Record, Records, overlap
 from bench.servers import Servers
 from bench.system import Load, Store, System
 
 #: The checkout: where `bench` is imported from.
 ROOT = Path(__file__).resolve().parent.parent
 _READY_WITHIN = 30.0
-#: How long the two jobs take that show two slots to be ready.
-_TRIAL_SECONDS = 0.3
+#: The jobs that show two slots to be ready: more than one worker prefetches.
+_TRIAL_JOBS, _TRIAL_SECONDS = 6, 0.1
 
 
 class MeasurementFailed(Exception):
@@ -56,12 +56,18 @@ class Rig:
         self.system = system
         self.records = Records(records)
         self.directory = directory
+        self.server = servers.get(system.store)
         #: The file or URL of the store.
-        self.url = servers.get(system.store).fresh(directory)
+        self.url = self.server.fresh(directory)
+        self._variables = dict(system.environment)
         self._python = python
         self._trees: list[Tree] = []
         self._names = (f"{system.name}-{number}" for number in itertools.count(1))
         self._trial_numbers = itertools.count(WARM_UP + 100, 100)
+
+    def use_async_jobs(self) -> None:
+        """Make the task an async function in all producers and workers that start from now on."""
+        self._variables["BENCH_ASYNC"] = "1"
 
     def produce(
         self,
@@ -109,7 +115,7 @@ class Rig:
         load = Load(slots=slots, executors=executors, name=next(self._names), url=self.url)
         tree = Tree(
             [self.command(words) for words in self.system.worker(load)],
-            environment={**self._environment("worker"), "BENCH_SLOTS": str(slots)},
+            environment=self._environment("worker") | {"BENCH_SLOTS": str(slots), "BENCH_EXECUTORS": str(executors)},
             directory=self.directory,
             log=self.directory / f"{load.name}.log",
         )
@@ -134,10 +140,10 @@ class Rig:
             MeasurementFailed: that wasn't seen within half a minute.
         """
         for first in self._trials("did not run two jobs at a time", trees):
-            pair = {first, first + 1}
-            self.produce("one", 2, first=first, seconds=(_TRIAL_SECONDS,))
-            self.records.wait(lambda pair=pair: len(self._done(pair)) == 2, 2.0)  # type: ignore[misc]
-            if _overlap(self._done(pair)):
+            jobs = set(range(first, first + _TRIAL_JOBS))
+            self.produce("one", _TRIAL_JOBS, first=first, seconds=(_TRIAL_SECONDS,))
+            self.records.wait(lambda jobs=jobs: len(self._done(jobs)) == _TRIAL_JOBS, 2.0)  # type: ignore[misc]
+            if overlap(self._done(jobs)):
                 return
 
     def _trials(self, failing: str, trees: Sequence[Tree]) -> Iterator[int]:
@@ -175,17 +181,12 @@ class Rig:
         return own | {
             "PATH": f"{self._python.parent}:{os.environ.get('PATH', '')}",
             "PYTHONPATH": str(ROOT),
+            "NODE_PATH": str(self._python.parent.parent / "lib" / "node_modules"),
             "BENCH_RECORDS": str(self.records.path),
             "BENCH_ROLE": role,
             "BENCH_URL": self.url,
-            **self.system.environment,
+            **self._variables,
         }
-
-
-def _overlap(records: Sequence[Record]) -> bool:
-    """Tell whether of two jobs one began before the other one ended."""
-    done = sorted((record.start, record.end) for record in records)
-    return len(done) == 2 and done[1][0] < done[0][1]
 
 
 @contextlib.contextmanager
@@ -204,7 +205,7 @@ def open_rig(system: System, python: Path, servers: Servers, folder: Path) -> It
         try:
             yield rig
         finally:
-            servers.get(system.store).release(rig.url)
+            rig.server.release(rig.url)
             rig.close()
     finally:
         Path(records).unlink()

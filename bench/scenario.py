@@ -27,8 +27,7 @@ class Size:
     #: Whether the figures are to mean nothing.
     is_quick: bool
     rounds: int
-    #: Jobs handed over, and the seconds after which that is cut short. Those decide: where a machine's speed changes
-    #: from one second to the next, a figure of half a second is chance.
+    #: Jobs enqueued, and the seconds after which that is cut short.
     enqueue: int
     enqueue_limit: float
     #: How often two systems take turns with handing over, and for how many seconds each time.
@@ -39,13 +38,17 @@ class Size:
     drain: int
     drain_limit: float
     quiet: float
+    #: Seconds over which the processor time per job is measured.
+    cpu_window: float
+    #: Async jobs that wait at once, and the seconds that they may take.
+    waiting: int
+    waiting_limit: float
     #: Jobs that come to an idle worker, and for how long that is watched doing nothing.
     latency: int
     idle: float
     #: Jobs of uneven length.
     fairness: int
-    #: Workers that are killed, and how long one waits for the job to start again.
-    kills: int
+    #: Seconds to wait for a killed worker's job to start again.
     redelivery_limit: float
     #: Seconds for filling a queue.
     fill_limit: float
@@ -67,19 +70,21 @@ class Size:
 FULL = Size(
     is_quick=False,
     rounds=3,
-    enqueue=400_000,
-    enqueue_limit=3.0,
+    enqueue=200_000,
+    enqueue_limit=1.0,
     turns=10,
     turn_limit=0.5,
-    drain=50_000,
-    drain_limit=4.0,
+    drain=150_000,
+    drain_limit=1.5,
     quiet=10.0,
-    latency=200,
+    cpu_window=1.5,
+    waiting=1_000,
+    waiting_limit=6.0,
+    latency=40,
     idle=8.0,
     fairness=200,
-    kills=3,
-    redelivery_limit=70.0,
-    fill_limit=3.0,
+    redelivery_limit=15.0,
+    fill_limit=1.5,
     depths=(0, 100_000, 1_000_000),
     deep_fill_limit=60.0,
     rest_limit=60.0,
@@ -98,10 +103,12 @@ QUICK = Size(
     drain=200,
     drain_limit=10.0,
     quiet=5.0,
+    cpu_window=0.2,
+    waiting=50,
+    waiting_limit=6.0,
     latency=10,
     idle=1.0,
     fairness=12,
-    kills=1,
     redelivery_limit=3.0,
     fill_limit=1.0,
     depths=(0, 1_000, 2_000),

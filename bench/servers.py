@@ -14,6 +14,7 @@ from typing import Protocol
 
 import psycopg
 
+from bench.processes import cpu_seconds
 from bench.system import Store
 from tests.support.postgres_node import PostgresNode
 from tests.support.rabbit_node import Node
@@ -34,6 +35,10 @@ class Server(Protocol):
 
     def release(self, place: str) -> None:
         """Take back what `fresh` returned: what is there is needed no more."""
+
+    def cpu_seconds(self) -> float:
+        """Return the CPU time that its processes have used."""
+        ...
 
     def version(self) -> str:
         """Return what it is, with its version and what was configured."""
@@ -93,6 +98,10 @@ class Files:
     def release(self, place: str) -> None:
         """Do nothing: whoever made the directory removes it."""
 
+    def cpu_seconds(self) -> float:
+        """Return 0: the worker does the work of the store."""
+        return 0.0
+
     def version(self) -> str:
         """Return the version of the `sqlite3` module's library."""
         return f"SQLite {sqlite3.sqlite_version} (dibs, sqlite3, Huey, potatoq, litequeue; taskito brings its own)"
@@ -123,6 +132,10 @@ class PostgreSQL:
         """Drop the database."""
         self._node.sql(f"DROP DATABASE {place.rpartition('/')[2]} WITH (FORCE)")
 
+    def cpu_seconds(self) -> float:
+        """Add up the server and its backends."""
+        return cpu_seconds(int((self._node.directory / "data" / "postmaster.pid").read_text().split()[0]))
+
     def version(self) -> str:
         """Ask the server."""
         return f"PostgreSQL {self._node.sql('SHOW server_version')[0][0].split()[0]}, with its default durability"
@@ -142,17 +155,21 @@ class RabbitMQ:
         self._released: list[str] = []
 
     def fresh(self, directory: Path) -> str:  # noqa: ARG002
-        """Make a virtual host and delete those that were released; one call, as each costs most of a second."""
+        """Make a virtual host and delete those that were released."""
         self._hosts += 1
         name = f"bench{self._hosts}"
         delete = "".join(_DELETE_VHOST.format(name=old) for old in self._released)
         self._released.clear()
-        self._node.ctl("eval", delete + _ADD_VHOST.format(name=name))
+        self._node.eval(delete + _ADD_VHOST.format(name=name))
         return f"{self._node.url}{name}"
 
     def release(self, place: str) -> None:
         """Have the next call of `fresh` delete it."""
         self._released.append(place.rpartition("/")[2])
+
+    def cpu_seconds(self) -> float:
+        """Return the time of the Erlang VM."""
+        return cpu_seconds(int(self._node.pid_file.read_text()))
 
     def version(self) -> str:
         """Ask the node."""
@@ -171,7 +188,9 @@ class Redis:
     def __init__(self, folder: Path) -> None:
         program = shutil.which("redis-server")
         if program is None:
-            raise FileNotFoundError("No redis-server: run `apt-get install redis-server`, or leave rq out.")
+            raise FileNotFoundError(
+                "No redis-server: run `apt-get install redis-server`, or leave out the queues on Redis."
+            )
         folder.mkdir(parents=True, exist_ok=True)
         with socket.socket() as probe:
             probe.bind(("127.0.0.1", 0))
@@ -195,6 +214,10 @@ class Redis:
     def release(self, place: str) -> None:
         """Have the next call of `fresh` use it."""
         self._free.append(int(place.rpartition("/")[2]))
+
+    def cpu_seconds(self) -> float:
+        """Return the time of the server."""
+        return cpu_seconds(self._process.pid)
 
     def version(self) -> str:
         """Ask the server."""

@@ -10,6 +10,12 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
+#: The scenarios of the benchmarks page.
+MAIN = frozenset({"enqueue", "drain", "cpu", "latency", "waiting", "redelivery"})
+#: Entries of `System.lacks` that several systems share.
+ONE_SLOT_IS_SLOWER = {"drain.slot": "drains faster with its other settings"}
+NO_ASYNC = {"waiting": "has no async jobs"}
+
 
 class Kind(Enum):
     """What a system is in the comparison."""
@@ -18,6 +24,8 @@ class Kind(Enum):
     PEER = "peer"
     #: dibs without a part of it, to show what that part costs.
     WITHOUT = "without"
+    #: An earlier release of dibs, for the targets.
+    RELEASE = "release"
     #: Not a work queue but the limit that one runs into: the bare driver.
     FLOOR = "floor"
 
@@ -44,6 +52,10 @@ class Load:
     #: Where the jobs are kept: a file, or a server's URL.
     url: str
 
+    def concurrency(self, fastest: int) -> int:
+        """Return the jobs per process for a system that needs `fastest` to drain well: 1 only for a single slot."""
+        return 1 if self.slots == self.executors == 1 else max(self.slots, fastest)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class System:
@@ -56,7 +68,7 @@ class System:
     #: The module of `bench/apps/` with its task, and how to hand over to it.
     app: str
     #: What pip installs into its virtual environment; empty: the interpreter that runs the bench has it.
-    #: A name that begins with `npm:` is a package for Node.
+    #: A name that begins with `npm:` is a package for Node; `release:NAME` is installed by `tools/releases`.
     requirements: tuple[str, ...]
     #: The distributions whose versions are shown.
     packages: tuple[str, ...]
@@ -68,6 +80,12 @@ class System:
     durability: str
     #: How slots and executors are had, and what else was chosen.
     configuration: str
+    #: Whether it stores each job's result in the store that has the jobs.
+    keeps_results: bool = False
+    #: Whether its worker runs Python.
+    is_python: bool = True
+    #: The most jobs that wait for a drain, for a slow system. A longer queue only takes longer to fill, or slows it.
+    backlog: int | None = None
     #: Where it promises less than dibs, if it does; shown beside its figures.
     weaker: str = ""
     #: Its command line's `--help`, if it has one.

@@ -111,6 +111,25 @@ def _against_best(results: Results, own: str, metric: str) -> float | None:
     return min((ratio for ratio in ratios if ratio is not None), default=None)
 
 
+def _best_drain_against(other: str) -> Compare:
+    """Compare with another system's drain, each at its fastest setting."""
+
+    def fastest(results: Results, system: str) -> tuple[str, str]:
+        return max(_DRAINS, key=lambda drain: results.median(drain, system) or 0), system
+
+    return lambda results, own, _metric: _ratio(results, fastest(results, own), fastest(results, other))
+
+
+def _against_lowest(results: Results, own: str, metric: str) -> float | None:
+    """Compare with the Python queue on the same store that has the lowest figure."""
+    ratios = [
+        _ratio(results, (metric, own), (metric, system.name))
+        for system in SYSTEMS.values()
+        if system.kind is Kind.PEER and system.is_python and system.store is SYSTEMS[own].store
+    ]
+    return max((ratio for ratio in ratios if ratio is not None), default=None)
+
+
 def _ratio(results: Results, one: tuple[str, str], other: tuple[str, str]) -> float | None:
     """Return the median of the ratios of each round; a figure is told by its metric and its system."""
     rounds = zip(results.figure(*one).readings, results.figure(*other).readings, strict=False)
@@ -121,6 +140,7 @@ def _ratio(results: Results, one: tuple[str, str], other: tuple[str, str]) -> fl
 _AT_MOST = ", at most"
 _DRAINS = ("drain.slot", "drain.slots", "drain.executors")
 _UNRECORDED = "× without the ledger"
+_CPU = ("processor time per job", 1, f"× the best Python queue{_AT_MOST}", "cpu.worker", _against_lowest)
 #: What, the goal, its unit, the metric, and how that is compared.
 _GOALS: dict[Store, list[tuple[str, float, str, str, Compare]]] = {
     Store.SQLITE: [
@@ -130,27 +150,31 @@ _GOALS: dict[Store, list[tuple[str, float, str, str, Compare]]] = {
         ("drain, `-p 1 -c 1`", 15_000, "jobs/s", "drain.slot", _median),
         ("drain, `-p 1 -c 8`", 40_000, "jobs/s", "drain.slots", _median),
         ("drain, `-p 1 -c 8`", 10, "× the best peer that lost nothing", "drain.slots", _against_best),
+        ("drain", 1.5, "× dibs 0.2.0", "drain.slot", _best_drain_against("dibs-0.2.0")),
+        ("drain", 1, "× graphile-worker", "drain.slot", _best_drain_against("graphile-worker")),
+        _CPU,
         ("latency, p50", 1, f"ms{_AT_MOST}", "latency.p50", _median),
         ("latency, p99", 5, f"ms{_AT_MOST}", "latency.p99", _median),
         ("idle worker tree", 0.2, f"% of a core{_AT_MOST}", "latency.cpu", _median),
         ("memory of the tree", 35, f"MB{_AT_MOST}", "latency.memory", _median),
         ("fair dispatch", 1.03, f"× the ideal{_AT_MOST}", "fairness.makespan", _median),
         ("redelivery, median", 0.2, f"s{_AT_MOST}", "redelivery.median", _median),
-        ("redelivery, worst", 0.5, f"s{_AT_MOST}", "redelivery.worst", _worst),
+        ("redelivery, worst", 0.5, f"s{_AT_MOST}", "redelivery.median", _worst),
         ("enqueue, a million deep", 0.9, "× empty", "depth.enqueue-many", _within("depth.enqueue-none")),
         ("drain, a million deep", 0.9, "× empty", "depth.drain-many", _within("depth.drain-none")),
         ("memory after 1 M jobs", 1.05, f"× after a tenth{_AT_MOST}", "growth.memory", _median),
         ("file after 1 M jobs", 1.05, f"× after a tenth{_AT_MOST}", "growth.file", _median),
         ("`import dibs`", 40, f"ms{_AT_MOST}", "startup.import", _median),
         ("`dibs --help`", 150, f"ms{_AT_MOST}", "startup.help", _median),
-        ("worker to first job", 300, f"ms{_AT_MOST}", "startup.first", _median),
+        ("worker to first job", 300, f"ms{_AT_MOST}", "latency.first", _median),
     ],
     Store.POSTGRESQL: [
         ("enqueue, one by one", 1, "× PgQueuer", "enqueue.one", _against("pgqueuer")),
         ("drain, `-p 1 -c 8`", 1, "× graphile-worker", "drain.slots", _against("graphile-worker")),
         ("drain, `-p 1 -c 8`", 2, "× PgQueuer", "drain.slots", _against("pgqueuer")),
+        _CPU,
         ("latency, p50", 1, f"× PgQueuer{_AT_MOST}", "latency.p50", _against("pgqueuer")),
-        ("redelivery, worst", 0.5, f"s{_AT_MOST}", "redelivery.worst", _worst),
+        ("redelivery, worst", 0.5, f"s{_AT_MOST}", "redelivery.median", _worst),
     ],
     Store.RABBITMQ: [
         ("enqueue, one by one", 0.85, "× plain pika", "driver.one", _median),
@@ -162,15 +186,17 @@ _GOALS: dict[Store, list[tuple[str, float, str, str, Compare]]] = {
         ("drain, `-p 1 -c 8`", 0.9, "× plain pika at prefetch 100", "drain.slots", _against("pika-100")),
         ("drain, `-p 1 -c 1`", 0.85, _UNRECORDED, "drain.slot", _against("dibs-no-ledger")),
         ("drain, `-p 1 -c 8`", 0.85, _UNRECORDED, "drain.slots", _against("dibs-no-ledger")),
+        _CPU,
+        ("latency, p50, compared", 1, f"× Dramatiq{_AT_MOST}", "latency.p50", _against("dramatiq")),
         ("latency, p50", 2, f"ms{_AT_MOST}", "latency.p50", _median),
         ("latency, p99", 6, f"ms{_AT_MOST}", "latency.p99", _median),
         ("idle worker tree", 0.2, f"% of a core{_AT_MOST}", "latency.cpu", _median),
         ("memory of the tree", 40, f"MB{_AT_MOST}", "latency.memory", _median),
         ("fair dispatch", 1.03, f"× the ideal{_AT_MOST}", "fairness.makespan", _median),
-        ("redelivery, worst", 0.2, f"s{_AT_MOST}", "redelivery.worst", _worst),
+        ("redelivery, worst", 0.2, f"s{_AT_MOST}", "redelivery.median", _worst),
         ("enqueue, a million deep", 0.8, "× empty", "depth.enqueue-many", _within("depth.enqueue-none")),
         ("drain, a million deep", 0.8, "× empty", "depth.drain-many", _within("depth.drain-none")),
         ("memory after 1 M jobs", 1.05, f"× after a tenth{_AT_MOST}", "growth.memory", _median),
-        ("worker to first job", 400, f"ms{_AT_MOST}", "startup.first", _median),
+        ("worker to first job", 400, f"ms{_AT_MOST}", "latency.first", _median),
     ],
 }

@@ -11,7 +11,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 _INSTALL_WITHIN = 600.0
-_NPM = "npm:"
+_NPM, _RELEASE = "npm:", "release:"
+_ROOT = Path(__file__).resolve().parent.parent
 _VERSIONS = """
 import importlib.metadata, json, pathlib, sys
 def version(name):
@@ -35,6 +36,10 @@ def interpreter(requirements: Sequence[str], folder: Path) -> Path:
     """
     if not requirements:
         return Path(sys.executable)
+    if requirements[0].startswith(_RELEASE):
+        release = requirements[0].removeprefix(_RELEASE)
+        _run([str(_ROOT / "tools" / "releases"), release])
+        return _ROOT / ".releases" / release / "bin" / "python"
     place = folder / _name(requirements)
     python, stamp = place / "bin" / "python", place / ".installed"
     if stamp.exists():
@@ -59,7 +64,7 @@ def versions(python: Path, packages: Sequence[str]) -> dict[str, str]:
 def _name(requirements: Sequence[str]) -> str:
     """Return a folder's name that says what is inside and differs for other requirements or another Python."""
     words = re.sub(r"[^a-z0-9]+", "-", " ".join(requirements).lower()).strip("-")
-    digest = hashlib.sha256(json.dumps([sys.executable, sys.version, *requirements]).encode()).hexdigest()
+    digest = hashlib.sha256(json.dumps([sys.base_prefix, sys.version, *requirements]).encode()).hexdigest()
     return f"{words}-{digest[:8]}"
 
 

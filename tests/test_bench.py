@@ -21,14 +21,15 @@ from xml.etree import ElementTree
 import pytest
 
 from bench import processes, rest, venvs
-from bench.__main__ import main
+from bench.__main__ import _QUEUES, _published, main
 from bench.apps import sqlite3 as bare
+from bench.columns import FIGURES
 from bench.figures import Figure, Metric, Reading, in_turn, percentile
 from bench.job import RECORD, WARM_UP
-from bench.page import BEGIN, END, markdown, replace_section
+from bench.page import BEGIN, END, headline, markdown, replace_section
 from bench.picture import svg
 from bench.processes import Tree
-from bench.records import Drain, Record, Records, summary
+from bench.records import Drain, Record, Records, overlap, summary
 from bench.report import cell, losses, text
 from bench.results import Results, load, save
 from bench.rig import Produced, Rig
@@ -147,7 +148,25 @@ def test_what_is_missing_when_nothing_happens_any_more_is_lost(tmp_path: Path) -
     assert (found.done, found.lost, found.is_cut) == (1, 2, False)
 
 
+def test_jobs_overlap_if_one_begins_before_another_one_ends() -> None:
+    first = [Record(0, 1, 0, 1), Record(0, 1, 3, 1)]
+
+    assert overlap([*first, Record(1, 2, 4, 1)])
+    assert not overlap([*first, Record(1, 3, 4, 1)])
+
+
 # Systems and scenarios
+
+
+def test_the_published_run_measures_all_figures_of_the_page_and_fits_into_half_an_hour(tmp_path: Path) -> None:
+    published = [_published(scenario) for scenario in SCENARIOS.values()]
+
+    measured = {
+        f"{each.name}.{metric.key}" for each in published for part in each.parts(FULL) for metric in part.metrics
+    }
+
+    assert measured - {"latency.p99"} == {key for keys in FIGURES.values() for key in keys}
+    assert Runner(_QUEUES, published, FULL, tmp_path).expected_seconds() <= 30 * 60
 
 
 class SlowRig:
@@ -178,7 +197,7 @@ def test_a_rate_says_that_fewer_jobs_waited_and_that_not_all_were_done(monkeypat
     one_slot, *_ = SCENARIOS["drain"].parts(FULL)
     [deep] = SCENARIOS["depth"].parts(FULL)
 
-    for part, asked in ((one_slot, "50,000"), (deep, "1,000,000")):
+    for part, asked in ((one_slot, "150,000"), (deep, "1,000,000")):
         *_, worked_off = part.measure(lambda *_: nullcontext(cast("Rig", SlowRig())), FULL)
 
         assert Figure([worked_off]).notes == [
@@ -253,7 +272,7 @@ def test_what_a_system_lacks_is_something_that_is_asked() -> None:
 
 
 def test_a_part_that_a_system_lacks_is_not_asked_of_it() -> None:
-    one, _, bulk = SCENARIOS["enqueue"].parts(QUICK)
+    one, _, bulk, _ = SCENARIOS["enqueue"].parts(QUICK)
 
     assert why_not(SYSTEMS["huey"], SCENARIOS["enqueue"], bulk) == "has no bulk hand-over"
     assert why_not(SYSTEMS["huey"], SCENARIOS["enqueue"], one) is None
@@ -316,6 +335,28 @@ def test_on_sqlite_the_best_peer_is_one_that_lost_nothing() -> None:
     assert target(Store.RABBITMQ, "drain, `-p 1 -c 8`", "best peer").look(found) == 2.0
 
 
+def test_drains_are_compared_at_each_systems_fastest_setting() -> None:
+    found = results(dibs=100.0, **{"dibs-0.2.0": 100.0})
+    found.add("drain.slot", "dibs", Reading(300.0))
+    found.add("drain.executors", "dibs-0.2.0", Reading(150.0))
+
+    assert target(Store.SQLITE, "drain", "0.2.0").look(found) == 2.0
+
+
+def test_processor_time_is_compared_with_the_lowest_python_queue_on_the_same_store() -> None:
+    found = Results()
+    for name, value in {
+        "dibs-postgresql": 4,
+        "pgqueuer": 2,
+        "procrastinate": 8,
+        "graphile-worker": 1,
+        "huey": 1,
+    }.items():
+        found.add("cpu.worker", name, Reading(value))
+
+    assert target(Store.POSTGRESQL, "processor time per job").verdict(found) == "missed: 2.00 × the limit"
+
+
 def test_figures_are_compared_round_by_round() -> None:
     found = Results()
     for many, one in ((100.0, 100.0), (50.0, 100.0), (30.0, 10.0), (90.0, None)):
@@ -354,7 +395,7 @@ def test_a_target_is_missed_by_lost_jobs_and_by_rounds_without_a_figure() -> Non
 def test_the_worst_case_is_the_worst_of_all_rounds() -> None:
     found = Results()
     for value in (0.1, 0.9, 0.1):
-        found.add("redelivery.worst", "dibs", Reading(value))
+        found.add("redelivery.median", "dibs", Reading(value))
 
     assert target(Store.SQLITE, "redelivery, worst").look(found) == 0.9
 
@@ -422,14 +463,43 @@ def test_the_page_shows_each_queue_at_its_best_setting_with_dibs_first_and_where
     found = results(sqlite3=9.0, huey=2.0, dibs=1.0)
     found.metrics["drain.slot"] = RATE
     found.add("drain.slot", "huey", Reading(3.0))
-    found.add("redelivery.median", "huey", Reading(None, lost=1))
+    found.add("redelivery.median", "huey", Reading(None, note="over 15 s"))
 
-    _, *lines = [line for line in markdown(found).splitlines() if line.startswith(("| ", "- "))]
+    lines = [line for line in markdown(found).splitlines() if line.startswith(("| ", "- "))]
 
     assert lines == [
-        "| dibs | – | 1 | – | – | – |",
-        "| huey | – | 3 | – | – | lost |",
-        "- Drain (jobs/s) on SQLite: huey 3, dibs 1",
+        "| Queue | Keeps results | Drain (jobs/s) | Recovery (s) |",
+        "| dibs | yes | 1 | – |",
+        "| huey | yes | 3 | over 15 s |",
+        "| Broker | Figure | Better than dibs | dibs |",
+        "| SQLite | Drain (jobs/s) | huey 3 | 1 |",
+    ]
+
+
+def test_the_page_names_every_better_queue_on_the_same_store_on_redis_and_on_node() -> None:
+    found = results(
+        dibs=2.0, huey=3.0, potatoq=1.0, rq=4.0, pgqueuer=9.0, **{"graphile-worker": 5.0, "dibs-0.2.0": 9.0}
+    )
+
+    assert "| SQLite | Drain (jobs/s) | graphile-worker 5; rq 4; huey 3 | 2 |" in markdown(found).splitlines()
+    assert "0.2.0" not in markdown(found)
+
+
+def test_the_page_says_why_a_figure_is_missing() -> None:
+    found = results(dibs=2.0, huey=1.0)
+    found.excuse("waiting.seconds", "huey", "has no async jobs")
+    found.excuse("drain.slot", "huey", "drains faster with its other settings")
+
+    assert [line for line in markdown(found).splitlines() if line.startswith("- ")] == ["- huey has no async jobs."]
+
+
+def test_the_headline_compares_with_the_fastest_python_queue_and_names_those_on_node() -> None:
+    found = results(pgqueuer=3.0, procrastinate=1.0, **{"dibs-postgresql": 4.0, "graphile-worker": 5.0})
+
+    assert headline(found).splitlines()[2:] == [
+        "| PostgreSQL | 4 | 3 (pgqueuer) |",
+        "",
+        "Of the queues for Node.js, graphile-worker reaches 5 on PostgreSQL.",
     ]
 
 
@@ -582,19 +652,19 @@ def test_a_run_that_was_cut_off_goes_on_with_what_is_missing(tmp_path: Path) -> 
     assert ran.returncode == 0, ran.stderr
     found = json.loads(ran.stdout)
     assert {key: found["figures"][key] for key in first["figures"]} == first["figures"]
-    assert found["figures"].keys() - first["figures"].keys() == {"startup.import", "startup.help", "startup.first"}
+    assert found["figures"].keys() - first["figures"].keys() == {"startup.import", "startup.help"}
     assert ", went on at " in found["conditions"]["Date"]
 
 
 def test_each_round_has_all_that_is_asked_and_nobody_waits_again_for_what_never_came(tmp_path: Path) -> None:
-    systems = [SYSTEMS["dibs"], SYSTEMS["huey"]]
+    systems = [SYSTEMS["dibs"], SYSTEMS["potatoq"]]
     runner = Runner(systems, [SCENARIOS["redelivery"]], replace(QUICK, rounds=3), tmp_path)
     once = runner.expected_seconds() / 6
 
     runner.results.add("redelivery.median", "dibs", Reading(0.1))
-    assert runner.expected_seconds() == 5 * once
-    runner.results.add("redelivery.median", "huey", Reading(None, lost=1, note="not within 3 s"))
-    assert runner.expected_seconds() == 2 * once
+    assert runner.expected_seconds() == pytest.approx(5 * once)
+    runner.results.add("redelivery.median", "potatoq", Reading(None, note="over 3 s"))
+    assert runner.expected_seconds() == pytest.approx(2 * once)
     runner.results.excuse("redelivery.median", "dibs", "failed: it did not start")
     assert runner.expected_seconds() == 0
 

@@ -7,4 +7,5 @@ environment. It has
 - `enqueue_many(calls)` or `aenqueue_many`, if the system can hand over many at once: a list of such triples.
 
 `BENCH_URL` is the place to keep the jobs: a file, or a server's URL. `BENCH_ROLE` is `producer` or `worker`.
+A worker also gets `BENCH_SLOTS` and `BENCH_EXECUTORS`.
 """

@@ -8,7 +8,10 @@ from celery import Celery
 
 from bench import job
 
-app = Celery("bench", broker=os.environ["BENCH_URL"])
+_URL = os.environ["BENCH_URL"]
+#: On RabbitMQ, Celery can only send a result to a waiting caller.
+_RESULTS = _URL if _URL.startswith("redis:") else None
+app = Celery("bench", broker=_URL, backend=_RESULTS)
 app.conf.update(
     task_acks_late=True,
     task_reject_on_worker_lost=True,
@@ -16,14 +19,11 @@ app.conf.update(
     broker_transport_options={"confirm_publish": True},
     broker_pool_limit=16,  # a connection for each of the producer's threads
     worker_prefetch_multiplier=1,
-    task_ignore_result=True,
+    task_ignore_result=_RESULTS is None,
 )
 
 
-@app.task
-def run(number: int, seconds: float, padding: str) -> None:
-    """Do a job."""
-    job.run(number, seconds, padding)
+run = app.task(name="run")(job.run)
 
 
 def enqueue(number: int, seconds: float, padding: str) -> None:

@@ -14,11 +14,7 @@ _OPTIONS = os.environ.get("BENCH_URL_OPTIONS", "")
 app = Dibs(f"{_URL}{_OPTIONS}" if "://" in _URL else f"sqlite:///{_URL}")
 
 
-@app.task(keep=float(os.environ.get("BENCH_KEEP", DEFAULT_KEEP)))
-def run(number: int, seconds: float, padding: str) -> int:
-    """Do a job. Each has a result of its own, which is kept."""
-    job.run(number, seconds, padding)
-    return number
+run = app.task(name="run", keep=float(os.environ.get("BENCH_KEEP", DEFAULT_KEEP)))(job.TASK)
 
 
 def enqueue(number: int, seconds: float, padding: str) -> None:

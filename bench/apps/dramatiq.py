@@ -6,17 +6,26 @@ import os
 
 import dramatiq
 from dramatiq.brokers.rabbitmq import RabbitmqBroker
+from dramatiq.middleware import AsyncIO
 
 from bench import job
 
 broker = RabbitmqBroker(url=os.environ["BENCH_URL"], confirm_delivery=True)
+if job.IS_ASYNC:
+    broker.add_middleware(AsyncIO())
 dramatiq.set_broker(broker)
 
 
-@dramatiq.actor
-def run(number: int, seconds: float, padding: str) -> None:
-    """Do a job."""
+# It has no result store on RabbitMQ, and logs a warning for each result that an actor returns.
+def _run(number: int, seconds: float, padding: str) -> None:
     job.run(number, seconds, padding)
+
+
+async def _arun(number: int, seconds: float, padding: str) -> None:
+    await job.arun(number, seconds, padding)
+
+
+run = dramatiq.actor(_arun if job.IS_ASYNC else _run, actor_name="run")
 
 
 def enqueue(number: int, seconds: float, padding: str) -> None:

@@ -11,10 +11,7 @@ from bench import job
 huey = SqliteHuey(filename=os.environ["BENCH_URL"], fsync=True, timeout=30)
 
 
-@huey.task()
-def run(number: int, seconds: float, padding: str) -> None:
-    """Do a job."""
-    job.run(number, seconds, padding)
+run = huey.task()(job.run)
 
 
 def enqueue(number: int, seconds: float, padding: str) -> None:

@@ -1,10 +1,11 @@
-"""PgQueuer on one asyncpg connection. Run as a program, it is the worker."""
+"""PgQueuer on one asyncpg connection. Run as a program, it is the worker; the argument 1 means one job at a time."""
 
 from __future__ import annotations
 
 import asyncio
 import json
 import os
+import sys
 from collections.abc import Sequence
 
 import asyncpg
@@ -43,16 +44,26 @@ async def aenqueue_many(calls: Sequence[tuple[int, float, str]]) -> None:
     await _queries.enqueue(["run"] * len(calls), [json.dumps(call).encode() for call in calls], [0] * len(calls))
 
 
-async def _work() -> None:
+async def _work(concurrency: int) -> None:
     await astart()
     manager = QueueManager(_queries)
 
-    @manager.entrypoint("run")
-    async def run(each: Job) -> None:
-        await job.arun(*json.loads(each.payload))
+    async def run(each: Job) -> int:
+        return await job.arun(*json.loads(each.payload))
 
-    await manager.run(batch_size=100)
+    if concurrency > 1:
+        manager.entrypoint("run")(run)
+        await manager.run(batch_size=100)
+        return
+    turn = asyncio.Lock()  # its lowest limit for one worker is two jobs
+
+    @manager.entrypoint("run")
+    async def run_alone(each: Job) -> int:
+        async with turn:
+            return await run(each)
+
+    await manager.run(batch_size=1, max_concurrent_tasks=2)
 
 
 if __name__ == "__main__":
-    asyncio.Runner(loop_factory=uvloop.new_event_loop).run(_work())
+    asyncio.Runner(loop_factory=uvloop.new_event_loop).run(_work(int(sys.argv[1])))

@@ -18,10 +18,7 @@ if _IS_FILE and os.environ["BENCH_ROLE"] == "producer":
     }  # synchronous=FULL; its workers stay with NORMAL, as dibs' do
 
 
-@app.task
-def run(number: int, seconds: float, padding: str) -> None:
-    """Do a job."""
-    job.run(number, seconds, padding)
+run = app.task(name="run")(job.TASK)
 
 
 def enqueue(number: int, seconds: float, padding: str) -> None:

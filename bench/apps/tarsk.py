@@ -11,10 +11,7 @@ from bench import job
 app = App(broker=os.environ["BENCH_URL"])
 
 
-@app.task()
-def run(number: int, seconds: float, padding: str) -> None:
-    """Do a job."""
-    job.run(number, seconds, padding)
+run = app.task(name="run")(job.TASK)
 
 
 def enqueue(number: int, seconds: float, padding: str) -> None:

@@ -11,15 +11,16 @@ from bench import job
 _TYPE = QueueType(os.environ["BENCH_QUEUE_TYPE"])
 broker = AioPikaBroker(
     os.environ["BENCH_URL"],
+    qos=max(int(os.environ.get("BENCH_SLOTS", "1")), 10),  # the default, unless the slots need more
     task_queues=[Queue(name="bench", type=_TYPE)],
     dead_letter_queue=Queue(name="bench.dead", type=_TYPE),
 )
 
 
 @broker.task
-async def run(number: int, seconds: float, padding: str) -> None:
+async def run(number: int, seconds: float, padding: str) -> int:
     """Do a job."""
-    await job.arun(number, seconds, padding)
+    return await job.arun(number, seconds, padding)
 
 
 async def astart() -> None:

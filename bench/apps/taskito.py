@@ -9,13 +9,11 @@ from taskito import Queue
 
 from bench import job
 
-queue = Queue(db_path=os.environ["BENCH_URL"], workers=int(os.environ.get("BENCH_SLOTS", "1")))
+_SLOTS = int(os.environ.get("BENCH_SLOTS", "1"))
+queue = Queue(db_path=os.environ["BENCH_URL"], workers=_SLOTS, async_concurrency=_SLOTS)
 
 
-@queue.task()
-def run(number: int, seconds: float, padding: str) -> None:
-    """Do a job."""
-    job.run(number, seconds, padding)
+run = queue.task(name="run")(job.TASK)
 
 
 def enqueue(number: int, seconds: float, padding: str) -> None:

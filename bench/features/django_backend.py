@@ -30,6 +30,7 @@ from django.tasks import task
 def work(number, last):
     if number in (0, last):
         print("figure", time.perf_counter())
+    return number
 
 @task
 def query(number, last):

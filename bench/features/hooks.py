@@ -22,8 +22,8 @@ def empty(_: CurrentJob) -> Iterator[None]:
     yield
 
 
-def work(order: int, tenant: str) -> None:
-    pass
+def work(order: int, tenant: str) -> int:  # noqa: ARG001
+    return order
 
 
 def make_app(variant: str, url: str | None = None) -> Dibs:

@@ -3,9 +3,35 @@
 from __future__ import annotations
 
 from bench.scenario import Scenario
-from bench.scenarios import depth, drain, driver, enqueue, fairness, growth, latency, payload, redelivery, startup
+from bench.scenarios import (
+    cpu,
+    depth,
+    drain,
+    driver,
+    enqueue,
+    fairness,
+    growth,
+    latency,
+    payload,
+    redelivery,
+    startup,
+    waiting,
+)
 
 SCENARIOS: dict[str, Scenario] = {
     module.SCENARIO.name: module.SCENARIO
-    for module in (enqueue, driver, drain, latency, fairness, redelivery, payload, startup, depth, growth)
+    for module in (
+        enqueue,
+        driver,
+        drain,
+        cpu,
+        latency,
+        waiting,
+        fairness,
+        redelivery,
+        payload,
+        startup,
+        depth,
+        growth,
+    )
 }

@@ -62,6 +62,6 @@ SCENARIO = Scenario(
     name="depth",
     title="Long queues",
     about="Three queues are filled. Once the machine is at rest, jobs are enqueued to each in turn, one by one; "
-    "then 50,000 are drained from each, with 8 slots where there are any. Filling takes a bulk hand-over.",
+    "then up to 150,000 are drained from each, with 8 slots where there are any. Filling takes a bulk hand-over.",
     parts=lambda size: (Part(metrics=_metrics(size), measure=_measure, needs_bulk=True, seconds=_seconds),),
 )

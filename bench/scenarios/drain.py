@@ -18,10 +18,10 @@ _WORKERS = {
 }
 
 
-def fill(rig: Rig, count: int, limit: float, *, first: int = 0) -> int:
+def fill(rig: Rig, count: int, limit: float, *, first: int = 0, seconds: float = 0.0) -> int:
     """Put jobs into the queue by the fastest way there is; return how many it was time for."""
     mode = "threads" if "enqueue.bulk" in rig.system.lacks else "bulk"
-    return rig.produce(mode, count, limit=limit, first=first).count
+    return rig.produce(mode, count, limit=limit, first=first, seconds=(seconds,)).count
 
 
 def work_off(rig: Rig, count: int, size: Size, *, slots: int, executors: int = 1) -> Drain:
@@ -50,9 +50,10 @@ def short(filled: int, count: int) -> str:
 
 def _measure(slots: int, executors: int, open_rig: Open, size: Size) -> Sequence[Reading]:
     with open_rig() as rig:
-        count = fill(rig, size.drain, size.fill_limit)
+        backlog = min(size.drain, rig.system.backlog or size.drain)
+        count = fill(rig, backlog, size.fill_limit)
         drained = work_off(rig, count, size, slots=slots, executors=executors)
-        return [reading(drained, short(count, size.drain))]
+        return [reading(drained, short(count, backlog))]
 
 
 def _parts(_size: Size) -> tuple[Part, ...]:
@@ -60,7 +61,7 @@ def _parts(_size: Size) -> tuple[Part, ...]:
         Part(
             metrics=(metric,),
             measure=partial(_measure, slots, executors),
-            seconds=lambda size: 2 + size.fill_limit + size.drain_limit,
+            seconds=lambda size: 0.8 + size.fill_limit + size.drain_limit,
         )
         for metric, slots, executors in _WORKERS.values()
     )
@@ -69,7 +70,7 @@ def _parts(_size: Size) -> tuple[Part, ...]:
 SCENARIO = Scenario(
     name="drain",
     title="Drain",
-    about="50,000 no-op jobs wait when a worker is started, or what a system takes in 3 s; timed from the first "
-    "one's start to the last one's end, for at most 4 s.",
+    about="Up to 150,000 empty jobs wait when a worker is started: as many as a system takes in 1.5 s, and fewer for "
+    "the slowest. Timed from the first one's start to the last one's end, for at most 1.5 s.",
     parts=_parts,
 )

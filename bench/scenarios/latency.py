@@ -6,26 +6,28 @@ import time
 from collections.abc import Sequence
 
 from bench.figures import Metric, Reading, percentile
+from bench.rig import MeasurementFailed
 from bench.scenario import Open, Part, Scenario, Size
 
 _METRICS = (
     Metric("p50", "enqueue to start, p50", "ms", more_is_better=False, digits=1),
     Metric("p99", "p99", "ms", more_is_better=False, digits=1),
-    Metric("cpu", "idle CPU", "% of a core", more_is_better=False, digits=2),
     Metric("memory", "memory, PSS", "MB", more_is_better=False, digits=1),
+    Metric("first", "worker to first job", "ms", more_is_better=False),
 )
-_SETTLE = 2.0
+_CPU = Metric("cpu", "idle CPU", "% of a core", more_is_better=False, digits=2)
+#: Seconds in which a worker finishes starting, after its first job.
+_SETTLE = 0.5
 
 
 def _measure(open_rig: Open, size: Size) -> Sequence[Reading]:
     with open_rig() as rig:
+        rig.produce("one", 0)  # creates the queues, and enqueues the producer's warm-up job
         worker = rig.start()
-        rig.wait_ready(worker)
-        time.sleep(_SETTLE)  # what a worker still does of its start is not idleness
-        before, began = worker.cpu_seconds(), time.monotonic()
-        time.sleep(size.idle)
-        cpu = (worker.cpu_seconds() - before) / (time.monotonic() - began)
-        memory = worker.memory_bytes() / 1e6
+        if not rig.records.wait(lambda: bool(rig.records.warm_ups()), size.quiet):
+            raise MeasurementFailed(f"No first job within {size.quiet:.0f} s. It said: {worker.output}")
+        first = (rig.records.warm_ups()[0].start - worker.started) / 1e6
+        time.sleep(_SETTLE)
         sent = rig.produce("spaced", size.latency).sent
         drained = rig.records.drain(size.latency, limit=size.drain_limit, quiet=size.quiet)
         started = {record.number: record.start for record in reversed(rig.records.read())}
@@ -33,17 +35,29 @@ def _measure(open_rig: Open, size: Size) -> Sequence[Reading]:
         return [
             Reading(percentile(waits, 50), lost=drained.lost),
             Reading(percentile(waits, 99), lost=drained.lost),
-            Reading(cpu * 100),
-            Reading(memory),
+            Reading(worker.memory_bytes() / 1e6),
+            Reading(first),
         ]
+
+
+def _measure_cpu(open_rig: Open, size: Size) -> Sequence[Reading]:
+    with open_rig() as rig:
+        worker = rig.start()
+        rig.wait_ready(worker)
+        time.sleep(4 * _SETTLE)
+        before, began = worker.cpu_seconds(), time.monotonic()
+        time.sleep(size.idle)
+        return [Reading(100 * (worker.cpu_seconds() - before) / (time.monotonic() - began))]
 
 
 SCENARIO = Scenario(
     name="latency",
     title="When idle",
-    about="One job every 30 to 70 ms comes to an idle worker of one slot; timed from the call that hands it over to "
-    "its first line. CPU and memory are those of the whole tree of processes, over 8 s without any job.",
+    about="A worker with one slot starts and runs a job that waits for it. Then 40 jobs arrive, one every 30 to 70 "
+    "ms; each is timed from the enqueue call to its first line. Memory and CPU are those of all the worker's "
+    "processes, the CPU over 8 s without any job.",
     parts=lambda _size: (
-        Part(metrics=_METRICS, measure=_measure, seconds=lambda size: 5 + size.idle + size.latency * 0.06),
+        Part(metrics=_METRICS, measure=_measure, seconds=lambda size: 2 + size.latency * 0.052),
+        Part(metrics=(_CPU,), measure=_measure_cpu, seconds=lambda size: 3.5 + size.idle),
     ),
 )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bench.system import System
 from bench.systems import (
+    bullmq,
     celery,
     dibs,
     dramatiq,
@@ -13,6 +14,7 @@ from bench.systems import (
     pgqueuer,
     pika,
     potatoq,
+    procrastinate,
     rq,
     sqlite3,
     tarsk,
@@ -24,8 +26,8 @@ SYSTEMS: dict[str, System] = {
     system.name: system
     for module in (
         *(dibs, sqlite3, huey, potatoq, taskito, litequeue),
-        *(graphile, pgqueuer),
-        *(pika, dramatiq, tarsk, taskiq, celery, rq),
+        *(graphile, pgqueuer, procrastinate),
+        *(pika, dramatiq, tarsk, taskiq, celery, rq, bullmq),
     )
     for system in module.SYSTEMS
 }

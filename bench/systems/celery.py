@@ -1,10 +1,11 @@
-"""Celery, on a quorum and on a classic queue."""
+"""Celery, on a quorum queue, on a classic queue and on Redis."""
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Sequence
 
-from bench.system import Kind, Load, Store, System
+from bench.system import MAIN, NO_ASYNC, ONE_SLOT_IS_SLOWER, Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
@@ -21,18 +22,27 @@ def _system(queue_type: str, name: str) -> System:
         kind=Kind.PEER,
         store=Store.RABBITMQ,
         app="bench.apps.celery",
-        requirements=("celery",),
+        requirements=("celery[redis]",),
         packages=("celery", "kombu", "amqp"),
         statement="from celery import Celery",
         worker=_worker,
         durability=f"`task_acks_late`, `task_reject_on_worker_lost`, `confirm_publish`; {queue_type} queue, durable",
-        configuration="prefork, a process an executor; 8 slots: threads; `worker_prefetch_multiplier=1`, no results",
+        configuration="prefork, a process an executor; 8 slots: threads; `worker_prefetch_multiplier=1`",
         help_command=("celery", "--help"),
         environment={"BENCH_QUEUE_TYPE": queue_type},
-        lacks={"enqueue.bulk": "has no bulk hand-over"},
-        # Two kinds of queue differ in how fast they are.
-        scenarios=frozenset({"enqueue", "drain", "latency"} if queue_type == "classic" else ()),
+        lacks={"enqueue.bulk": "has no bulk hand-over", **NO_ASYNC, **ONE_SLOT_IS_SLOWER},
+        scenarios=MAIN if queue_type == "classic" else frozenset(),
     )
 
 
-SYSTEMS = (_system("quorum", "celery"), _system("classic", "celery-classic"))
+SYSTEMS = (
+    _system("quorum", "celery"),
+    _system("classic", "celery-classic"),
+    dataclasses.replace(
+        _system("classic", "celery-redis"),
+        store=Store.REDIS,
+        packages=("celery", "kombu", "redis"),
+        durability="`task_acks_late`, `task_reject_on_worker_lost`; Redis with `appendfsync always`",
+        keeps_results=True,
+    ),
+)

@@ -27,22 +27,34 @@ _RABBITMQ = System(
     worker=_worker,
     durability="the only way: quorum queue, persistent, confirmed, mandatory; acknowledged after the run",
     configuration=_CONFIGURATION,
+    keeps_results=True,
+    help_command=("dibs", "--help"),
+)
+
+_SQLITE = System(
+    name="dibs",
+    kind=Kind.DIBS,
+    store=Store.SQLITE,
+    app=_APP,
+    requirements=(),
+    packages=("dibs", "msgspec"),
+    statement="from dibs import Dibs",
+    worker=_worker,
+    durability="the only way: `synchronous=FULL` to hand over, NORMAL for the worker; settled after the run",
+    configuration=_CONFIGURATION,
+    keeps_results=True,
     help_command=("dibs", "--help"),
 )
 
 SYSTEMS = (
-    System(
-        name="dibs",
-        kind=Kind.DIBS,
-        store=Store.SQLITE,
-        app=_APP,
-        requirements=(),
-        packages=("dibs", "msgspec"),
-        statement="from dibs import Dibs",
-        worker=_worker,
-        durability="the only way: `synchronous=FULL` to hand over, NORMAL for the worker; settled after the run",
-        configuration=_CONFIGURATION,
-        help_command=("dibs", "--help"),
+    _SQLITE,
+    dataclasses.replace(
+        _SQLITE,
+        name="dibs-0.2.0",
+        kind=Kind.RELEASE,
+        requirements=("release:dibs-0.2.0",),
+        worker=lambda load: [["python", "-m", *command] for command in _worker(load)],
+        scenarios=frozenset({"drain"}),
     ),
     System(
         name="dibs-postgresql",
@@ -55,6 +67,7 @@ SYSTEMS = (
         worker=_worker,
         durability="the only way: an enqueue waits for the disk, a worker's commits do not; settled after the run",
         configuration=_CONFIGURATION,
+        keeps_results=True,
         help_command=("dibs", "--help"),
         lacks={"driver": "no bare driver is measured on PostgreSQL"},
     ),
@@ -64,6 +77,7 @@ SYSTEMS = (
         name="dibs-no-ledger",
         kind=Kind.WITHOUT,
         configuration=f"{_CONFIGURATION}; `?ledger=off`: nothing is recorded of jobs",
+        keeps_results=False,
         environment={"BENCH_URL_OPTIONS": "?ledger=off"},
         scenarios=frozenset({"enqueue", "drain"}),
     ),

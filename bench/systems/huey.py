@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import Kind, Load, Store, System
+from bench.system import NO_ASYNC, Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
@@ -29,8 +29,9 @@ SYSTEMS = (
         worker=_worker,
         durability="`fsync=True` (FULL, for its workers too: it offers that or OFF)",
         configuration="`-k thread -w SLOTS`, or `-k process -w EXECUTORS`",
+        keeps_results=True,
         weaker="removes a job before it runs: a worker's death loses it",
         help_command=("huey_consumer", "--help"),
-        lacks={"enqueue.bulk": "has no bulk hand-over"},
+        lacks={"enqueue.bulk": "has no bulk hand-over", **NO_ASYNC, "redelivery": "loses a killed worker's job"},
     ),
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import Kind, Load, Store, System
+from bench.system import NO_ASYNC, Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
@@ -24,7 +24,10 @@ SYSTEMS = (
         durability="`synchronous=FULL` set on its connection to hand over, NORMAL to work; `done()` after the run",
         configuration="pop, run, done; sleeps 10 ms when there is nothing",
         weaker="recovers nothing when a worker dies",
+        backlog=3_000,
         lacks={
+            **NO_ASYNC,
+            "redelivery": "does not restart a killed worker's job",
             "drain.slots": "runs one at a time",
             "startup.help": "has no command line",
         },

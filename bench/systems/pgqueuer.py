@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import Kind, Load, Store, System
+from bench.system import MAIN, ONE_SLOT_IS_SLOWER, Kind, Load, Store, System
 
 _APP = "bench.apps.pgqueuer"
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
-    return [["python", "-m", _APP]] * load.executors
+    return [["python", "-m", _APP, str(load.concurrency(100))]] * load.executors
 
 
 SYSTEMS = (
@@ -23,8 +23,10 @@ SYSTEMS = (
         packages=("pgqueuer", "asyncpg"),
         statement="from pgqueuer import QueueManager",
         worker=_worker,
-        durability="as it comes: logged tables; a job is removed after its run, and no result is kept",
-        configuration="EXECUTORS processes on uvloop; batches of 100, whatever SLOTS is; 16 coroutines, not threads",
-        scenarios=frozenset({"enqueue", "drain", "latency"}),
+        durability="as it comes: logged tables; a job is removed after its run",
+        configuration="EXECUTORS processes on uvloop; batches of 100, unless there is one slot in all; "
+        "16 coroutines, not threads",
+        lacks=ONE_SLOT_IS_SLOWER,
+        scenarios=MAIN,
     ),
 )

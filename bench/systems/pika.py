@@ -11,7 +11,7 @@ def _system(prefetch: int) -> System:
     def worker(load: Load) -> Sequence[Sequence[str]]:
         return [["python", "-m", "bench.apps.pika", str(prefetch)]] * load.executors
 
-    lacks = {"enqueue.bulk": "has no bulk hand-over", "startup.help": "has no command line"}
+    lacks = {"enqueue.bulk": "has no bulk hand-over"}
     if prefetch == 1:
         lacks["drain.slots"] = "runs one at a time, which stands under 1 slot"
     return System(
@@ -27,8 +27,7 @@ def _system(prefetch: int) -> System:
         configuration=f"the tutorial's loop, one job at a time, prefetch {prefetch}; a process for each executor",
         environment={"BENCH_QUEUE_TYPE": "quorum"},
         lacks=lacks,
-        # A larger prefetch is had for throughput, and paid for with fairness.
-        scenarios=frozenset({"enqueue", "drain", "fairness"} if prefetch > 1 else ()),
+        scenarios=frozenset({"enqueue", "drain", "fairness"}),
     )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import Kind, Load, Store, System
+from bench.system import ONE_SLOT_IS_SLOWER, Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
@@ -25,7 +25,9 @@ SYSTEMS = (
         statement="from potatoq import Potatoq",
         worker=_worker,
         durability="`durable=True` (FULL) to hand over, NORMAL for the worker; acknowledged after the run, as always",
-        configuration=f"{_CONFIGURATION}; results are kept, as it comes",
+        configuration=_CONFIGURATION,
+        keeps_results=True,
+        backlog=5_000,
         help_command=("potatoq", "--help"),
     ),
     System(
@@ -40,6 +42,6 @@ SYSTEMS = (
         durability="the only way: quorum queue, confirmed, mandatory; acknowledged after the run",
         configuration=_CONFIGURATION,
         help_command=("potatoq", "--help"),
-        lacks={"enqueue.bulk": "hands over one by one here"},
+        lacks={"enqueue.bulk": "hands over one by one here", **ONE_SLOT_IS_SLOWER},
     ),
 )

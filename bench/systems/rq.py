@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import Kind, Load, Store, System
+from bench.system import ONE_SLOT_IS_SLOWER, Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
@@ -23,7 +23,14 @@ SYSTEMS = (
         worker=_worker,
         durability="Redis with `appendonly yes`, `appendfsync always`",
         configuration="`rq worker-pool -n` SLOTS × EXECUTORS; a process forked for each job, as it comes",
+        keeps_results=True,
+        backlog=1_000,
         weaker="a killed worker's job is not run again",
         help_command=("rq", "--help"),
+        lacks={
+            **ONE_SLOT_IS_SLOWER,
+            "waiting": "needs a process for each running job",
+            "redelivery": "does not restart a killed worker's job",
+        },
     ),
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import Kind, Load, Store, System
+from bench.system import NO_ASYNC, Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
@@ -27,6 +27,7 @@ SYSTEMS = (
         configuration="one row a time; what is done is deleted and the next claimed in one commit",
         weaker="recovers nothing when a worker dies",
         lacks={
+            **NO_ASYNC,
             "drain.slots": "runs one at a time",
             "latency": _POLLS,
             "redelivery": "recovers nothing",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import Kind, Load, Store, System
+from bench.system import MAIN, ONE_SLOT_IS_SLOWER, Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
@@ -34,9 +34,8 @@ def _system(queue_type: str, name: str) -> System:
         configuration="`--workers EXECUTORS --max-async-tasks SLOTS`, else as it comes; 16 coroutines, not threads",
         help_command=("taskiq", "--help"),
         environment={"BENCH_QUEUE_TYPE": queue_type},
-        lacks={"enqueue.bulk": "has no bulk hand-over"},
-        # Two kinds of queue differ in how fast they are.
-        scenarios=frozenset({"enqueue", "drain", "latency"} if queue_type == "classic" else ()),
+        lacks={"enqueue.bulk": "has no bulk hand-over", **ONE_SLOT_IS_SLOWER},
+        scenarios=MAIN if queue_type == "classic" else frozenset(),
     )
 
 

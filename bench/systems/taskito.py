@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import Kind, Load, Store, System
+from bench.system import ONE_SLOT_IS_SLOWER, Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
@@ -23,7 +23,10 @@ SYSTEMS = (
         worker=_worker,
         durability="`synchronous=NORMAL`, and no option for more",
         configuration="`workers=SLOTS` threads; a process for each executor",
+        keeps_results=True,
+        backlog=1_000,
         weaker="does not sync, so a power cut may lose jobs",
         help_command=("taskito", "--help"),
+        lacks=ONE_SLOT_IS_SLOWER,
     ),
 )

@@ -1,0 +1,57 @@
+"""The published figures: each is a system's best median among some metrics."""
+
+from __future__ import annotations
+
+from bench.results import Results
+from bench.system import Kind, Store, System
+from bench.systems import SYSTEMS
+
+DRAIN, CPU = "Drain (jobs/s)", "Worker CPU (ms/job)"
+#: The columns of the tables, with their metrics.
+COLUMNS = {
+    "Enqueue (jobs/s)": ("enqueue.one",),
+    DRAIN: ("drain.slot", "drain.slots", "drain.executors"),
+    CPU: ("cpu.worker",),
+    "Server CPU (ms/job)": ("cpu.server",),
+    "Latency (ms)": ("latency.p50",),
+    "Memory (MB)": ("latency.memory",),
+    "Async time (s)": ("waiting.seconds",),
+    "Async memory (MB)": ("waiting.memory",),
+    "Recovery (s)": ("redelivery.median",),
+}
+#: The columns, and the figures that are shown only where dibs loses.
+FIGURES = COLUMNS | {
+    "Bulk enqueue (jobs/s)": ("enqueue.bulk",),
+    "Enqueue of 100 KiB (jobs/s)": ("enqueue.large",),
+    "Worker startup (ms)": ("latency.first",),
+}
+MISSING = "–"
+
+
+def queues(results: Results, store: Store) -> list[System]:
+    """Return the work queues that were measured on a store, dibs first."""
+    found = [system for system in SYSTEMS.values() if system.store is store and system.name in results.versions]
+    return [system for kind in (Kind.DIBS, Kind.PEER) for system in found if system.kind is kind]
+
+
+def ranking(results: Results, title: str, systems: list[System]) -> list[tuple[System, float]]:
+    """Return the systems that have this figure, each with its best median. The best system comes first."""
+    medians = [
+        (system, median, results.metrics[key].more_is_better)
+        for system in systems
+        for key in FIGURES[title]
+        if (median := results.median(key, system.name)) is not None
+    ]
+    best: dict[str, tuple[System, float]] = {}
+    for system, median, _ in sorted(medians, key=lambda each: -each[1] if each[2] else each[1]):
+        best.setdefault(system.name, (system, median))
+    return list(best.values())
+
+
+def cell(results: Results, title: str, system: System) -> str:
+    """Return a figure as text. Without a value, that is the reading's note, such as "over 15 s"."""
+    figures = [results.figure(key, system.name) for key in FIGURES[title]]
+    for _, median in ranking(results, title, [system]):
+        digits = next(results.metrics[key].digits for key in FIGURES[title] if key in results.metrics)
+        return f"{median:,.{digits}f}{', lost jobs' if any(figure.lost for figure in figures) else ''}"
+    return next((note for figure in figures for note in figure.notes), MISSING)
