@@ -567,3 +567,14 @@ def test_a_suspect_with_a_rate_goes_back_to_the_broker_and_finds_a_free_executor
     assert slots.free == 0
     assert slots.assign([Delivery(message=again, receipt="again")]) == []
     assert quarantine.ids == ["b"]
+
+
+def test_each_executor_gets_its_share_of_a_batch_at_once(monkeypatch):
+    slots, children = make(2, 3)
+    shares = []
+    monkeypatch.setattr(FakeChild, "start", lambda _, __, *share: shares.append([each.receipt for each in share]))
+    children[0].running[0] = delivery("old")
+
+    slots.assign([delivery(name) for name in "abcde"])
+
+    assert shares == [["c"], ["a", "d"], ["b", "e"]]

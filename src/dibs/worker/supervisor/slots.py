@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 import itertools
 import time
 from collections import deque
@@ -132,8 +133,16 @@ class Slots:
         if len(children) == 1:
             children[0].start(self._numbers, *deliveries)
             return
+        shares: list[list[Delivery]] = [[] for _ in children]
+        rooms = [child.room for child in children]
+        crowding = sorted((rooms[index] == 0, len(child.running), index) for index, child in enumerate(children))
         for delivery in deliveries:
-            min(children, key=_crowding).start(self._numbers, delivery)
+            _, held, index = crowding[0]
+            shares[index].append(delivery)
+            heapq.heapreplace(crowding, (len(shares[index]) >= rooms[index], held + 1, index))
+        for child, share in zip(children, shares, strict=True):
+            if share:
+                child.start(self._numbers, *share)
 
     def _keep_free(self, suspect: Delivery) -> None:
         """Keep an executor free until a requeued suspect is back, which its rate may delay."""
@@ -258,10 +267,6 @@ class Slots:
             child.retire()
         self._surplus = max(0, self._surplus - len(chosen))
         return chosen
-
-
-def _crowding(child: Child) -> tuple[bool, int]:
-    return child.room == 0, len(child.running)
 
 
 def _is_open(child: Child) -> bool:
