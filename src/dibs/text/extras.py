@@ -14,6 +14,7 @@ from dibs.text.commands import shell
 REQUIREMENTS = {
     "dashboard": ("jinja2>=3.1", "starlette>=0.40", "uvicorn>=0.30"),
     "otel": ("opentelemetry-api>=1.25",),
+    "postgres": ("psycopg[binary]>=3.2",),
     "rabbitmq": ("pika>=1.5.2,<1.6",),
     "sentry": ("sentry-sdk>=2",),
 }
