@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine
-from typing import Any
+from typing import Any, cast
+
+from dibs.brokers.rabbitmq.amqp.loop import Loop
 
 
 class BackgroundTasks:
@@ -28,6 +30,19 @@ def threadsafe_callback(function: Callable[..., None], *arguments: Any) -> Calla
     def call() -> None:
         with contextlib.suppress(RuntimeError):  # closed meanwhile: the server has taken the deliveries back
             loop.call_soon_threadsafe(function, *arguments)
+
+    return call
+
+
+def direct_callback(function: Callable[..., None], *arguments: Any) -> Callable[[], None]:
+    """Return a callback like `threadsafe_callback`, which borrows the current loop if it is idle. See `Loop.call`."""
+    loop = cast("Loop", asyncio.get_running_loop())
+
+    def call() -> None:
+        try:
+            loop.call(function, *arguments)
+        except RuntimeError:
+            return  # as above
 
     return call
 
