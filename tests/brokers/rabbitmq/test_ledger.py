@@ -20,7 +20,6 @@ from dibs.brokers.contract import Broker
 from dibs.brokers.rabbitmq import RabbitBroker
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
-from dibs.brokers.rabbitmq.amqp.loop import Loop
 from dibs.brokers.rabbitmq.ledger import control, entries, journal, streams
 from dibs.brokers.rabbitmq.ledger import reader as stream
 from dibs.brokers.rabbitmq.ledger.control import ControlState
@@ -464,28 +463,6 @@ def test_outcomes_that_end_together_take_one_record_and_are_acknowledged_togethe
         ("_on_answer", 200),
         ("acknowledge", 200),
     ]
-
-
-def test_an_outcome_is_recorded_and_acknowledged_without_waking_an_idle_thread(
-    world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    broker = world.open()
-    consumer, by_id = held(broker, job("a"))
-    wait_for_confirms(broker)
-    borrowed: list[str] = []
-    call = Loop.call
-
-    def note_and_call(loop: Loop, function: Callable[..., object], *arguments: Any) -> None:
-        borrowed.append(function.__name__)
-        call(loop, function, *arguments)
-
-    monkeypatch.setattr(Loop, "call", note_and_call)
-    monkeypatch.setattr(outcomes, "_TIMEOUT", 3600.0)
-
-    consumer.settle([(delivery, Done(b"1")) for delivery in by_id.values()])
-    consumer.close()
-
-    assert borrowed == ["settle", "write", "_on_over"]
 
 
 def test_what_ends_while_a_record_is_underway_goes_with_the_next_one(

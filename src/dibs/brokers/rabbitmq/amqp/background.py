@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine
-from typing import Any, cast
-
-from dibs.brokers.rabbitmq.amqp.loop import Loop
+from typing import Any
 
 
 class BackgroundTasks:
@@ -30,19 +28,6 @@ def threadsafe_callback(function: Callable[..., None], *arguments: Any) -> Calla
     def call() -> None:
         with contextlib.suppress(RuntimeError):  # closed meanwhile: the server has taken the deliveries back
             loop.call_soon_threadsafe(function, *arguments)
-
-    return call
-
-
-def direct_callback(function: Callable[..., None], *arguments: Any) -> Callable[[], None]:
-    """Return a callback like `threadsafe_callback`, which borrows the current loop if it is idle. See `Loop.call`."""
-    loop = cast("Loop", asyncio.get_running_loop())
-
-    def call() -> None:
-        try:
-            loop.call(function, *arguments)
-        except RuntimeError:
-            return  # as above
 
     return call
 

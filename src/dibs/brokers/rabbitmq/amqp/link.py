@@ -1,7 +1,6 @@
 """A connection that reconnects automatically, and the I/O thread that owns it.
 
-Only that thread may use the connection. Other threads pass work to it with `post` and `run`, or take its place for a
-moment with `call`.
+Only that thread may use the connection. Other threads pass work to it with `post` and `run`.
 """
 
 from __future__ import annotations
@@ -111,13 +110,6 @@ class Link:
         """
         try:
             self._loop.call_soon_threadsafe(function, *arguments)
-        except RuntimeError as error:
-            raise self._closed() from error
-
-    def call(self, function: Callable[..., object], *arguments: Any) -> None:
-        """Do as `post` does, but without waking an idle I/O thread. See `Loop.call`."""
-        try:
-            self._loop.call(function, *arguments)
         except RuntimeError as error:
             raise self._closed() from error
 

@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
 
-from dibs.brokers.rabbitmq.amqp.background import direct_callback, threadsafe_callback
+from dibs.brokers.rabbitmq.amqp.background import threadsafe_callback
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Ended
 from dibs.brokers.rabbitmq.ledger.journal import JournalMessage
@@ -48,11 +48,8 @@ class OutcomeWriter:
         #: Unsent outcomes, in order.
         self._pending: dict[HeldMessage, None] = {}
         self._underway: set[HeldMessage] = set()
-        #: The outcomes of each record in flight, by its first one.
-        self._records: dict[HeldMessage, Sequence[HeldMessage]] = {}
-        #: When those records time out. One timer serves many records, because a new one would wake the thread.
-        self._deadline = 0.0
-        self._deadline_timer: asyncio.TimerHandle | None = None
+        #: The number of records in flight.
+        self._count = 0
         #: The last record timed out. No confirm is awaited until one arrives.
         self._is_stuck = False
         self._is_idle = asyncio.Event()
@@ -79,7 +76,7 @@ class OutcomeWriter:
 
     def _look(self) -> None:
         """Send the pending outcomes if they are due."""
-        if self._records:
+        if self._count:
             return
         if not self._pending:
             self._is_idle.set()
@@ -88,7 +85,7 @@ class OutcomeWriter:
         is_urgent = self._is_finishing or len(self._pending) >= _URGENT * self._count_held()
         if is_urgent or now >= self._next:
             self._next = now + _SPACING
-            self._flush(now)
+            self._flush()
         elif self._timer is None:
             self._timer = asyncio.get_running_loop().call_at(self._next, self._look_now)
 
@@ -96,50 +93,38 @@ class OutcomeWriter:
         self._timer = None
         self._look()
 
-    def _flush(self, now: float) -> None:
+    def _flush(self) -> None:
         holds = list(self._pending)
         self._pending.clear()
         producer = self._producer()
-        self._deadline = now if self._is_stuck else now + _TIMEOUT
-        self._watch_deadline()
-        borrows = len(holds) == 1  # a drain of short jobs is faster if the threads take turns with whole batches
-        callback = direct_callback if borrows else threadsafe_callback
         for part, body in _split(holds):
-            self._records[part[0]] = part
-            self._underway.update(part)
-            record = JournalMessage(body, callback(self._on_over, part), _answers_of(part))
-            producer.write_record(record, borrows=borrows)
+            self._send(producer, part, body)
 
-    def _on_over(self, holds: Sequence[HeldMessage]) -> None:
+    def _send(self, producer: Producer, holds: Sequence[HeldMessage], body: bytes) -> None:
+        self._count += 1
+        self._underway.update(holds)
+        loop = asyncio.get_running_loop()
+        timer = loop.call_later(0.0 if self._is_stuck else _TIMEOUT, self._time_out, holds)
+        record = JournalMessage(body, threadsafe_callback(self._on_over, holds, timer), _answers_of(holds))
+        producer.write_record(record)
+
+    def _on_over(self, holds: Sequence[HeldMessage], timer: asyncio.TimerHandle) -> None:
+        timer.cancel()
         self._is_stuck = False
-        if self._records.get(holds[0]) is holds:
+        if holds[0] in self._underway:
             self._let_go(holds)
 
-    def _watch_deadline(self) -> None:
-        if self._deadline_timer is not None:
-            if self._deadline_timer.when() <= self._deadline:
-                return
-            self._deadline_timer.cancel()
-        self._deadline_timer = asyncio.get_running_loop().call_at(self._deadline, self._time_out, self._deadline)
-
-    def _time_out(self, deadline: float) -> None:
-        self._deadline_timer = None
-        if not self._records:
-            return
-        if deadline < self._deadline:  # the timer was set for earlier records
-            self._watch_deadline()
-            return
+    def _time_out(self, holds: Sequence[HeldMessage]) -> None:
         if not self._is_stuck:
             self._is_stuck = True
             _log.warning(
                 "The ledger has not confirmed outcomes for %.0f s; jobs are acknowledged without it.",
                 _TIMEOUT,
             )
-        for holds in tuple(self._records.values()):
-            self._let_go(holds)
+        self._let_go(holds)
 
     def _let_go(self, holds: Sequence[HeldMessage]) -> None:
-        del self._records[holds[0]]
+        self._count -= 1
         self._underway.difference_update(holds)
         for hold in holds:
             hold.entry = None

@@ -140,9 +140,9 @@ class Producer:
         """Write entries to the ledger, without waiting."""
         self.write_record(JournalMessage(entries.encode(written)))
 
-    def write_record(self, record: JournalMessage, *, borrows: bool = False) -> None:
-        """Write a record to the ledger, without waiting. With `borrows`, it goes through `Link.call`."""
-        (self.link.call if borrows else self.link.post)(self.journal.write, record)
+    def write_record(self, record: JournalMessage) -> None:
+        """Write a record to the ledger, without waiting."""
+        self.link.post(self.journal.write, record)
 
     def notify(self, answer: Notification) -> None:
         """Send a message to a reply queue, without waiting."""

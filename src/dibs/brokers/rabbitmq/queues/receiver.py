@@ -127,7 +127,7 @@ class Receiver:
             raise
         room = limit - len(deliveries)
         if room > 0 and (self.capacity < self.limit or self._turns.waiting):
-            self._pass_for(limit)(self.want, room)
+            self.link.post(self.want, room)
         elif deliveries and (not self.capacity or self._turns.waiting):  # a queue may have no subscription
             self.link.post(self.on_filled)
         return deliveries
@@ -139,13 +139,9 @@ class Receiver:
         released: Sequence[tuple[HeldMessage, Message]],
     ) -> None:
         """Pass outcomes to the I/O thread. See `Acknowledger.settle`."""
-        self._pass_for(len(done))(self.settlement.settle, done, records, released)
+        self.link.post(self.settlement.settle, done, records, released)
         if released:  # the worker must report its new room: the subscriptions may have ended
             self.mailbox.wake()
-
-    def _pass_for(self, jobs: int) -> Callable[..., None]:
-        """Return how to pass on work for so many jobs. A batch is worth a wake-up, which frees this thread."""
-        return self.link.call if jobs <= 1 else self.link.post
 
     def show(self, snapshot: WorkerInfo) -> None:
         """Use this snapshot to answer roll calls, and to record long runs and the release."""
