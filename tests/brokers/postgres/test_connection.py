@@ -1,7 +1,7 @@
 """The connection: its parameters and results, its round trips, and its transactions, also through a pooler."""
 
 import json
-from contextlib import closing, nullcontext
+from contextlib import closing
 
 import pytest
 
@@ -108,35 +108,6 @@ def test_statements_are_prepared_only_on_a_direct_connection(url):
         assert [connection.execute(length, (b"\0\xff", number)).fetchone() for number in (1, 2)] == [(3,), (4,)]
         runs = connection.execute("SELECT generic_plans + custom_plans FROM pg_prepared_statements ORDER BY name")
         assert runs.fetchall() == ([] if connection.is_pooled else [(0,), (2,)])
-
-
-@pytest.mark.parametrize("failing", [None, "ahead", "block"])
-def test_statements_that_are_sent_ahead_fail_apart_from_the_next_ones(postgres_world, failing):
-    seen = []
-    with connected(postgres_world.url) as connection:
-        connection.execute(ADD, ("taken",)).fetchall()
-        ahead = connection.execute(ADD, ("taken" if failing == "ahead" else "ahead",))
-
-        with (
-            pytest.raises(Refused) if failing else nullcontext(),
-            connection.sending_ahead(lambda: seen.append((ahead.rowcount, later.results[:]))),
-        ):
-            later = connection.execute(ADD, ("taken" if failing == "block" else "block",))
-            seen.append(later.rowcount)
-
-        assert seen == {None: [(1, []), 1], "ahead": [1], "block": [(1, [])]}[failing]
-        assert {name for (name,) in connection.execute(NAMES)} == {"taken", "ahead", "block"} - {failing}
-
-
-def test_statements_that_are_sent_ahead_are_read_though_the_block_sends_none(url):
-    seen = []
-    with connected(url) as connection:
-        ahead = connection.execute(ADD, ("ahead",))
-
-        with connection.sending_ahead(lambda: seen.append(ahead.rowcount)):
-            assert seen == ([1] if connection.is_pooled else [])
-
-        assert (seen, connection.execute(NAMES).fetchall()) == ([1], [("ahead",)])
 
 
 def test_a_snapshot_does_not_see_later_commits(postgres_world, url):

@@ -2,21 +2,16 @@
 
 import math
 import signal
-import threading
-from contextlib import closing, contextmanager
+from contextlib import closing
 
 import pytest
 
 from dibs import Dibs
-from dibs.brokers.postgres import consumer_thread, depths, job_table, liveness, pipelining, wakeups
+from dibs.brokers.postgres import consumer_thread, depths, liveness, pipelining, wakeups
 from dibs.brokers.sql import pruner, recorder
-from dibs.errors import BrokerBusy
-from dibs.model.message import now_ms
-from dibs.model.pauses import PausedTask
 from dibs.outcome import Done
-from dibs.system.polling import wait_for
 from tests.brokers.postgres.consumers import HOUR, long_lease_fixture, no_polling_fixture  # noqa: F401
-from tests.support.waiting import TIMEOUT, job, receive, until
+from tests.support.waiting import job, receive, until
 from tests.support.workers import Worker
 
 APP = """
@@ -61,67 +56,6 @@ def test_a_settle_and_the_next_claim_share_one_round_trip(postgres_world, queues
 
     assert costs.count(1) >= 19  # a new minute adds one, for the statistics
     assert [served.count(queue) for queue in queues] == [21 // len(queues)] * len(queues)
-
-
-@contextmanager
-def after_a_batch(world, waiting):
-    """Yield a consumer in the background. After the block, one turn finds many outcomes, and room for `waiting`."""
-    count = consumer_thread._MANY_OUTCOMES
-    world.open().send([job("a") for _ in range(count)] + waiting)
-    consumer = world.open().consume(["a"], limit=count)
-    outcomes = [(each, Done(b"1")) for each in consumer.receive(count)]
-    consumer.run_in_background()
-    mailbox, collect, gate = consumer._mailbox, consumer._mailbox.collect, threading.Barrier(2, timeout=TIMEOUT)
-
-    def collect_later(unfinished):
-        del mailbox.collect
-        gate.wait()
-        gate.wait()
-        return collect(unfinished)
-
-    mailbox.collect = collect_later
-    mailbox.post()
-    gate.wait()
-    yield consumer
-    consumer.settle(outcomes)
-    assert consumer.receive(len(waiting)) == []
-    gate.wait()
-
-
-@pytest.mark.usefixtures("no_upkeep", "no_polling")
-def test_the_server_claims_while_the_worker_prepares_a_large_settle(postgres_world, monkeypatch):
-    settle, unread = job_table._settle_batch, []
-
-    def settle_later(connection, settlement):
-        unread.append(wait_for(connection.fileno(), TIMEOUT) and not consumer._mailbox._arrived)
-        return settle(connection, settlement)
-
-    with after_a_batch(postgres_world, [job("a")]) as consumer:
-        monkeypatch.setattr(job_table, "_settle_batch", settle_later)
-
-    assert len(receive(consumer, 1)) == 1
-    assert unread == [True]
-
-
-@pytest.mark.usefixtures("no_upkeep")
-@pytest.mark.parametrize("failures", [0, 1])
-def test_a_claim_beside_a_large_settle_respects_a_new_pause(postgres_world, monkeypatch, failures):
-    paused, free = job("a", task="paused"), job("a", task="free")
-    settle, errors = job_table._settle_batch, [BrokerBusy("a deadlock")] * failures
-
-    def settle_or_fail(connection, settlement):
-        if errors:
-            raise errors.pop()
-        return settle(connection, settlement)
-
-    with after_a_batch(postgres_world, [paused, free]) as consumer:
-        monkeypatch.setattr(job_table, "_settle_batch", settle_or_fail)
-        postgres_world.open().pause_task(PausedTask(task="paused", since=now_ms()))
-    arrived = []
-
-    until(lambda: arrived.extend(consumer.receive(2)) or arrived)
-
-    assert [each.message.id for each in arrived] == [free.id]
 
 
 @pytest.mark.usefixtures("no_upkeep")

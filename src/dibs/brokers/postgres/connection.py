@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from itertools import islice
-from typing import Any, NoReturn
+from typing import Any
 
 import psycopg
 from psycopg import pq
@@ -119,8 +119,6 @@ class PostgresConnection:
         self._settings: tuple[bytes, ...] = ()
         #: The name of each prepared statement, by its text.
         self._prepared: dict[bytes, bytes] = {}
-        #: Reads the results of the statements that `sending_ahead` has sent, until that is done.
-        self._read_ahead: Callable[[], None] | None = None
         self._driver = _Driver.connect(autocommit=True, **options)
         self._libpq: PGconn = self._driver.pgconn
         self._socket = self._libpq.socket
@@ -223,41 +221,6 @@ class PostgresConnection:
         if not self._opening:
             self.flush()
 
-    @contextmanager
-    def sending_ahead(self, then: Callable[[], None]) -> Iterator[None]:
-        """Send the queued statements as a transaction of their own, and run the block while the server runs them.
-
-        Their error is raised after the block. Otherwise `then` is called with their results at hand, while the server
-        runs the block's first statements. It must not send any. A pooler gets one transaction at a time.
-        """
-        failures: list[BrokerError] = []
-
-        def read() -> None:
-            self._read_ahead = None
-            try:
-                self._complete(queued)
-            except BrokerError as error:
-                if self.is_closed:
-                    raise
-                failures.append(error)  # the block's statements are on their way, and it must learn their fate
-            else:
-                then()
-
-        if self.is_pooled or not self._queued:
-            self.flush()
-            then()
-        else:
-            queued, self._queued = self._queued, []
-            self._start(queued)
-            self._read_ahead = read
-        try:
-            yield
-        finally:
-            if self._read_ahead is not None and not self.is_closed:
-                read()
-        if failures:
-            raise failures[0]
-
     def load(self, result: PGresult) -> list[Any]:
         """Return the rows of a result."""
         if not (count := result.ntuples):
@@ -328,33 +291,20 @@ class PostgresConnection:
 
     def _exchange(self, queued: list[_Queued], *, is_committing: bool = False) -> None:
         """Make one round trip."""
-        self._start(queued, is_committing=is_committing)
-        if self._read_ahead is not None:
-            self._read_ahead()
-        self._complete(queued, is_committing=is_committing)
-
-    def _start(self, queued: list[_Queued], *, is_committing: bool = False) -> None:
         self._refuse_closed()
         self.round_trips += 1
         self.statements += len(queued)
-        try:
-            self._send(queued)
-        except BaseException as error:  # noqa: BLE001 -- `_break_off` raises
-            self._break_off(error, [], is_committing=is_committing)
-
-    def _break_off(self, error: BaseException, results: list[PGresult], *, is_committing: bool) -> NoReturn:
-        self.close()  # also after KeyboardInterrupt: the answers that are due would be taken for later ones
-        if not isinstance(error, psycopg.Error | TimeoutError):
-            raise error
-        cause = next((_message(result) for result in results if result.status == _FAILED), str(error))
-        raise errors.lost(self._location, cause, is_uncertain=is_committing) from error
-
-    def _complete(self, queued: list[_Queued], *, is_committing: bool = False) -> None:
         results: list[PGresult] = []
         try:
+            self._send(queued)
             self._receive(results)
-        except BaseException as error:  # noqa: BLE001 -- `_break_off` raises
-            self._break_off(error, results, is_committing=is_committing)
+        except (psycopg.Error, TimeoutError) as error:
+            self.close()
+            cause = next((_message(result) for result in results if result.status == _FAILED), str(error))
+            raise errors.lost(self._location, cause, is_uncertain=is_committing) from error
+        except BaseException:  # such as KeyboardInterrupt; the answers that are due would be taken for later ones
+            self.close()
+            raise
         for result in results:
             if result.status == _FAILED:
                 sqlstate = (result.error_field(pq.DiagnosticField.SQLSTATE) or b"").decode()

@@ -26,7 +26,6 @@ from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, ReceiptLost,
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.backoff import Backoff
 from dibs.model.keys import Declared
-from dibs.model.message import Delivery
 from dibs.system.polling import poll_for
 
 _LOG = logging.getLogger("dibs.postgres")
@@ -37,7 +36,7 @@ _BACKOFF = Backoff(first=0.05, limit=2.0)
 _WARN_EVERY = 60.0
 #: Seconds between two readings of the server's clock.
 _CLOCK_EVERY = 10.0
-#: From this many outcomes on, the claim is sent ahead of them, so that this thread and the server work at once.
+#: From this many outcomes on, the claim goes ahead of them, so that the next jobs run while the server records them.
 _MANY_OUTCOMES = 32
 #: The SQLSTATE with which a claim refuses a worker that has no row.
 _TAKEN_FOR_DEAD = "P0002"
@@ -163,7 +162,7 @@ class ConsumerThread:
         self._wait(polls=bool(mailbox.room) or not (may_have_work or mailbox.is_in_background))
 
     def _exchange(self) -> None:
-        """Record the outcomes, and claim beside plain ones: in the same round trip if they are few."""
+        """Record the outcomes. If they are few and plain, claim in the same round trip."""
         mailbox, consumer = self._mailbox, self._consumer
         consumer.settles_at_once = mailbox.is_in_background
         if not is_plain(self._requests.outcomes):
@@ -178,17 +177,12 @@ class ConsumerThread:
         consumer.send_claims(room)
         if len(self._requests.outcomes) < _MANY_OUTCOMES:
             self._record()
-            self._deliver(consumer.without_paused(consumer.collect_claims()))
-        else:
-            with consumer.claiming_meanwhile(self._deliver):
-                self._record()
-        consumer.look_around()
-
-    def _deliver(self, claimed: list[Delivery]) -> None:
-        if claimed:
-            self._mailbox.put(claimed)
+        if claimed := consumer.collect_claims():
+            mailbox.put(consumer.without_paused(claimed))
             self._polling.hurry()
             self._polling.plan(math.inf)
+            consumer.look_around()
+        self._record()
 
     def _record(self) -> None:
         """Store the notes and the outcomes. After an error, those that are not stored stay in the requests."""

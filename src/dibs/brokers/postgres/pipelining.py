@@ -10,11 +10,10 @@ No row lock outlives such a round trip, so a worker that freezes in between bloc
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 
 from dibs.brokers.postgres import timeouts
-from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.worker_session import PostgresWorkerSession
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.settlement import Settled, is_plain
@@ -35,15 +34,12 @@ class PipeliningConsumer(SqlConsumer):
     """See `SqlConsumer`."""
 
     _session: PostgresWorkerSession
-    _connection: PostgresConnection
 
     def __init__(self, session: PostgresWorkerSession, queues: Sequence[str], *, prefix: str) -> None:
         super().__init__(session, queues, prefix=prefix)
         #: The queues that probably have plain jobs, in the order of their turns.
         self._promising: list[str] = []
         self._next_look = 0.0
-        #: The last `collect_claims` found jobs. Otherwise a poll follows, which includes a look.
-        self._has_claimed = False
         #: Plain outcomes need no transaction. Their end events then come after the commit, and must store nothing.
         self.settles_at_once = False
         #: The queue, receipt and limit of each claim that is queued.
@@ -83,40 +79,14 @@ class PipeliningConsumer(SqlConsumer):
             got += taken
         if len(sent) == len(self._promising) > 1:  # each had its turn, so the largest share goes to the next
             self._promising.append(self._promising.pop(0))
-        self._has_claimed = bool(got)
         if sent:
             self._has_room = not self._promising
         self._held |= {each.receipt: each for each in got}
         return got
 
-    @contextmanager
-    def claiming_meanwhile(self, deliver: Callable[[list[Delivery]], None]) -> Iterator[None]:
-        """Let the server run the queued claims while the block prepares a settle.
-
-        `deliver` gets the jobs while the server runs that settle, or afterwards if some may belong to paused tasks.
-        """
-        unsifted: list[Delivery] = []
-
-        def collect() -> None:
-            claimed = self.collect_claims()
-            if self._has_pauses:
-                unsifted.extend(claimed)
-            else:
-                deliver(claimed)
-
-        try:
-            with self._connection.sending_ahead(collect):
-                yield
-        except BrokerError:
-            for delivery in unsifted:  # they are strays now, which the upkeep requeues
-                del self._held[delivery.receipt]
-            raise
-        if unsifted:
-            deliver(self.without_paused(unsifted))
-
     def look_around(self) -> None:
         """Find the work that `send_claims` does not know of, if it is time. Call it after passing its jobs on."""
-        if self._has_claimed and time.monotonic() >= self._next_look:
+        if time.monotonic() >= self._next_look:
             self._look()
 
     def _look(self) -> tuple[list[str], list[str]]:
