@@ -14,6 +14,9 @@ from enum import Enum
 MAIN = frozenset({"enqueue", "drain", "cpu", "latency", "waiting", "redelivery"})
 #: Entries of `System.lacks` that several systems share.
 ONE_SLOT_IS_SLOWER = {"drain.slot": "drains faster with its other settings"}
+EIGHT_SLOTS_ARE_FASTEST: dict[str, str] = dict.fromkeys(
+    ("drain.slot", "drain.executors"), "drains faster with eight slots"
+)
 NO_ASYNC = {"waiting": "has no async jobs"}
 
 

@@ -530,6 +530,12 @@ def test_the_page_shows_the_raw_results_beside_it() -> None:
     assert f"{BEGIN}\n\n{markdown(load(page.with_suffix('.json')))}\n\n{END}" in page.read_text()
 
 
+def test_the_readme_shows_the_same_results() -> None:
+    published = load(ROOT / "docs" / "background" / "benchmarks.json")
+
+    assert f"{BEGIN}\n\n{headline(published)}\n\n{END}" in (ROOT / "README.md").read_text()
+
+
 def test_the_picture_is_well_formed_and_draws_the_best_first() -> None:
     drawn = ElementTree.fromstring(svg(results(huey=2000.0, dibs=1000.0)))
 

@@ -53,5 +53,5 @@ SCENARIO = Scenario(
     title="Processor time",
     about="A worker with one slot runs a backlog of jobs that sleep for 10 ms. The processor time of all its "
     "processes, and of the server, is divided by the jobs that finish meanwhile.",
-    parts=lambda _size: (Part(metrics=_METRICS, measure=_measure, seconds=lambda size: 1.5 + size.cpu_window),),
+    parts=lambda _size: (Part(metrics=_METRICS, measure=_measure, seconds=lambda size: 2.2 + size.cpu_window),),
 )

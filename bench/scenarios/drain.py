@@ -61,7 +61,7 @@ def _parts(_size: Size) -> tuple[Part, ...]:
         Part(
             metrics=(metric,),
             measure=partial(_measure, slots, executors),
-            seconds=lambda size: 0.8 + size.fill_limit + size.drain_limit,
+            seconds=lambda size: 1.7 + size.fill_limit + size.drain_limit,
         )
         for metric, slots, executors in _WORKERS.values()
     )
@@ -70,7 +70,7 @@ def _parts(_size: Size) -> tuple[Part, ...]:
 SCENARIO = Scenario(
     name="drain",
     title="Drain",
-    about="Up to 150,000 empty jobs wait when a worker is started: as many as a system takes in 1.5 s, and fewer for "
-    "the slowest. Timed from the first one's start to the last one's end, for at most 1.5 s.",
+    about="Up to 150,000 empty jobs wait when a worker is started: as many as a system takes in 1.2 s, and fewer for "
+    "the slowest. Timed from the first one's start to the last one's end, for at most 1.2 s.",
     parts=_parts,
 )

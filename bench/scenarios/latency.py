@@ -53,11 +53,11 @@ def _measure_cpu(open_rig: Open, size: Size) -> Sequence[Reading]:
 SCENARIO = Scenario(
     name="latency",
     title="When idle",
-    about="A worker with one slot starts and runs a job that waits for it. Then 40 jobs arrive, one every 30 to 70 "
+    about="A worker with one slot starts and runs a job that waits for it. Then 30 jobs arrive, one every 30 to 70 "
     "ms; each is timed from the enqueue call to its first line. Memory and CPU are those of all the worker's "
     "processes, the CPU over 8 s without any job.",
     parts=lambda _size: (
-        Part(metrics=_METRICS, measure=_measure, seconds=lambda size: 2 + size.latency * 0.052),
+        Part(metrics=_METRICS, measure=_measure, seconds=lambda size: 2.8 + size.latency * 0.052),
         Part(metrics=(_CPU,), measure=_measure_cpu, seconds=lambda size: 3.5 + size.idle),
     ),
 )

@@ -39,5 +39,5 @@ SCENARIO = Scenario(
     title="Async jobs that wait",
     about="One worker process with 1,000 slots runs 1,000 async jobs that each sleep for 1 s. Timed from the first "
     "start to the last end; memory is that of all the worker's processes while the jobs wait.",
-    parts=lambda _size: (Part(metrics=_METRICS, measure=_measure, seconds=lambda _size: 4.0),),
+    parts=lambda _size: (Part(metrics=_METRICS, measure=_measure, seconds=lambda _size: 4.5),),
 )

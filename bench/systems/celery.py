@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Sequence
 
-from bench.system import MAIN, NO_ASYNC, ONE_SLOT_IS_SLOWER, Kind, Load, Store, System
+from bench.system import EIGHT_SLOTS_ARE_FASTEST, MAIN, NO_ASYNC, ONE_SLOT_IS_SLOWER, Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
@@ -13,10 +13,11 @@ def _worker(load: Load) -> Sequence[Sequence[str]]:
     pool = ["--pool", "threads"] if load.slots > 1 else ["--pool", "prefork"]
     concurrency = ["--concurrency", str(load.slots if load.slots > 1 else load.executors)]
     command = ["celery", "-A", "bench.apps.celery:app", "worker", "-l", "warning", *pool, *concurrency]
-    return [[*command, "-n", f"{load.name}@localhost"]]
+    return [[*command, "--without-mingle", "-n", f"{load.name}@localhost"]]
 
 
 def _system(queue_type: str, name: str) -> System:
+    slower = ONE_SLOT_IS_SLOWER if queue_type == "classic" else EIGHT_SLOTS_ARE_FASTEST
     return System(
         name=name,
         kind=Kind.PEER,
@@ -27,10 +28,10 @@ def _system(queue_type: str, name: str) -> System:
         statement="from celery import Celery",
         worker=_worker,
         durability=f"`task_acks_late`, `task_reject_on_worker_lost`, `confirm_publish`; {queue_type} queue, durable",
-        configuration="prefork, a process an executor; 8 slots: threads; `worker_prefetch_multiplier=1`",
+        configuration="prefork, a process an executor; 8 slots: threads; `worker_prefetch_multiplier=1`, no mingle",
         help_command=("celery", "--help"),
         environment={"BENCH_QUEUE_TYPE": queue_type},
-        lacks={"enqueue.bulk": "has no bulk hand-over", **NO_ASYNC, **ONE_SLOT_IS_SLOWER},
+        lacks={"enqueue.bulk": "has no bulk hand-over", **NO_ASYNC, **slower},
         scenarios=MAIN if queue_type == "classic" else frozenset(),
     )
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import ONE_SLOT_IS_SLOWER, Kind, Load, Store, System
+from bench.system import EIGHT_SLOTS_ARE_FASTEST, Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
@@ -28,7 +28,7 @@ SYSTEMS = (
         weaker="a killed worker's job is not run again",
         help_command=("rq", "--help"),
         lacks={
-            **ONE_SLOT_IS_SLOWER,
+            **EIGHT_SLOTS_ARE_FASTEST,
             "waiting": "needs a process for each running job",
             "redelivery": "does not restart a killed worker's job",
         },

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import ONE_SLOT_IS_SLOWER, Kind, Load, Store, System
+from bench.system import EIGHT_SLOTS_ARE_FASTEST, Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
@@ -25,6 +25,6 @@ SYSTEMS = (
         durability="the only way: classic queue, durable, confirmed; acknowledged after the run",
         configuration="`--children EXECUTORS --slots SLOTS`; no `result_ttl`, which makes it many times slower",
         help_command=("tarsk", "--help"),
-        lacks={"enqueue.bulk": "has no bulk hand-over", **ONE_SLOT_IS_SLOWER},
+        lacks={"enqueue.bulk": "has no bulk hand-over", **EIGHT_SLOTS_ARE_FASTEST},
     ),
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import ONE_SLOT_IS_SLOWER, Kind, Load, Store, System
+from bench.system import EIGHT_SLOTS_ARE_FASTEST, Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
@@ -27,6 +27,6 @@ SYSTEMS = (
         backlog=1_000,
         weaker="does not sync, so a power cut may lose jobs",
         help_command=("taskito", "--help"),
-        lacks=ONE_SLOT_IS_SLOWER,
+        lacks=EIGHT_SLOTS_ARE_FASTEST,
     ),
 )
