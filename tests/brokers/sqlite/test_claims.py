@@ -411,3 +411,9 @@ def test_replaying_more_than_a_batch_replays_each_once(broker: SqlBroker, monkey
 
     got = receive(consumer, 25)
     assert [int(delivery.message.body) for delivery in got] == list(range(25))
+
+
+def test_a_consumer_without_queues_receives_nothing(broker: SqlBroker) -> None:
+    consumer = broker.consume([], limit=1)
+
+    assert [consumer.receive(1), consumer.receive(1)] == [[], []]

@@ -231,7 +231,7 @@ class SqlConsumer:
 
     def _claim_at_once(self, limit: int) -> list[Delivery] | None:
         """Try the engine's shortcut, when jobs are expected: after a wake-up, or in a backlog."""
-        if len(self._queues) > 1 or self._undeclared:
+        if len(self._queues) != 1 or self._undeclared:
             return None
         queue = self._queues[0]
         name = queue.removeprefix(self._prefix)
