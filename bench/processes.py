@@ -78,12 +78,11 @@ class Tree:
     def kill(self) -> int:
         """Kill all of it at once (SIGKILL); return when, and wait until it is gone."""
         members = self.members()
+        _signal(members, signal.SIGSTOP)  # else a supervisor may see its child die, and requeue the job in time
         killed = time.monotonic_ns()
         deadline = time.monotonic() + _GONE_WITHIN
         while members:
-            for pid in members:
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGKILL)
+            _signal(members, signal.SIGKILL)
             for process in self._processes:
                 process.poll()  # reaps it, else it would stay a member
             members = self.members()
@@ -97,6 +96,12 @@ class Tree:
 def cpu_seconds(pid: int) -> float:
     """Return the CPU time that a process and its descendants have used."""
     return sum(map(_cpu_seconds, _with_descendants({pid}, dict(_parents()))))
+
+
+def _signal(pids: set[int], number: int) -> None:
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
 
 
 def _with_descendants(pids: set[int], parents: Mapping[int, int]) -> set[int]:
