@@ -14,7 +14,7 @@ import pytest
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker
 from dibs.brokers.rabbitmq import RabbitBroker
-from dibs.brokers.rabbitmq.ledger import replies
+from dibs.brokers.rabbitmq.ledger import replies, results
 from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger, _Question
 from dibs.brokers.rabbitmq.ledger.replies import Replies, made_at
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch
@@ -111,6 +111,23 @@ def test_a_job_that_ended_before_anybody_waited_is_found_in_the_stream_without_a
     finish(world)
     assert result(futures[1]) == b"2"
     assert not has_index(broker)
+
+
+@pytest.mark.parametrize(("room", "searches"), [(1_000_000, 1), (0, 10)])
+def test_a_loop_over_finished_jobs_shares_its_searches(world, monkeypatch, room, searches):
+    broker = world.open()
+    messages = [job("a", b"%d" % number) for number in range(10)]
+    broker.send(messages)
+    finish(world, 10)
+    search, rounds = results.ResultWatcher._look_through, []
+    monkeypatch.setattr(results.ResultWatcher, "_look_through", lambda *each: rounds.append(each) or search(*each))
+    monkeypatch.setattr(results, "_PASSED_BYTES", room)
+    monkeypatch.setattr(results, "_IDLE", 3600)
+
+    found = [result(broker.ledger.watch(message.id, is_ours=True)) for message in messages]
+
+    assert found == [message.body for message in messages]
+    assert len(rounds) == searches
 
 
 def test_what_was_told_before_anybody_asked_is_remembered(world: RabbitWorld) -> None:

@@ -202,7 +202,7 @@ class Replies:
         made: int | None,
         offset: int | None = None,
     ) -> None:
-        told = self._remembered.get(id) if offset is None else None
+        told = (self._remembered.get(id) or self._watcher.passed.get(id)) if offset is None else None
         may_come_again = isinstance(told, Ended) and told.outcome == "dead"  # by a replay: the stream knows
         if isinstance(told, Ended) and not may_come_again:
             _resolve(future, _ending_of(told))

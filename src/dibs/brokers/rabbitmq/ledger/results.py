@@ -1,6 +1,7 @@
 """Finds the outcomes of awaited jobs in the ledger stream, without an index. Runs on a connection's I/O thread.
 
-One reader follows the stream live. Earlier outcomes are searched in rounds, each for all newly awaited jobs.
+One reader follows the stream live. Earlier outcomes are searched in rounds, each for all newly awaited jobs. A round
+also keeps the results of later jobs, because a loop over jobs asks for those next.
 """
 
 from __future__ import annotations
@@ -25,6 +26,10 @@ _SLACK = 5
 _IDLE, _GATHERED_WITHIN = 5.0, 0.01
 #: Seconds before a failed round is retried.
 _PAUSE = 1.0
+#: The most bytes of results that a round keeps for jobs that are not awaited, and what each counts for besides.
+_PASSED_BYTES, _ENTRY_BYTES = 16 * 1024 * 1024, 1000
+#: A generated id begins with so many characters that sort by its time.
+_TIME_LENGTH = 13
 
 
 class ResultWatcher:
@@ -50,6 +55,10 @@ class ResultWatcher:
         self._round: asyncio.Task[None] | None = None
         #: The outcomes found in this round. A later replay entry may still void them.
         self._found: dict[str, list[Ended]] = {}
+        #: The done jobs that the last round has passed, from the time of the first awaited id on.
+        self.passed: dict[str, Ended] = {}
+        self._first_time = ""
+        self._room = 0
         self._idle: asyncio.TimerHandle | None = None
 
     def look_for(self, id: str, *, since: int, offset: int | None = None) -> None:  # noqa: A002 -- the API's word
@@ -116,6 +125,7 @@ class ResultWatcher:
             found = await offset_at(connection, self._stream, f"{max(_SLACK, age)}s")
             start = start if found is None else min(start, found)
         self._found.clear()
+        self.passed, self._first_time, self._room = {}, min(looked)[:_TIME_LENGTH], _PASSED_BYTES
         reader = await StreamReader.open(
             connection, self._stream, start=start, on_batch=self._take_old, on_closed=self._on_closed
         )
@@ -143,6 +153,8 @@ class ResultWatcher:
                 if isinstance(entry, Ended):
                     if entry.id in self._wanted and entry.is_final:
                         self._found.setdefault(entry.id, []).append(entry)
+                    elif self._room > 0 and entry.outcome == "done" and entry.id > self._first_time:
+                        self._pass(entry)
                 elif isinstance(entry, Merged) and entry.id in self._wanted:
                     self._on_ended(entry)
                 elif isinstance(entry, Enqueued) and entry.id in self._found:  # the id may have had an earlier job
@@ -155,6 +167,10 @@ class ResultWatcher:
                 elif isinstance(entry, Replayed):
                     for job_id in self._found.keys() & entry.ids:
                         self._found[job_id] = [end for end in self._found[job_id] if end.at >= entry.at]
+
+    def _pass(self, entry: Ended) -> None:
+        self._room -= _ENTRY_BYTES + len(entry.result or b"") + sum(map(len, entry.log))
+        self.passed.setdefault(entry.id, entry)
 
     def _take_live(self, batch: Batch) -> None:
         wanted = self._wanted
@@ -177,6 +193,7 @@ class ResultWatcher:
 
     def _stop(self) -> None:
         self._idle = None
+        self.passed = {}
         reader = self._live
         if not self._wanted and reader is not None and self._round is None:
             self._live = None
