@@ -8,7 +8,7 @@ from dibs.tools.chaos.tasks import NAMESPACE
 
 
 @contextmanager
-def kill_options(url, choose_node, directory):
+def kill_options(url, choose_node, directory, *, after_start=lambda: None):
     """Yield the options with which `dibs chaos` kills the node that `choose_node()` returns."""
     kill, start, over = directory / "kill", directory / "start", threading.Event()
 
@@ -28,6 +28,7 @@ def kill_options(url, choose_node, directory):
             if wait_for(start):
                 start.unlink()
                 node.start()
+                after_start()
 
     with ThreadPoolExecutor(1, thread_name_prefix="keeper") as pool:
         serving = pool.submit(serve)

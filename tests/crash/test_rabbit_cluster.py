@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,8 @@ from dibs.brokers import connect
 from dibs.brokers.rabbitmq.queues.batch import batch_of
 from dibs.errors import BrokerError
 from dibs.model.keys import Keys, with_keys
+from dibs.outcome import Dead
+from dibs.tools.chaos.tasks import NAMESPACE, PLAIN
 from dibs.tools.doctor.diagnosis import diagnose
 from tests.crash.conftest import Stage
 from tests.crash.node_keeper import gate_leader, kill_options
@@ -22,6 +25,7 @@ from tests.crash.test_chaos import LIMITS, assert_limits_held, chaos
 from tests.crash.test_flow_chaos import FLOWS, assert_flows_held
 from tests.support.load import Load
 from tests.support.rabbit_cluster import Cluster
+from tests.support.rabbit_releases import RELEASE
 from tests.support.waiting import job, receive, receive_nothing, until
 from tests.tools.doctor.looking import look
 
@@ -87,12 +91,48 @@ def test_limits_and_unique_keys_hold_if_the_node_that_leads_the_gate_is_killed(c
 @pytest.mark.timeout(600)
 def test_flows_end_rightly_if_the_owner_and_its_node_are_killed(cluster, tmp_path):
     cluster.start()
+    # The node may die while the operator reads dead letters through it. See the next test.
+    free_letters = partial(cluster.restart_leader, f"{NAMESPACE}.{PLAIN}.dead")
 
-    with kill_options(cluster.url, lambda: gate_leader(cluster), tmp_path) as options:
+    with kill_options(cluster.url, lambda: gate_leader(cluster), tmp_path, after_start=free_letters) as options:
         report = chaos(*options, *FLOWS, directory=tmp_path)
 
     assert_flows_held(report)
     assert report["faults"].keys() >= {"owner", "broker"}
+
+
+@pytest.mark.parametrize("handover_timeout", [60.0])
+def test_what_a_killed_node_leaves_held_returns_when_the_queues_leader_restarts(stage, cluster):
+    """The server's fault and its remedy, as docs/troubleshooting.md describes them."""
+    with ExitStack() as stack:
+        doomed, leading = (
+            stack.enter_context(closing(connect(node.url, namespace=stage.namespace))) for node in cluster.nodes[:2]
+        )
+        leading.send([job("q"), job("q"), held := job("q")])
+        consumer = doomed.consume(["q"], limit=3)
+        *failed, _ = receive(consumer, 3)
+        consumer.settle([(each, Dead("failed", "ValueError")) for each in failed])
+        until(lambda: len(leading.dead("q", limit=9)) == 2)
+        leading.pause("q")  # the worker cancels its consumer, and keeps the job
+        until(lambda: f"{stage.namespace}.q" not in cluster.nodes[1].ctl("list_consumers", "queue_name").split())
+        letters = doomed.each_dead("q")
+        next(letters)
+        cluster.declare_last()
+
+        cluster.nodes[0].kill()
+        cluster.start()
+        letters.close()
+        consumer.close()
+        leading.resume("q")
+        successor = leading.consume(["q"], limit=1)
+        if RELEASE.version < (4, 3):
+            assert receive_nothing(successor, within=2)
+            assert leading.dead("q", limit=9) == []
+            for queue in ("q", "q.dead"):
+                cluster.restart_leader(f"{stage.namespace}.{queue}")
+
+        assert [each.message.id for each in receive(successor, 1, within=90)] == [held.id]
+        until(lambda: len(leading.dead("q", limit=9)) == 2)
 
 
 @pytest.mark.releases

@@ -24,6 +24,12 @@ _UNANSWERED = """\
 Queues = [rabbit_amqqueue:info(Q, [messages_dlx]) || Q <- rabbit_amqqueue:list_local_leaders()],
 Channels = [catch rabbit_channel:info(P, [pending_raft_commands]) || P <- rabbit_channel:list_local()],
 lists:sum([N || [{_, N}] <- Queues ++ Channels, is_integer(N)])."""
+#: Restarts the process that leads a queue, and nothing else.
+_RESTART_LEADER = """\
+{ok, Queue} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"%s">>)),
+{ok, _, Leader} = ra:members(amqqueue:get_pid(Queue), 30000),
+ok = rabbit_quorum_queue:stop_server(Leader),
+ok = rabbit_quorum_queue:restart_server(Leader)."""
 #: Saves a minute; unknown to RabbitMQ 4.
 _HASTE = """\
 cluster_formation.randomized_startup_delay_range.min = 0
@@ -102,6 +108,10 @@ class Cluster:
         listed = self._any().ctl("list_queues", "name", "leader", "--no-table-headers")
         leaders = dict(line.split("\t") for line in listed.splitlines() if "\t" in line)
         return next(node for node in self.nodes if node.name == leaders[queue])
+
+    def restart_leader(self, queue: str) -> None:
+        """Free the messages of a queue that a killed node has left held, without disturbing other queues."""
+        self._any().eval(_RESTART_LEADER % queue)
 
     def connected(self, client: str) -> ClusterNode:
         """Return the node that a client of that name is connected to: "dibs publisher", "dibs consumer"."""
