@@ -32,6 +32,7 @@ LONG := tests/test_bench.py tests/night tests/brokers/rabbitmq/test_dead.py \
 RULES := $(MODELS) $(addprefix tests/conformance/test_,combining_tags.py gate_deployments.py hooks.py numpy.py \
 	schedule_deployments.py)
 NEWEST_POSTGRES := 18
+NEWEST_POSTGRES_PYTEST := DIBS_TEST_POSTGRES=$(NEWEST_POSTGRES) $(PYTEST)
 PROOF := tests/crash/test_postgres_proof.py
 MISSING := .releases/missing
 WITH_SERVERS := $(BIN)/python -m tests.platforms.servers
@@ -52,7 +53,7 @@ export PYTHON
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo quick test test-chaos releases test-compat test-python test-django test-sentry test-postgres test-releases test-failover test-macos test-wine test-package wine check lint types docs dist reference bench format system clean
+.PHONY: help demo quick test test-chaos releases test-compat test-python test-django test-sentry test-postgres test-releases test-failover test-thorough test-macos test-wine test-package wine check lint types docs dist reference bench format system clean
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 24
@@ -76,7 +77,7 @@ test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with eac
 	$(PYTEST) -n 3 tests/compat $(ARGS)
 
 test-python: $(VENV)/.installed-newest ## Run the quick tests on the newest Python and SQLite (needs micromamba)
-	$(NEWEST_PYTEST) $(QUICK) $(addprefix --ignore ,$(MODELS) tests/test_bench.py) $(ARGS)
+	$(NEWEST_PYTEST) $(QUICK) $(addprefix --ignore ,$(MODELS) tests/test_bench.py tests/cli) $(ARGS)
 
 test-django: system $(VENV)/.installed-newest ## Run the Django tests on the newest Python and Django (needs micromamba)
 	$(NEWEST_PYTEST) -n 3 --dist loadfile tests/django/newest tests/django/test_*.py $(ARGS)
@@ -86,10 +87,9 @@ test-sentry: $(VENV)/.installed-newest ## Run the Sentry tests with version 2 of
 	PYTHONPATH=$(CURDIR)/.releases/$(OLDER_SENTRY) $(NEWEST_PYTEST) -q -n 3 --dist loadfile \
 		-m "not rabbitmq" $$(find tests -name test_sentry.py) $(ARGS)
 
-test-postgres: system $(VENV)/.installed-dev ## Run tests on the newest PostgreSQL (needs micromamba)
+test-postgres: system $(VENV)/.installed-dev ## Run the engine's tests on the newest PostgreSQL (needs micromamba)
 	@tools/releases postgresql-$(NEWEST_POSTGRES)
-	DIBS_TEST_POSTGRES=$(NEWEST_POSTGRES) $(PYTEST) $(MANY) -m "postgres and not rabbitmq" tests/conformance tests/brokers/postgres \
-		$(addprefix --ignore ,$(RULES)) $(ARGS)
+	$(NEWEST_POSTGRES_PYTEST) $(MANY) -m "postgres and not rabbitmq" tests/brokers/postgres $(ARGS)
 
 test-releases: system $(VENV)/.installed-dev ## Run tests on RabbitMQ 4.2 (micromamba) and the newest (root)
 	@mkdir -p .releases && : >$(MISSING)
@@ -97,12 +97,19 @@ test-releases: system $(VENV)/.installed-dev ## Run tests on RabbitMQ 4.2 (micro
 	$(call on_release,newest,-m "rabbitmq and (releases or conformance)" $(addprefix --ignore ,$(CLUSTER) $(RANDOM_KILLS) $(RULES)))
 	@sed 's/^/NOT TESTED: /' $(MISSING)
 
-test-failover: system $(VENV)/.installed-dev ## Kill the nodes of a cluster, and the newest PostgreSQL (micromamba) and RabbitMQ (root)
+test-failover: system $(VENV)/.installed-dev ## Kill the nodes of a cluster, and the newest PostgreSQL (needs micromamba)
 	@tools/releases postgresql-$(NEWEST_POSTGRES)
-	DIBS_TEST_POSTGRES=$(NEWEST_POSTGRES) $(PYTEST) -n 3 $(PROOF) $(ARGS)
+	$(NEWEST_POSTGRES_PYTEST) $(PROOF) -k pgbouncer $(ARGS)
 	$(PYTEST) $(CLUSTER) $(ARGS)
+
+test-thorough: system $(VENV)/.installed-newest ## Before a release: run the tests on other versions that do not fit into .ci/run
+	@tools/releases postgresql-$(NEWEST_POSTGRES)
+	@: >$(MISSING)
+	$(NEWEST_PYTEST) $(QUICK) tests/cli $(ARGS)
+	$(NEWEST_POSTGRES_PYTEST) $(MANY) -m "postgres and not rabbitmq" tests/conformance $(addprefix --ignore ,$(RULES)) $(ARGS)
+	$(NEWEST_POSTGRES_PYTEST) -n 2 $(PROOF) -k "not pgbouncer" $(ARGS)
 	$(call on_release,newest,-n 2 -m releases $(RANDOM_KILLS))
-	@sort -u $(MISSING) | sed 's/^/NOT TESTED: /'
+	@sed 's/^/NOT TESTED: /' $(MISSING)
 
 test-macos: system $(VENV)/.installed-dev ## Run the platform tests under an imitation of macOS
 	$(WITH_SERVERS) tools/on macos $(PLATFORM_TESTS) $(ARGS)
@@ -120,7 +127,8 @@ wine: $(VENV)/.installed-dev ## Install Wine and Python for Windows (needs micro
 	@tools/releases windows-3.11
 
 releases: system wine $(VENV)/.installed-newest ## Install all other versions in advance; each target above installs its own
-	@for name in dibs-0.1.0 dibs-0.2.0 $(OLDER_SENTRY) postgresql-$(NEWEST_POSTGRES); do tools/releases $$name || exit; done
+	@for name in dibs-0.1.0 dibs-0.2.0 $(OLDER_SENTRY) $(TWINE) $(UV) postgresql-$(NEWEST_POSTGRES); do \
+		tools/releases $$name || exit; done
 	@for name in 4.2 newest; do tools/releases rabbitmq-$$name || true; done  # test-releases names the missing ones
 
 check: lint types docs test ## Check format, style, types and docs, and run the tests

@@ -1,6 +1,6 @@
 """Every fault at once, with the real lease: directly, through PgBouncer, and with 20 ms of latency.
 
-Each run takes about two minutes, so `make test-failover` runs them and `make test` does not.
+Each run takes about two minutes, so `make test-failover` runs one of them and `make test-thorough` the others.
 """
 
 import random

@@ -8,7 +8,7 @@ _NOT_QUICK = {
     *("types", "work"),
 }
 #: Files that take minutes.
-_LONGEST = {"test_bench.py", "test_chaos.py", "test_model.py", "test_rabbit_cluster.py"}
+_LONGEST = {"test_chaos.py", "test_model.py", "test_rabbit_cluster.py"}
 _SLOW_MARKS = {"postgres", "rabbitmq", "slow"}
 
 
