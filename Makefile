@@ -31,6 +31,8 @@ LONG := tests/test_bench.py tests/night tests/brokers/rabbitmq/test_dead.py \
 # These ask nothing of a server that the other conformance tests do not, so they run on the system's releases only.
 RULES := $(MODELS) $(addprefix tests/conformance/test_,combining_tags.py gate_deployments.py hooks.py numpy.py \
 	schedule_deployments.py)
+# These depend most on the version of Python or SQLite.
+CORE := $(addprefix tests/,app model execution worker brokers/sqlite)
 NEWEST_POSTGRES := 18
 NEWEST_POSTGRES_PYTEST := DIBS_TEST_POSTGRES=$(NEWEST_POSTGRES) $(PYTEST)
 PROOF := tests/crash/test_postgres_proof.py
@@ -76,8 +78,8 @@ test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with eac
 	@tools/releases dibs-0.2.0
 	$(PYTEST) -n 3 tests/compat $(ARGS)
 
-test-python: $(VENV)/.installed-newest ## Run the quick tests on the newest Python and SQLite (needs micromamba)
-	$(NEWEST_PYTEST) $(QUICK) $(addprefix --ignore ,$(MODELS) tests/test_bench.py tests/cli) $(ARGS)
+test-python: $(VENV)/.installed-newest ## Run the core's quick tests on the newest Python and SQLite (needs micromamba)
+	$(NEWEST_PYTEST) $(QUICK) $(CORE) $(ARGS)
 
 test-django: system $(VENV)/.installed-newest ## Run the Django tests on the newest Python and Django (needs micromamba)
 	$(NEWEST_PYTEST) -n 3 --dist loadfile tests/django/newest tests/django/test_*.py $(ARGS)
@@ -94,7 +96,7 @@ test-postgres: system $(VENV)/.installed-dev ## Run the engine's tests on the ne
 test-releases: system $(VENV)/.installed-dev ## Run tests on RabbitMQ 4.2 (micromamba) and the newest (root)
 	@mkdir -p .releases && : >$(MISSING)
 	$(call on_release,4.2,-m "rabbitmq and releases" tests/brokers/rabbitmq)
-	$(call on_release,newest,-m "rabbitmq and (releases or conformance)" $(addprefix --ignore ,$(CLUSTER) $(RANDOM_KILLS) $(RULES)))
+	$(call on_release,newest,-m "rabbitmq and releases" $(addprefix --ignore ,$(CLUSTER) $(RANDOM_KILLS) $(RULES)))
 	@sed 's/^/NOT TESTED: /' $(MISSING)
 
 test-failover: system $(VENV)/.installed-dev ## Kill the nodes of a cluster, and the newest PostgreSQL (needs micromamba)
@@ -105,9 +107,10 @@ test-failover: system $(VENV)/.installed-dev ## Kill the nodes of a cluster, and
 test-thorough: system $(VENV)/.installed-newest ## Before a release: run the tests on other versions that do not fit into .ci/run
 	@tools/releases postgresql-$(NEWEST_POSTGRES)
 	@: >$(MISSING)
-	$(NEWEST_PYTEST) $(QUICK) tests/cli $(ARGS)
+	$(NEWEST_PYTEST) $(QUICK) $(addprefix --ignore ,$(CORE) $(MODELS) tests/test_bench.py) $(ARGS)
 	$(NEWEST_POSTGRES_PYTEST) $(MANY) -m "postgres and not rabbitmq" tests/conformance $(addprefix --ignore ,$(RULES)) $(ARGS)
 	$(NEWEST_POSTGRES_PYTEST) -n 2 $(PROOF) -k "not pgbouncer" $(ARGS)
+	$(call on_release,newest,-m "rabbitmq and not releases" tests/conformance $(addprefix --ignore ,$(RULES)))
 	$(call on_release,newest,-n 2 -m releases $(RANDOM_KILLS))
 	@sed 's/^/NOT TESTED: /' $(MISSING)
 
