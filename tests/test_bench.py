@@ -623,7 +623,7 @@ def run_bench(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
         "--folder",
         str(folder),
     ]
-    return subprocess.run([*command, *words], cwd=ROOT, capture_output=True, text=True, check=False)
+    return subprocess.run([*command, *words], cwd=ROOT, capture_output=True, text=True, timeout=100, check=False)
 
 
 @pytest.mark.slow
