@@ -96,7 +96,7 @@ test-postgres: system $(VENV)/.installed-dev ## Run the engine's tests on the ne
 test-releases: system $(VENV)/.installed-dev ## Run tests on RabbitMQ 4.2 (micromamba) and the newest (root)
 	@mkdir -p .releases && : >$(MISSING)
 	$(call on_release,4.2,-m "rabbitmq and releases" tests/brokers/rabbitmq)
-	$(call on_release,newest,-m "rabbitmq and releases" $(addprefix --ignore ,$(CLUSTER) $(RANDOM_KILLS) $(RULES)))
+	$(call on_release,newest,-m "rabbitmq and releases" $(addprefix --ignore ,$(CLUSTER) $(RANDOM_KILLS)))
 	@sed 's/^/NOT TESTED: /' $(MISSING)
 
 test-failover: system $(VENV)/.installed-dev ## Kill the nodes of a cluster, and the newest PostgreSQL (needs micromamba)
@@ -112,7 +112,7 @@ test-thorough: system $(VENV)/.installed-newest ## Before a release: run the tes
 	$(NEWEST_POSTGRES_PYTEST) -n 2 $(PROOF) -k "not pgbouncer" $(ARGS)
 	$(call on_release,newest,-m "rabbitmq and not releases" tests/conformance $(addprefix --ignore ,$(RULES)))
 	$(call on_release,newest,-n 2 -m releases $(RANDOM_KILLS))
-	@sed 's/^/NOT TESTED: /' $(MISSING)
+	@sort -u $(MISSING) | sed 's/^/NOT TESTED: /'
 
 test-macos: system $(VENV)/.installed-dev ## Run the platform tests under an imitation of macOS
 	$(WITH_SERVERS) tools/on macos $(PLATFORM_TESTS) $(ARGS)

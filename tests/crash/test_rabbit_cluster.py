@@ -10,12 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from dibs import Done
+from dibs import Dead, Done
 from dibs.brokers import connect
 from dibs.brokers.rabbitmq.queues.batch import batch_of
 from dibs.errors import BrokerError
 from dibs.model.keys import Keys, with_keys
-from dibs.outcome import Dead
 from dibs.tools.chaos.tasks import NAMESPACE, PLAIN
 from dibs.tools.doctor.diagnosis import diagnose
 from tests.crash.conftest import Stage
@@ -102,7 +101,7 @@ def test_flows_end_rightly_if_the_owner_and_its_node_are_killed(cluster, tmp_pat
 
 
 @pytest.mark.parametrize("handover_timeout", [60.0])
-def test_what_a_killed_node_leaves_held_returns_when_the_queues_leader_restarts(stage, cluster):
+def test_messages_that_a_killed_node_leaves_held_return_when_the_queues_leader_restarts(stage, cluster):
     """The server's fault and its remedy, as docs/troubleshooting.md describes them."""
     with ExitStack() as stack:
         doomed, leading = (
