@@ -99,6 +99,11 @@ class Node:
         return f"amqp://guest:guest@127.0.0.1:{self.port}/"
 
     @property
+    def management_url(self) -> str:
+        """The address of the management API, if the node has it."""
+        return f"http://127.0.0.1:{self.port + 10000}"
+
+    @property
     def pid_file(self) -> Path:
         """Where the running node has written its process id."""
         return self._directory / "pid"

@@ -119,8 +119,12 @@ findings on RabbitMQ:
 
 The checks for stuck and crashed jobs cover the newest 1,000 jobs. The check
 for overdue jobs covers queues with fewer than 20,000 ready jobs.
-Policies and the server's clock come from the management API, at the AMQP port
-plus 10,000 and with the same login. Its data is up to ten seconds old.
+
+RabbitMQ's policies and clock come from its management API, whose data is up to
+ten seconds old. Without --management, the API is asked only if the broker is
+on a standard port: at port 15672 for 5672, and at 15671 with TLS for 5671. It
+gets the broker's login, unless its URL has one. The login of an amqps:// URL
+is never sent to an http:// address.
 
 JSON output:
   location, server  the broker and its version
@@ -139,9 +143,28 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
         "names", nargs="*", type=read_queue, metavar="QUEUE", help="more queues to check (RabbitMQ cannot list them)"
     )
     parser.add_argument("--deep", action="store_true", help="check the whole SQLite file for corruption (slow)")
+    parser.add_argument(
+        "--management",
+        type=_read_management,
+        metavar="URL",
+        help="the address of RabbitMQ's management API, or off (default: its standard port, see below)",
+    )
     add_broker(parser)
     add_json(parser)
     parser.set_defaults(run=run)
+
+
+def _read_management(text: str) -> str:
+    from urllib.parse import urlsplit  # noqa: PLC0415
+
+    if text == "off":
+        return text
+    with suppress(ValueError):  # its text could show a part of a password
+        url = urlsplit(text)
+        has_stray_login = "@" in url.path + url.query + url.fragment
+        if url.scheme in {"http", "https"} and url.hostname and url.port != 0 and not has_stray_login:
+            return text
+    raise argparse.ArgumentTypeError("must be off, or a URL such as https://host:15671. Percent-encode a password.")
 
 
 def run(options: argparse.Namespace) -> int:
@@ -166,6 +189,7 @@ def _examine(options: argparse.Namespace) -> DoctorSnapshot:
     from dibs.app import Dibs  # noqa: PLC0415
     from dibs.brokers import connect  # noqa: PLC0415
     from dibs.errors import BrokerError  # noqa: PLC0415
+    from dibs.tools.doctor.management import add_management  # noqa: PLC0415
     from dibs.tools.doctor.snapshot import gather  # noqa: PLC0415
     from dibs.worker.loading import load_app  # noqa: PLC0415
 
@@ -183,7 +207,7 @@ def _examine(options: argparse.Namespace) -> DoctorSnapshot:
     try:
         with suppress(BrokerError):  # the examination reports it
             remove_padding(options, broker)
-        return gather(
+        scene = gather(
             broker,
             _queues(app, options.names),
             tasks=set(app.tasks) if options.app else None,
@@ -195,6 +219,7 @@ def _examine(options: argparse.Namespace) -> DoctorSnapshot:
             schedules=[define() for define in app._schedules.values()],  # noqa: SLF001
             is_deep=options.deep,
         )
+        return add_management(scene, broker, options.management)
     finally:
         broker.close()
 

@@ -9,6 +9,7 @@ from dibs.brokers import connect
 from dibs.brokers.contract import Queue
 from dibs.tools.doctor.diagnosis import diagnose
 from dibs.tools.doctor.finding import Finding
+from dibs.tools.doctor.management import add_management
 from dibs.tools.doctor.snapshot import DoctorSnapshot, gather
 from dibs.version import VERSION
 
@@ -21,11 +22,13 @@ def look(
     tasks: Collection[str] | None = None,
     may_declare: bool = True,
     is_deep: bool = False,
+    management: str | None = None,
 ) -> DoctorSnapshot:
     """Return all that is known, asked for through a broker that may make nothing."""
     broker = connect(url, namespace=namespace, handover_timeout=10, may_declare=False, may_create=False)
     with closing(broker):
-        return gather(broker, queues, tasks=tasks, version=VERSION, may_declare=may_declare, is_deep=is_deep)
+        scene = gather(broker, queues, tasks=tasks, version=VERSION, may_declare=may_declare, is_deep=is_deep)
+        return add_management(scene, broker, management)
 
 
 def found(scene: DoctorSnapshot) -> dict[str, Finding]:

@@ -336,6 +336,7 @@ def test_looking_counts_as_no_delivery(rabbit: RabbitWorld) -> None:
 
 
 def test_a_limit_on_running_times_that_strikes_before_a_hold_is_renewed_is_told(managed_node: Node) -> None:
+    api = managed_node.management_url
     with closing(RabbitWorld(managed_node)) as world:
         with world.channel() as channel:
             channel.queue_declare(world.stored("a"), durable=True)
@@ -344,11 +345,13 @@ def test_a_limit_on_running_times_that_strikes_before_a_hold_is_renewed_is_told(
         consumer = broker.consume(["a"], limit=1)
         assert receive_nothing(consumer)
 
-        until(lambda: "consumer-timeout" in findings(world), within=30)  # what it tells is some seconds old
-        told = findings(world)["consumer-timeout"]
+        until(
+            lambda: "consumer-timeout" in findings(world, management=api), within=30
+        )  # what it tells is some seconds old
+        told = findings(world, management=api)["consumer-timeout"]
         if told.severity == "warning":
             run_rabbitmqctl(managed_node, told)
-            until(lambda: "consumer-timeout" not in findings(world))
+            until(lambda: "consumer-timeout" not in findings(world, management=api))
         managed_node.eval("application:set_env(rabbit, consumer_timeout, 1800000).")
 
         if broker.capabilities.server.startswith("RabbitMQ 3."):
@@ -359,17 +362,18 @@ def test_a_limit_on_running_times_that_strikes_before_a_hold_is_renewed_is_told(
 
 
 def test_policies_that_drop_and_alarms_are_read_from_the_management_api(managed_node: Node) -> None:
+    api = managed_node.management_url
     with closing(RabbitWorld(managed_node)) as world:
         world.open().declare(QUEUES)
         managed_node.ctl("set_policy", "short", f"^{world.namespace}", '{"message-ttl":60000,"max-length":10}')
 
-        until(lambda: "dropping-policy" in findings(world))  # what it tells is some seconds old
-        told = findings(world)
+        until(lambda: "dropping-policy" in findings(world, management=api))  # what it tells is some seconds old
+        told = findings(world, management=api)
         run_rabbitmqctl(managed_node, told["dropping-policy"])
-        until(lambda: "dropping-policy" not in findings(world))
+        until(lambda: "dropping-policy" not in findings(world, management=api))
         with managed_node.alarm():
-            alarm = findings(world)["alarm"]
-        scene = look(world.url, QUEUES, namespace=world.namespace)
+            alarm = findings(world, management=api)["alarm"]
+        scene = look(world.url, QUEUES, namespace=world.namespace, management=api)
 
     assert told["dropping-policy"].mend.startswith("rabbitmqctl clear_policy -p / short  # ")
     assert told["dropping-policy"].severity == "problem"

@@ -29,7 +29,7 @@ from dibs.brokers.rabbitmq.queues.topology import FLOWS, GATE, LOST, Names, Topo
 from dibs.brokers.rabbitmq_options import Retention, read_retention
 from dibs.errors import AccessRefused, BadOption, BrokerUnavailable, LedgerUnavailable, UnknownQueue, UsageError
 from dibs.model import limits
-from dibs.model.facts import Facts
+from dibs.model.facts import Facts, ManagementFacts
 from dibs.model.headers import FLOW
 from dibs.model.message import Message, now_ms
 from dibs.model.names import DEAD_SUFFIX, REMEMBERED_QUEUES, is_family
@@ -336,26 +336,31 @@ class RabbitBroker:
             return self._schedules
 
     def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Facts:
-        """Collect facts from the server and its management API. See `Broker.examine`."""
+        """Collect facts from the server. See `Broker.examine`."""
         del is_deep
-        from dibs.brokers.rabbitmq.admin import diagnosis, management  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.admin import diagnosis  # noqa: PLC0415
 
         streams = self._streams.arguments() if self._has_ledger else {}
         server = diagnosis.Diagnosis(self._address, self._names, queues, streams=streams).look(self._timeout)
-        told, why_not = management.ask(self._address, self._names, [self._names.stored(each.name) for each in queues])
-        not_asked = [f"the management API (policies, clock, consumer_timeout): {why_not}"] if told is None else []
+        not_asked = []
         if streams and not server.is_fresh and server.missing_exchanges:
             missing = " and ".join(server.missing_exchanges)
             not_asked.append(f"workers and running jobs: no exchange {missing}; a starting worker declares it")
         return Facts(
             location=self.location,
             server=f"RabbitMQ {server.version}",
-            rabbitmq=msgspec.structs.replace(server, management=told),
+            rabbitmq=server,
             not_asked=not_asked,
             has_queues=not server.is_fresh,
             has_jobs=server.has_ledger,
             has_workers=bool(streams) and not server.missing_exchanges,
         )
+
+    def ask_management(self, url: str | None, queues: Collection[str]) -> ManagementFacts | str:
+        """Return the facts from the management API, or the reason why there are none. See `management.ask`."""
+        from dibs.brokers.rabbitmq.admin import management  # noqa: PLC0415
+
+        return management.ask(self._address, url, self._names, [self._names.stored(queue) for queue in queues])
 
     def source(self) -> RabbitSource:
         """Return it as the source of a move."""

@@ -1,6 +1,7 @@
 """Reads policies, alarms and timeouts from RabbitMQ's management API, for `dibs doctor`.
 
-The API is expected at the AMQP port plus 10,000, with the same login.
+A request carries a login, so it goes only to the address that the user gave, or to the API's standard port beside a
+broker on a standard port. It follows no redirect and uses no proxy.
 """
 
 from __future__ import annotations
@@ -8,9 +9,10 @@ from __future__ import annotations
 import base64
 import email.utils
 import http.client
+import ssl
 import time
 from collections.abc import Collection, Iterable
-from urllib.parse import quote
+from urllib.parse import SplitResult, quote, unquote, urlsplit
 
 import msgspec
 
@@ -21,7 +23,9 @@ from dibs.model.url import Address
 
 #: Seconds for one answer.
 _TIMEOUT = 2.0
-_PORT_OFFSET = 10000
+#: The API's scheme and port for the broker's standard ones.
+_STANDARD = {("amqp", 5672): ("http", 15672), ("amqps", 5671): ("https", 15671)}
+_HOW = "Pass its address with --management URL, or --management off."
 
 
 class _Unavailable(Exception):
@@ -57,24 +61,37 @@ class _Health(msgspec.Struct, frozen=True):
     alarms: list[dict[str, object]] = []
 
 
-def ask(address: Address, names: Names, queues: Collection[str]) -> tuple[ManagementFacts | None, str]:
-    """Return the facts about `queues` (their full names) and dibs' own queues, or None and the reason."""
+def ask(address: Address, url: str | None, names: Names, queues: Collection[str]) -> ManagementFacts | str:
+    """Return the facts about `queues` (their full names) and dibs' own queues, or the reason why there are none.
+
+    `url` is the API's address, "off", or None for the standard address.
+    """
+    if url == "off":
+        return "--management is off."
+    url = url or standard_url(address)
+    if url is None:
+        return f"the broker is not on a standard port. {_HOW}"
+    parts = urlsplit(url)
+    if address.scheme == "amqps" and parts.scheme != "https" and parts.username is None:
+        return "the broker's login is sent only over TLS. Use https://, or put another login into the URL."
     try:
-        with_own = {*queues, *(f"{queue}.dead" for queue in queues)}
-        return _ask(address, names, with_own), ""
-    except (OSError, http.client.HTTPException, msgspec.DecodeError, _Unavailable) as error:
-        return None, str(error) or type(error).__name__
+        return _ask(_Api(address, parts), address, names, {*queues, *(f"{queue}.dead" for queue in queues)})
+    except (OSError, UnicodeError, http.client.HTTPException, msgspec.DecodeError, _Unavailable) as error:
+        shown = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
+        return f"{shown}: {str(error) or type(error).__name__}. {_HOW}"
 
 
-def _ask(address: Address, names: Names, queues: Collection[str]) -> ManagementFacts:
-    parameters = login.parameters(address, "doctor")[0]
-    host, port = parameters.host, int(parameters.port) + _PORT_OFFSET
-    if parameters.ssl_options is None:
-        connection = http.client.HTTPConnection(host, port, timeout=_TIMEOUT)
-    else:
-        connection = http.client.HTTPSConnection(host, port, timeout=_TIMEOUT, context=parameters.ssl_options.context)
-    token = base64.b64encode(":".join(login.credentials(address)).encode()).decode()
-    api = _Api(connection, {"Authorization": f"Basic {token}"})
+def standard_url(address: Address) -> str | None:
+    """Return the API's address on the first host, or None if the broker's port is not RabbitMQ's standard one."""
+    host, port = address.hosts[0]
+    standard = _STANDARD.get((address.scheme, port or address.default_port))
+    if standard is None:
+        return None
+    scheme, api_port = standard
+    return f"{scheme}://[{host}]:{api_port}" if ":" in host else f"{scheme}://{host}:{api_port}"
+
+
+def _ask(api: _Api, address: Address, names: Names, queues: Collection[str]) -> ManagementFacts:
     try:
         vhost = quote(address.path or "/", safe="")
         columns = "name,policy,operator_policy,effective_policy_definition"
@@ -91,7 +108,7 @@ def _ask(address: Address, names: Names, queues: Collection[str]) -> ManagementF
             alarms=_alarms(api.get("/api/health/checks/alarms", others=(503, 401, 403))),
         )
     finally:
-        connection.close()
+        api.close()
 
 
 def _policy(row: _QueueRow) -> PolicyFacts:
@@ -127,20 +144,38 @@ def _alarms(body: bytes) -> list[str]:
 class _Api:
     """One connection to the API."""
 
-    def __init__(self, connection: http.client.HTTPConnection, headers: dict[str, str]) -> None:
-        self._connection = connection
-        self._headers = headers
+    def __init__(self, address: Address, url: SplitResult) -> None:
+        """Use the broker's certificates, and its login unless `url` has one."""
+        host = url.hostname or ""
+        if url.scheme == "https":
+            tls = login.parameters(address, "doctor")[0].ssl_options
+            context = ssl.create_default_context() if tls is None else tls.context
+            self._connection: http.client.HTTPConnection = http.client.HTTPSConnection(
+                host, url.port or http.client.HTTPS_PORT, timeout=_TIMEOUT, context=context
+            )
+        else:
+            self._connection = http.client.HTTPConnection(host, url.port or http.client.HTTP_PORT, timeout=_TIMEOUT)
+        if url.username is None:
+            user, password = login.credentials(address)
+        else:
+            user, password = unquote(url.username), unquote(url.password or "")
+        token = base64.b64encode(f"{user}:{password}".encode()).decode()
+        self._headers = {"Authorization": f"Basic {token}"}
+        self._prefix = url.path.rstrip("/").removesuffix("/api")
         #: How far the server's clock is ahead, in seconds.
         self.clock_offset: float | None = None
 
     def get(self, path: str, *, others: Collection[int] = ()) -> bytes:
         """Return a response's body. Its status must be 200 or one of `others`."""
-        self._connection.request("GET", path, headers=self._headers)
+        self._connection.request("GET", self._prefix + path, headers=self._headers)
         answer = self._connection.getresponse()
         body = answer.read()
         date = email.utils.parsedate_to_datetime(answer.headers["Date"]) if "Date" in answer.headers else None
         if date is not None:
             self.clock_offset = date.timestamp() + 0.5 - time.time()  # it says whole seconds
         if answer.status != 200 and answer.status not in others:
-            raise _Unavailable(f"the management API answered {answer.status} {answer.reason}")
+            raise _Unavailable(f"it answered {answer.status} {answer.reason}")
         return body
+
+    def close(self) -> None:
+        self._connection.close()
