@@ -10,7 +10,7 @@ from dibs.model.url import Address
 
 #: dibs' own options, and those that only tune another driver's pool or cache in an application's DATABASE_URL.
 _NOT_FOR_LIBPQ = frozenset(
-    {"schema", "notify", "ssl"}
+    {"schema", "notify", "pooler", "ssl"}
     | {
         "connection_limit",
         "pgbouncer",

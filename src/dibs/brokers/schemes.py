@@ -130,7 +130,7 @@ def _connect_memory(_address: Address, _settings: BrokerSettings) -> Broker:
 _POSTGRES_OPTIONS = frozenset(
     # dibs' own, those of libpq 18, and those of other drivers that `postgres_options.py` converts or ignores.
     """
-    schema notify
+    schema notify pooler
 
     application_name channel_binding client_encoding connect_timeout dbname fallback_application_name gssdelegation
     gssencmode gsslib host hostaddr keepalives keepalives_count keepalives_idle keepalives_interval krbsrvname

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Callable, Mapping
 
 import msgspec
 
@@ -14,6 +15,8 @@ _SERVER = r"(?:amqps?|(?:postgres(?:ql)?|postgis|pgsql)(?:\+\w{1,20})?)://"
 _LOGIN_WITH_BLANKS = rf"(?i)({_SERVER}[^\s/:'\"\[]*):(?!\*\*\*@|\d{{1,5}}[/,:\s]| )(?:(?!{_SERVER}).)*@(?=[\w\[%/])"
 #: A secret among a URL's options. A quote ends it only at the end of a word.
 _HIDDEN_OPTION = r"([?&](?:password|sslpassword|oauth_client_secret)=)(?:[^\s&'\"]|['\"](?![\s),.:;\]]|$))*"
+
+Login = Callable[[], Mapping[str, str]]
 
 
 class Address(msgspec.Struct, frozen=True, kw_only=True):
@@ -31,6 +34,11 @@ class Address(msgspec.Struct, frozen=True, kw_only=True):
     path: str | None = None
     #: The query.
     options: dict[str, str] = {}
+    #: Called for each new connection. Its values replace those of the URL, and have libpq's names, as `password`.
+    #: `role` is the role to assume after the login.
+    login: Login | None = None
+    #: Where the user has named the broker, for advice.
+    setting: str = "the broker URL"
 
     def __repr__(self) -> str:
         """Never shows the password."""

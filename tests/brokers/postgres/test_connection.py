@@ -3,6 +3,7 @@
 import json
 from contextlib import closing
 
+import psycopg
 import pytest
 
 from dibs.brokers import read
@@ -94,7 +95,7 @@ def test_the_applications_defaults_weaken_no_transaction_and_stay_as_they_are(po
     for setting in ("default_transaction_isolation = serializable", "synchronous_commit = off"):
         postgres_world.sql(f"ALTER DATABASE {postgres_world.database} SET {setting}")
 
-    with connected(url) as connection, closing(Database(read(url), timeout=30)._open(30)) as application:
+    with connected(url) as connection, psycopg.connect(url, autocommit=True) as application:
         assert connection.execute(SETTINGS).fetchall() == [("read committed", "on")]
         assert {application.execute(SETTINGS).fetchone() for _ in range(3)} == {("serializable", "off")}
         assert connection.is_pooled == (url != postgres_world.url)

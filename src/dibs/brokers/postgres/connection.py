@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import Any
@@ -92,15 +92,13 @@ class PostgresConnection:
     """Used by one thread at a time. In a forked child it is closed, and the parent's is not affected.
 
     Args:
-        options: for libpq.
+        libpq: from `log_in`.
         bind: returns the server's form of a statement.
         location: names the database in errors.
         timeout: the most seconds that the server may stay silent while an answer is due.
     """
 
-    def __init__(
-        self, options: Mapping[str, Any], bind: Callable[[str], Bound], location: str, timeout: float
-    ) -> None:
+    def __init__(self, libpq: PGconn, bind: Callable[[str], Bound], location: str, timeout: float) -> None:
         self._bind = bind
         self._location = location
         self.timeout = timeout
@@ -108,6 +106,8 @@ class PostgresConnection:
         self.is_pooled = False
         #: The schema's random id.
         self.installation = ""
+        #: How long it took to get the password and to log in.
+        self.login_seconds = 0.0
         self.round_trips = 0
         self.statements = 0
         self.is_closed = False
@@ -119,8 +119,7 @@ class PostgresConnection:
         self._settings: tuple[bytes, ...] = ()
         #: The name of each prepared statement, by its text.
         self._prepared: dict[bytes, bytes] = {}
-        self._driver = _Driver.connect(autocommit=True, **options)
-        self._libpq: PGconn = self._driver.pgconn
+        self._libpq = libpq
         self._socket = self._libpq.socket
         self._libpq.enter_pipeline_mode()
         self._loader = Transformer(_ADAPTERS)
@@ -136,15 +135,14 @@ class PostgresConnection:
         """Whether a `transaction` block is open."""
         return bool(self._opening)
 
-    def configure(self, settings: str, *, backend: int) -> None:
+    def configure(self, settings: str, *, is_pooled: bool) -> None:
         """Apply settings to all later transactions.
 
         Args:
             settings: a statement in which `{is_local}` is the last argument of each `set_config`.
-            backend: the result of `pg_backend_pid()`. A pooler tells its clients another number.
         """
-        self.is_pooled = backend != self._libpq.backend_pid
-        statement = settings.format(is_local=self.is_pooled).encode()
+        self.is_pooled = is_pooled
+        statement = settings.replace("{is_local}", str(is_pooled)).encode()
         if self.is_pooled:
             self._settings = (statement,)
         else:
@@ -348,11 +346,6 @@ class PostgresConnection:
     def _refuse_closed(self) -> None:
         if self.is_closed:
             raise errors.lost(self._location, "it is closed")
-
-
-class _Driver(psycopg.Connection[Any]):
-    def __del__(self, *_: object) -> None:
-        """Give no warning: programs need not close an app, and libpq's own finalizer disconnects."""
 
 
 class _NumberLoader(NumericBinaryLoader):

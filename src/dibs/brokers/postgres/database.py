@@ -6,11 +6,10 @@ import functools
 import math
 import os
 import time
-
-import psycopg
+from collections.abc import Callable, Mapping
 
 from dibs.brokers import postgres_options
-from dibs.brokers.postgres import binding, errors, installer
+from dibs.brokers.postgres import binding, errors, installer, login
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.statements import REPLACED
@@ -37,21 +36,33 @@ _DEFAULTS = {
 }
 
 _CLOCK = "SELECT floor(date_part('epoch', clock_timestamp()) * 1000)::bigint"
+# A proxy, like a pooler, tells its clients another process id. But only a proxy starts a session for this very login,
+# with this client's name and encoding. A pooler sets them later, in a session that it has started itself.
 _GREETING = """
-SELECT pg_backend_pid(), current_setting('server_encoding'), current_setting('synchronous_commit'),
+SELECT CASE WHEN pg_backend_pid() = CAST(? AS integer) THEN false ELSE (
+           SELECT count(*) < 2 FROM pg_settings s, pg_stat_get_activity(pg_backend_pid()) a
+           WHERE (s.name, s.setting) IN (('application_name', ?), ('client_encoding', 'UTF8')) AND s.source = 'client'
+             AND date_part('epoch', clock_timestamp() - a.backend_start) < CAST(? AS float8)) END,
+       current_setting('server_encoding'), current_setting('synchronous_commit'),
        current_setting('transaction_read_only') = 'off'
 """
-# The application's role or database may have other defaults. Every statement has an index, and must use it even
-# if the statistics date from an empty queue.
-_SETTINGS = """
-SELECT set_config('default_transaction_isolation', 'read committed', {{is_local}}),
-       set_config('synchronous_commit', '{commit}', {{is_local}}), set_config('jit', 'off', {{is_local}}),
-       set_config('lock_timeout', '{lock}', {{is_local}}),
-       set_config('idle_in_transaction_session_timeout', '{frozen}s', {{is_local}}),
-       set_config('enable_seqscan', 'off', {{is_local}}), set_config('enable_bitmapscan', 'off', {{is_local}}),
-       set_config('enable_hashjoin', 'off', {{is_local}}), set_config('enable_mergejoin', 'off', {{is_local}}),
-       set_config('max_parallel_workers_per_gather', '0', {{is_local}})
-"""
+#: Seconds that the greeting may take to reach the server, for its test of the session's age.
+_ARRIVAL = 1.0
+#: The application's role or database may have other defaults.
+_SETTINGS = {
+    "default_transaction_isolation": "read committed",
+    # A statement that is too slow once is too slow each time. The client has its own timeout.
+    **dict.fromkeys(("statement_timeout", "idle_session_timeout"), "0"),
+    # These change the meaning of a statement or a value.
+    **dict.fromkeys(("array_nulls", "standard_conforming_strings"), "on"),
+    "extra_float_digits": "1",
+    # Every statement has an index, and must use it even if the statistics date from an empty queue.
+    **dict.fromkeys(("enable_indexscan", "enable_nestloop"), "on"),
+    **dict.fromkeys(("enable_seqscan", "enable_bitmapscan", "enable_hashjoin", "enable_mergejoin", "jit"), "off"),
+    "max_parallel_workers_per_gather": "0",
+}
+#: The first release with `transaction_timeout`.
+_HAS_TRANSACTION_TIMEOUT = 17
 
 
 class Database:
@@ -74,7 +85,9 @@ class Database:
         #: The name and version of the server, and the schema's random id, as of the last connection.
         self.server = "PostgreSQL"
         self.installation = ""
-        self._options = postgres_options.for_libpq(address)
+        #: The URL's parameters for libpq, without those that `Address.login` supplies.
+        self.options = postgres_options.for_libpq(address)
+        self._address = address
         schema = self.schema
         self._bind = functools.lru_cache(1024)(lambda text: binding.bind(REPLACED.get(text, text), schema))
 
@@ -88,7 +101,12 @@ class Database:
         return timeout + _GRACE
 
     def connect(
-        self, *, installs: bool = True, timeout: float | None = None, lock_timeout: float = math.inf
+        self,
+        *,
+        installs: bool = True,
+        timeout: float | None = None,
+        lock_timeout: float = math.inf,
+        first: Callable[[PostgresConnection], None] | None = None,
     ) -> PostgresConnection:
         """Open a connection, and create what the schema lacks.
 
@@ -96,10 +114,21 @@ class Database:
             installs: False neither creates nor checks anything.
             timeout: the most seconds to wait for each step. Default: the database's.
             lock_timeout: lowers the seconds that a statement waits for a lock.
+            first: queues statements for the first round trip, before it is known whether a pooler is in between.
         """
-        connection = self._open(self.timeout if timeout is None else timeout)
+        began, timeout = time.monotonic(), self.timeout if timeout is None else timeout
+        options = self._choose_options(timeout)
+        settings = {"lock_timeout": str(max(1, round(min(lock_timeout, self.timeout) * 1000)))}
+        if role := options.pop("role", None):  # not a parameter of the login, which a pooler would refuse
+            settings["role"] = role
+        libpq = login.log_in(options, location=self.location, setting=self._address.setting)
+        connection = PostgresConnection(libpq, self._bind, self.location, self.patience(timeout))
+        connection.login_seconds = time.monotonic() - began
         try:
-            self._greet(connection, min(lock_timeout, self.timeout), is_checked=installs)
+            if first is not None:
+                first(connection)
+            client = libpq.backend_pid, _application_name(options), connection.login_seconds + _ARRIVAL
+            self._greet(connection, client, settings, is_checked=installs)
             if installs:
                 self._install(connection)
         except BaseException:
@@ -117,36 +146,44 @@ class Database:
         """Tell whether waiting may help. A server that was read-only from the start is not in a failover."""
         return isinstance(error, BrokerUnavailable) and (self._was_writable or not isinstance(error, errors.ReadOnly))
 
-    def _open(self, timeout: float) -> PostgresConnection:
-        options = _DEFAULTS | self._options | {"client_encoding": "UTF8"}
+    def _choose_options(self, timeout: float) -> dict[str, str]:
+        supplied = {} if self._address.login is None else self._address.login()
+        options = {**_DEFAULTS, **self.options, **supplied, "client_encoding": "UTF8"}
         hosts = options.get("host", os.environ.get("PGHOST", "")).count(",") + 1
         if "PGCONNECT_TIMEOUT" not in os.environ:
             options.setdefault("connect_timeout", str(max(2, math.ceil(min(timeout / hosts, _CONNECT_TIMEOUT)))))
         if hosts > 1 and "PGTARGETSESSIONATTRS" not in os.environ:
             options.setdefault("target_session_attrs", "read-write")
-        try:
-            return PostgresConnection(options, self._bind, self.location, self.patience(timeout))
-        except psycopg.Error as error:
-            # Not chained: the driver's error has the connection's options, with the password.
-            raise errors.not_connected(str(error), self.location) from None
+        return options
 
-    def _greet(self, connection: PostgresConnection, lock_timeout: float, *, is_checked: bool) -> None:
+    def _greet(
+        self,
+        connection: PostgresConnection,
+        client: tuple[object, ...],
+        settings: dict[str, str],
+        *,
+        is_checked: bool,
+    ) -> None:
         major, minor = divmod(connection.server_version, 10_000)
         self.server = f"PostgreSQL {major}.{minor}"
         if is_checked and major < OLDEST_SERVER:
             raise StoreUnusable(f"{self.location} is {self.server}. dibs needs PostgreSQL {OLDEST_SERVER} or newer.")
-        greeting = connection.execute(_GREETING)
+        greeting = connection.execute(_GREETING, client)
         self.read_clock(connection)
-        backend, encoding, commit, is_writable = greeting.fetchone()
+        seems_pooled, encoding, commit, is_writable = greeting.fetchone()
         self._was_writable |= is_writable
         if is_checked and encoding != "UTF8":
             raise StoreUnusable(
                 f"{self.location} has the encoding {encoding}, which cannot store every text. Use a database that "
                 "was created with: createdb --encoding UTF8 --template template0"
             )
-        lock = max(1, round(lock_timeout * 1000))
-        settings = _SETTINGS.format(commit="on" if commit == "off" else commit, lock=lock, frozen=_FROZEN)
-        connection.configure(settings, backend=backend)
+        settings = {**_SETTINGS, **settings, "synchronous_commit": "on" if commit == "off" else commit}
+        settings["idle_in_transaction_session_timeout"] = f"{_FROZEN}s"
+        if major >= _HAS_TRANSACTION_TIMEOUT:
+            settings["transaction_timeout"] = "0"
+        calls = (f"set_config('{name}', {binding.literal(value)}, {{is_local}})" for name, value in settings.items())
+        pooler = self._address.options.get("pooler")
+        connection.configure(f"SELECT {', '.join(calls)}", is_pooled=pooler == "on" if pooler else seems_pooled)
 
     def _install(self, connection: PostgresConnection) -> None:
         missing = installer.missing(connection, self.schema)
@@ -168,3 +205,8 @@ class Database:
         if missing:
             installer.install(connection, self.schema, timeout=self.timeout)
         self.installation = connection.installation
+
+
+def _application_name(options: Mapping[str, str]) -> str:
+    """Return the name that libpq gives the server."""
+    return options.get("application_name") or os.environ.get("PGAPPNAME") or options["fallback_application_name"]

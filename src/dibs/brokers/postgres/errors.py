@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dibs.errors import AccessRefused, BadURL, BrokerBusy, BrokerError, BrokerUnavailable, StoreGone, StoreUnusable
+from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, StoreGone, StoreUnusable
 from dibs.text.commands import command, url_setting
 
 #: SQLSTATEs, or their classes.
@@ -67,33 +67,6 @@ def translate(sqlstate: str, message: str, location: str, *, is_committing: bool
     else:
         error = StoreUnusable(f"{location} could not be used: {message} (SQLSTATE {sqlstate}). See the server's log.")
     return error
-
-
-def not_connected(text: str, location: str) -> BrokerError | BadURL:
-    """Return the error for a failed attempt to connect. libpq gives no SQLSTATE there, so the text decides."""
-    cause = _one_line(text)
-    if any(part in text for part in ("too many", "connection slots", "no more connections")):
-        return BrokerUnavailable(
-            f"{location} has reached its limit of connections ({cause}). Close some, raise the limit, or connect "
-            "producers through a pooler."
-        )
-    if ("database" in text and "does not exist" in text) or "no such database" in text:
-        return AccessRefused(
-            f"The database of {location} does not exist ({cause}). Create it with createdb, or correct its name in "
-            f"{url_setting()}."
-        )
-    if any(part in text for part in ("authentication", "password", "pg_hba.conf", "permission denied", 'role "')):
-        return AccessRefused(
-            f"{location} refused the login ({cause}). Check the user and password in {url_setting()}."
-        )
-    if any(part in text for part in ("does not support SSL", "certificate")):
-        return AccessRefused(
-            f"No secure connection to {location} is possible ({cause}). Check sslmode and the certificates in "
-            f"{url_setting()}."
-        )
-    if any(part in text for part in ("is bad: invalid", "connection option", "bad value", "invalid port")):
-        return BadURL(f"{location} has an invalid option: {cause}.")
-    return BrokerUnavailable(f"Cannot connect to {location}: {cause}.")
 
 
 def _one_line(text: str) -> str:
