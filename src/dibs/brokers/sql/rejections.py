@@ -1,0 +1,84 @@
+"""Keeps one outcome that the database rejects from blocking all others.
+
+A batch that was rejected twice is halved until the rejected outcomes stand alone. Each of those is then replaced with
+a death that names the error. If that is rejected too, the job is not the cause, and it keeps its true outcome. Any
+other error, such as an outage, a lock or a missing right, never buries a job.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+from dibs.brokers.faults import Faults, Rejected
+from dibs.brokers.sql.settlement import Receipt, Settled
+from dibs.model.deaths import with_follow_ups
+from dibs.model.message import Delivery
+from dibs.outcome import Dead, Outcome, Released, Run, clip_error
+
+#: The rejections after which an outcome's next one buries its job.
+_MOST_REJECTIONS = 2
+
+#: Stores outcomes in one transaction, and returns the lost deliveries.
+_Write = Callable[[Settled], list[Delivery]]
+
+
+class Rejections:
+    """Belongs to one consumer, whose owner passes a failed batch again."""
+
+    def __init__(self, faults: Faults) -> None:
+        self._faults = faults
+        self._counts: Counter[Receipt] = Counter()
+        #: The part of a failed batch that is settled, and the lost deliveries among it.
+        self._settled: set[Receipt] = set()
+        self._lost: list[Delivery] = []
+
+    def settle(self, write: _Write, outcomes: Settled) -> list[Delivery]:
+        """Store the outcomes with `write`, and return the lost deliveries."""
+        if not self._counts:
+            try:
+                return write(outcomes)
+            except Rejected:
+                self._counts.update(delivery.receipt for delivery, _ in outcomes)
+                raise
+        left = [each for each in outcomes if each[0].receipt not in self._settled]
+        error = self._store(write, left)
+        if error is not None:
+            self._counts.update(delivery.receipt for delivery, _ in left)
+            raise error
+        lost = self._lost
+        self._counts, self._settled, self._lost = Counter(), set(), []
+        return lost
+
+    def _store(self, write: _Write, outcomes: Settled) -> Rejected | None:
+        """Store as many outcomes as possible, and return the rejection of the others."""
+        error = self._try(write, outcomes)
+        if error is None or all(self._counts[delivery.receipt] < _MOST_REJECTIONS for delivery, _ in outcomes):
+            return error
+        if len(outcomes) > 1:
+            half = len(outcomes) // 2
+            first, second = self._store(write, outcomes[:half]), self._store(write, outcomes[half:])
+            return first or second
+        ((delivery, outcome),) = outcomes
+        dead = with_follow_ups(_death(outcome, error), delivery.message, self._faults.on_dead)
+        if self._try(write, [(delivery, dead)]) is not None:
+            return error
+        if delivery not in self._lost:
+            self._faults.buried.append((delivery, dead))
+        return None
+
+    def _try(self, write: _Write, outcomes: Settled) -> Rejected | None:
+        try:
+            self._lost += write(outcomes)
+        except Rejected as error:
+            return error
+        self._settled.update(delivery.receipt for delivery, _ in outcomes)
+        return None
+
+
+def _death(outcome: Outcome, error: Rejected) -> Dead:
+    """Return a death without any part of the outcome that could be rejected again."""
+    run = (
+        None if isinstance(outcome, Released) or outcome.run is None else Run(outcome.run.started, outcome.run.ended)
+    )
+    return Dead("failed", clip_error(f"The job's outcome could not be stored. {error}"), run=run)
