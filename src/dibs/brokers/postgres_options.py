@@ -3,26 +3,37 @@
 from __future__ import annotations
 
 import re
-from urllib.parse import quote
 
 from dibs.errors import BadURL
 from dibs.model.url import Address
 
-#: dibs' own options, and those that only tune another driver's pool or cache in an application's DATABASE_URL.
-_NOT_FOR_LIBPQ = frozenset(
-    {"schema", "notify", "pooler", "ssl"}
-    | {
-        "connection_limit",
-        "pgbouncer",
-        "pool_timeout",
-        "prepared_statement_cache_size",
-        "statement_cache_size",
-        "supa",
-    }
+_OWN = frozenset({"schema", "notify", "pooler"})
+#: The parameters of libpq 18.
+LIBPQ = frozenset(
+    """
+    application_name channel_binding client_encoding connect_timeout dbname fallback_application_name gssdelegation
+    gssencmode gsslib host hostaddr keepalives keepalives_count keepalives_idle keepalives_interval krbsrvname
+    load_balance_hosts max_protocol_version min_protocol_version oauth_client_id oauth_client_secret oauth_issuer
+    oauth_scope options passfile password port require_auth requirepeer service ssl_max_protocol_version
+    ssl_min_protocol_version sslcert sslcertmode sslcompression sslcrl sslcrldir sslkey sslkeylogfile sslmode
+    sslnegotiation sslpassword sslrootcert sslsni target_session_attrs tcp_user_timeout user
+    """.split()  # noqa: SIM905
 )
+#: These tune another driver's pool or cache, or name the application's own schema. None concerns security.
+_IGNORED = frozenset(
+    """
+    async_fallback atomic_requests autocommit command_timeout conn_health_checks conn_max_age connection_limit
+    currentSchema disable_server_side_cursors encoding max_size min_size pgbouncer pool pool_max_conns pool_min_conns
+    pool_timeout prepare_threshold prepared_statement_cache_size prepared_statements search_path socket_timeout
+    statement_cache_size supa uselibpqcompat workaround
+    """.split()  # noqa: SIM905
+)
+#: asyncpg's `ssl` and pg8000's `unix_sock` are converted.
+OPTIONS = _OWN | LIBPQ | _IGNORED | {"ssl", "unix_sock"}
 #: The values of asyncpg's and JDBC's `ssl` that `sslmode` spells differently.
 _SSL_MODES = {"true": "require", "1": "require", "false": "disable", "0": "disable"}
-_PLACE = ("service", "host", "port", "dbname", "schema")
+_SOCKET_FILE = r"(.+)/\.s\.PGSQL\.([0-9]{1,5})"
+_PLACE = ("service", "host", "unix_sock", "port", "dbname", "schema")
 #: The server cuts a longer name short.
 _NAME_BYTES = 63
 
@@ -35,8 +46,9 @@ def check(address: Address) -> None:
             f"{address.masked}: the option schema must be a name of 1 to {_NAME_BYTES} bytes that does not begin "
             "with pg_."
         )
-    if address.options.get("notify", "on") not in {"on", "off"}:
-        raise BadURL(f"{address.masked}: the option notify must be on or off.")
+    for name in ("notify", "pooler"):
+        if address.options.get(name, "on") not in {"on", "off"}:
+            raise BadURL(f"{address.masked}: the option {name} must be on or off.")
     parts = (address.user, address.password, address.path, *(host for host, _ in address.hosts))
     if any("\0" in part for part in (*parts, *address.options.values()) if part):
         raise BadURL("The broker URL contains %00, which PostgreSQL does not accept. Remove it.")
@@ -49,14 +61,21 @@ def schema_of(address: Address) -> str:
 
 def location_of(address: Address) -> str:
     """Return the URL for messages, with only those options that say which queues are meant."""
+    from urllib.parse import quote  # noqa: PLC0415 -- keeps `import dibs` light
+
     named = [f"{name}={quote(address.options[name], '/,')}" for name in _PLACE if name in address.options]
     return f"{address.masked}?{'&'.join(named)}" if named else address.masked
 
 
 def for_libpq(address: Address) -> dict[str, str]:
     """Return the connection's parameters. libpq takes the missing ones from the PG* variables and its defaults."""
-    options = {name: value for name, value in address.options.items() if name not in _NOT_FOR_LIBPQ}
-    hosts = [_split(host) for host in options.pop("host").split(",")] if "host" in options else address.hosts
+    options = {name: value for name, value in address.options.items() if name in LIBPQ}
+    if options.get("sslmode") == "no-verify":  # node-postgres
+        options["sslmode"] = "require"
+    named, database = options.pop("host", address.options.get("unix_sock")), address.path
+    if named is None and not address.hosts and database and re.fullmatch(r"/.+/.+", database):
+        named, _, database = database.rpartition("/")  # django-environ puts the socket's folder before the name
+    hosts = address.hosts if named is None else [_split(host) for host in named.split(",")]
     ports = [port for _, port in (hosts if any(port for _, port in hosts) else address.hosts)]
     ssl = address.options.get("ssl", "").lower()
     parts = {
@@ -64,13 +83,13 @@ def for_libpq(address: Address) -> dict[str, str]:
         "port": ",".join(str(port or "") for port in ports) if any(ports) else None,
         "user": address.user,
         "password": address.password,
-        "dbname": address.path,
+        "dbname": database,
         "sslmode": _SSL_MODES.get(ssl, ssl),
     }
     return {name: value for name, value in parts.items() if value} | options
 
 
 def _split(host: str) -> tuple[str, int | None]:
-    """Read a value of the option `host`, to which SQLAlchemy may add a port."""
-    found = re.fullmatch(r"([^:/]+):([0-9]{1,5})", host)
+    """Read a value of the option `host`. SQLAlchemy may add a port, and other drivers name the socket itself."""
+    found = re.fullmatch(r"([^:/]+):([0-9]{1,5})", host) or re.fullmatch(_SOCKET_FILE, host)
     return (found[1], int(found[2])) if found else (host, None)

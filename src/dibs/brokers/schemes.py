@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Mapping
 
 import msgspec
 
+from dibs.brokers import postgres_options
 from dibs.brokers.contract import Broker
 from dibs.model.url import Address
 
@@ -91,12 +92,6 @@ def _connect_postgres(address: Address, settings: BrokerSettings) -> Broker:
     return SqlBroker(engine, namespace=settings.namespace, own_queues=settings.own_queues)
 
 
-def _check_postgres(address: Address) -> None:
-    from dibs.brokers.postgres_options import check  # noqa: PLC0415 -- keeps `import dibs` light
-
-    check(address)
-
-
 def _write_postgres_schema(address: Address, role: str | None) -> str:
     from dibs.brokers.postgres.installer import script_for_administrator  # noqa: PLC0415
 
@@ -127,29 +122,14 @@ def _connect_memory(_address: Address, _settings: BrokerSettings) -> Broker:
     return SqlBroker(MemoryEngine())  # each app has its own database, so it needs no namespace
 
 
-_POSTGRES_OPTIONS = frozenset(
-    # dibs' own, those of libpq 18, and those of other drivers that `postgres_options.py` converts or ignores.
-    """
-    schema notify pooler
-
-    application_name channel_binding client_encoding connect_timeout dbname fallback_application_name gssdelegation
-    gssencmode gsslib host hostaddr keepalives keepalives_count keepalives_idle keepalives_interval krbsrvname
-    load_balance_hosts max_protocol_version min_protocol_version oauth_client_id oauth_client_secret oauth_issuer
-    oauth_scope options passfile password port require_auth requirepeer service ssl_max_protocol_version
-    ssl_min_protocol_version sslcert sslcertmode sslcompression sslcrl sslcrldir sslkey sslkeylogfile sslmode
-    sslnegotiation sslpassword sslrootcert sslsni target_session_attrs tcp_user_timeout user
-
-    ssl connection_limit pgbouncer pool_timeout prepared_statement_cache_size statement_cache_size supa
-    """.split()  # noqa: SIM905
-)
 _POSTGRES = Scheme(
     connect=_connect_postgres,
     examples=("postgresql://user:password@host/database",),
     driver=Driver(
         module="psycopg", extra="postgres", if_missing="postgresql:// URLs need psycopg 3, which is not installed."
     ),
-    options=_POSTGRES_OPTIONS,
-    check=_check_postgres,
+    options=postgres_options.OPTIONS,
+    check=postgres_options.check,
     write_schema=_write_postgres_schema,
     port=5432,
     is_libpq=True,
@@ -180,8 +160,11 @@ SCHEMES: Mapping[str, Scheme] = {
         is_database=True,
     ),
     "postgresql": _POSTGRES,
-    # The last two are those of dj-database-url and django-environ.
-    **dict.fromkeys(("postgres", "postgis", "pgsql"), msgspec.structs.replace(_POSTGRES, examples=())),
+    # All but the first are those of dj-database-url and django-environ.
+    **dict.fromkeys(
+        ("postgres", "postgis", "pgsql", "psql", "timescale", "timescalegis"),
+        msgspec.structs.replace(_POSTGRES, examples=()),
+    ),
     "amqp": _AMQP,
     "amqps": msgspec.structs.replace(
         _AMQP, examples=("amqps://…",), options=_AMQP_OPTIONS | {"cacert", "cert", "key"}, with_tls=None, port=5671

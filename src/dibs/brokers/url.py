@@ -9,12 +9,14 @@ import msgspec
 
 from dibs.brokers.schemes import SCHEMES, Scheme
 from dibs.errors import BadURL
-from dibs.model.url import Address
+from dibs.model.url import SECRETS, Address
 from dibs.text.escaping import trimmed
 from dibs.text.extras import install_command
 
 #: In characters. It also bounds the number of hosts, and each part and option.
 _LONGEST_URL = 65_536
+#: An error lists a scheme's options only if there are no more than this.
+_MOST_LISTED = 10
 
 #: Shows no part of the URL, because any part may belong to the password.
 _AMBIGUOUS = (
@@ -114,6 +116,7 @@ def parse(url: str) -> Address:
         raise BadURL(
             _AMBIGUOUS if scheme.has_server else f"The broker URL names no database file. Use {_list_examples()}."
         )
+    _check_separators(path, query, scheme)
     is_host_shown = bool(colon) and "@" not in query
     address = Address(
         scheme=name,
@@ -148,12 +151,40 @@ def _check_options(address: Address, scheme: Scheme) -> None:
                 f"{address.masked}: unknown option {min(for_tls)!r} without TLS. "
                 f"Write {scheme.with_tls}:// to use it."
             )
-        listed = ", ".join(sorted(scheme.options)) or "none"
-        raise BadURL(
-            f"{address.masked}: unknown option {min(unknown)!r}. Options of {address.scheme} URLs: {listed}."
-        )
+        raise BadURL(f"{address.masked}: {_describe_unknown(address, unknown, scheme.options)}")
     if scheme.check is not None:
         scheme.check(address)
+
+
+def _describe_unknown(address: Address, unknown: set[str], known: frozenset[str]) -> str:
+    from dibs.text.spelling import did_you_mean  # noqa: PLC0415 -- keeps `import dibs` light
+
+    names = list(address.options)
+    first = min(unknown, key=names.index)
+    if any(name in SECRETS for name in names[: names.index(first)]):  # the name may be the rest of the secret
+        return "an option after the password is unknown. In a password, write '&' as %26."
+    if not re.fullmatch(r"[\w;.-]{1,40}", first):
+        return "an option is unknown. Write options as ?name=value&name=value."
+    hint = did_you_mean(first, known)
+    if not hint and len(known) <= _MOST_LISTED:
+        hint = f" Options of {address.scheme} URLs: {', '.join(sorted(known)) or 'none'}."
+    return f"unknown option {first!r}.{hint or ' Remove it.'}"
+
+
+def _check_separators(path: str, query: str, scheme: Scheme) -> None:
+    """Refuse an option that has become part of the database's name or of a value, as in `?schema=a?sslmode=b`."""
+    if not scheme.is_libpq:  # the values of the other schemes' options have strict forms
+        return
+    values = [pair.partition("=") for pair in query.split("&")]
+    for name, _, text in [("", "", path), *values]:
+        if name.strip() in {"options", *SECRETS}:
+            continue
+        for word in re.findall(r"[?&;, ](\w+)=", text):
+            if name.strip() == "schema" or word in (scheme.options or ()):
+                raise BadURL(
+                    "An option of the broker URL follows the wrong character. Write '?' before the first option and "
+                    "'&' before the others, as in ?schema=jobs&sslmode=require."
+                )
 
 
 def _absolute(path: str) -> str:

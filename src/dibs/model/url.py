@@ -10,11 +10,14 @@ import msgspec
 
 #: A login with a password, in a URL inside a text.
 _LOGIN = r"(://[^\s/:'\"]*):\S*@"
-_SERVER = r"(?:amqps?|(?:postgres(?:ql)?|postgis|pgsql)(?:\+\w{1,20})?)://"
+_SERVER = r"(?:amqps?|(?:postgres(?:ql)?|postgis|pg?sql|timescale(?:gis)?)(?:\+\w{1,20})?)://"
 #: As `_LOGIN`, for a password with blanks: up to the line's last '@', unless a port or a mask follows the colon.
 _LOGIN_WITH_BLANKS = rf"(?i)({_SERVER}[^\s/:'\"\[]*):(?!\*\*\*@|\d{{1,5}}[/,:\s]| )(?:(?!{_SERVER}).)*@(?=[\w\[%/])"
-#: A secret among a URL's options. A quote ends it only at the end of a word.
-_HIDDEN_OPTION = r"([?&](?:password|sslpassword|oauth_client_secret)=)(?:[^\s&'\"]|['\"](?![\s),.:;\]]|$))*"
+#: The options whose values are secret.
+SECRETS = ("password", "sslpassword", "oauth_client_secret")
+#: A secret among a URL's options, or in libpq's `name=value` form. A quote ends it only at the end of a word, and an
+#: '&' only before another option.
+_HIDDEN_OPTION = rf"(\b(?:{'|'.join(SECRETS)})=)(?:[^\s&'\"]|&(?!\w+=)|['\"](?![\s),.:;\]]|$))+"
 
 Login = Callable[[], Mapping[str, str]]
 

@@ -89,7 +89,8 @@ class ConsumerThread:
         if session.connection.is_pooled:
             _LOG.warning(
                 "This worker is connected through a pooler, so it polls for jobs, and if it dies, its jobs wait for "
-                "%g s. Give workers the server's direct URL. broker=%s",
+                "%g s. Give workers the server's direct URL. If each client has a session of its own, add pooler=off "
+                "to the URL. broker=%s",
                 liveness.LEASE,
                 self._database.location,
             )
