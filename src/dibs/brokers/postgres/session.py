@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import AbstractContextManager, suppress
 
+from dibs.brokers.faults import WorkersUnknown
 from dibs.brokers.postgres import liveness, wakeups
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.database import Database
@@ -23,6 +24,7 @@ class PostgresSession(Session):
         self._database = database
         self._connection = connection
         self._jobs = PostgresJobTable(database.clock)
+        self._may_be_standby = True
 
     @property
     def connection(self) -> PostgresConnection:
@@ -49,13 +51,22 @@ class PostgresSession(Session):
                 wakeups.notify(self._connection, changes)
 
     def is_alive(self, worker: Worker) -> bool:
-        """See `Session.is_alive`."""
-        return liveness.is_alive(self._connection, worker)
+        """See `Session.is_alive`. A standby has no heartbeats, so every registered worker counts there."""
+        return self._is_standby() or liveness.is_alive(self._connection, worker)
 
     def read_status(self, worker: Worker) -> WorkerInfo | None:
         """See `Session.read_status`."""
+        if self._is_standby():
+            raise WorkersUnknown(
+                f"{self._database.location} is a standby. Only the primary server knows the workers."
+            )
         return liveness.read_status(self._connection, worker)
 
     def is_uncertain(self, error: BrokerError) -> bool:
         """See `Session.is_uncertain`."""
         return isinstance(error, ConnectionLost) and error.is_uncertain
+
+    def _is_standby(self) -> bool:
+        if self._may_be_standby:  # a promotion keeps the connection, and is never undone
+            (self._may_be_standby,) = self._connection.execute("SELECT pg_is_in_recovery()").fetchone()
+        return self._may_be_standby

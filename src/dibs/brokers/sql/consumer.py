@@ -8,6 +8,7 @@ import os
 from collections.abc import Callable, Collection, KeysView, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 
+from dibs.brokers.faults import Faults
 from dibs.brokers.sql import cancels
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.gate import numbers
@@ -15,6 +16,7 @@ from dibs.brokers.sql.gate.claimer import Claimer
 from dibs.brokers.sql.holding import Holder
 from dibs.brokers.sql.pruner import Pruner
 from dibs.brokers.sql.recorder import Recorder
+from dibs.brokers.sql.rejections import Rejections
 from dibs.brokers.sql.scheduler import SqlScheduler
 from dibs.brokers.sql.settlement import Receipt, Settled
 from dibs.brokers.sql.stack_requests import StackRequests
@@ -78,6 +80,9 @@ class SqlConsumer:
         self._cancelled: dict[Receipt, Delivery] = {}
         self._stack_requests = StackRequests()
         self._undeclared: dict[str, Declared] = {}
+        #: See `Consumer.faults`.
+        self.faults = Faults()
+        self._rejections = Rejections(self.faults)
 
     @property
     def held(self) -> KeysView[Receipt]:
@@ -87,6 +92,7 @@ class SqlConsumer:
     def succeed(self, earlier: SqlConsumer, held: Collection[Receipt]) -> None:
         """Continue for a consumer that has lost its connection, with those of its deliveries that are `held`."""
         self._claims = earlier._claims
+        self.faults, self._rejections = earlier.faults, earlier._rejections
         self._recorder.succeed(earlier._recorder)
         self._claimer.ordered = earlier._claimer.ordered
         self._held = {receipt: earlier._held[receipt] for receipt in held}
@@ -176,7 +182,8 @@ class SqlConsumer:
     def settle(self, outcomes: Settled) -> None:
         """Record outcomes in one transaction, or in several if space is short. See `Consumer.settle`."""
         self._check_owner()
-        if lost := self._session.settle(self._settle, outcomes):
+        write = functools.partial(self._session.settle, self._settle)
+        if lost := self._rejections.settle(write, outcomes):
             raise ReceiptLost(lost)
 
     def lost(self) -> Sequence[Delivery]:
