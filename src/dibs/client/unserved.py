@@ -14,7 +14,7 @@ from contextlib import suppress
 
 from dibs.brokers.contract import Broker
 from dibs.errors import DibsError
-from dibs.system.forks import at_fork
+from dibs.system.forks import PerProcess
 from dibs.text import notices
 
 #: Seconds that callers wait for an answer, counted from when the question was asked.
@@ -78,13 +78,12 @@ class _Inquiry:
         notices.log(f"Still waiting for a result. {text}")
 
 
-_INQUIRIES = weakref.WeakKeyDictionary[Broker, _Inquiry]()
-at_fork(after_in_child=_INQUIRIES.clear)
+_INQUIRIES = PerProcess(weakref.WeakKeyDictionary[Broker, _Inquiry])
 
 
 def explain(broker: Broker, job_id: str, queue: str) -> str:
     """Say why no worker takes this job; "" if a worker will, or if that is unknown. An empty `queue` is looked up."""
-    inquiry = _INQUIRIES.setdefault(broker, _Inquiry())
+    inquiry = _INQUIRIES.get().setdefault(broker, _Inquiry())
     deadline = time.monotonic() + TIMEOUT
     queue = queue or inquiry.ask(("job", job_id), lambda: _find_queue(broker, job_id), deadline)
     if not queue:
@@ -105,7 +104,7 @@ def explain(broker: Broker, job_id: str, queue: str) -> str:
 def report(broker: Broker, job_id: str, queue: str) -> bool:
     """Log what `explain` says, and return whether there was something to say."""
     if text := explain(broker, job_id, queue):
-        _INQUIRIES[broker].log(text)
+        _INQUIRIES.get()[broker].log(text)
     return bool(text)
 
 

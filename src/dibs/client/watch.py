@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Protocol, Self
 
 from dibs.brokers.contract import Broker
 from dibs.ledger.job_info import ENDED, JobInfo
-from dibs.system.forks import at_fork
+from dibs.system.forks import PerProcess
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -63,7 +63,7 @@ class Watcher:
         if self._last is not None and self._last.status in ENDED:
             return None
         request = _Request(self._id, self._last)
-        _POLLER.submit(self._app, request)
+        _POLLER.get().submit(self._app, request)
         return request.future
 
     def _take(self, info: JobInfo | None) -> JobInfo:
@@ -114,10 +114,6 @@ class _Poller:
     """The open requests of this process. An app has a thread for as long as it has an entry here."""
 
     def __init__(self) -> None:
-        self._reset()
-        at_fork(after_in_child=self._reset)
-
-    def _reset(self) -> None:
         self._changed = threading.Condition()
         self._requests: dict[_App, list[_Request]] = {}
 
@@ -165,4 +161,4 @@ def _poll(app: _App, requests: Sequence[_Request]) -> None:
         request.offer(found.get(request.id), lag=lag)
 
 
-_POLLER = _Poller()
+_POLLER = PerProcess(_Poller)

@@ -11,7 +11,7 @@ from typing import Any, Protocol, overload
 import msgspec
 
 from dibs.model.headers import read_tags
-from dibs.system.forks import at_fork
+from dibs.system.forks import PerProcess
 
 #: The middle of the range, which leaves room on both sides.
 DEFAULT_PRIORITY = 4
@@ -156,8 +156,7 @@ class _Ids:
     def __init__(self) -> None:
         #: The time of the last id, in ms since 1970, and the prefix for that time.
         self._beginning = 0, ""
-        self._ends: list[str] = []
-        at_fork(after_in_child=self._ends.clear)
+        self._ends = PerProcess[list[str]](list)
 
     def make(self, now: int | None = None) -> str:
         """Return a new UUIDv7, which sorts by its time `now` (ms since 1970). Thread-safe."""
@@ -169,7 +168,7 @@ class _Ids:
             beginning = f"{digits[:8]}-{digits[8:]}-7"
             self._beginning = now, beginning
         try:
-            return beginning + self._ends.pop()
+            return beginning + self._ends.get().pop()
         except IndexError:
             return beginning + self._fetch()
 
@@ -181,7 +180,7 @@ class _Ids:
         digits, *own = os.urandom(6 * (_FETCHED + 1)).hex("-", 6).split("-")
         common = f"{digits[:3]}-8{digits[3:6]}-"
         end, *others = {common + each for each in own}
-        self._ends += others
+        self._ends.get().extend(others)
         return end
 
 

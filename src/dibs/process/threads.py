@@ -8,12 +8,13 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import functools
-import os
 import sys
 import threading
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, ParamSpec, TypeVar
+
+from dibs.system.forks import PerProcess
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -30,14 +31,7 @@ _IDLE_TIMEOUT = 0.05
 async def in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
     """Call a function that blocks, without blocking the event loop. It sees the caller's context variables."""
     context = contextvars.copy_context()
-    return await _pool(os.getpid()).run(lambda: context.run(function, *args, **kwargs))
-
-
-@functools.cache
-def _pool(pid: int) -> Pool:
-    """Return the threads of this process: a forked child has none of its parent's."""
-    del pid
-    return Pool("dibs-call", is_daemon=False)
+    return await _POOL.get().run(lambda: context.run(function, *args, **kwargs))
 
 
 class Pool:
@@ -89,6 +83,9 @@ class Pool:
                 return self._calls.popleft()
             self._threads -= 1
             return None
+
+
+_POOL = PerProcess(lambda: Pool("dibs-call", is_daemon=False))
 
 
 def resolve(future: Future[T], function: Callable[[], T]) -> None:

@@ -1,8 +1,8 @@
 """An SQLite database in memory: one connection, which threads use in turn. A forked child has its own copy.
 
 The lock is reentrant, because a signal handler or finalizer can call dibs while its thread holds the lock.
-A fork waits until no other thread uses a database. Otherwise the child would inherit half a transaction, and a lock
-that is never released.
+Python's fork waits until no other thread uses a database, because SQLite's mutexes would stay locked in the child.
+A transaction that a fork from C or an interruption has left open is rolled back before the next use.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 
 from dibs.brokers.sqlite.job_table import JobConnection
 from dibs.brokers.tables import schema
 from dibs.errors import StoreUnusable
-from dibs.system.forks import at_fork
+from dibs.system.forks import PerProcess, at_fork
 
 #: Seconds that a fork waits for a thread that uses a database.
 _FORK_TIMEOUT = 10.0
 
 #: These are global because a fork handler cannot be unregistered. `_CREATING` guards the set and the templates.
-_CREATING = threading.RLock()
+_CREATING = PerProcess(threading.RLock)
 _databases: weakref.WeakSet[Database] = weakref.WeakSet()
 _held_for_fork: list[threading.RLock] = []
 
@@ -39,6 +39,18 @@ class _Connection(JobConnection):
         self.close()
 
 
+class _Use:
+    """The state of one process's calls."""
+
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
+        self.is_in_use = False
+        #: See `Database.defer`.
+        self.deferred: deque[Callable[[], object]] = deque()
+        #: See `Database.call_unlocked`.
+        self.callbacks: list[Callable[[], object]] = []
+
+
 class Database:
     """Thread-safe. Use `connection` only inside `read` or `write`.
 
@@ -47,35 +59,39 @@ class Database:
     """
 
     def __init__(self, additions: tuple[str, ...] = ()) -> None:
-        self.lock = threading.RLock()
         self._additions = additions
-        self._is_in_use = False
-        #: See `defer`.
-        self._deferred: deque[Callable[[], object]] = deque()
-        self._callbacks: list[Callable[[], object]] = []
-        with _CREATING:
+        self._use = PerProcess(_Use)
+        with _CREATING.get():
             self.connection = _copy_template(additions)
             _databases.add(self)
+
+    @property
+    def lock(self) -> threading.RLock:
+        """Held by the thread that uses the database."""
+        return self._use.get().lock
 
     @contextmanager
     def read(self) -> Iterator[None]:
         """Hold the lock, and translate the driver's errors."""
+        use = self._use.get()
         callbacks: list[Callable[[], object]] = []
         try:
-            with self.lock:
-                was_in_use = self._is_in_use
+            with use.lock:
+                if use.is_in_use:
+                    yield
+                    return
                 try:
-                    self._is_in_use = True
+                    use.is_in_use = True
                     if self.connection.is_collected:  # the caller is a finalizer, and the app is garbage too
                         self.connection = _copy_template(self._additions)
+                    self._catch_up(use)
                     yield
                 finally:
-                    if not was_in_use:
-                        try:
-                            self._catch_up()
-                        finally:
-                            self._is_in_use = False
-                            callbacks, self._callbacks = self._callbacks, []
+                    try:
+                        self._catch_up(use)
+                    finally:
+                        use.is_in_use = False
+                        callbacks, use.callbacks = use.callbacks, []
         except sqlite3.Error as error:
             raise StoreUnusable(f"memory:// could not be used: {error}.") from error
         finally:
@@ -99,25 +115,26 @@ class Database:
 
     def is_interrupted(self) -> bool:
         """Tell whether this thread is in a transaction, or has deferred a write. Then a write must be deferred."""
-        with self.lock:
-            return self._is_in_use and bool(self._deferred or self.connection.in_transaction)
+        use = self._use.get()
+        with use.lock:
+            return use.is_in_use and bool(use.deferred or self.connection.in_transaction)
 
     def defer(self, write: Callable[[], object]) -> None:
         """Call `write` when the interrupted call ends, before another thread gets the lock."""
-        self._deferred.append(write)
+        self._use.get().deferred.append(write)
 
     def call_unlocked(self, callback: Callable[[], object]) -> None:
         """Call `callback` when the current `read` has released the lock."""
-        self._callbacks.append(callback)
+        self._use.get().callbacks.append(callback)
 
-    def _catch_up(self) -> None:
-        if self.connection.in_transaction:  # Ctrl-C came just as a transaction began or ended
+    def _catch_up(self, use: _Use) -> None:
+        if self.connection.in_transaction:
             self.connection.execute("ROLLBACK")
-        while self._deferred:
+        while use.deferred:
             try:
-                self._deferred[0]()  # it stays in the queue meanwhile, so that no later write overtakes it
+                use.deferred[0]()  # it stays in the queue meanwhile, so that no later write overtakes it
             finally:
-                self._deferred.popleft()
+                use.deferred.popleft()
 
 
 def _connect() -> _Connection:
@@ -143,15 +160,14 @@ def _copy_template(additions: tuple[str, ...]) -> _Connection:
 
 
 def _before_fork() -> None:
-    _CREATING.acquire()
+    _CREATING.get().acquire()
+    _held_for_fork.append(_CREATING.get())
     _held_for_fork.extend(each.lock for each in list(_databases) if each.lock.acquire(timeout=_FORK_TIMEOUT))
 
 
 def _after_fork() -> None:
     while _held_for_fork:
         _held_for_fork.pop().release()
-    with suppress(RuntimeError):  # Ctrl-C interrupted `_before_fork`
-        _CREATING.release()
 
 
 at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork)

@@ -89,7 +89,7 @@ class Cursor:
 
 
 class PostgresConnection:
-    """Used by one thread at a time. In a forked child it is closed, and the parent's is not affected.
+    """Used by one thread at a time. A forked child must not use it, and cannot close the parent's.
 
     Args:
         libpq: from `log_in`.
@@ -111,6 +111,7 @@ class PostgresConnection:
         self.round_trips = 0
         self.statements = 0
         self.is_closed = False
+        self._pid = os.getpid()
         self._queued: list[_Queued] = []
         #: The statements that begin the current block's transaction; empty outside a block.
         self._opening: tuple[bytes, ...] = ()
@@ -256,7 +257,8 @@ class PostgresConnection:
         self._has_begun = False
         if not self.is_closed:
             self.is_closed = True
-            self._libpq.finish()
+            if self._pid == os.getpid():  # a child's goodbye would end the parent's session
+                self._libpq.finish()
 
     def _take(self, opening: tuple[bytes, ...]) -> list[_Queued]:
         """Empty the queue. Return its statements, after those that begin a transaction if none has begun."""

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import copy
 import json
-import os
 import threading
 import time
 from collections import deque
@@ -22,6 +21,7 @@ from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.errors import BrokerBusy, BrokerError, HandoverUncertain, JobExists
 from dibs.model.names import REMEMBERED_QUEUES
+from dibs.system.forks import PerProcess
 
 #: A job is sent in one JSON value, which the server limits to 256 MiB.
 BODY_BYTES = 128 * 1024 * 1024
@@ -92,8 +92,7 @@ class Producer:
     def __init__(self, database: Database, shared: SharedSession) -> None:
         self._database = database
         self._shared = shared
-        #: Per process, so that a forked child does not send its parent's calls.
-        self._lines: dict[int, _Line] = {}
+        self._line = PerProcess(_Line)
         #: The queues that exist, by the schema's id. Queues are never deleted.
         self._queues: dict[str, set[str]] = {}
 
@@ -123,8 +122,7 @@ class Producer:
             pause = _PAUSE
 
     def _store_together(self, call: _Call, timeout: float) -> None:
-        deadline, pid = time.monotonic() + timeout, os.getpid()
-        line = self._lines.get(pid) or self._lines.setdefault(pid, _Line())
+        deadline, line = time.monotonic() + timeout, self._line.get()
         try:
             with line.wait(call, deadline):
                 if call.answer is None:

@@ -8,7 +8,6 @@ while the server is away, and disconnects when no caller has waited for a while.
 from __future__ import annotations
 
 import logging
-import os
 import threading
 import time
 from collections.abc import Callable, Collection
@@ -27,6 +26,7 @@ from dibs.brokers.tables.connection import Connection
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable
 from dibs.ledger.job_info import Ending
 from dibs.process.closing import close_with
+from dibs.system.forks import PerProcess
 from dibs.system.polling import Waker, poll_for
 
 #: Seconds between two checks. The interval starts at the first value after any news, and doubles up to the second.
@@ -50,15 +50,15 @@ class Results:
     def __init__(self, database: Database, session: Callable[[], AbstractContextManager[Session]]) -> None:
         self._database = database
         self._session = session
-        #: By process id and prefix.
-        self._listeners: dict[tuple[int, str], _Listener] = {}
+        #: By prefix.
+        self._listeners = PerProcess[dict[str, _Listener]](dict)
 
     def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:
         """See `Engine.watch`."""
         with self._session() as session, session.read():
             ended = _outcomes(session.connection, [job_id], prefix=prefix, missing=FORGOTTEN if is_ours else None)
         if job_id not in ended:
-            listener = self._listeners.setdefault((os.getpid(), prefix), _Listener(self._database, prefix))
+            listener = self._listeners.get().setdefault(prefix, _Listener(self._database, prefix))
             close_with(self, listener)
             return listener.add(job_id)
         future: Future[Ending | None] = Future()
@@ -67,9 +67,9 @@ class Results:
 
     def close(self) -> None:
         """Stop waiting. Pending futures get an error."""
-        listeners, self._listeners = self._listeners, {}
-        for (pid, _), listener in list(listeners.items()):
-            if pid == os.getpid():
+        listeners = self._listeners.get()
+        for prefix in list(listeners):
+            if listener := listeners.pop(prefix, None):
                 listener.close()
 
 

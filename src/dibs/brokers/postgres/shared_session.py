@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import threading
 import time
 from collections.abc import Iterator
@@ -12,6 +11,7 @@ from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.errors import ConnectionLost
 from dibs.brokers.postgres.session import PostgresSession
 from dibs.errors import BrokerBusy, BrokerError
+from dibs.system.forks import PerProcess
 from dibs.system.locks import is_held
 
 #: Seconds after which the connection is tried before its next use, and the most seconds for that. A router may have
@@ -21,15 +21,22 @@ _TRUST, _TRIAL = 10.0, 2.0
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 0.5
 
 
+class _State:
+    """The session of one process."""
+
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
+        self.session: PostgresSession | None = None
+        #: When the connection was opened or last tried.
+        self.tried = 0.0
+
+
 class SharedSession:
     """Thread-safe. A forked child opens its own connection."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._session: PostgresSession | None = None
-        self._tried = 0.0
-        #: Per process, as a fork may happen while another thread holds it.
-        self._locks: dict[int, threading.RLock] = {}
+        self._state = PerProcess(_State)
 
     @contextmanager
     def lend(self, timeout: float | None = None) -> Iterator[PostgresSession]:
@@ -40,7 +47,7 @@ class SharedSession:
         Args:
             timeout: the most seconds to wait. Default: the database's.
         """
-        lock = self._lock()
+        lock = self._state.get().lock
         timeout = self._database.timeout if timeout is None else timeout
         if is_held(lock):
             with closing(self._database.connect(timeout=timeout)) as connection:
@@ -54,20 +61,16 @@ class SharedSession:
 
     def is_lent_here(self) -> bool:
         """Tell whether the calling thread has the session."""
-        return is_held(self._lock())
+        return is_held(self._state.get().lock)
 
     def close(self) -> None:
         """Disconnect, after the call that another thread is making."""
-        lock = self._lock()
+        lock = self._state.get().lock
         if not is_held(lock) and lock.acquire(timeout=self._database.timeout):
             try:
                 self._disconnect()
             finally:
                 lock.release()
-
-    def _lock(self) -> threading.RLock:
-        pid = os.getpid()
-        return self._locks.get(pid) or self._locks.setdefault(pid, threading.RLock())
 
     def _acquire(self, lock: threading.RLock, timeout: float) -> PostgresSession:
         """Return an open session with the lock held. The lock is free between attempts."""
@@ -88,11 +91,13 @@ class SharedSession:
         )
 
     def _open(self, timeout: float) -> PostgresSession:
-        session = self._session
+        session = self._state.get().session
         if session is None or not self._is_usable(session):
             self._disconnect()
-            session = self._session = PostgresSession(self._database, self._database.connect(timeout=timeout))
-            self._tried = time.monotonic()
+            session = self._state.get().session = PostgresSession(
+                self._database, self._database.connect(timeout=timeout)
+            )
+            self._state.get().tried = time.monotonic()
         session.connection.timeout = self._database.patience(timeout)
         return session
 
@@ -100,16 +105,16 @@ class SharedSession:
         connection = session.connection
         if not connection.is_usable():
             return False
-        if time.monotonic() - self._tried >= _TRUST:
+        if time.monotonic() - self._state.get().tried >= _TRUST:
             connection.timeout = _TRIAL
             try:
                 self._database.read_clock(connection)
             except ConnectionLost:
                 return False
-            self._tried = time.monotonic()
+            self._state.get().tried = time.monotonic()
         return True
 
     def _disconnect(self) -> None:
-        session, self._session = self._session, None
+        session, self._state.get().session = self._state.get().session, None
         if session is not None:
             session.connection.close()

@@ -29,6 +29,7 @@ from dibs.errors import BrokerBusy
 from dibs.ledger.job_info import Ending
 from dibs.model.facts import Facts
 from dibs.model.url import Address
+from dibs.system.forks import PerProcess
 from dibs.system.locks import is_held, try_lock
 
 #: Seconds that a health check waits for other writers at most.
@@ -58,8 +59,7 @@ class SqliteEngine(Engine):
         self._is_path_checked = False
         #: For the jobs that are stored without the store.
         self._space = Space(Path(os.path.realpath(self._path)))
-        #: Per process, as a fork may happen while another thread holds it.
-        self._opening: dict[int, threading.RLock] = {}
+        self._opening = PerProcess(threading.RLock)
 
     @property
     def capabilities(self) -> Capabilities:
@@ -129,7 +129,9 @@ class SqliteEngine(Engine):
     def is_interrupted(self) -> bool:
         """See `Engine.is_interrupted`."""
         opened = self._opened
-        return any(map(is_held, list(self._opening.values()))) if opened is None else opened.is_held()
+        if opened is None or opened.store.pid != os.getpid():
+            return is_held(self._opening.get())
+        return opened.is_held()
 
     def check_storage(self) -> None:
         """Raise if the disk is nearly full, or if a page cannot be written and synced."""
@@ -198,7 +200,7 @@ class SqliteEngine(Engine):
         opened = self._opened
         if opened is not None and opened.is_usable():
             return opened
-        with self._opening.setdefault(os.getpid(), threading.RLock()):
+        with self._opening.get():
             opened = self._opened
             if opened is None or not opened.is_usable():
                 self.close()

@@ -5,7 +5,8 @@ count but not the lock, so another process could remove the -wal and -shm files 
 therefore takes these locks itself.
 
 A mutex that another thread holds during the fork stays locked in the child for ever, including SQLite's own.
-A fork therefore waits until no thread uses a database.
+Python's fork therefore waits until no thread uses a database. A fork from C cannot wait. If it interrupts a
+transaction, SQLite counts that transaction's locks in the child for ever, so the child must not use the database.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from dibs.brokers.sqlite.locks import writers
-from dibs.system.forks import at_fork
+from dibs.errors import StoreUnusable
+from dibs.system.forks import PerProcess, at_fork
 from dibs.system.locks import hold_read_lock
 
 #: The read locks of a process with an open database: the file's suffix, the first byte and the length.
@@ -59,24 +61,35 @@ _halted: list[threading.RLock] = []
 
 #: Held during a fork, and by code that a fork must not interrupt. It is global because a fork handler cannot be
 #: unregistered: one handler per broker would accumulate.
-NO_FORK = threading.RLock()
+NO_FORK = PerProcess(threading.RLock)
 
 
 def register(owner: _Owner, path: Path, mutexes: Sequence[threading.RLock]) -> None:
     """Protect this database in every later fork."""
-    with NO_FORK:
+    with NO_FORK.get():
         _opened[owner] = _Database(path, mutexes, os.getpid())
 
 
 def unregister(owner: _Owner) -> None:
-    """Stop protecting a closed database."""
-    with NO_FORK:
+    """Stop protecting a closed or abandoned database."""
+    _INHERITED.get()
+    with NO_FORK.get():
         _opened.pop(owner, None)
+
+
+def check_inherited(path: Path) -> None:
+    """Lock the inherited databases. Raise `StoreUnusable` if this process cannot use the one at `path`."""
+    if path in _INHERITED.get():
+        raise StoreUnusable(
+            f"This process was forked during a transaction on {path}, so SQLite cannot use that file here. Fork "
+            "while no other thread calls dibs. With uWSGI, set lazy-apps = true."
+        )
 
 
 def _halt_all() -> None:
     """Wait until no thread uses a database, and block new uses."""
-    NO_FORK.acquire()
+    NO_FORK.get().acquire()
+    _halted.append(NO_FORK.get())
     begun = time.monotonic()
     for owner, database in list(_opened.items()):
         if database.pid == os.getpid():
@@ -100,15 +113,18 @@ def _timeout_for(owner: _Owner, database: _Database) -> float:
 def _go_on() -> None:
     while _halted:
         _halted.pop().release()
-    NO_FORK.release()
 
 
-def _lock() -> None:
-    for database in list(_opened.values()):
+def _take_over() -> set[Path]:
+    """Lock the databases that this process has inherited. Return those that were in a transaction."""
+    inherited = [(owner, database) for owner, database in list(_opened.items()) if database.pid != os.getpid()]
+    for _, database in inherited:
         for suffix, first, count in _LOCKS:
             with suppress(OSError):  # it was removed
                 hold_read_lock(f"{database.path}{suffix}", first, count)
+    return {database.path for owner, database in inherited if owner.in_transaction}
 
 
+_INHERITED = PerProcess(_take_over)
 at_fork(before=_halt_all, after_in_parent=_go_on, after_in_child=_go_on)
-at_fork(after_in_child=_lock)
+at_fork(after_in_child=_INHERITED.get)  # at once, because the parent may close the database before the first use

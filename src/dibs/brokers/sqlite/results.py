@@ -117,7 +117,7 @@ class ResultWaiter:
         if self._slot is not None:
             self._waiters.write(self._slot, 0)
         self.abandon()
-        with NO_FORK:  # `watch` queries on its caller's thread, and closing a connection in use crashes Python
+        with NO_FORK.get():  # `watch` queries on its caller's thread, and closing a connection in use crashes Python
             self._store.disconnect(self._connection)
         self._watchers.fail(
             BrokerUnavailable(f"The broker of {self._store.path} was closed while waiting for a job.")
@@ -158,7 +158,8 @@ class ResultWaiter:
             is_checked: verify that the file is still the one that was opened.
         """
         try:
-            with NO_FORK, self._store.read():  # a child forked meanwhile would wait for SQLite's mutexes for ever
+            # A child forked meanwhile would wait for SQLite's mutexes for ever.
+            with NO_FORK.get(), self._store.read():
                 if self._is_closed:
                     return 0
                 if is_checked:

@@ -69,6 +69,7 @@ class Store:
         self.is_replaced = False
         #: The connections that have begun a transaction.
         self.in_transaction: set[sqlite3.Connection] = set()
+        forking.check_inherited(self.path)
         check_path(self.path, may_create=may_create, is_checked=is_checked)
         self.space = Space(self.path)
         self.space.make_way()

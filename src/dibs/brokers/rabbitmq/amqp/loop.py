@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import os
 import socket
 import sys
 import threading
@@ -32,6 +33,7 @@ class Loop(asyncio.SelectorEventLoop):
         #: False if the loop runs only inside `block`.
         self.has_thread = False
         self._io_thread = threading.Thread(target=self._run_to_end, name=name, daemon=True)
+        self._pid = os.getpid()
         self._turn = threading.Lock()
         self._lookups = Pool("dibs-lookup", is_daemon=True)
 
@@ -56,6 +58,8 @@ class Loop(asyncio.SelectorEventLoop):
     @property
     def is_alive(self) -> bool:
         """Whether it still takes work. In a forked child it does not."""
+        if self._pid != os.getpid():  # after a fork from C, Python takes the parent's threads for alive
+            return False
         return self._io_thread.is_alive() if self.has_thread else not self.is_closed()
 
     @property

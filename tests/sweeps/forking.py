@@ -1,0 +1,124 @@
+"""Forks at many points, and prints those after which the parent or the child cannot work.
+
+python -m tests.sweeps.forking URL python|c SAMPLE
+"""
+
+from __future__ import annotations
+
+import ctypes
+import faulthandler
+import os
+import signal
+import sys
+import threading
+import time
+import traceback
+from pathlib import Path
+
+from dibs import StoreUnusable
+from dibs.model.message import new_id
+from tests.support.waiting import TIMEOUT, until
+from tests.sweeps.calls import Shop, calls_of, points_of, run_until
+
+
+def fork_in_c() -> int:
+    """Fork as uWSGI does. The child of a process in which a thread waits for the GIL would hang in Python itself."""
+    until(_are_others_asleep)
+    return ctypes.PyDLL(None).fork()
+
+
+def _are_others_asleep() -> bool:
+    def look():
+        return [path.read_text() for path in Path("/proc/self/task").glob("*/schedstat") if path.parent.name != own]
+
+    own = str(threading.get_native_id())
+    try:
+        before = look()
+        time.sleep(0.002)
+        return before == look() and not any(
+            ") R " in path.read_text() for path in _stats() if path.parent.name != own
+        )
+    except OSError:  # a thread has ended
+        return False
+
+
+def _stats():
+    return Path("/proc/self/task").glob("*/stat")
+
+
+def use(shop: Shop) -> None:
+    for _ in range(2):
+        shop.check()
+    shop.result()[0]()
+    shop.watch()[0]()
+    shop.aenqueue()[0]()
+
+
+def survives(shop: Shop, fork, go_on=lambda: None, *, may_refuse: bool = False) -> bool:
+    """Fork, and tell whether both processes work at once with different ids, and the parent after that."""
+    reading, writing = os.pipe()
+    pid = fork()
+    if not pid:
+        _be_child(shop, writing, may_refuse=may_refuse)
+    os.close(writing)
+    try:
+        own = new_id()[15:]
+        go_on()
+        use(shop)
+    finally:
+        status = os.waitpid(pid, 0)[1]
+    with os.fdopen(reading) as pipe:
+        other = pipe.read()
+    shop.check()
+    return status == 0 and own != other
+
+
+def _be_child(shop: Shop, writing: int, *, may_refuse: bool) -> None:
+    signal.alarm(int(2 * TIMEOUT))
+    faulthandler.register(signal.SIGALRM, chain=True)
+    os.write(writing, new_id()[15:].encode())
+    try:
+        use(shop)
+        shop.app.close()
+    except Exception as error:  # noqa: BLE001 -- the child must not return
+        if not (may_refuse and isinstance(error, StoreUnusable) and "forked during a transaction" in str(error)):
+            traceback.print_exc()
+            os._exit(1)
+    os._exit(0)
+
+
+def survives_inside(shop: Shop, fork, name: str, point: int) -> str:
+    """Fork while another thread is at a line of a call. Return its place if that does harm."""
+    places, has_stopped, may_go_on = [], threading.Event(), threading.Event()
+    call, _ = getattr(shop, name)()
+
+    def stop(place: str) -> None:
+        places.append(place)
+        has_stopped.set()
+        may_go_on.wait(TIMEOUT if fork is fork_in_c else 0.05)  # Python's fork may wait for this thread
+
+    def run() -> None:
+        run_until(call, point, stop)
+        has_stopped.set()
+
+    thread = threading.Thread(target=run)
+    thread.start()
+    has_stopped.wait()
+    is_fine = survives(shop, fork, lambda: (may_go_on.set(), thread.join()), may_refuse=fork is fork_in_c)
+    return "" if is_fine else f"inside {name} at {places}"
+
+
+def main(url: str, kind: str, sample: str) -> None:
+    fork = fork_in_c if kind == "c" else os.fork
+    shop = Shop(url)
+    failures = ["" if survives(shop, fork) else "before the first use"]
+    for name in calls_of(url):
+        points = points_of(getattr(shop, name), int(sample))
+        failures.append("" if survives(shop, fork) else f"after {name}")
+        failures += [survives_inside(shop, fork, name, point) for point in points]
+    print(len(failures), "forks", file=sys.stderr)
+    print(*filter(None, failures), sep="\n", end="")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
