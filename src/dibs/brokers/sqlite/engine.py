@@ -16,6 +16,7 @@ from dibs.brokers.contract import Capabilities
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.engine import CAPABILITIES, Engine
 from dibs.brokers.sql.rows import NewJobs
+from dibs.brokers.sql.trial import try_job
 from dibs.brokers.sqlite import caller_transaction, diagnostics
 from dibs.brokers.sqlite.database import OpenDatabase
 from dibs.brokers.sqlite.deadlocks import TIMEOUT, blocks_wal, refuse_deadlock
@@ -134,7 +135,7 @@ class SqliteEngine(Engine):
         return opened.is_held()
 
     def check_storage(self) -> None:
-        """Raise if the disk is nearly full, or if a page cannot be written and synced."""
+        """Raise if the disk is nearly full, if a job is refused, or if a page cannot be written and synced."""
         opened = self._opened  # not opened again if it was replaced: that would close another thread's consumer
         if opened is None or opened.store.pid != os.getpid():
             opened = self._open()
@@ -145,6 +146,7 @@ class SqliteEngine(Engine):
             store.limit_waiting(connection, _CHECK_TIMEOUT)
             try:
                 with store.write(connection):
+                    try_job(opened.session)
                     write_version(connection)
             finally:
                 store.limit_waiting(connection, self._timeout)
