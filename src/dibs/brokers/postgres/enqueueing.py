@@ -25,7 +25,8 @@ from dibs.model.keys import read_keys
 from dibs.model.message import Message, new_id, now_ms
 from dibs.model.selection import visible_tags
 
-ENQUEUE = "SELECT dibs_enqueue_1(?)"
+FUNCTION = "dibs_enqueue_1"
+ENQUEUE = f"SELECT {FUNCTION}(?)"
 
 #: The server refuses a `jsonb` value of 256 MiB.
 _MOST_BYTES = 200 * 1024 * 1024

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.engine import Engine
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.ownership import Ownership
@@ -61,7 +62,9 @@ class SqlLedger:
         with self._engine.snapshot() as connection:
             read = partial(queries.job, connection, prefix=self._prefix, now=self._engine.now())
             found = read(id) or read(merges.resolve(connection, [id])[id])
-            if found is None or self._prefix + found.queue in self._ownership.foreign_queues(connection):
+            if found is None:
+                return None
+            if "." in found.queue and self._prefix + found.queue in self._ownership.foreign_queues(connection):
                 return None
             return _completed(connection, [found])[0]
 
@@ -76,7 +79,7 @@ class SqlLedger:
 
     def jobs(self, selection: JobSelection, *, limit: int, after: str | None = None) -> Page:
         """Return a page of the selected jobs, newest first. See `Ledger.jobs`."""
-        with self._engine.snapshot() as connection:
+        with queue_list.snapshot(self._engine) as connection:
             hidden = self._ownership.foreign_queues(connection) if selection.queue is None else ()
             page = queries.jobs(
                 connection,
@@ -91,13 +94,13 @@ class SqlLedger:
 
     def queues(self) -> frozenset[str]:
         """Return the names of the known queues."""
-        with self._engine.snapshot() as connection:
+        with queue_list.snapshot(self._engine) as connection:
             hidden = self._ownership.foreign_queues(connection)
             return queries.queues(connection, prefix=self._prefix, hidden=hidden)
 
     def tasks(self) -> frozenset[str]:
         """Return the names of the tasks that have recorded jobs."""
-        with self._engine.snapshot() as connection:
+        with queue_list.snapshot(self._engine) as connection:
             hidden = self._ownership.foreign_queues(connection)
             return queries.tasks(connection, prefix=self._prefix, hidden=hidden)
 
@@ -129,7 +132,7 @@ class SqlLedger:
 
     def backlog(self) -> Backlog:
         """Return how many jobs are ready or delayed, by queue and task. See `Ledger.backlog`."""
-        with self._engine.snapshot() as connection:
+        with queue_list.snapshot(self._engine) as connection:
             hidden = self._ownership.foreign_queues(connection)
             return queries.backlog(connection, prefix=self._prefix, hidden=hidden)
 

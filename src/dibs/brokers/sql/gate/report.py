@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_report
 from dibs.brokers.pacing import Pace
+from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.engine import Engine
 from dibs.brokers.sql.gate import numbers, order_table, pace_table
 from dibs.brokers.sql.gate.lines import FAIR
@@ -56,7 +57,7 @@ class SqlGate:
 
     def report(self) -> GateReport:
         """Return what runs and what waits."""
-        with self._engine.snapshot() as connection:
+        with queue_list.snapshot(self._engine) as connection:
             limits, now = numbers.read(connection, self._prefix), self._engine.now()
             waiting = self._groups(connection, WAITING, apart="[]")
             if firsts := _find_firsts(connection, waiting, limits):
@@ -69,7 +70,7 @@ class SqlGate:
 
     def blockers(self, job_id: str) -> list[Blocker]:
         """Return why a waiting job cannot start."""
-        with self._engine.snapshot() as connection:
+        with queue_list.snapshot(self._engine) as connection:
             if not (found := self._groups(connection, ONE, id=job_id)):
                 return []
             limits, keys = numbers.read(connection, self._prefix), found[0].keys
