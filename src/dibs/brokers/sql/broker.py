@@ -8,7 +8,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from dibs.brokers.contract import CancelAnswer, Capabilities, Consumer, Merged, PurgeState, Queue, QueueInfo
-from dibs.brokers.sql import counts, pauses
+from dibs.brokers.sql import counts, pauses, queue_list
 from dibs.brokers.sql.dead import BATCH, DeadLetters
 from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.sql.gate import merges
@@ -111,6 +111,7 @@ class SqlBroker:
         """Return the app's queues and the existing ones among `names`, by name."""
         with self._engine.session() as session, session.read():
             session.check()  # a program that only reads would otherwise keep using a removed database
+            queue_list.complete(session)
             hidden = self._ownership.foreign_queues(session.connection, names)
             found = counts.queues(session, prefix=self._prefix)
         return [info for info in found if self._prefix + info.name not in hidden]
@@ -202,6 +203,7 @@ class SqlBroker:
         most = BATCH
         while left:
             with self._engine.session() as session:
+                queue_list.complete(session)  # it would not find a queue by its cancelled jobs
                 most = session.deleting(partial(request, session), min(2 * most, BATCH, len(left)))
             del left[:most]
         return answers
@@ -266,7 +268,8 @@ class SqlBroker:
         """Return the queue's stored name, or raise `UnknownQueue`."""
         stored, connection = self._prefix + queue, session.connection
         with session.read():
-            if connection.execute(_EXISTS, (stored,)).fetchone() is None:
+            is_listed = connection.execute(_EXISTS, (stored,)).fetchone() is not None
+            if not is_listed and stored not in queue_list.complete(session):
                 hidden = self._ownership.foreign_queues(connection)
                 names = queries.queues(connection, prefix=self._prefix, hidden=hidden)
                 close = " or ".join(map(repr, nearest(queue, names)))
