@@ -266,25 +266,40 @@ class Follower:
         if index is None or not batch:
             return
         with self._writing():
+            tolerated = OWN_ENTRIES
             if self._is_checking:
                 self._is_checking = False
                 offset, body = batch[0]
-                if offset < index.next:
-                    if digest_of(body) != index.digest:
-                        raise _Changed
+                if offset >= index.next:
+                    tolerated = 0  # the last entry that was read is deleted, so the next ones may be too
+                elif digest_of(body) != index.digest:
+                    raise _Changed
+                else:
                     del batch[0]
-            if batch and batch[0][0] - index.next > OWN_ENTRIES:
-                self._miss(index.next, batch[0][0])
+            batch = self._skip_gaps(index, batch, tolerated)
             for start in range(0, len(batch), _MOST_GATHERED):
                 index.apply(batch[start : start + _MOST_GATHERED])
 
+    def _skip_gaps(self, index: Index, batch: Batch, tolerated: int) -> Batch:
+        """Return the entries after the last gap, and empty the index if there is a gap.
+
+        Any job may have ended in the gap, and any release or error may have begun there.
+        """
+        expected, start = index.next, None
+        for position, (offset, _) in enumerate(batch):
+            if expected and offset - expected > tolerated:
+                self._miss(expected, offset)
+                start = position
+            expected, tolerated = offset + 1, OWN_ENTRIES
+        if start is not None:
+            index.make_anew()
+        return batch[start:]
+
     def _miss(self, expected: int, offset: int) -> None:
-        if expected == 0:
-            return  # what was there before anybody looked
         self.missed += offset - expected
         _log.warning(
             "The server deleted ledger entries before they were read, so some job history is missing. "
-            "stream=%s missed=%d",
+            "Rebuilding the index from the rest. stream=%s missed=%d",
             self._name,
             offset - expected,
         )

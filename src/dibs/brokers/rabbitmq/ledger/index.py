@@ -52,7 +52,7 @@ _log = logging.getLogger("dibs.rabbitmq")
 
 #: How many jobs that are told no more are remembered, so that late words of them don't bring them back.
 _MOST_GONE = 200_000
-#: So many jobs are forgotten at a time, after so many entries at the least.
+#: The least number of jobs that may be forgotten at a time, and of entries between two such times.
 _PRUNED, _PRUNED_EVERY = 2000, 500
 #: So many jobs are looked at at a time where a whole queue is concerned.
 _CHUNK = 5000
@@ -61,9 +61,9 @@ _LARGEST = 2**60
 
 _TABLES = (
     # One row. `next` is the offset of the entry to come, `digest` that of the message before it: whether the stream
-    # is still the same is told by looking at that message again.
+    # is still the same is told by looking at that message again. `first` is the offset at which it begins.
     """CREATE TABLE dibs_index (
-        version INTEGER NOT NULL, stream TEXT NOT NULL, next INTEGER NOT NULL, digest BLOB
+        version INTEGER NOT NULL, stream TEXT NOT NULL, next INTEGER NOT NULL, digest BLOB, first INTEGER
     ) STRICT""",
     # What is known of jobs beside what dibs_jobs has room for, and all that is known of those that are told no more:
     # `gone` numbers these.
@@ -87,6 +87,7 @@ _PUT_BESIDE = "INSERT OR REPLACE INTO dibs_index_beside (id, gone, data) VALUES 
 _DELETE_BESIDE = "DELETE FROM dibs_index_beside WHERE id = ?"
 _PUT_NOTES = "INSERT OR REPLACE INTO dibs_notes (job, progress, log) VALUES (?, ?, ?)"
 _DELETE_NOTES = "DELETE FROM dibs_notes WHERE job = ?"
+_ADVANCE = "UPDATE dibs_index SET next = ?, digest = ?, first = ifnull(first, ?)"
 # Served by dibs_runs_of.
 _DELETE_RUNS = "DELETE FROM dibs_runs WHERE job = ? AND ifnull(ended, 0) < ?"
 _DELETE_RUN = "DELETE FROM dibs_runs WHERE job = ? AND attempt = ? AND started = ? AND worker = ?"
@@ -161,7 +162,7 @@ class Index:
             for statement in (*_TABLES, *merges.TABLES):
                 self._connection.execute(statement)
             self._connection.execute(
-                "INSERT INTO dibs_index VALUES (?, ?, 0, NULL)", (indexfile.VERSION, self._stream)
+                "INSERT INTO dibs_index VALUES (?, ?, 0, NULL, NULL)", (indexfile.VERSION, self._stream)
             )
         self._prepare()
 
@@ -173,12 +174,12 @@ class Index:
             sqlite3.Error: it can't be written.
         """
         said = [entry for _, body in batch for entry in entries.decode(body)]
-        offset, body = batch[-1]
+        offsets, digest = range(batch[0][0], batch[-1][0] + 1), digest_of(batch[-1][1])
         try:
-            self._write(said, offset + 1, digest_of(body))
+            self._write(said, offsets, digest)
         except OverflowError:  # anybody may have written it
             self._prepare()
-            self._write([entry for entry in said if _is_sound(entry)], offset + 1, digest_of(body))
+            self._write([entry for entry in said if _is_sound(entry)], offsets, digest)
 
     def prune(self) -> None:
         """Forget some of what was over for longer than it is to be kept, if there is any."""
@@ -228,7 +229,7 @@ class Index:
             raise
         self._connection.execute("COMMIT")
 
-    def _write(self, said: Sequence[Entry], following: int, digest: bytes) -> None:
+    def _write(self, said: Sequence[Entry], offsets: range, digest: bytes) -> None:
         now = now_ms()
         with self._transaction():
             place = self._connection.execute("SELECT next FROM dibs_index").fetchone()
@@ -240,8 +241,8 @@ class Index:
             self._unpruned += len(said)
             if self._unpruned >= _PRUNED_EVERY:
                 self._prune(now)
-            self._connection.execute("UPDATE dibs_index SET next = ?, digest = ?", (following, digest))
-        self.next, self.digest = following, digest
+            self._connection.execute(_ADVANCE, (offsets.stop, digest, offsets.start))
+        self.next, self.digest = offsets.stop, digest
 
     def _is_in_place(self) -> bool:
         try:
@@ -416,10 +417,10 @@ class Index:
 
     def _prune(self, now: int) -> None:
         """Forget some of what was over for longer than it is to be kept."""
-        self._unpruned = 0
-        ids = [job_id for (job_id,) in self._connection.execute(_OVER, (now, _PRUNED))]
-        if ids:
-            self._store(self._load(ids).values(), now)
+        most, self._unpruned = max(_PRUNED, self._unpruned), 0  # fewer than were added would let the index grow
+        ids = [job_id for (job_id,) in self._connection.execute(_OVER, (now, most))]
+        for start in range(0, len(ids), _CHUNK):
+            self._store(self._load(ids[start : start + _CHUNK]).values(), now)
         merges.forget(self._connection, self._gone - _MOST_GONE)
         self._connection.execute(_FORGET_GONE, (self._gone - _MOST_GONE,))
 

@@ -60,6 +60,12 @@ _GONE = "SELECT id FROM dibs_index_beside WHERE gone IS NOT NULL AND id IN (SELE
 # Served by dibs_delayed.
 _GATED = "SELECT count(*) FROM dibs_jobs WHERE state = 1 AND queue = ? AND due BETWEEN ? AND ?"
 
+# The starts of workers that follow a known one. Reads the whole table, which is small.
+_KNOWN_CHANGES = """
+SELECT started FROM dibs_releases AS later WHERE (SELECT first FROM dibs_index) = 0
+OR EXISTS (SELECT 1 FROM dibs_releases WHERE queue = later.queue AND started < later.started)
+"""
+
 _T = TypeVar("_T")
 
 
@@ -279,7 +285,7 @@ class RabbitLedger:
     def releases(self) -> list[Release]:
         """Return the changes of the release. See `Ledger.releases`."""
         self.refresh()
-        return self._follower().ask(releases.read)
+        return self._follower().ask(_releases)
 
     def runs(self, since: int, *, limit: int) -> PastRuns:
         """Return the runs that ended since then, the latest end first. See `Ledger.runs`."""
@@ -424,6 +430,12 @@ def _ready_since(connection: sqlite3.Connection, queues: Collection[str], runnin
         if waiting := [since for job_id, since in times.items() if job_id not in running]:
             oldest[queue] = min(waiting)
     return oldest
+
+
+def _releases(connection: sqlite3.Connection) -> list[Release]:
+    """If the ledger's beginning is deleted, a queue's first known worker may only have restarted an older release."""
+    known = {started for (started,) in _frozen(connection).execute(_KNOWN_CHANGES)}
+    return [release for release in releases.read(connection) if release.at in known]
 
 
 def _page(connection: sqlite3.Connection, selection: JobSelection, limit: int, after: str | None) -> Page:
