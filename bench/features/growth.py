@@ -1,6 +1,6 @@
 """Whether the owner's memory and the ledger's index level off on RabbitMQ: `python -m bench.features.growth`.
 
-A million short jobs run, each with a new unique key and a new key of a limit. Every tenth call is repeated, and merged.
+A million short jobs run, each with a new unique key and a new key of a limit. Every tenth call is repeated.
 This process reads the ledger after each batch. It measures bytes, not time.
 """
 

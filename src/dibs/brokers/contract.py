@@ -37,6 +37,7 @@ from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cause, DeadLetter, Outcome
 
 if TYPE_CHECKING:
+    from dibs.brokers.faults import Faults
     from dibs.brokers.flows.contract import Flows
     from dibs.brokers.gate import Gate
     from dibs.brokers.schedules import Scheduler, ScheduleStore
@@ -379,7 +380,7 @@ class Broker(Protocol):
         ...
 
     def check_storage(self) -> None:
-        """Raise a `BrokerError` if new jobs cannot be stored now. Stores no job, and waits a few seconds at most.
+        """Raise a `BrokerError` if new jobs cannot be stored now. Leaves no job behind, and waits a few seconds.
 
         Held by `tests/cli/test_storage_check.py`.
         """
@@ -406,6 +407,11 @@ class Broker(Protocol):
 
 class Consumer(Protocol):
     """Receives deliveries from a set of queues. Only its owner uses it: one thread of one process."""
+
+    @property
+    def faults(self) -> Faults:
+        """The errors that keep this consumer from working. It adds those of its threads, and the owner its own."""
+        ...
 
     def declare_limits(self, limits: Mapping[str, Declared]) -> None:
         """Declare the app's limits for as long as this consumer lives. See `dibs.brokers.gate`.

@@ -52,6 +52,8 @@ findings on every broker:
   schedule-failing    a schedule keeps skipping, its jobs fail or cannot run,
                       or its rule is invalid
   worker-incomplete   a worker's schedules or gate cannot start
+  worker-failing      a worker has met storage errors for 15 seconds
+  cannot-store        a trial job was refused (SQLite and PostgreSQL)
   limit-set-by-hand   dibs limits set overrides the number or rate in the code
   flows-stalled       jobs cannot start because a job of their flow is dead
   workers-too-old     workers lack schedules, unique jobs, limits, rates,
@@ -88,6 +90,7 @@ findings on PostgreSQL:
   newer-schema        a newer version of dibs has changed the schema
   older-schema        the schema lacks parts that this version of dibs needs
   missing-rights      the role lacks a right on the schema or its tables
+  row-security        row-level security applies to the role on dibs' tables
   read-only           the server is a standby, or its transactions are read-only
   pooler              the URL leads to a connection pooler, such as PgBouncer
   old-snapshot        a transaction, standby or replication slot has blocked

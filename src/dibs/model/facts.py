@@ -188,6 +188,8 @@ class PostgresFacts(msgspec.Struct, frozen=True, kw_only=True):
     may_install: bool
     #: The rights that the role lacks, as in "INSERT on dibs_calls".
     denials: list[str] = []
+    #: The tables whose row-level security applies to the role.
+    row_security: list[str] = []
     is_pooled: bool
     is_read_only: bool
     #: The settings among `fsync` and `autovacuum` that are off.
