@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import force_setattr
 
 from dibs.brokers.contract import Broker, Queue
+from dibs.client import logins
 from dibs.client.connection import LazyBroker
 from dibs.client.gating import Gating, require_ledger
 from dibs.client.queues import Queues, QueueType
@@ -71,6 +72,8 @@ class Dibs:
 
     Args:
         url: the broker. Default: `$DIBS_URL`, or else `sqlite:///dibs.db` in the working directory.
+        password: returns the password for each new connection to a server, such as a token that expires. Any
+            thread may call it. It replaces the password in the URL.
         namespace: a prefix for every name in the broker, so that several apps can share it.
         handover_timeout: the longest time, in seconds, that an enqueue waits for the broker.
         declare: False creates no queues, for RabbitMQ users without the permission.
@@ -93,6 +96,7 @@ class Dibs:
         self,
         url: str | None = None,
         *,
+        password: Callable[[], str] | None = None,
         namespace: str = "",
         handover_timeout: float = 30.0,
         declare: bool = True,
@@ -108,7 +112,11 @@ class Dibs:
         )
         self.may_declare = declare
         self._connection = LazyBroker(
-            url, namespace=self.namespace, handover_timeout=handover_timeout, may_declare=declare
+            url,
+            namespace=self.namespace,
+            handover_timeout=handover_timeout,
+            may_declare=declare,
+            locator=self._locator(url, password),
         )
         self._tasks: dict[str, AnyTask] = {}
         #: The tasks that no worker can import, until their first job has had its warning.
@@ -134,6 +142,10 @@ class Dibs:
             self._queues.add_tasks(options.queue)
         if is_new:
             APPS.add(self)
+
+    def _locator(self, url: str | None, password: Callable[[], str] | None) -> logins.Locator:
+        """`dibs.django` replaces this, so that the database backend supplies the login."""
+        return logins.locator(url, password)
 
     # Registering
 

@@ -287,7 +287,7 @@ def test_queues_are_counted_though_the_broker_was_away_when_they_were_asked_for_
     ]
     monkeypatch.setattr(health, "connect", lambda *_, **__: broker)
     monkeypatch.setattr(health, "_FRESH", 0.0)
-    depths = health.QueueCounts(Ready("amqp://h/", "", may_declare=True, queues=[], tasks=[]), ("a",))
+    depths = health.QueueCounts("amqp://h/", Ready("amqp://h/", "", may_declare=True, queues=[], tasks=[]), ("a",))
 
     assert depths.ask() == []
     assert [info.name for info in depths.ask()] == ["a"]

@@ -50,7 +50,7 @@ def test_errors_in_the_web_process_name_the_setting_and_manage_py(project):
     """)
 
     assert "python manage.py dibs queues" in found
-    assert "option of TASKS" in found
+    assert "TASKS['default']['OPTIONS']['url']" in found
 
 
 def test_the_app_of_a_project_becomes_its_backend():

@@ -200,7 +200,7 @@ def _examine(options: argparse.Namespace) -> DoctorSnapshot:
     app = load_app(options.app) if options.app else Dibs()
     require_shared(options.url or app.url)
     broker = connect(
-        options.url or app.url,
+        app._connection.locate(options.url),  # noqa: SLF001 -- not part of the public interface
         namespace=app.namespace,
         handover_timeout=_TIMEOUT,
         may_declare=False,

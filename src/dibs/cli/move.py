@@ -161,7 +161,7 @@ def _open(options: argparse.Namespace) -> Iterator[tuple[Broker, Broker, list[Qu
             stack.enter_context(
                 closing(
                     connect(
-                        url,
+                        url if app is None else app._connection.locate(url),  # noqa: SLF001
                         namespace=namespace,
                         handover_timeout=_TIMEOUT,
                         may_create=may_create,

@@ -8,6 +8,7 @@ import threading
 from dibs.brokers import connect, read
 from dibs.brokers.contract import Broker
 from dibs.brokers.schemes import SCHEMES, Scheme
+from dibs.client.logins import Locator
 from dibs.errors import StoreUnusable
 from dibs.model.amounts import ABOVE_ZERO, FINITE, check_seconds
 from dibs.model.url import Address, of_file
@@ -37,16 +38,20 @@ class LazyBroker:
     Args:
         url: the broker; else `$DIBS_URL`, else `sqlite:///dibs.db` in the working directory. See `create_default`.
         namespace, handover_timeout, may_declare: see `dibs.brokers.connect`.
+        locator: adds the app's login to an address.
 
     Raises:
         BadURL: the URL can't be read.
         BadOption: the timeout is invalid.
     """
 
-    def __init__(self, url: str | None, *, namespace: str, handover_timeout: float, may_declare: bool) -> None:
+    def __init__(
+        self, url: str | None, *, namespace: str, handover_timeout: float, may_declare: bool, locator: Locator
+    ) -> None:
         seconds = check_seconds(
             "handover_timeout", handover_timeout, ABOVE_ZERO, FINITE, "above 0 seconds and finite"
         )
+        self.locator = locator
         self._given_url = url
         self._namespace = namespace
         self._handover_timeout = min(seconds, _LONGEST_HANDOVER)
@@ -79,6 +84,10 @@ class LazyBroker:
     def address(self) -> Address:
         """The parts of the URL, with absolute paths."""
         return self._used_address or self._address or read(self.url)
+
+    def locate(self, url: str | None = None) -> Address:
+        """Return the address of this broker, or of another URL, with the login that the app supplies for it."""
+        return self.locator(url, read(url)) if url else self.locator(self.url, self.address)
 
     @property
     def scheme(self) -> Scheme:
@@ -161,7 +170,7 @@ class LazyBroker:
         self._used_address = self._address or read(self._used_url)
         self._may_lack_default = not is_named and self._may_create is None
         return connect(
-            self._used_address,
+            self.locator(self._used_url, self._used_address),
             namespace=self._namespace,
             handover_timeout=self._handover_timeout,
             may_declare=self._may_declare,

@@ -12,10 +12,12 @@ from urllib.parse import quote
 from weakref import WeakValueDictionary
 
 from django.core.exceptions import ImproperlyConfigured
-from msgspec.structs import force_setattr
+from django.db import connections
+from msgspec.structs import force_setattr, replace
 
 from dibs import BrokerError, Dibs, Job, Prepared, Task
 from dibs.brokers.url import scheme_of
+from dibs.client.logins import Locator, guarded
 from dibs.django.config import (
     MEMORY,
     Config,
@@ -26,11 +28,13 @@ from dibs.django.config import (
     settings_module,
 )
 from dibs.django.connections import ConnectionScope, close_before_drop
+from dibs.django.databases import login_of, url_of
 from dibs.django.discovery import import_by_name, repeat_failure
 from dibs.django.options import options_of
 from dibs.django.transactions import AtomicBlocks
 from dibs.job import check_calls
 from dibs.model.names import family_of
+from dibs.model.url import Address
 
 log = logging.getLogger("dibs.producer")
 
@@ -74,6 +78,22 @@ class DjangoApp(Dibs):
         self._real_url = config.url
         super().__init__(config.url, find_task=self.find, **config.arguments)
         self.add_queues(config.queues)
+
+    def _locator(self, url: str | None, password: Callable[[], str] | None) -> Locator:  # noqa: ARG002
+        return self._locate
+
+    def _locate(self, url: str, address: Address) -> Address:
+        """Let the database backend supply the login for its own database, also for `database_url()` in tests."""
+        config = self.config
+        if url == config.url:
+            address = replace(address, setting=config.url_setting)
+        database = config.database
+        if database is None or not config.is_shared or not address.default_port:
+            return address
+        if url != config.url and url != url_of(database, connections[database].settings_dict):
+            return address
+        login = guarded(lambda: login_of(database), f"The backend of DATABASES[{database!r}]")
+        return replace(address, login=login)
 
     def reconfigure(self) -> None:
         """Apply a changed URL, queues and transaction options. Tasks and hooks stay registered."""

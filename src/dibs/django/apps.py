@@ -12,6 +12,7 @@ from django.db.models.signals import post_migrate
 from dibs import DibsError
 from dibs.django.checks import check_project, check_schedules
 from dibs.django.config import HAS_BACKPORT, entries, is_dibs, read_config
+from dibs.django.database_checks import check_databases
 from dibs.django.discovery import discover
 from dibs.django.redaction import protect_error_reports
 from dibs.django.registry import all_apps, app_for
@@ -36,6 +37,7 @@ class DibsConfig(AppConfig):
         """Register the checks and the tasks."""
         checks.register(check_project, "dibs")
         checks.register(check_schedules, "dibs_schedules")  # slower, so most of `manage.py dibs` skips it
+        checks.register(check_databases, checks.Tags.database)
         post_migrate.connect(_create_tables, sender=self)
         protect_error_reports()
         app_for("default")

@@ -16,9 +16,10 @@ from django.conf import settings
 from django.utils.module_loading import import_string
 
 from dibs import BadOption, Dibs, TaskOptions, UsageError
-from dibs.brokers.url import relative_to
+from dibs.brokers.url import relative_to, scheme_of
 from dibs.django.databases import url_of
 from dibs.model.names import is_family
+from dibs.text.spelling import did_you_mean
 
 #: False before Django 6.
 HAS_TASKS = find_spec("django.tasks") is not None
@@ -27,7 +28,9 @@ HAS_BACKPORT = not HAS_TASKS and find_spec("django_tasks") is not None
 MEMORY = "memory://"
 
 _APP_OPTIONS = {"namespace": str, "handover_timeout": float, "declare": bool, "unknown_task_limit": float}
-_TYPES = {**_APP_OPTIONS, "url": str, "database": str}
+#: With `database`, these stand for the options of a PostgreSQL URL.
+_URL_OPTIONS = {"schema": str, "notify": bool, "pooler": bool}
+_TYPES = {**_APP_OPTIONS, **_URL_OPTIONS, "url": str, "database": str}
 _TASK_OPTIONS = TaskOptions.__optional_keys__ - {"queue", "priority"}
 _OPTIONS = {*_TYPES, *_TASK_OPTIONS, "on_commit"}
 
@@ -79,19 +82,21 @@ def _read(alias: str, queues: frozenset[str], options: Mapping[str, Any]) -> Con
     is_shared = bool(options.get("database"))
     if is_shared and (options.get("url") or options.get("on_commit")):
         raise BadOption("'database' stores jobs in Django's own transaction. Remove 'url' and 'on_commit'.")
-    url = _shared_url(options["database"]) if is_shared else _own_url(options.get("url"))
+    if not is_shared and (misplaced := _URL_OPTIONS.keys() & options.keys()):
+        raise BadOption(f"The option {min(misplaced)!r} needs 'database'. Otherwise make it an option of the URL.")
+    url = _shared_url(options) if is_shared else _own_url(options.get("url"))
     trial = Dibs(url, **arguments)  # checks the values, and connects to nothing
     for queue in queues:
         trial.queue(queue)
-    setting = _url_setting(alias, options)
+    setting = _url_setting(alias, options, url)
     return Config(
         url=url, url_setting=setting, arguments=arguments, queues=queues, database=database, is_shared=is_shared
     )
 
 
-def _url_setting(alias: str, options: Mapping[str, Any]) -> str:
+def _url_setting(alias: str, options: Mapping[str, Any], url: str) -> str:
     if database := options.get("database"):
-        return f"DATABASES[{database!r}]['NAME']"
+        return f"DATABASES[{database!r}]" + "['NAME']" * scheme_of(url).is_file
     if not options.get("url", "").strip() and os.environ.get("DIBS_URL", "").strip():
         return "DIBS_URL"
     return f"TASKS[{alias!r}]['OPTIONS']['url']"
@@ -108,7 +113,8 @@ def _read_options(options: object) -> dict[str, Any]:
         raise BadOption("OPTIONS must be a dict.")
     for name, value in options.items():
         if name not in _OPTIONS:
-            raise BadOption(f"Unknown option {name!r}. The options are: {', '.join(sorted(_OPTIONS))}.")
+            hint = did_you_mean(str(name), _OPTIONS) or f" The options are: {', '.join(sorted(_OPTIONS))}."
+            raise BadOption(f"Unknown option {name!r}.{hint}")
         kind = _TYPES.get(name, object)
         if value is not None and not isinstance(value, (int, float) if kind is float else kind):
             raise BadOption(f"The option {name!r} must be a {kind.__name__}, not {type(value).__name__}.")
@@ -121,8 +127,12 @@ def _own_url(given: str | None) -> str:
     return relative_to(url, bytes(folder))
 
 
-def _shared_url(alias: str) -> str:
-    return MEMORY if is_test_run() else url_of(alias, settings.DATABASES[alias])
+def _shared_url(options: Mapping[str, Any]) -> str:
+    if is_test_run():
+        return MEMORY
+    own = {name: options[name] for name in _URL_OPTIONS if name in options}
+    written = {name: {True: "on", False: "off"}.get(value, value) for name, value in own.items()}
+    return url_of(options["database"], settings.DATABASES[options["database"]], written)
 
 
 def main_queue(queues: frozenset[str]) -> str:

@@ -1,31 +1,36 @@
-"""An entry of `DATABASES` as the URL of a broker in the same database."""
+"""An entry of `DATABASES` as the URL and the login of a broker in the same database."""
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from dibs import BadOption
+from django.db import connections
+from django.db.utils import load_backend
 
-#: The `OPTIONS` that are for Django or its driver. The others are libpq's.
-_NOT_FOR_LIBPQ = {
-    *("assume_role", "isolation_level", "pool", "server_side_binding"),
-    *("autocommit", "context", "cursor_factory", "connection_factory", "prepare_threshold", "row_factory"),
-    *("client_encoding", "MAX_CONNS", "REUSE_CONNS"),
-}
+from dibs import BadOption
+from dibs.brokers.postgres_options import LIBPQ
+
+#: The `OPTIONS` that concern dibs' connections. The others are for Django, its backend or its driver.
+_FOR_LIBPQ = LIBPQ - {"client_encoding"}
 #: The settings that have a place before the URL's query, by their names in libpq.
 _SETTINGS = {"dbname": "NAME", "user": "USER", "password": "PASSWORD", "host": "HOST", "port": "PORT"}
 
 
-def url_of(alias: str, database: Mapping[str, Any]) -> str:
-    """Return the URL for an entry of `DATABASES`, or raise `BadOption` if dibs cannot store jobs there."""
-    engine = database.get("ENGINE", "")
-    if re.search("postgres|postgis|psql", engine):
-        return _postgres_url(database)
-    if not re.search("sqlite|spatialite", engine):
+def url_of(alias: str, database: Mapping[str, Any], own: Mapping[str, str] | None = None) -> str:
+    """Return the URL for an entry of `DATABASES`, or raise `BadOption` if dibs cannot store jobs there.
+
+    Args:
+        own: dibs' own options for a PostgreSQL URL.
+    """
+    vendor = _vendor_of(database.get("ENGINE", ""))
+    if re.search("postgres|postgis|psql", vendor):
+        return _postgres_url(database, own or {})
+    if not re.search("sqlite|spatialite", vendor):
         raise BadOption(
             f"'database' needs SQLite or PostgreSQL, which DATABASES[{alias!r}] does not use. Use 'on_commit': True."
         )
@@ -35,12 +40,33 @@ def url_of(alias: str, database: Mapping[str, Any]) -> str:
     return f"sqlite:///{quote(bytes(path))}?share=1"
 
 
-def _postgres_url(database: Mapping[str, Any]) -> str:
+def login_of(alias: str) -> dict[str, str]:
+    """Return the parameters with which Django would connect now. See `Address.login`."""
+    connection = connections[alias]
+    login = {"options": os.environ.get("PGOPTIONS", "")}  # replaces the URL's role, which a pooler would refuse
+    login |= _for_libpq(connection.get_connection_params())
+    if role := connection.settings_dict["OPTIONS"].get("assume_role"):
+        login["role"] = role
+    return login
+
+
+def _vendor_of(engine: str) -> str:
+    """Return the backend's vendor, or its name if it cannot be loaded. Django itself reports that."""
+    try:
+        return str(load_backend(engine).DatabaseWrapper.vendor)
+    except Exception:  # noqa: BLE001 -- a backend may import anything
+        return engine
+
+
+def _for_libpq(parameters: Mapping[str, Any]) -> dict[str, str]:
+    return {name: str(value) for name, value in parameters.items() if name in _FOR_LIBPQ and value is not None}
+
+
+def _postgres_url(database: Mapping[str, Any], own: Mapping[str, str]) -> str:
     given = database.get("OPTIONS") or {}
-    options = {name: str(value) for name, value in given.items() if name not in _NOT_FOR_LIBPQ and value is not None}
-    if role := given.get(
-        "assume_role"
-    ):  # otherwise the login would own dibs' tables, and the role could not use them
+    options = {**_for_libpq(given), **own}
+    # Otherwise the login would own dibs' tables, and the role could not use them.
+    if role := given.get("assume_role"):
         setting = "-c role=" + re.sub(r"([\\\s])", r"\\\1", role)
         options["options"] = f"{options.get('options', '')} {setting}".lstrip()
     parts = {name: options.pop(name, "") for name in _SETTINGS}

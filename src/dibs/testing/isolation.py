@@ -46,7 +46,13 @@ def _connect(app: Dibs, connection: LazyBroker) -> None:
 
 class _SandboxConnection(LazyBroker):
     def __init__(self, app: Dibs, worker: InlineWorker) -> None:
-        super().__init__("memory://", namespace=app.namespace, handover_timeout=1, may_declare=True)
+        super().__init__(
+            "memory://",
+            namespace=app.namespace,
+            handover_timeout=1,
+            may_declare=True,
+            locator=lambda _, address: address,
+        )
         self.outer = app._connection
         self._app = app
         self._worker = worker

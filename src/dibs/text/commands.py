@@ -48,7 +48,9 @@ def command(name: str, /, *arguments: object, **options: object) -> str:
 def url_setting() -> str:
     """Return the name of the variable or setting in which the user names the broker."""
     django = _django(None)
-    return "DIBS_URL" if django is None else str(django["setting"])
+    if django is None:
+        return "DIBS_URL"
+    return str(django.get("setting") or sys.modules["dibs.django.config"].read_config("default").url_setting)
 
 
 def _django(app: object) -> Mapping[str, Any] | None:
@@ -67,7 +69,6 @@ def _django(app: object) -> Mapping[str, Any] | None:
     return {
         "program": ["python", "manage.py"],
         "options": {"backend": None if alias == "default" else alias},
-        "setting": "the 'url' option of TASKS",
     }
 
 

@@ -85,6 +85,8 @@ class Ready(msgspec.Struct, frozen=True, tag=4, array_like=True):
     catalog: bytes = b""
     #: Whether the app has a handler for the logger `dibs.outcomes`.
     logs_outcomes: bool = False
+    #: See `Address.setting`.
+    setting: str = ""
 
 
 class StartFailed(msgspec.Struct, frozen=True, tag=5, array_like=True):
@@ -182,6 +184,26 @@ class Stacks(msgspec.Struct, frozen=True, tag=45, array_like=True):
     stacks: dict[int, list[StackFrame]]
 
 
+class LoginSocket(msgspec.Struct, frozen=True, tag=50, array_like=True):
+    """From an executor, before `Ready`: its app supplies the broker's login, on the socket that comes with this."""
+
+    #: See `send_socket`.
+    shared: bytes
+
+
+class LoginBegun(msgspec.Struct, frozen=True, tag=51, array_like=True):
+    """From an executor, on that socket: the next frame answers this request."""
+
+    number: int
+
+
+class LoginAnswer(msgspec.Struct, frozen=True, tag=52, array_like=True):
+    """From an executor, on that socket: the result of `Address.login`."""
+
+    login: dict[str, str]
+    error: str = ""
+
+
 Frame = (
     Setup
     | Start
@@ -202,6 +224,9 @@ Frame = (
     | LogOutcome
     | OutcomeLogged
     | Stacks
+    | LoginSocket
+    | LoginBegun
+    | LoginAnswer
 )
 
 

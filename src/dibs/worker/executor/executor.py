@@ -24,6 +24,7 @@ from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.isolation import Isolation
 from dibs.worker.executor.joblog import listen, name_isolated_loggers
 from dibs.worker.executor.leftovers import Leftovers
+from dibs.worker.executor.logins import serve_logins
 from dibs.worker.executor.notes import ProgressSender
 from dibs.worker.executor.watch import FunctionWatch, Interrupter
 from dibs.worker.frames import Ready, Setup, Start, StartFailed, TimerStarted
@@ -87,6 +88,9 @@ class Executor:
         name_isolated_loggers()
         for warning in app._hooks.check_integrations():  # noqa: SLF001
             self.line.warn(warning)
+        address = app._connection.locate()  # noqa: SLF001
+        if address.login is not None:
+            serve_logins(self.line, address.login)
         self.line.send(
             Ready(
                 url=absolute_url(app),
@@ -99,6 +103,7 @@ class Executor:
                 schedules=self._schedules,
                 catalog=self._catalog,
                 logs_outcomes=logs_outcomes,
+                setting=address.setting,
                 gating=app._gating,  # noqa: SLF001
             )
         )

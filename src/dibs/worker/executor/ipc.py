@@ -23,6 +23,7 @@ from dibs.system.identity import parent_pid
 from dibs.system.parent import receive_descriptors
 from dibs.system.permits import close, keep_private, poll_with_permits, take
 from dibs.system.polling import poll_for
+from dibs.system.sockets import send_socket
 from dibs.text.logformat import one_line
 from dibs.worker.executor.memory_limit import MemoryLimit
 from dibs.worker.executor.outcome_writer import OutcomeWriter
@@ -32,6 +33,7 @@ from dibs.worker.frames import (
     Frame,
     FrameReader,
     Keep,
+    LoginSocket,
     LogOutcome,
     Lost,
     OverMemory,
@@ -207,6 +209,11 @@ class SupervisorLine:
                 self._socket.sendall(pack(frames))
         except ConnectionError:
             os._exit(0)
+
+    def send_login_socket(self, end: socket.socket) -> None:
+        """Send the socket on which the supervisor asks for the broker's login."""
+        with self._sending:
+            send_socket(self._socket, end, parent_pid(), lambda shared: pack([LoginSocket(shared)]))
 
     def warn(self, text: str, *values: str) -> None:
         """Send a warning to the worker's log, unless this is a forked child."""

@@ -15,6 +15,7 @@ from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.deaths import DeathHandler, with_follow_ups
 from dibs.model.message import Delivery, now_ms
+from dibs.model.url import Address
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn, Run
 from dibs.process.readable import is_readable
 from dibs.schedules.members import Member
@@ -70,9 +71,9 @@ class BrokerClient:
         self.scheduling = Scheduling()
         self.outcome_log = OutcomeSender()
 
-    def connect(self, ready: Ready, options: WorkerOptions) -> None:
+    def connect(self, address: Address, ready: Ready, options: WorkerOptions) -> None:
         """Connect to the app's broker. Raises the same errors as `consume`."""
-        self._broker, self._consumer, self.queues = consume(ready, options)
+        self._broker, self._consumer, self.queues = consume(address, ready, options)
         self.tasks = tuple(ready.tasks)
         self._on_dead = ready.on_dead
         self.outcome_log.is_wanted = ready.logs_outcomes

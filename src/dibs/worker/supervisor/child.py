@@ -17,8 +17,9 @@ from dibs.outcome import Outcome, Run
 from dibs.system import inspection, permits
 from dibs.system.children import OUTLIVING_OPTION, ProcessGroup, allow_descriptors
 from dibs.system.forking import adopt
+from dibs.system.parent import receive_descriptors
 from dibs.system.processes import find_group, resident_bytes
-from dibs.system.sockets import connected_pair
+from dibs.system.sockets import connected_pair, open_sent
 from dibs.text.logformat import one_line
 from dibs.worker.frames import (
     CancelRuns,
@@ -33,6 +34,7 @@ from dibs.worker.frames import (
     append,
     pack,
 )
+from dibs.worker.supervisor.logins import LoginLine
 from dibs.worker.supervisor.prefetch import PrefetchWindow
 
 log = logging.getLogger("dibs.worker")
@@ -43,8 +45,8 @@ _AHEAD_BYTES = 8 * 1024 * 1024
 _READ_BYTES = 64 * 1024
 #: Seconds between two signals to an executor that must read its cancel requests.
 _WAKE_INTERVAL = 1.0
-#: The supervisor's descriptors for one executor: a socket, and the pipes of permits, dumps and its `ProcessGroup`.
-_DESCRIPTORS_PER_EXECUTOR = 6
+#: The supervisor's descriptors for one executor: two sockets, and the pipes of permits, dumps and its `ProcessGroup`.
+_DESCRIPTORS_PER_EXECUTOR = 7
 #: Descriptors for the broker, probes and executors that are being replaced.
 _SPARE_DESCRIPTORS = 256
 #: Exit statuses from here on are the codes of crashes on Windows, which are known in hexadecimal.
@@ -152,6 +154,9 @@ class Child:
         self.verdicts: dict[int, Outcome] | None = None
         #: The stacks of the runs that ignore their time limit. Empty while a stack is unknown.
         self.stacks: dict[int, list[StackFrame]] = {}
+        #: Set before it is ready, if its app supplies the broker's login.
+        self.login_line: LoginLine | None = None
+        self._received: list[int] = []
         self._dumps: int | None = None
         if inspection.CAN_DUMP and not is_template:
             self._send_dump_pipe()
@@ -186,6 +191,10 @@ class Child:
     def mark_ready(self) -> None:
         """Record that it has imported the app and run its start hooks."""
         self.is_ready = True
+
+    def accept_login_socket(self, shared: bytes) -> None:
+        """Open the socket that came with a `LoginSocket`."""
+        self.login_line = LoginLine(open_sent(shared, self._received))
 
     def mark_refused(self) -> None:
         """Record that it could not import the app."""
@@ -404,7 +413,11 @@ class Child:
         frames: list[Frame] = []
         while not self.is_silent:
             try:
-                data = self._socket.recv(_READ_BYTES)
+                if self.is_ready:
+                    data = self._socket.recv(_READ_BYTES)
+                else:
+                    data, descriptors = receive_descriptors(self._socket, _READ_BYTES, 1)
+                    self._received += descriptors
             except BlockingIOError:
                 break
             except ConnectionError:
@@ -454,6 +467,8 @@ class Child:
         """Close the socket and the pipes, which kills any process that is left in the group."""
         self._channels.close()
         self._group.close()
+        if self.login_line is not None:
+            self.login_line.close()
         if self._dumps is not None:
             os.close(self._dumps)
 

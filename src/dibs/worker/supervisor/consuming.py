@@ -9,6 +9,7 @@ from dibs.brokers import connect
 from dibs.brokers.contract import Broker, Consumer, Queue
 from dibs.errors import BadName, BadURL, BrokerError, UnknownQueue
 from dibs.model.names import check_queue_name, family_of, is_family
+from dibs.model.url import Address
 from dibs.worker.frames import Ready
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.prefetch import MOST
@@ -16,7 +17,7 @@ from dibs.worker.supervisor.prefetch import MOST
 log = logging.getLogger("dibs.worker")
 
 
-def consume(ready: Ready, options: WorkerOptions) -> tuple[Broker, Consumer, tuple[str, ...]]:
+def consume(address: Address, ready: Ready, options: WorkerOptions) -> tuple[Broker, Consumer, tuple[str, ...]]:
     """Connect to the app's broker and start consuming. Return the broker, the consumer and the queues.
 
     Raises:
@@ -29,7 +30,7 @@ def consume(ready: Ready, options: WorkerOptions) -> tuple[Broker, Consumer, tup
     chosen = tuple(dict.fromkeys(name if name in names else name.strip() for name in options.queues))
     members = _find_members([name for name in chosen if name not in names], declared)
     undeclared = set(chosen).difference(names, (member.name for member in members))
-    if unknown := sorted(undeclared - _find_stranded(ready, undeclared)):
+    if unknown := sorted(undeclared - _find_stranded(address, ready, undeclared)):
         raise UnknownQueue(
             f"The app has no queue {unknown[0]!r}; it has: {', '.join(sorted(declared)) or 'none'}. "
             f"Declare it in the app with app.queue({unknown[0]!r})."
@@ -43,7 +44,7 @@ def consume(ready: Ready, options: WorkerOptions) -> tuple[Broker, Consumer, tup
             f"{options.app} has no task, no consumer and no queue: there is nothing to work on. Import the modules "
             "that define its tasks in the module of the app."
         )
-    broker = connect(ready.url, namespace=ready.namespace, may_declare=ready.may_declare)
+    broker = connect(address, namespace=ready.namespace, may_declare=ready.may_declare)
     if not broker.capabilities.is_shared:
         raise BadURL(
             f"{broker.location} can't be reached from other processes, so a worker would wait forever. "
@@ -76,12 +77,10 @@ def _find_members(names: list[str], declared: dict[str, Queue]) -> list[Queue]:
         raise UnknownQueue(str(error)) from None
 
 
-def _find_stranded(ready: Ready, names: set[str]) -> set[str]:
+def _find_stranded(address: Address, ready: Ready, names: set[str]) -> set[str]:
     """Return the undeclared queues in `names` in which jobs of the app's tasks wait, as after a task has moved."""
     if names:
-        broker = connect(
-            ready.url, namespace=ready.namespace, handover_timeout=5, may_declare=False, may_create=False
-        )
+        broker = connect(address, namespace=ready.namespace, handover_timeout=5, may_declare=False, may_create=False)
         with closing(broker), suppress(BrokerError):  # the name is then refused as unknown
             if any(queue.name in names for queue in broker.queues(names)):  # a typo must not wait for the ledger
                 return {queue for queue, task in broker.ledger.backlog().counts if task in ready.tasks} & names

@@ -20,6 +20,7 @@ from dibs.metrics.limits import of_limits
 from dibs.metrics.schedules import measure_schedules
 from dibs.metrics.tally import OutcomeCounters
 from dibs.model.message import now_ms
+from dibs.model.url import Address
 from dibs.process.cache import Cached
 from dibs.worker.frames import Ready
 from dibs.worker.supervisor.broker_client import BrokerClient
@@ -50,9 +51,9 @@ class Health:
         #: Whether an executor has imported the app and accepts jobs.
         self.has_executor = False
 
-    def know(self, ready: Ready) -> None:
+    def know(self, address: Address, ready: Ready) -> None:
         """Set up the queue counts and the outcome counters for the app that has just connected."""
-        self._depths = QueueCounts(ready, self._client.queues)
+        self._depths = QueueCounts(address, ready, self._client.queues)
         self._client.tally = OutcomeCounters(ready.tasks)
 
     def turn(self) -> None:
@@ -151,7 +152,8 @@ class StorageCheck:
 class QueueCounts:
     """The broker's counts for a worker's queues. Uses a separate connection, because the worker's own is busy."""
 
-    def __init__(self, ready: Ready, queues: tuple[str, ...]) -> None:
+    def __init__(self, address: Address, ready: Ready, queues: tuple[str, ...]) -> None:
+        self._address = address
         self._ready = ready
         self._queues = queues
         self._lock = threading.Lock()
@@ -198,7 +200,7 @@ class QueueCounts:
         try:
             if self._broker is None:
                 self._broker = connect(
-                    ready.url,
+                    self._address,
                     namespace=ready.namespace,
                     handover_timeout=_TIMEOUT,
                     may_declare=False,

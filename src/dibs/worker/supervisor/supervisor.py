@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from dibs.brokers.url import scheme_of
+from dibs.brokers.url import read, scheme_of
 from dibs.errors import AppNotFound, DibsError
 from dibs.outcome import Done, Outcome, Released
 from dibs.system.children import reap_orphans
@@ -27,6 +27,7 @@ from dibs.worker.frames import (
     Finished,
     Frame,
     Lingering,
+    LoginSocket,
     OutcomeLogged,
     Overdue,
     OverMemory,
@@ -44,6 +45,7 @@ from dibs.worker.supervisor.activity import Activity
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.cancelling import Canceller, final
 from dibs.worker.supervisor.child import Child, ExecutorExit, make_room_for
+from dibs.worker.supervisor.logins import ExecutorLogin, LoginLine
 from dibs.worker.supervisor.note_collector import NoteCollector
 from dibs.worker.supervisor.pause import RetryPause
 from dibs.worker.supervisor.report import ids
@@ -290,6 +292,13 @@ class Supervisor:
                 self._stacks.hear(child, stacks, time.monotonic())
             case Warned():
                 self._on_warned(frame)
+            case _:
+                self._on_start_frame(child, frame)
+
+    def _on_start_frame(self, child: Child, frame: Frame) -> None:
+        match frame:
+            case LoginSocket(shared=shared):
+                child.accept_login_socket(shared)
             case Ready():
                 self._on_ready(child, frame)
             case StartFailed(error=error):
@@ -346,15 +355,17 @@ class Supervisor:
         options = self._options
         if self._report_import is not None:
             self._report_import(ready)
+        login = ExecutorLogin(self._login_lines) if self._login_lines() else None
+        address = msgspec.structs.replace(read(ready.url), login=login, setting=ready.setting)
         with self._signals.interrupting():
-            self._client.connect(ready, options)
+            self._client.connect(address, ready, options)
         if scheme_of(ready.url).is_file:  # later executors must use the same file
             self._url = ready.url
         self._slots.returns = self._client.returns
         self._slots.has_atomic_settle = self._client.has_atomic_settle
         if self._health is not None:
             self._health.has_executor = True
-            self._health.know(ready)
+            self._health.know(address, ready)
         self._replace()  # the executors that `_may_spawn` has held back
         log.info(
             "worker ready worker=%s broker=%s queues=%s slots=%d tasks=%d",
@@ -366,6 +377,10 @@ class Supervisor:
         )
         if self._report_ready is not None:
             self._report_ready(ready)
+
+    def _login_lines(self) -> list[LoginLine]:
+        """Any thread may call this."""
+        return [child.login_line for child in self._slots.children.copy() if child.login_line is not None]
 
     def _hand_out(self) -> None:
         """Receive jobs for the free slots, and start them."""

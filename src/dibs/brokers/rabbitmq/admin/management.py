@@ -157,6 +157,8 @@ class _Api:
             self._connection = http.client.HTTPConnection(host, url.port or http.client.HTTP_PORT, timeout=_TIMEOUT)
         if url.username is None:
             user, password = login.credentials(address)
+            if address.login is not None:
+                password = address.login()["password"]
         else:
             user, password = unquote(url.username), unquote(url.password or "")
         token = base64.b64encode(f"{user}:{password}".encode()).decode()

@@ -20,6 +20,8 @@ from pika.adapters.utils.connection_workflow import AMQPConnector, AMQPConnector
 from pika.heartbeat import HeartbeatChecker
 
 from dibs.brokers.rabbitmq.amqp.codec import FRAME
+from dibs.brokers.rabbitmq.amqp.login import with_password
+from dibs.model.url import Login
 
 #: Bytes asked of the socket at a time.
 _READ_BYTES = 64 * 1024
@@ -98,6 +100,8 @@ class Connection(AsyncioConnection):
         self.ended = asyncio.Event()
         #: The server's `max_message_size`, once it has refused a body, and the largest size that needs no trial.
         self.size_limit: int | None = None
+        #: See `Address.login`.
+        self.login: Login | None = None
         self.tried_bytes = _SAFE_BYTES
         self.trying_size = asyncio.Lock()
         super().__init__(parameters, **callbacks)
@@ -118,7 +122,7 @@ class Connection(AsyncioConnection):
 
     async def open_another(self) -> Connection:
         """Open another connection to the same node. Raises as `connect` does."""
-        return await connect(cast("pika.ConnectionParameters", self.params), lambda _: None)
+        return await connect(cast("pika.ConnectionParameters", self.params), lambda _: None, self.login)
 
     def watch_alarms(self, on_blocked: Callable[[str], object], on_unblocked: Callable[[], object] = bool) -> None:
         """Call `on_blocked` with the reason when the server blocks publishing, and `on_unblocked` when that ends."""
@@ -243,7 +247,9 @@ class Connection(AsyncioConnection):
         self._rest = received[begin:]
 
 
-async def connect(parameters: pika.ConnectionParameters, on_lost: Callable[[BaseException], None]) -> Connection:
+async def connect(
+    parameters: pika.ConnectionParameters, on_lost: Callable[[BaseException], None], login: Login | None = None
+) -> Connection:
     """Open a connection. `on_lost` is called once, when the open connection ends.
 
     Raises:
@@ -262,11 +268,12 @@ async def connect(parameters: pika.ConnectionParameters, on_lost: Callable[[Base
         on_lost(error)
 
     connection = Connection(
-        parameters,
+        await with_password(parameters, login),
         on_open_callback=lambda _: resolve(opened, None),
         on_open_error_callback=on_error,
         on_close_callback=on_close,
     )
+    connection.login = login
     try:
         await opened
     except asyncio.CancelledError:

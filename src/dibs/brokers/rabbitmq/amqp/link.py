@@ -68,6 +68,7 @@ class Link:
         self.trouble: BrokerError | None = BrokerUnavailable(f"{self.location} has not answered yet.")
         self._on_open, self._on_lost, self._on_refused = on_open, on_lost, on_refused
         self._parameters = login.parameters(address, role)
+        self._login = address.login
         random.shuffle(self._parameters)  # so that the clients of a cluster spread over its nodes
         self._connection: Connection | None = None
         self._refusals = 0
@@ -215,9 +216,12 @@ class Link:
         while not self._is_closing:
             lost: asyncio.Future[BaseException] = self._loop.create_future()
             try:
-                connection = await connect(next(hosts), lost.set_result)
+                connection = await connect(next(hosts), lost.set_result, self._login)
             except (exceptions.AMQPError, ConnectionError) as error:
-                await self._on_unreachable(errors.from_login(error, self.location))
+                cause = error.__cause__  # a `BrokerError` if the app could not supply the password
+                await self._on_unreachable(
+                    cause if isinstance(cause, BrokerError) else errors.from_login(error, self.location)
+                )
                 continue
             await self._use(connection, lost)
             if not self._is_closing:

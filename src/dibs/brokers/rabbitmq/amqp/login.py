@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import copy
 import ssl
 from pathlib import Path
+from typing import cast
 
 import pika
 
 from dibs.brokers.rabbitmq_options import HEARTBEAT
-from dibs.errors import BadURL
-from dibs.model.url import Address
+from dibs.errors import BadURL, BrokerError
+from dibs.model.url import Address, Login
+from dibs.process.threads import in_thread
 
 #: Seconds for a TCP connect, and for the whole login.
 _CONNECT_TIMEOUT = 5.0
@@ -37,6 +40,23 @@ def parameters(address: Address, role: str) -> list[pika.ConnectionParameters]:
         )
         for host, port in address.hosts
     ]
+
+
+async def with_password(given: pika.ConnectionParameters, login: Login | None) -> pika.ConnectionParameters:
+    """Return the parameters with the password that the app supplies now.
+
+    Raises:
+        ConnectionError: it could not be supplied. The cause is the `BrokerError` that says why.
+    """
+    if login is None:
+        return given
+    try:
+        password = (await in_thread(login))["password"]  # user code must not find an event loop
+    except BrokerError as error:
+        raise ConnectionError(str(error)) from error
+    renewed = copy.copy(given)
+    renewed.credentials = pika.PlainCredentials(cast("pika.PlainCredentials", given.credentials).username, password)
+    return renewed
 
 
 def heartbeat(address: Address) -> int:

@@ -160,6 +160,7 @@ def _undeclared_queues(app: DjangoApp) -> list[str]:
     try:
         # On RabbitMQ, only an app without queues takes the names from the ledger.
         with closing(Dibs(app.url, **app.config.arguments)) as bare:
+            bare._connection.locator = app._connection.locator  # noqa: SLF001 -- for the backend's login
             names = {queue.name for queue in bare.control.queues()} - app.queue_names
             jobs = [job for name in names for job in bare.jobs(queue=name, limit=1).jobs]
     except DibsError as error:

@@ -1,0 +1,84 @@
+"""Asks an executor for the broker's login, because the supervisor runs no user code.
+
+`executor/logins.py` is the other side.
+"""
+
+from __future__ import annotations
+
+import socket
+import threading
+from collections import deque
+from collections.abc import Callable, Mapping
+
+from dibs.errors import AccessRefused, BrokerUnavailable
+from dibs.worker.frames import Frame, FrameReader, LoginAnswer, LoginBegun
+
+#: Seconds for an executor to begin. C code may hold its interpreter, and a slow reconnect loses the worker's jobs.
+_BEGIN_TIMEOUT = 0.25
+#: Seconds for the app's function.
+_ANSWER_TIMEOUT = 30.0
+
+
+class LoginLine:
+    """The socket on which one executor answers. One thread asks at a time."""
+
+    def __init__(self, channel: socket.socket) -> None:
+        self._socket = channel
+        self._reader = FrameReader()
+        self._frames: deque[Frame] = deque()
+        self._number = 0
+
+    def ask(self, begin_timeout: float) -> LoginAnswer:
+        """Return the executor's answer, or raise `OSError` if it is gone or does not answer in time."""
+        self._number = (self._number + 1) % 256
+        self._socket.settimeout(begin_timeout)
+        self._socket.send(bytes([self._number]))
+        while self._next() != LoginBegun(self._number):  # skips the late answers to earlier requests
+            pass
+        self._socket.settimeout(_ANSWER_TIMEOUT)
+        answer = self._next()
+        assert isinstance(answer, LoginAnswer)  # the executor answers one request at a time
+        return answer
+
+    def _next(self) -> Frame:
+        while not self._frames:
+            if not (data := self._socket.recv(4096)):
+                raise ConnectionResetError("the executor has exited")
+            self._frames += self._reader.feed(data)
+        return self._frames.popleft()
+
+    def close(self) -> None:
+        """Close the socket."""
+        self._socket.close()
+
+
+class ExecutorLogin:
+    """A `Login` that any thread may call. If no executor answers, it repeats the last answer.
+
+    Args:
+        lines: returns those of the present executors.
+    """
+
+    def __init__(self, lines: Callable[[], list[LoginLine]]) -> None:
+        self._lines = lines
+        self._lock = threading.Lock()
+        self._last: Mapping[str, str] | None = None
+        self._calls = 0
+
+    def __call__(self) -> Mapping[str, str]:
+        """Ask the executors in turn, one for each call."""
+        with self._lock:
+            lines = self._lines()
+            self._calls += 1
+            try:
+                if lines:
+                    timeout = _ANSWER_TIMEOUT if self._last is None else _BEGIN_TIMEOUT
+                    answer = lines[self._calls % len(lines)].ask(timeout)
+                    if answer.error:
+                        raise AccessRefused(answer.error)
+                    self._last = answer.login
+            except OSError:
+                pass  # the last answer may still be valid, and the next call asks another executor
+            if self._last is None:
+                raise BrokerUnavailable("No executor has supplied the broker's login.")
+            return self._last
