@@ -77,17 +77,15 @@ def test_the_app_is_imported_once_and_executors_share_no_seed_or_id(tmp_path):
     shop = Shop(
         tmp_path,
         """
-        import random, types
+        import numpy, random
         from dibs.model.message import new_id
 
-        numpy = sys.modules["numpy.random"] = types.ModuleType("numpy.random")
-        numpy.seed = lambda: note("numpy")
-        random.seed(1)
+        numpy.random.random()
         new_id()
         print("unfinished line", end="")
 
         def look():
-            return f"{random.random()} {new_id()[-12:]}"
+            return f"{random.random()} {numpy.random.random()} {new_id()[-12:]}"
         """,
     )
     shop.enqueue(4)
@@ -98,8 +96,8 @@ def test_the_app_is_imported_once_and_executors_share_no_seed_or_id(tmp_path):
     (imported,), jobs = shop.events("import"), shop.events("job")
     pids = {job.pid for job in jobs}
     assert len(pids - {imported.pid, worker.pid}) == 4
-    assert len({word for job in jobs for word in job.key.split()}) == 8
-    for kind in ("numpy", "on_start", "on_stop"):
+    assert len({word for job in jobs for word in job.key.split()}) == 12
+    for kind in ("on_start", "on_stop"):
         assert pids <= {event.pid for event in shop.events(kind)} - {imported.pid}
     assert not is_alive(imported.pid)
     assert worker.log.count("unfinished line") == 1
@@ -161,16 +159,13 @@ def test_executors_inherit_no_connection_of_dibs_or_django(shared_world, tmp_pat
     assert "the import left" not in worker.log
 
 
-def test_threads_and_connections_of_the_import_are_named(tmp_path):
+def test_threads_of_the_import_are_named(tmp_path):
     shop = Shop(
         tmp_path,
         """
-        import socket, threading
+        import threading
 
         threading.Thread(target=threading.Event().wait, name="poller").start()
-        server = socket.create_server(("127.0.0.1", 0))
-        client = socket.create_connection(server.getsockname())
-        note("port", server.getsockname()[1])
         """,
     )
 
@@ -178,7 +173,6 @@ def test_threads_and_connections_of_the_import_are_named(tmp_path):
         assert worker.wait(120) == 0
 
     assert worker.log.count("start them in on_start threads=poller\n") == 1
-    assert worker.log.count(f"open them in on_start ports={shop.events('port')[0].key}\n") == 1
 
 
 @on_sqlite

@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 CAN_ADOPT = sys.platform == "linux"
 #: The form in which a forked process sends its pid to its new parent.
 PID = struct.Struct(">I")
+#: Sent in place of a pid by a child that does not fork.
+NO_FORK = PID.pack(0)
 
 if sys.platform == "linux":
     import ctypes
@@ -26,12 +28,9 @@ if sys.platform == "linux":
     from time import sleep
 
     from dibs.system.parent import die_with_parent
-    from dibs.system.processes import open_paths
 
     #: From linux/prctl.h.
     _PR_SET_CHILD_SUBREAPER = 36
-    #: The state of a connected socket in /proc/net/tcp.
-    _ESTABLISHED = "01"
 
     def adopt_orphans() -> None:
         """Become the parent of each descendant whose own parent exits. The caller must reap them."""
@@ -75,17 +74,6 @@ if sys.platform == "linux":
             file.write_bytes(os.fsencode(name))
         return former
 
-    def connected_ports() -> list[int]:
-        """Return the remote ports of this process's TCP connections. Empty if they are unknown."""
-        own, ports = set(open_paths()), set[int]()
-        for table in ("tcp", "tcp6"):
-            with suppress(OSError):
-                for row in Path("/proc/self/net", table).read_text().splitlines()[1:]:
-                    fields = row.split()
-                    if fields[3] == _ESTABLISHED and f"socket:[{fields[9]}]" in own:
-                        ports.add(int(fields[2].rpartition(":")[2], 16))
-        return sorted(ports)
-
 else:
 
     def adopt_orphans() -> None:
@@ -101,9 +89,5 @@ else:
         raise NotImplementedError
 
     def rename_process(name: str) -> str:
-        """Not available."""
-        raise NotImplementedError
-
-    def connected_ports() -> list[int]:
         """Not available."""
         raise NotImplementedError

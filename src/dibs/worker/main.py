@@ -54,7 +54,7 @@ def main(descriptor: int, permits: int, *, is_template: bool) -> None:
         serve_on_loop(executor)
     else:
         serve(executor)
-    if template is not None:
+    if template is not None and template.is_forked:
         template.exit_executor()
 
 

@@ -1,6 +1,7 @@
 """The template of `--preload`: a process that has imported the app, runs no job, and forks executors on request.
 
 A request is the new executor's socket and permits. The executor answers on that socket with its pid.
+If executors would share a connection, the template answers `NO_FORK` and becomes the executor itself.
 `supervisor/template.py` is the other side.
 """
 
@@ -15,16 +16,29 @@ import signal
 import sys
 import threading
 from contextlib import suppress
+from os import close  # bound before gevent can patch it: its version waits for an event loop
 from typing import Any, NoReturn
 
-from dibs.system.forking import PID, connected_ports, fork_sibling, rename_process
+from dibs.system.forking import NO_FORK, PID, fork_sibling, rename_process
+from dibs.system.inheritance import NewDescriptors
 from dibs.system.signals import blocked
+from dibs.worker.executor import sharing
 from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.seeds import Seeds
 
 _NAME = "dibs-template"
 _THREADS = "the import left threads running, which executors lack with --preload; start them in on_start threads=%s"
 _CONNECTIONS = (
-    "the import left connections open, which executors share with --preload; open them in on_start ports=%s"
+    "the import left connections open, so each executor imports the app itself despite --preload; "
+    "close them at the end of the import, or open them in on_start open=%s"
+)
+_LOCKS = (
+    "the import left locks of multiprocessing, which executors share with --preload, and which stay locked if their "
+    "holder dies; create them in on_start locks=%s"
+)
+_GENERATORS = (
+    "the import seeded random generators, so all executors draw the same numbers with --preload; "
+    "if they must differ, seed them in on_start generators=%s"
 )
 _NOT_FORKED = "the template cannot fork error=%s"
 _BUFFERED = io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom
@@ -37,28 +51,32 @@ class Template:
         self._line = line
         self._executor_name = rename_process(_NAME)
         self._poll = vars(select)["poll"]
+        #: Whether this process is an executor that a template has forked.
+        self.is_forked = False
+        self._descriptors = NewDescriptors()
+        self._seeds = Seeds()
         #: The buffered files that the import has left open.
         self._files: list[Any] = []
+        self._log_handlers: list[tuple[Any, str]] = []
+        self._databases: list[str] = []
 
     def serve(self) -> None:
         """Fork executors. This returns only in an executor, whose line is then its own."""
-        self._prepare()
+        warnings = self._prepare()
         while True:
             descriptor, permits = self._line.wait_for_descriptors(2)
+            connections = self._find_connections(descriptor, permits)  # each time: a thread may have opened one
+            if connections:
+                self._line.warn(_CONNECTIONS, "; ".join(connections))
+                self._become_executor(descriptor, permits)
+                return
+            while warnings:
+                self._line.warn(*warnings.pop())
             if self._fork():
-                break
-            os.close(descriptor)
-            os.close(permits)
-        if (numpy_random := sys.modules.get("numpy.random")) is not None:
-            numpy_random.seed()  # Python's own `random` does that at every fork
-        with suppress(ConnectionError):  # the supervisor is gone, which the next read notices
-            os.write(descriptor, PID.pack(os.getpid()))
-        # The line needs the original `poll`, as without a template. gevent's works only on its own thread.
-        names: Any = vars(select)
-        patched, names["poll"] = names.get("poll", self._poll), self._poll
-        self._line.connect(descriptor, permits)
-        names["poll"] = patched
-        self._line.set_up()
+                self._begin_executor(descriptor, permits)
+                return
+            close(descriptor)
+            close(permits)
 
     def exit_executor(self) -> NoReturn:
         """Exit as Python does, but without unloading the modules, which would copy most of the shared pages."""
@@ -67,18 +85,52 @@ class Template:
         _flush(self._files + _find_files())
         os._exit(0)
 
-    def _prepare(self) -> None:
-        """Close what executors must not share, and warn about the rest. `import_app` has closed the broker."""
-        _close_django_connections()
-        others = [thread.name for thread in threading.enumerate() if thread is not threading.current_thread()]
-        if names := sorted(name for name in others if not name.startswith("dibs-")):  # those start again on demand
-            self._line.warn(_THREADS, ",".join(names))
-        if ports := connected_ports():
-            self._line.warn(_CONNECTIONS, ",".join(map(str, ports)))
+    def _prepare(self) -> list[tuple[str, str]]:
+        """Inspect what the import has left, and return the warnings for a fork. The broker is closed already."""
+        sharing.close_django_connections()
         if "asyncio" in sys.modules:
             import dibs.worker.executor.asyncio_pool  # noqa: F401, PLC0415  # pyright: ignore[reportUnusedImport]
+        gc.unfreeze()  # or objects that the app has frozen would not be listed
+        gc.collect()  # closes the connections that nothing refers to
+        objects = gc.get_objects()
         self._files = _find_files()
+        self._log_handlers = sharing.find_log_handlers(objects)
+        self._databases = sharing.find_sqlite_files(objects)
+        others = [thread.name for thread in threading.enumerate() if thread is not threading.current_thread()]
+        found = {
+            _THREADS: sorted(name for name in others if not name.startswith("dibs-")),  # those start again on demand
+            _LOCKS: sharing.name_objects(sharing.find_instances(objects, "multiprocessing.synchronize", "SemLock")),
+            _GENERATORS: self._seeds.settle(objects),
+        }
         gc.freeze()  # a collection writes to each object that it visits, which would copy the shared pages
+        return [(text, ",".join(names)) for text, names in found.items() if names]
+
+    def _find_connections(self, *request: int) -> list[str]:
+        """Describe what executors must not share, and the template cannot close without breaking the app."""
+        sharing.disconnect_log_handlers(self._log_handlers)
+        return sorted({*self._databases, *self._descriptors.find_channels(without=request)})
+
+    def _become_executor(self, descriptor: int, permits: int) -> None:
+        """Continue as the requested executor, on the template's own line."""
+        gc.unfreeze()
+        rename_process(self._executor_name)
+        _answer(descriptor, NO_FORK)
+        close(descriptor)
+        close(permits)
+        self._line.set_up()
+
+    def _begin_executor(self, descriptor: int, permits: int) -> None:
+        """Give a forked executor its own state and its own line."""
+        self.is_forked = True
+        self._seeds.renew()
+        self._descriptors.separate_positions()
+        _answer(descriptor, PID.pack(os.getpid()))
+        # The line needs the original `poll`, as without a template. gevent's works only on its own thread.
+        names: Any = vars(select)
+        patched, names["poll"] = names.get("poll", self._poll), self._poll
+        self._line.connect(descriptor, permits)
+        names["poll"] = patched
+        self._line.set_up()
 
     def _fork(self) -> bool:
         """Fork an executor, and return whether this is it."""
@@ -95,6 +147,11 @@ class Template:
         return is_executor
 
 
+def _answer(descriptor: int, answer: bytes) -> None:
+    with suppress(ConnectionError):  # the supervisor is gone, which the next read notices
+        os.write(descriptor, answer)
+
+
 def _find_files() -> list[Any]:
     """Return the buffered files among the objects that are not frozen."""
     # `isinstance` would evaluate lazy objects, such as Django's.
@@ -105,16 +162,3 @@ def _flush(files: list[Any]) -> None:
     for file in (sys.stdout, sys.stderr, *files):
         with suppress(Exception):  # it is closed, or it is the app's own object, which may raise anything
             file.flush()
-
-
-def _close_django_connections() -> None:
-    """Close the databases, pools and caches of Django, which any app may have set up. This never imports Django."""
-    if (conf := sys.modules.get("django.conf")) is None or not conf.settings.configured:
-        return
-    if (db := sys.modules.get("django.db")) is not None:
-        for connection in db.connections.all(initialized_only=True):
-            connection.close()
-            if hasattr(connection, "close_pool"):
-                connection.close_pool()
-    if (cache := sys.modules.get("django.core.cache")) is not None:
-        cache.caches.close_all()

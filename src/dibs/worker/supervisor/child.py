@@ -158,6 +158,14 @@ class Child:
         self.login_line: LoginLine | None = None
         self._received: list[int] = []
         self._dumps: int | None = None
+        self._set_up(setup, is_template=is_template)
+
+    def become_executor(self, setup: Setup, max_jobs: int | None) -> None:
+        """Turn a template that does not fork into an executor."""
+        self._max_jobs = max_jobs
+        self._set_up(setup, is_template=False)
+
+    def _set_up(self, setup: Setup, *, is_template: bool) -> None:
         if inspection.CAN_DUMP and not is_template:
             self._send_dump_pipe()
         self.post(setup)

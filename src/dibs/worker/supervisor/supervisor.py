@@ -439,7 +439,7 @@ class Supervisor:
         if self._spawn_pause.is_on:
             return False
         if self._template is not None:
-            return not self._template.is_asked
+            return self._template.may_ask(is_worker_ready=self._client.is_connected)
         return self._client.is_connected or len(self._slots.children) < usable_cpus()
 
     def _spawn(self) -> None:

@@ -1,7 +1,8 @@
 """The supervisor's handle to the template of `--preload`. `executor/template.py` is the other side.
 
 Forked executors are the supervisor's own children, so the template's death does not affect them. The next request
-then starts a new template. No call waits for the template, because it runs user code.
+then starts a new template, as it does after a template has become an executor itself. No call waits for the template,
+because it runs user code.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from dibs.system.forking import PID, adopt_orphans
+from dibs.system.forking import NO_FORK, PID, adopt_orphans
 from dibs.worker.frames import Frame, Setup
 from dibs.worker.supervisor.child import Channels, Child, ExecutorExit
 from dibs.worker.supervisor.slow_starts import SlowStarts
@@ -32,6 +33,8 @@ class Template:
         self._process: Child | None = None
         #: The channels and the first frame of the executor that was requested.
         self._request: tuple[Channels, Setup] | None = None
+        #: Whether a template has become an executor, so that the app is imported more than once.
+        self._has_become_executor = False
 
     @property
     def pids(self) -> list[int]:
@@ -42,6 +45,13 @@ class Template:
     def is_asked(self) -> bool:
         """Whether an executor was requested and has not answered."""
         return self._request is not None
+
+    def may_ask(self, *, is_worker_ready: bool) -> bool:
+        """Return whether an executor may be requested now.
+
+        A second import waits until the worker is ready. It may fail, as on a bound port, and must not fail the start.
+        """
+        return not self.is_asked and (is_worker_ready or not self._has_become_executor)
 
     def ask(self, setup: Setup) -> None:
         """Request an executor, and start the template if there is none."""
@@ -80,10 +90,17 @@ class Template:
         if self._process is not None:
             self._starts.end(self._process.pid)
         self._selector.unregister(channels.socket)
-        if len(answer) < PID.size:
-            channels.close()
+        if len(answer) == PID.size and answer != NO_FORK:
+            return Child(setup, max_jobs, forked=(channels, PID.unpack(answer)[0]))
+        channels.close()
+        process = self._process
+        if answer != NO_FORK or process is None or process not in self._selector.get_map():
             raise ChildProcessError("the template did not fork it")
-        return Child(setup, max_jobs, forked=(channels, PID.unpack(answer)[0]))
+        self._process = None
+        self._has_become_executor = True
+        self._selector.unregister(process)
+        process.become_executor(setup, max_jobs)
+        return process
 
     def _read(self) -> None:
         process = self._process

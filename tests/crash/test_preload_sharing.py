@@ -1,0 +1,275 @@
+"""`--preload` with an import that leaves connections, locks and random generators behind."""
+
+from __future__ import annotations
+
+import json
+import socket
+import socketserver
+import threading
+from contextlib import contextmanager
+
+import pytest
+
+from tests.crash.test_preload import Shop
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+FALLBACK = "so each executor imports the app itself"
+
+
+class Numbering(socketserver.StreamRequestHandler):
+    """Records each line, and answers it with a number that only this connection has."""
+
+    def handle(self):
+        lines = []
+        self.server.connections.append(lines)
+        for line in self.rfile:
+            lines.append(line)
+            if line == b"who\n":
+                self.wfile.write(b"%d\n" % id(lines))
+
+
+@contextmanager
+def serving(address):
+    kind = socketserver.ThreadingUnixStreamServer if isinstance(address, str) else socketserver.ThreadingTCPServer
+    with kind(address, Numbering) as server:
+        server.connections = []
+        threading.Thread(target=server.serve_forever, args=[0.02]).start()
+        try:
+            yield server
+        finally:
+            server.shutdown()
+
+
+def run_jobs(shop, count, *flags):
+    """Run each job in an executor of its own. Return what the jobs saw, and the log."""
+    before = len(shop.events("job"))
+    shop.enqueue(count)
+    with shop.worker("-p", "1", "--max-jobs", "1", "--burst", *flags) as worker:
+        assert worker.wait(120) == 0
+    seen = [job.key for job in shop.events("job")[before:]]
+    assert len(seen) == count, worker.log
+    return seen, worker.log
+
+
+@pytest.mark.parametrize("family", ["AF_INET", "AF_UNIX"])
+def test_each_executor_has_its_own_connection_and_the_import_runs_once_in_each(tmp_path, family):
+    with serving(("127.0.0.1", 0) if family == "AF_INET" else f"\0dibs-{id(tmp_path)}-{tmp_path.name}") as server:
+        address = server.server_address
+        shop = Shop(
+            tmp_path,
+            f"""
+            import socket
+
+            client = socket.socket(socket.{family})
+            client.connect({address!r})
+
+            def look():
+                client.sendall(b"who\\n")
+                return int(client.recv(100))
+            """,
+        )
+        seen, log = run_jobs(shop, 2, "--preload", "-p", "2")
+
+    assert len(set(seen)) == 2
+    assert {job.pid for job in shop.events("job")} <= {event.pid for event in shop.events("import")}
+    (warning,) = [line for line in log.splitlines() if "WARNING" in line]
+    assert FALLBACK in warning
+    assert warning.endswith(f"port {address[1]}" if family == "AF_INET" else tmp_path.name)
+
+
+def test_databases_event_loops_and_pipes_are_named_and_keep_working(tmp_path):
+    shop = Shop(
+        tmp_path,
+        """
+        import asyncio, sqlite3, subprocess
+
+        database = sqlite3.connect("own.db")
+        database.row_factory = lambda cursor, row: {"value": row[0]}
+        database.text_factory = bytes
+        loop = asyncio.new_event_loop()
+        echo = subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
+
+        def look():
+            echo.stdin.write(b"x")
+            value = database.execute("SELECT 1").fetchone()["value"]
+            return echo.stdout.read(1), value, loop.run_until_complete(asyncio.sleep(0, 2))
+        """,
+    )
+
+    seen, log = run_jobs(shop, 1, "--preload")
+
+    assert seen == ["(b'x', 1, 2)"]
+    assert f"open=connection to {tmp_path}/own.db; pipe; socket pair or event loop\n" in log
+
+
+def test_a_connection_that_a_thread_opens_later_is_not_shared_either(tmp_path):
+    with serving(("127.0.0.1", 0)) as server:
+        shop = Shop(
+            tmp_path,
+            f"""
+            import socket, threading, time
+
+            clients = []
+
+            def connect():
+                while not os.path.exists("connect"):
+                    time.sleep(0.02)
+                os.remove("connect")
+                clients.append(socket.create_connection({server.server_address!r}))
+                note("connected")
+
+            threading.Thread(target=connect, daemon=True).start()
+            look = lambda: len(clients)
+            """,
+        )
+        with shop.worker("--preload", "-p", "1", "--max-jobs", "1") as worker:
+            worker.wait_ready()
+            (tmp_path / "connect").touch()
+            (connected,) = shop.wait_for("connected", 1)
+            shop.enqueue(3)
+            jobs = shop.wait_for("job", 3)
+
+    assert [job.pid for job in jobs if job.key == "1"] == [connected.pid]
+
+
+def test_an_app_that_can_be_imported_only_once_still_runs_its_jobs(tmp_path):
+    shop = Shop(
+        tmp_path,
+        """
+        import socket, time
+
+        open("once", "x").close()
+        pair = socket.socketpair()
+        app.on_start(lambda: time.sleep(1))
+        """,
+    )
+    shop.enqueue()
+
+    with shop.worker("--preload", "-p", "2") as worker:
+        until(lambda: "FileExistsError" in worker.log)
+
+        assert "the others continue" in worker.log
+        assert len(shop.wait_for("job", 1)) == 1
+
+
+def test_logs_metrics_servers_and_files_do_not_prevent_the_fork(tmp_path):
+    (tmp_path / "data").write_text("abc")
+    with serving(("127.0.0.1", 0)) as server, socket.socket(type=socket.SOCK_DGRAM) as statsd:
+        statsd.bind(("127.0.0.1", 0))
+        shop = Shop(
+            tmp_path,
+            f"""
+            import logging.handlers, socket, sqlite3, subprocess
+
+            class Lines(logging.handlers.SocketHandler):
+                def makePickle(self, record):
+                    return record.getMessage().encode()
+
+            log = logging.getLogger("shop")
+            log.addHandler(Lines(*{server.server_address!r}))
+            log.addHandler(logging.handlers.SysLogHandler({server.server_address!r}, socktype=socket.SOCK_STREAM))
+            log.error("imported\\n")
+            statsd = socket.socket(type=socket.SOCK_DGRAM)
+            statsd.connect({statsd.getsockname()!r})
+            listener = socket.create_server(("127.0.0.1", 0))
+            socket.create_connection(listener.getsockname()).close()
+            accepted = listener.accept()
+            collector = subprocess.Popen(["cat"], stdin=subprocess.PIPE)
+            output = os.dup(1)
+            memory = sqlite3.connect(":memory:")
+            data = open("data", "rb", buffering=0)
+            data.read(1)
+            socket.setdefaulttimeout(60)
+
+            def look():
+                log.error("worked\\n")
+                statsd.send(b"jobs:1|c")
+                return data.read(1), os.get_blocking(statsd.fileno())
+            """,
+        )
+        seen, log = run_jobs(shop, 2, "--preload")
+        assert statsd.recv(100) == b"jobs:1|c"
+
+    assert seen == ["(b'b', True)"] * 2
+    assert len(shop.events("import")) == 1
+    assert "the import" not in log
+    assert sorted(b"".join(lines).count(b"worked") for lines in server.connections) == [0, 0, 1, 1, 1, 1]
+
+
+def test_an_app_that_gevent_has_patched_is_forked_again_and_again(tmp_path):
+    shop = Shop(tmp_path, "import gevent.monkey\ngevent.monkey.patch_all()\ngevent.sleep(0.01)")
+
+    run_jobs(shop, 3, "--preload")
+
+    assert len(shop.events("import")) == 1
+
+
+def test_locks_of_multiprocessing_are_named(tmp_path):
+    shop = Shop(tmp_path, "import multiprocessing as mp\nlock = mp.Lock()\nhidden = [mp.Semaphore()]")
+
+    _, log = run_jobs(shop, 1, "--preload")
+
+    assert log.count("create them in on_start locks=multiprocessing.synchronize.Semaphore,shop.lock\n") == 1
+
+
+GENERATORS = """
+import copy, json, random, time
+import numpy.random as npr
+
+varying = {
+    "Random": random.Random(),
+    "copy": copy.deepcopy(random.Random()),
+    "clock": random.Random(time.time()),
+    "pid": random.Random(os.getpid()),
+    "default_rng": npr.default_rng(),
+    "spawned": npr.default_rng().spawn(1)[0],
+    "Philox": npr.Generator(npr.Philox()),
+    "RandomState": npr.RandomState(),
+}
+fixed = {
+    "Random(7)": random.Random(7),
+    "copy(7)": copy.deepcopy(random.Random(7)),
+    "default_rng(7)": npr.default_rng(7),
+    "default_rng(large)": npr.default_rng(2**127 + 7),
+    "RandomState(7)": npr.RandomState(7),
+}
+jumped = npr.Generator(npr.PCG64(7).jumped())
+for each in (varying | fixed).values():
+    each.random()
+
+def look():
+    generators = varying | fixed | {"jumped": jumped, "random": random, "numpy": npr}
+    drawn = {name: each.random() for name, each in generators.items()}
+    return json.dumps(drawn | {"child": varying["default_rng"].spawn(1)[0].random()})
+"""
+SEEDED_FOR_A_MOMENT = """
+states = random.getstate(), npr.get_state()
+random.seed(7), npr.seed(7)
+random.setstate(states[0]), npr.set_state(states[1])
+"""
+
+
+@pytest.mark.parametrize(
+    ("seeding", "constant"),
+    [
+        ("random.seed(7), npr.seed(7)", {"random", "numpy"}),
+        ("random.seed(), npr.seed()", set()),
+        ("random.seed(time.time_ns()), npr.seed(int(time.time()))", set()),
+        (SEEDED_FOR_A_MOMENT, set()),
+    ],
+    ids=["constant", "system", "clock", "restored"],
+)
+def test_only_generators_with_a_constant_seed_repeat_their_numbers(tmp_path, seeding, constant):
+    shop = Shop(tmp_path, GENERATORS + seeding)
+
+    seen, log = run_jobs(shop, 2, "--preload")
+
+    first, second = map(json.loads, seen)
+    repeated = {name for name in first if first[name] == second[name]}
+    assert repeated == {name for name in first if "(" in name} | {"jumped"} | constant
+    assert "seed them in on_start generators=shop.jumped\n" in log
+    if constant:
+        plain = json.loads(run_jobs(shop, 1)[0][0])
+        assert {name for name in first if first[name] == plain[name]} == repeated
