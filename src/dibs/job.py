@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import os
-import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -45,6 +44,8 @@ if TYPE_CHECKING:
 _PAUSE = 0.05
 #: Seconds of waiting for a result before the first check for a consumer, and the longest time between two checks.
 _CHECK_AFTER, _CHECK_EVERY = 5.0, 60.0
+#: In seconds: the longest wait for a lock on Linux. Windows has a lower limit, but waits in slices.
+_LONGEST_TIMEOUT = 9_223_372_036
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -460,7 +461,7 @@ def _is_done(waiting: Future[Ending | None], timeout: float | None) -> bool:
 
 def _check_timeout(timeout: float | None) -> float | None:
     rule = "0 seconds or more, up to 292 years, or None to wait as long as it takes"
-    return None if timeout is None else check_seconds("timeout", timeout, 0, threading.TIMEOUT_MAX, rule)
+    return None if timeout is None else check_seconds("timeout", timeout, 0, _LONGEST_TIMEOUT, rule)
 
 
 class _Waiting:

@@ -19,6 +19,9 @@ DEFAULT_PRIORITY = 4
 LONGEST_DELAY = 400 * 86400.0
 #: Seconds for which the ledger keeps a finished job.
 DEFAULT_KEEP = 86400.0
+_EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
+#: The end of the year 9999. Some producers use a later time for "never".
+_LAST_MS = 253_402_300_799_999
 #: The most milliseconds between the creation of an id and the enqueue of its job.
 _AT_ONCE = 100
 #: The number of ids per request for random bytes.
@@ -146,8 +149,8 @@ def to_datetime(ms: int) -> dt.datetime: ...
 @overload
 def to_datetime(ms: int | None) -> dt.datetime | None: ...
 def to_datetime(ms: int | None) -> dt.datetime | None:
-    """Return a stored time as an aware datetime in UTC."""
-    return None if ms is None else dt.datetime.fromtimestamp(ms / 1000, dt.UTC)
+    """Return a stored time as an aware datetime in UTC. `fromtimestamp` would fail on Windows after the year 3000."""
+    return None if ms is None else _EPOCH + dt.timedelta(milliseconds=min(ms, _LAST_MS))
 
 
 class _Ids:
