@@ -1,4 +1,4 @@
-"""New jobs as the one JSON parameter of the server's functions, and the answer of `dibs_enqueue_1`. No I/O.
+"""New jobs as the one JSON parameter of the server's functions, and the answer of `FUNCTION`. No I/O.
 
     check(connection.execute(ENQUEUE, (encode(jobs, skew=0),)).fetchone()[0], jobs, location)
 
@@ -25,7 +25,7 @@ from dibs.model.keys import read_keys
 from dibs.model.message import Message, new_id, now_ms
 from dibs.model.selection import visible_tags
 
-FUNCTION = "dibs_enqueue_1"
+FUNCTION = "dibs_enqueue_2"
 ENQUEUE = f"SELECT {FUNCTION}(?)"
 
 #: The server refuses a `jsonb` value of 256 MiB.

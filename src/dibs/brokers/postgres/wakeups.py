@@ -21,7 +21,7 @@ WORK, CANCEL, JOINED = "q", "c", "w"
 _SHORTEST, _USUAL, _LONGEST = 0.002, 0.2, 1.0
 _LONG_IDLE = 60.0
 
-_WAKE = "SELECT dibs_wake_1(queue) FROM unnest(CAST(? AS text[])) AS queue"
+_WAKE = "SELECT dibs_wake_2(queue) FROM unnest(CAST(? AS text[])) AS queue"
 WAKE_WAITERS = "SELECT dibs_wake_waiters_1()"
 TELL = "SELECT pg_notify('dibs', ?)"
 

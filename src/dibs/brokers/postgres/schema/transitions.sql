@@ -130,6 +130,53 @@ BEGIN
     RETURN '{}';
 END $$;
 
+-- The same with dibs_wake_2, so that any number of queues takes few locks.
+CREATE FUNCTION dibs_enqueue_2(request text) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    batch jsonb := request;
+    head jsonb := batch->'jobs'->0;
+    made bigint;
+    taken text[];
+BEGIN
+    IF batch->>'installation' <> dibs_installation_1() THEN
+        RETURN '{"is_elsewhere": true}';
+    END IF;
+    IF batch ? 'flows' THEN
+        taken := dibs_insert_flows_1(batch);
+    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
+        taken := dibs_insert_in_snapshot_1(batch);
+    ELSIF jsonb_array_length(batch->'jobs') = 1 AND jsonb_array_length(head) = 8 THEN
+        -- One plain job is the most common call. Simple statements take a quarter off the server's time for it.
+        INSERT INTO dibs_calls (id, enqueued, body, task, content_type)
+        VALUES (head->>0, (head->>1)::bigint, decode(head->>2, 'base64'), head->>6, head->>7)
+        ON CONFLICT (id) DO NOTHING RETURNING seq INTO made;
+        IF FOUND THEN
+            INSERT INTO dibs_states (seq, queue, priority, lane, keep, state)
+            VALUES (made, head->>3, (head->4)::integer, dibs_lane_1((head->4)::integer), (head->5)::bigint, 0);
+        ELSE
+            taken := ARRAY[head->>0];
+        END IF;
+    ELSE
+        taken := dibs_insert_1(batch);  -- without a subtransaction: over 64 of them slow the whole server down
+    END IF;
+    IF taken IS NOT NULL THEN
+        RETURN jsonb_build_object('taken', taken);
+    END IF;
+    IF batch->'queues' IS NOT NULL THEN
+        INSERT INTO dibs_queues (name) SELECT jsonb_array_elements_text(batch->'queues') ON CONFLICT DO NOTHING;
+    END IF;
+    IF batch->'bodies' IS NOT NULL THEN
+        INSERT INTO dibs_bodies (job, body)
+        SELECT apart->>0, decode(apart->>1, 'base64') FROM jsonb_array_elements(batch->'bodies') AS apart;
+    END IF;
+    IF batch->'tags' IS NOT NULL THEN
+        INSERT INTO dibs_tags (job, name, text)
+        SELECT tag->>0, tag->>1, decode(tag->>2, 'base64') FROM jsonb_array_elements(batch->'tags') AS tag;
+    END IF;
+    PERFORM dibs_wake_2(queue) FROM jsonb_array_elements_text(batch->'wake') AS queue;
+    RETURN '{}';
+END $$;
+
 -- While any old snapshot exists, the indexes keep the entries of jobs that have moved on. A bookmark lets a worker
 -- start behind them. It has the first ready job of each lane and the first due time, as one snapshot saw them.
 CREATE TYPE dibs_head_1 AS (lane smallint, xid xid8, seq bigint);

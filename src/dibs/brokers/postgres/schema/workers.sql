@@ -9,7 +9,7 @@ CREATE TABLE dibs_workers (
     started             bigint NOT NULL,
     host                text NOT NULL,
     boot                text NOT NULL,    -- random; a replica that lagged can give the same id to another worker
-    lock                text NOT NULL,    -- not used by this engine
+    lock                text NOT NULL,    -- the seconds for which its lock may be free while it reconnects, or ''
     queues              text NOT NULL,    -- JSON, with the namespace
     schedules_namespace text COLLATE "C",
     schedules           bytea
@@ -109,6 +109,41 @@ BEGIN
     END LOOP;
 END $$;
 
+-- The same with constant work. The workers form a ring by their ids. Each checks those after it, until it has passed
+-- `watchers` that judge at least as well as itself; NULL checks all. `grace` is how long a suspect may take to return.
+CREATE FUNCTION dibs_suspects_2(me bigint, judges_locks boolean, is_new boolean, watchers integer)
+RETURNS TABLE (suspect bigint, last_beat text, grace text) LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+DECLARE
+    moment timestamptz := clock_timestamp();
+    mine dibs_sessions := dibs_session_1(me);
+    leases integer := CASE WHEN moment > mine.beat + mine.lease / 3 THEN NULL
+                           WHEN moment > mine.steady + mine.lease THEN 1 WHEN is_new THEN 4 END;
+    ring NO SCROLL CURSOR FOR (SELECT id, lock FROM dibs_workers WHERE id > me ORDER BY id)
+                    UNION ALL (SELECT id, lock FROM dibs_workers WHERE id < me ORDER BY id);
+    its dibs_sessions;
+BEGIN
+    FOR other IN ring LOOP
+        its := dibs_session_1(other.id);
+        suspect := other.id;
+        last_beat := its.beat;
+        IF moment > greatest(its.beat, pg_postmaster_start_time()) + its.lease * leases
+            OR its.worker IS NULL AND leases = 1 THEN
+            grace := '';
+            RETURN NEXT;
+        ELSIF judges_locks AND dibs_is_unlocked_1(its) THEN
+            grace := other.lock;
+            RETURN NEXT;
+        ELSIF its.boot = pg_postmaster_start_time() AND moment < its.beat + its.lease / 5
+            AND (its.lock IS NOT NULL OR mine.lock IS NULL)
+            AND (moment > its.steady + its.lease OR leases IS DISTINCT FROM 1) THEN
+            watchers := watchers - 1;
+            EXIT WHEN watchers = 0;
+        END IF;
+    END LOOP;
+END $$;
+
 -- Transactions that notify commit one at a time, across the whole server. So of those that began within the same
 -- 10 ms, only one at a time notifies, and none waits. A listener keeps looking for a while after a notification.
 -- The start of the transaction counts, or a long one would collect locks.
@@ -124,6 +159,19 @@ END $$;
 -- Wakes the idle workers of a queue at the commit. wakeups.py lists the payloads.
 CREATE FUNCTION dibs_wake_1(queue text) RETURNS void LANGUAGE sql
 RETURN dibs_notify_rarely_1('dibs', 'q' || left(queue, 1000));
+
+-- The same, but only the first 16 queues of a transaction take a lock, because the server has room for only some
+-- thousand. The setting lists them until the transaction ends.
+CREATE FUNCTION dibs_wake_2(queue text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    woken text[] := coalesce(nullif(current_setting('dibs.woken', true), ''), '{}');
+BEGIN
+    IF cardinality(woken) < 16 THEN
+        PERFORM set_config('dibs.woken', (array_remove(woken, queue) || queue)::text, true), dibs_wake_1(queue);
+    ELSE
+        PERFORM pg_notify('dibs', 'q' || left(queue, 1000));
+    END IF;
+END $$;
 
 -- Wakes the processes that wait for results.
 CREATE FUNCTION dibs_wake_waiters_1() RETURNS void LANGUAGE sql
