@@ -1,13 +1,14 @@
 """Which workers are alive. A worker has a lease, and a lock that makes the usual case fast. Jobs have neither.
 
-1. Each direct connection holds an advisory lock. A lock that is free twice in a row means death; the gap lets a live
-   worker reconnect. Behind a pooler a worker takes no lock, because the pooler's sessions are not its own.
+1. Each direct connection holds an advisory lock. A lock that is free twice in a row, and for as long as its worker
+   needs to reconnect, means death. Behind a pooler a worker takes no lock, because the sessions are not its own.
 2. A worker that has sent no heartbeat for a lease, by the server's clock, is dead.
 3. After a restart of the server, a free lock proves nothing until its worker has connected again.
 4. Only a steady worker judges. After reconnecting, it first waits for a lease. After a stall or its start, it waits
    as long before it judges leases. An outage therefore moves no job.
 5. A recovery and the claims of its worker exclude each other, and a worker without a row cannot claim.
 6. A worker that reconnects compares its jobs with the server's: see `consumer_thread.py`.
+7. A worker watches only the next few in a ring, and looks past any that it cannot rely on to watch the rest.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ import math
 import secrets
 import time
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -31,6 +33,7 @@ from dibs.brokers.tables.connection import Connection
 from dibs.ledger.snapshot import WorkerInfo
 
 if TYPE_CHECKING:
+    from dibs.brokers.postgres.connection import Cursor, PostgresConnection
     from dibs.brokers.postgres.database import Database
     from dibs.brokers.postgres.session import PostgresSession
 
@@ -40,13 +43,19 @@ _LOG = logging.getLogger("dibs.postgres")
 LEASE, _BEATS = 15.0, 15
 #: Seconds between two looks for dead workers.
 _LOOK_EVERY = 0.2
+#: How many reliable workers watch each one.
+_WATCHERS = 2
+#: A worker's lock may be free for this many times the duration of its last login.
+_LOGINS = 3
 
 _STATUS = msgspec.json.Decoder(WorkerInfo)
 
 # The functions are served by the primary keys.
 _ATTACH = "SELECT dibs_attach_1(?, ?, ?, ?)"
+_SET_GRACE = "UPDATE dibs_workers SET lock = ? WHERE id = ? AND boot = ?"
+_RELOCK = "SELECT pg_try_advisory_lock(CAST(? AS bigint))"
 _BEAT = "SELECT has_peers, has_cancels FROM dibs_beat_1(?, ?, ?)"
-_SUSPECTS = "SELECT suspect, last_beat FROM dibs_suspects_1(?, ?, ?)"
+_SUSPECTS = "SELECT suspect, last_beat, grace FROM dibs_suspects_2(?, ?, ?, ?)"
 #: These run every second, or more often.
 FREQUENT = _BEAT, _SUSPECTS
 _SEIZE = f"SELECT {COLUMNS} FROM dibs_workers WHERE id = ? FOR UPDATE SKIP LOCKED"  # noqa: S608 -- of constants
@@ -71,11 +80,37 @@ _READ_STATUS = "SELECT status FROM dibs_session_1(?)"
 _OTHERS = "SELECT queues, (dibs_session_1(id)).status FROM dibs_workers WHERE id <> ?"
 
 
-class Identity(NamedTuple):
+#: A worker that seems dead, and its last heartbeat.
+_Suspect = tuple[int, str | None]
+
+
+@dataclass(frozen=True)
+class Identity:
     """What a worker keeps from one connection to the next."""
 
     id: int
     token: str
+    #: The advisory lock of its connection.
+    lock: int | None = field(default=None, compare=False)
+
+
+def connect(
+    database: Database, earlier: Identity | None, *, lock_timeout: float
+) -> tuple[PostgresConnection, int | None]:
+    """Open a worker's connection, and choose its lock. The first round trip takes the earlier lock again.
+
+    That fails if the server has not noticed the end of the earlier connection. The new one then needs another lock.
+    """
+    lock = None if earlier is None else earlier.lock
+    attempts: list[Cursor] = []
+
+    def relock(connection: PostgresConnection) -> None:
+        attempts.append(connection.execute(_RELOCK, (lock,)))
+
+    connection = database.connect(lock_timeout=lock_timeout, first=None if lock is None else relock)
+    if connection.is_pooled:
+        return connection, None
+    return connection, lock if attempts and attempts[0].fetchone()[0] else secrets.randbits(63)
 
 
 def is_alive(connection: Connection, worker: Worker) -> bool:
@@ -111,11 +146,18 @@ class Membership:
 
     Args:
         earlier: the worker's identity on its last connection. It gets a new one if it was taken for dead.
+        lock: from `connect`.
     """
 
     def __init__(
-        self, database: Database, session: PostgresSession, queues: Sequence[str], earlier: Identity | None
+        self,
+        database: Database,
+        session: PostgresSession,
+        queues: Sequence[str],
+        earlier: Identity | None,
+        lock: int | None,
     ) -> None:
+        self._lock = lock
         self._database = database
         self._session = session
         self._connection = session.connection
@@ -128,8 +170,12 @@ class Membership:
         #: The status that the next heartbeat stores.
         self._status: bytes | None = None
         self._next_beat = self._next_look = 0.0
-        self._suspects: set[tuple[int, str | None]] = set()
-        self.identity = earlier if earlier is not None and self._attach(earlier) else self._register(queues)
+        #: The monotonic time from which each suspect counts as dead.
+        self._suspects: dict[_Suspect, float] = {}
+        #: None checks all workers.
+        self._watchers: int | None = _WATCHERS
+        attached = None if earlier is None else self._attach(earlier.id, earlier.token)
+        self.identity = attached or self._register(queues)
 
     def timeout(self) -> float:
         """Return the seconds until `tend` has work."""
@@ -153,10 +199,13 @@ class Membership:
 
     def recover_earlier_deaths(self) -> None:
         """Requeue the jobs of workers that died before this one began. A worker that only drains would miss them."""
-        self.tend()
+        self._watchers = None
+        self._beat(time.monotonic())
+        self._look()
         if self._suspects:
-            time.sleep(_LOOK_EVERY)
+            time.sleep(max(_LOOK_EVERY, max(self._suspects.values()) - time.monotonic()))
             self._look()
+        self._watchers = _WATCHERS
 
     def expect_peer(self) -> None:
         """Look for dead workers from now on, without waiting for a heartbeat to find another worker."""
@@ -170,7 +219,7 @@ class Membership:
     def leave(self) -> None:
         """Requeue the worker's jobs at no cost to them, and remove it."""
         with transaction(self._session) as changing:
-            if self._connection.execute(_OWN_ROW, self.identity).fetchone() is not None:
+            if self._connection.execute(_OWN_ROW, (self.identity.id, self.identity.token)).fetchone() is not None:
                 changing.leave(self.identity.id)
                 self._connection.execute(_FORGET, (self.identity.id,))
 
@@ -179,25 +228,25 @@ class Membership:
         with transaction(self._session) as changing:  # durable, so that a crash cannot give the id out again
             changing.add_queues(sorted(queues))
             worker, _ = workers.register(self._connection, queues, started=self._session.jobs.now(), boot=token)
-        identity = Identity(worker, token)
-        if not self._attach(identity):
+        identity = self._attach(worker, token)
+        if identity is None:
             raise errors.lost(self._database.location, "this worker was taken for dead while it started")
         return identity
 
-    def _attach(self, identity: Identity) -> bool:
-        # Each connection has a lock of its own, because the server may not have noticed the end of the last one.
-        lock = None if self._connection.is_pooled else secrets.randbits(63)
+    def _attach(self, worker: int, token: str) -> Identity | None:
+        grace = min(_LOGINS * self._connection.login_seconds, LEASE / 3)
         with self._session.read():
-            attached = self._connection.execute(_ATTACH, (*identity, lock, LEASE))
-            if lock is not None:
+            attached = self._connection.execute(_ATTACH, (worker, token, self._lock, LEASE))
+            self._connection.execute(_SET_GRACE, (f"{grace:.3f}", worker, token))
+            if self._lock is not None:
                 self._connection.execute(wakeups.LISTEN)
             if self._database.may_notify:
                 self._connection.execute(wakeups.TELL, (wakeups.JOINED,))
-            return bool(attached.fetchone()[0])
+            return Identity(worker, token, self._lock) if attached.fetchone()[0] else None
 
     def _beat(self, now: float) -> None:
         with self._session.read():
-            found = self._connection.execute(_BEAT, (*self.identity, self._status)).fetchone()
+            found = self._connection.execute(_BEAT, (self.identity.id, self.identity.token, self._status)).fetchone()
         if found is None:
             self._connection.close()
             raise errors.lost(self._database.location, "the server has restarted, or took this worker for dead")
@@ -207,19 +256,24 @@ class Membership:
         self._next_look = min(self._next_look, now + _LOOK_EVERY) if has_peers else math.inf
 
     def _look(self) -> bool:
-        """Recover the workers that seem dead for the second time, without a sign of life in between."""
-        suspects = self._find_suspects()
-        dead, self._suspects = suspects & self._suspects, suspects
-        self._next_look = time.monotonic() + _LOOK_EVERY
+        """Recover the workers that still seem dead after their grace, without a sign of life in between."""
+        asked = time.monotonic()
+        graces = self._find_suspects()
+        now = time.monotonic()
+        dead = [each for each in graces if self._suspects.get(each, math.inf) <= asked]
+        self._suspects = {each: self._suspects.get(each, now + grace) for each, grace in graces.items()}
+        self._next_look = now + _LOOK_EVERY
         return sum(map(self._recover, dead)) > 0
 
-    def _find_suspects(self) -> set[tuple[int, str | None]]:
+    def _find_suspects(self) -> dict[_Suspect, float]:
+        """Return the workers that seem dead, each with the seconds that it may take to return."""
         is_young = time.monotonic() < self._began + LEASE
         judges_locks, is_new = not (is_young and self._has_reconnected), is_young and not self._has_reconnected
         with self._session.read():
-            return set(self._connection.execute(_SUSPECTS, (self.identity.id, judges_locks, is_new)))
+            found = self._connection.execute(_SUSPECTS, (self.identity.id, judges_locks, is_new, self._watchers))
+            return {(worker, last_beat): float(grace or 0) for worker, last_beat, grace in found}
 
-    def _recover(self, suspect: tuple[int, str | None]) -> bool:
+    def _recover(self, suspect: _Suspect) -> bool:
         with transaction(self._session) as changing:
             row = self._connection.execute(_SEIZE, (suspect[0],))
             if suspect not in self._find_suspects():

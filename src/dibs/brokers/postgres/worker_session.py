@@ -38,13 +38,13 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
     """
 
     def __init__(self, database: Database, queues: Sequence[str], earlier: Identity | None) -> None:
-        connection = database.connect(lock_timeout=_LOCK_TIMEOUT)
+        connection, lock = liveness.connect(database, earlier, lock_timeout=_LOCK_TIMEOUT)
         # Giving up on a slow server frees the worker's lock, which is pointless while the lease lasts.
         connection.timeout = max(connection.timeout, liveness.LEASE)
         try:
             super().__init__(database, connection)
             connection.prepare([*job_table.FREQUENT, *liveness.FREQUENT, wakeups.WAKE_WAITERS])
-            self.membership = Membership(database, self, queues, earlier)
+            self.membership = Membership(database, self, queues, earlier, lock)
             if earlier is None:
                 self.membership.recover_earlier_deaths()
             for _ in restoring.correct(connection, queues):

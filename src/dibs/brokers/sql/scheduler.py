@@ -31,6 +31,8 @@ _BATCH = 200
 _LONGEST, _PART = 0.5, 20
 #: Seconds until the next attempt, while another transaction changes the schedules.
 _BUSY = 0.05
+#: About this many workers read the list of workers in each poll. One is enough to store what a change means.
+_READERS = 8
 
 JOIN = "UPDATE dibs_workers SET schedules_namespace = ?, schedules = ? WHERE id = ?"
 _MEMBERS = f"SELECT schedules, {COLUMNS} FROM dibs_workers WHERE schedules_namespace = ? ORDER BY id"  # noqa: S608
@@ -38,7 +40,7 @@ _MEMBERS = f"SELECT schedules, {COLUMNS} FROM dibs_workers WHERE schedules_names
 PEEK = """
 SELECT (SELECT min(wake) FROM dibs_schedules WHERE namespace = ?1),
        (SELECT max(rewind) FROM dibs_schedules WHERE namespace = ?1),
-       CASE WHEN EXISTS (SELECT 1 FROM dibs_schedules WHERE namespace = ?1) THEN
+       CASE WHEN ?2 = 1 AND EXISTS (SELECT 1 FROM dibs_schedules WHERE namespace = ?1) THEN
            (SELECT group_concat(id || ':' || (schedules_namespace IS ?1)) FROM dibs_workers)
            || '/' || (SELECT seq FROM sqlite_sequence WHERE name = 'dibs_workers') END
 """
@@ -64,14 +66,17 @@ class SqlScheduler:
         self._members: list[Member] = []
         #: The ids of the workers that the declared schedules were last compared with.
         self._member_ids: str | None = None
+        self._polls = 0
 
     def poll(self) -> float:
         """Handle one batch of due schedules, and return the seconds until the next call."""
-        wake, member_ids = self._peek()
+        self._polls += 1
+        is_reader = (self._polls + self._worker) % (1 + len(self._members) // _READERS) == 0
+        wake, member_ids = self._peek(reads_workers=is_reader)
         if not self._has_joined or wake <= self._jobs.now() or member_ids != self._member_ids:
             if not self._step():
                 return _BUSY
-            wake, _ = self._peek()
+            wake, _ = self._peek(reads_workers=False)
         now, self.next_tick = self._jobs.now(), wake - self._jobs.skew
         self.is_caught_up = wake > min(now, self._member.started)
         return max(0.0, min(_POLL, (wake - now) / 1000))
@@ -83,10 +88,12 @@ class SqlScheduler:
                 self._connection.execute(JOIN, (None, None, self._worker))
         self._has_joined = False
 
-    def _peek(self) -> tuple[float, str | None]:
+    def _peek(self, *, reads_workers: bool = True) -> tuple[float, str | None]:
         """Return when the next schedule is due, and a text that changes with the workers if there are schedules."""
         with self._session.read():
-            wake, rewind, member_ids = self._connection.execute(PEEK, (self._prefix,)).fetchone()
+            wake, rewind, member_ids = self._connection.execute(PEEK, (self._prefix, int(reads_workers))).fetchone()
+        if not reads_workers:
+            member_ids = self._member_ids
         return 0 if (rewind or 0) > self._jobs.now() else math.inf if wake is None else wake, member_ids
 
     def _step(self) -> bool:

@@ -17,7 +17,7 @@ UPDATE dibs_workers SET schedules_namespace = CAST(?1 AS text), schedules = ?2 W
 _PEEK = """
 SELECT (SELECT min(wake) FROM dibs_schedules WHERE namespace = ?1),
        (SELECT max(rewind) FROM dibs_schedules WHERE namespace = ?1),
-       CASE WHEN EXISTS (SELECT 1 FROM dibs_schedules WHERE namespace = ?1) THEN
+       CASE WHEN ?2 = 1 AND EXISTS (SELECT 1 FROM dibs_schedules WHERE namespace = ?1) THEN
            (SELECT string_agg(id || ':' || (schedules_namespace IS NOT DISTINCT FROM ?1), ',' ORDER BY id)
             FROM dibs_workers) || '/' || coalesce((SELECT joined FROM dibs_schedulers WHERE namespace = ?1), 0) END
 """

@@ -1,0 +1,95 @@
+"""A worker whose connection is cut keeps its jobs for as long as it needs to log in again."""
+
+import time
+from contextlib import closing
+
+import pytest
+
+from dibs.brokers.postgres import liveness, login
+from dibs.brokers.postgres.database import Database
+from dibs.outcome import Done
+from tests.brokers.postgres.consumers import HOUR, hold, let_judge_fixture, long_lease_fixture, status  # noqa: F401
+from tests.brokers.postgres.test_liveness import advisory_locks
+from tests.support.proxy import Proxy
+from tests.support.waiting import receive, until
+
+pytestmark = pytest.mark.usefixtures("long_lease")
+
+
+@pytest.fixture
+def slow_login(monkeypatch):
+    """Each connection reports that its login took ten minutes."""
+    greet = Database._greet
+
+    def greet_late(database, connection, *arguments, **options):
+        greet(database, connection, *arguments, **options)
+        connection.login_seconds = 600.0
+
+    monkeypatch.setattr(Database, "_greet", greet_late)
+
+
+@pytest.mark.usefixtures("slow_login")
+def test_a_worker_keeps_its_job_while_it_logs_in_again(postgres_world, let_judge):
+    with Proxy(postgres_world.node.port) as proxy:
+        holder, delivery = hold(postgres_world, port=proxy.port)
+        judge = postgres_world.open().consume(["a"], limit=1)
+        with closing(holder):
+            with proxy.silence():
+                proxy.cut()
+                until(lambda: advisory_locks(postgres_world) == 1)
+
+                let_judge(postgres_world)
+
+                assert judge.receive(1) == []
+            holder.settle([(delivery, Done())])
+    assert status(postgres_world, delivery) == "done"
+
+
+def test_a_worker_has_its_lock_again_after_the_first_round_trip(postgres_world, monkeypatch):
+    read_clock, seen = Database.read_clock, []
+
+    def watch(database, connection):
+        read_clock(database, connection)
+        seen.append((connection.round_trips, advisory_locks(postgres_world)))
+
+    def log_in_when_unlocked(*arguments, log_in=login.log_in, **options):
+        until(lambda: advisory_locks(postgres_world) == 0)
+        return log_in(*arguments, **options)
+
+    with Proxy(postgres_world.node.port) as proxy:
+        holder, _ = hold(postgres_world, port=proxy.port)
+        monkeypatch.setattr(Database, "read_clock", watch)
+        monkeypatch.setattr(login, "log_in", log_in_when_unlocked)
+        with closing(holder):
+            proxy.cut()
+
+            assert holder.receive(1) == []
+
+            assert seen[0] == (1, 1)
+            assert advisory_locks(postgres_world) == 1
+
+
+@pytest.mark.usefixtures("slow_login")
+def test_a_worker_that_does_not_return_in_its_time_loses_its_job(postgres_world, let_judge, monkeypatch):
+    with Proxy(postgres_world.node.port) as proxy:
+        holder, delivery = hold(postgres_world, port=proxy.port)
+        judge = postgres_world.open().consume(["a"], limit=1)
+        with closing(holder), proxy.silence():
+            proxy.cut()
+            until(lambda: advisory_locks(postgres_world) == 1)
+            let_judge(postgres_world)
+
+            later = type("Clock", (), {"monotonic": lambda: time.monotonic() + HOUR / 2})
+            monkeypatch.setattr(liveness, "time", later)
+
+            assert [each.message.id for each in receive(judge, 1)] == [delivery.message.id]
+
+
+@pytest.mark.usefixtures("slow_login")
+def test_a_slow_login_does_not_extend_a_lease(postgres_world):
+    _, delivery = hold(postgres_world)
+    judge = postgres_world.open().consume(["a"], limit=1)
+
+    postgres_world.sql("UPDATE dibs.dibs_sessions SET lease = '1 ms' WHERE worker = 1")
+
+    assert [each.message.id for each in receive(judge, 1)] == [delivery.message.id]
