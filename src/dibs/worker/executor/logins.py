@@ -21,10 +21,10 @@ _Socket = socket.socket
 
 def serve_logins(line: SupervisorLine, login: Login) -> None:
     """Give the supervisor a socket, and answer each byte from it with a login until this process exits."""
-    ends = [_Socket(fileno=end.detach()) for end in connected_pair()]
-    ends[0].setblocking(True)
-    line.send_login_socket(ends[1])
-    start_new_thread(_serve, (login, *ends))
+    ours, theirs = (_Socket(fileno=end.detach()) for end in connected_pair())
+    ours.setblocking(True)
+    line.send_login_socket(theirs)
+    start_new_thread(_serve, (login, ours, theirs))
 
 
 def _serve(login: Login, ours: socket.socket, theirs: socket.socket) -> None:

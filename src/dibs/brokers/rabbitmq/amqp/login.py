@@ -55,7 +55,8 @@ async def with_password(given: pika.ConnectionParameters, login: Login | None) -
     except BrokerError as error:
         raise ConnectionError(str(error)) from error
     renewed = copy.copy(given)
-    renewed.credentials = pika.PlainCredentials(cast("pika.PlainCredentials", given.credentials).username, password)
+    user = cast("pika.PlainCredentials", given.credentials).username
+    renewed.credentials = pika.PlainCredentials(user or "", password)
     return renewed
 
 
