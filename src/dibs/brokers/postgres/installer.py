@@ -17,6 +17,7 @@ from dibs.brokers.postgres.binding import dollar_quote, literal, qualify, quote
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.errors import BrokerBusy
 from dibs.model.url import Address
+from dibs.text import notices
 from dibs.version import VERSION
 
 #: See `dibs_meta`.
@@ -43,7 +44,11 @@ _PRESENT = """(SELECT ARRAY(
     WHERE relname = ANY ({extended}::name[]) AND relnamespace = n.oid AND attrelid = c.oid
 ) FROM pg_namespace n WHERE nspname = {schema})"""
 _BEGINNING = """
-DECLARE present text[];
+DECLARE
+    present text[];
+    -- The script may be part of a migration, whose later statements must keep their settings.
+    own_lock_timeout text := current_setting('lock_timeout');
+    own_check text := current_setting('check_function_bodies');
 BEGIN
 -- Installers take turns. The key is "dibs" in ASCII.
 PERFORM pg_advisory_xact_lock(1684628083, 0);
@@ -55,6 +60,10 @@ IF present IS NULL THEN
     CREATE SCHEMA {schema};
     present := '{{}}';
 END IF;
+"""
+_END = """
+PERFORM set_config('lock_timeout', own_lock_timeout, true), set_config('check_function_bodies', own_check, true);
+END
 """
 _META = "SELECT coalesce(max(version), 1), dibs_installation_1() FROM dibs_meta"
 
@@ -97,7 +106,13 @@ def install(connection: PostgresConnection, schema: str, *, timeout: float) -> N
                 raise
             time.sleep(_PAUSE)
         else:
-            return
+            break
+    if schema == "public":
+        notices.log(
+            "dibs has created tables in the schema public. A migration tool that compares this schema with your "
+            "models, such as Alembic or Prisma, will propose to drop them, with all jobs. Exclude the tables dibs_* "
+            "in that tool. On a new installation, remove schema=public from dibs' URL instead."
+        )
 
 
 def script_for_administrator(address: Address, role: str | None) -> str:
@@ -114,7 +129,7 @@ def _script(schema: str, grants: str = "") -> str:
     for name, statements in objects().items():
         own = "".join(f"{qualify(statement, schema)};\n" for statement in statements)
         parts.append(f"IF '{name}' <> ALL (present) THEN\n{own}END IF;\n")
-    body = "\n".join([*parts, grants, "END\n"])
+    body = "\n".join([*parts, grants, _END])
     mark = dollar_quote(body)
     return f"DO {mark}{body}{mark}"
 
