@@ -25,6 +25,9 @@ from dibs.brokers.tables import schema
 from dibs.errors import BadOption, BrokerBusy, DibsError, StoreUnusable, UsageError
 from dibs.process.lending import Lent
 
+#: In older versions, a checkpoint of the caller's connection can corrupt the file. See `checkpoints.py`.
+_SAFE_CHECKPOINTS = (3, 51, 3)
+
 
 def unwrap(given: Any) -> sqlite3.Connection:
     """Return the `sqlite3` connection behind that of SQLAlchemy or Django, or `given` if it is one itself."""
@@ -66,7 +69,8 @@ def store_in(connection: sqlite3.Connection, jobs: NewJobs, path: Path, *, may_s
     cursor.row_factory = None  # the caller's may make anything of a row
     with translated(path):
         _check_file(connection, path)
-        cursor.execute("PRAGMA wal_autocheckpoint = 0")
+        if sqlite3.sqlite_version_info < _SAFE_CHECKPOINTS:
+            cursor.execute("PRAGMA wal_autocheckpoint = 0")
         has_begun = join_transaction(connection, cursor)
         try:
             if not _lock_tables(cursor):
