@@ -172,7 +172,8 @@ class DjangoApp(Dibs):
             members = Batch(calls).members  # which refuses a bad flow before the commit
         ids = [call.message.id for call in members]
         if (connection := transaction.join(ids)) is not None:
-            if any("." in call.message.queue for call in members):
+            # A server may have no second connection to give. There, `migrate` and the workers record the claims.
+            if scheme_of(self.url).is_file and any("." in call.message.queue for call in members):
                 transaction.after_commit(self._claim_queues)
             return self.enqueue_in(connection, calls)
         jobs: list[Job[Any]] = [Job(c.message.id, self, c.message.task or "", c.message.queue) for c in calls]

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 import psycopg
+from psycopg.conninfo import conninfo_to_dict
 from psycopg.rows import tuple_row
 
 from dibs.errors import UsageError
@@ -28,6 +29,15 @@ class CallerConnection(NamedTuple):
     driver: Any
     #: Runs a statement whose last `$1` stands for a text, and returns its one value.
     fetch: Callable[[str, str], Any]
+    #: The driver writes that text into the statement, where the server shows and logs it.
+    inlines_parameters: bool = False
+
+    @property
+    def service(self) -> str | None:
+        """The entry of libpq's service file with which it connected."""
+        dsn = self.driver.info.dsn if _is_psycopg(self.driver) else getattr(self.driver, "dsn", "")
+        service = conninfo_to_dict(dsn).get("service")
+        return None if service is None else str(service)
 
     @property
     def login(self) -> dict[str, Any]:
@@ -63,18 +73,21 @@ def _adopt_sync(given: Any) -> CallerConnection:
     if hasattr(given, "get_bind"):
         given = given.connection()
     if hasattr(given, "exec_driver_sql"):
-        return CallerConnection(_join_sqlalchemy(given), partial(_fetch_sqlalchemy, given))
+        driver = _join_sqlalchemy(given)
+        return CallerConnection(driver, partial(_fetch_sqlalchemy, given), _has_client_cursors(driver))
     if getattr(given, "vendor", None) == "postgresql":
         given.ensure_connection()
-        driver, fetch = _adopt_sync(given.connection)
-        return CallerConnection(driver, given.wrap_database_errors(fetch))
+        inner = _adopt_sync(given.connection)
+        return inner._replace(fetch=given.wrap_database_errors(inner.fetch))
     if not hasattr(given, "cursor") or not hasattr(getattr(given, "info", None), "transaction_status"):
         raise UsageError(
             "enqueue_in needs a connection of psycopg or psycopg2, or a SQLAlchemy session or connection to "
             f"PostgreSQL. It got {_name(given)}."
         )
     _require_transaction(given, is_autocommit=given.autocommit)
-    return CallerConnection(given, partial(_fetch_psycopg, given))
+    if _is_psycopg(given):
+        return CallerConnection(given, partial(_fetch_psycopg, given))
+    return CallerConnection(given, partial(_fetch_psycopg2, given), inlines_parameters=True)
 
 
 def _adopt_async(lent: Lent) -> CallerConnection:
@@ -86,8 +99,10 @@ def _adopt_async(lent: Lent) -> CallerConnection:
         )
     if hasattr(given, "get_bind"):
         given = lent.wait(given.connection)
+    inlines_parameters = False
     if hasattr(given, "exec_driver_sql"):
         driver = lent.wait(partial(given.run_sync, _join_sqlalchemy))
+        inlines_parameters = _has_client_cursors(driver)
         fetch = partial(given.run_sync, _fetch_sqlalchemy)
     elif isinstance(given, psycopg.AsyncConnection):
         _require_transaction(given, is_autocommit=given.autocommit)
@@ -95,12 +110,25 @@ def _adopt_async(lent: Lent) -> CallerConnection:
     else:
         _require_transaction(given, is_autocommit=True)
         driver, fetch = given, given.fetchval
-    return CallerConnection(driver, lambda statement, text: lent.wait(partial(fetch, statement, text)))
+    return CallerConnection(
+        driver, lambda statement, text: lent.wait(partial(fetch, statement, text)), inlines_parameters
+    )
 
 
 def _is_async(given: object) -> bool:
     is_sqlalchemy = hasattr(given, "stream") and (hasattr(given, "get_bind") or hasattr(given, "exec_driver_sql"))
     return is_sqlalchemy or isinstance(given, psycopg.AsyncConnection) or hasattr(given, "is_in_transaction")
+
+
+def _is_psycopg(driver: object) -> bool:
+    return isinstance(driver, psycopg.BaseConnection)
+
+
+def _has_client_cursors(driver: Any) -> bool:
+    """Tell whether the connection's own cursors write parameters into their statements. psycopg2's always do."""
+    if _is_psycopg(driver):
+        return hasattr(driver.cursor_factory, "mogrify")
+    return not hasattr(driver, "is_in_transaction")
 
 
 def _join_sqlalchemy(connection: Any) -> Any:
@@ -139,17 +167,22 @@ def _fetch_sqlalchemy(connection: Any, statement: str, text: str) -> Any:
 
 
 def _fetch_psycopg(connection: Any, statement: str, text: str) -> Any:
-    # The connection's own cursors may have other placeholders and rows.
-    is_new = isinstance(connection, psycopg.Connection)
-    with closing(psycopg.Cursor(connection, row_factory=tuple_row) if is_new else connection.cursor()) as cursor:
+    # The connection's own cursors may have other placeholders and rows. Its pooler may not keep prepared statements.
+    with psycopg.Cursor(connection, row_factory=tuple_row) as cursor:
+        cursor.execute(_to_format(statement), (text,), prepare=False)
+        return _decode(cursor.fetchall()[0][0])
+
+
+def _fetch_psycopg2(connection: Any, statement: str, text: str) -> Any:
+    with closing(connection.cursor()) as cursor:
         cursor.execute(_to_format(statement), (text,))
         row: Any = cursor.fetchone()
-    return _decode(next(iter(row.values() if isinstance(row, Mapping) else row)))
+    return next(iter(row.values() if isinstance(row, Mapping) else row))
 
 
 async def _fetch_async_psycopg(connection: psycopg.AsyncConnection[Any], statement: str, text: str) -> Any:
     async with psycopg.AsyncCursor(connection, row_factory=tuple_row) as cursor:
-        await cursor.execute(_to_format(statement), (text,))
+        await cursor.execute(_to_format(statement), (text,), prepare=False)
         return _decode((await cursor.fetchall())[0][0])
 
 

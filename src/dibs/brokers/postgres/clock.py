@@ -22,6 +22,8 @@ class ServerClock:
     def observe(self, server: int, *, asked: float, answered: float) -> None:
         """Learn from a time that the server read between two results of `time.time`. A slow answer proves little."""
         least, most = server - round(answered * 1000) - _TOLERANCE, server - round(asked * 1000) + _TOLERANCE
+        if least <= self.skew <= most and most - least > 3 * _TOLERANCE:
+            return
         if least <= 0 <= most:
             self.skew = 0
         elif not least <= self.skew <= most:
