@@ -250,15 +250,15 @@ def tell(text: str) -> None:
 
 
 def print_json(value: Any) -> None:
-    """Print a value as JSON."""
-    print(json.dumps(value, ensure_ascii=False, indent=2 if sys.stdout.isatty() else None, default=str))
+    """Print a value as JSON. It is ASCII, so it is UTF-8 in every code page, and has no terminal codes."""
+    print(json.dumps(value, indent=2 if sys.stdout.isatty() else None, default=str))
 
 
 def print_json_list(values: Iterable[Any]) -> None:
     """Print a list as JSON, value by value: it may be longer than memory."""
     lead = "["
     for value in values:
-        print(lead, json.dumps(value, ensure_ascii=False, default=str), sep="", end="")
+        print(lead, json.dumps(value, default=str), sep="", end="")
         lead = ",\n"
     print("[]" if lead == "[" else "]")
 

@@ -255,7 +255,7 @@ def _recent(app: Dibs, filters: JobFilters) -> tuple[list[JobInfo], bool]:
 
 def _print_step(info: JobInfo, *, is_json: bool) -> None:
     if is_json:
-        print(json.dumps(job_format.as_json(info), ensure_ascii=False), flush=True)
+        print(json.dumps(job_format.as_json(info)), flush=True)
     else:
         width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 500
         print(job_format.as_step(info, width), flush=True)

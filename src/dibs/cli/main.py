@@ -142,7 +142,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _escape(error: UnicodeError) -> tuple[str, int]:
-    """Return what an encoding lacks as JSON writes it, so that what is printed as JSON stays so."""
+    """Return the characters that an encoding lacks as JSON escapes, so that a printed body or result stays JSON."""
     import json  # noqa: PLC0415
 
     if not isinstance(error, UnicodeEncodeError):

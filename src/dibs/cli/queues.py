@@ -100,7 +100,7 @@ def _watch(app: Dibs, names: Collection[str], options: argparse.Namespace) -> No
     while True:
         found = _read(app, names)
         if options.json:
-            print(json.dumps(found, ensure_ascii=False), flush=True)
+            print(json.dumps(found), flush=True)
         elif is_terminal:
             lines = [
                 f"{line}\x1b[K" for line in _lines(app, f"{app.broker.location}  {time.strftime('%H:%M:%S')}", found)

@@ -11,7 +11,7 @@ from dibs.cli.arguments import LONGEST_WAIT, add_broker, open_app
 from dibs.cli.formatting import pretty
 from dibs.errors import JobFailed
 from dibs.process.threads import in_thread
-from dibs.text.escaping import visible
+from dibs.text.escaping import ascii_json, visible
 
 if TYPE_CHECKING:
     from dibs.brokers.contract import Broker
@@ -55,7 +55,7 @@ def run(options: argparse.Namespace) -> int:
             if error.type_name:
                 print(visible(error.traceback.rstrip()), file=sys.stderr)
             raise
-    print(visible(pretty(result)) if sys.stdout.isatty() else result.decode())
+    print(visible(pretty(result)) if sys.stdout.isatty() else ascii_json(result.decode()))
     return 0
 
 

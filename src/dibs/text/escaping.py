@@ -22,6 +22,15 @@ def visible(text: str) -> str:
     )
 
 
+def ascii_json(text: str) -> str:
+    """Escape all but ASCII in a JSON text. It then has the same value in any code page, and no terminal codes."""
+    if text.isascii() and "\x7f" not in text:
+        return text
+    import json  # noqa: PLC0415 -- rarely needed, and `import dibs` stays light
+
+    return text.translate({ord(sign): json.dumps(sign)[1:-1] for sign in set(text) if sign > "~"})
+
+
 def amount(number: float) -> str:
     """Format a number, with thousands separators and no exponent for an integer."""
     return f"{number:,.0f}" if number == round(number, 0) else f"{number:g}"

@@ -14,7 +14,7 @@ from types import TracebackType
 
 import msgspec
 
-from dibs.text.escaping import visible
+from dibs.text.escaping import ascii_json, visible
 from dibs.text.logformat import is_own, own_detail
 
 #: A field with its placeholder and unit (`delay=%.1fs`), or a placeholder in the sentence itself.
@@ -52,7 +52,7 @@ class JsonFormatter(logging.Formatter):
             line["command"] = command
         # JSON does not escape some terminal codes, and a log viewer decodes the others.
         shown = {key: _shown(value) if isinstance(value, str) else value for key, value in (fields | line).items()}
-        return msgspec.json.encode(shown, enc_hook=_shown).decode()
+        return ascii_json(msgspec.json.encode(shown, enc_hook=_shown).decode())
 
 
 def _shown(value: object) -> str:

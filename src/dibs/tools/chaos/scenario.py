@@ -21,6 +21,7 @@ from dibs.model.selection import EVERY
 from dibs.model.url import of_file
 from dibs.outcome import DeadLetter
 from dibs.text.commands import command
+from dibs.text.escaping import ascii_json
 from dibs.tools.chaos.account import Account
 from dibs.tools.chaos.fault_injector import FaultInjector
 from dibs.tools.chaos.flow_operator import Operator
@@ -427,7 +428,7 @@ class _Trial:
         if self._options.url is not None:
             screen.line(f"Left in the broker (empty): queues named {NAMESPACE}.*")
         if self._options.is_json:
-            Screen(sys.stdout).line(msgspec.json.encode(report).decode())
+            Screen(sys.stdout).line(ascii_json(msgspec.json.encode(report).decode()))
 
 
 def _dead(broker: Broker, queue: str) -> Iterator[DeadLetter]:
