@@ -15,6 +15,8 @@ from dibs.worker.executor.greenlets import has_green_threads
 
 #: Below this number of alarms, cancelled ones are not removed.
 _FEW = 100
+#: The most seconds of one wait. Windows refuses more than 49 days.
+_LONGEST_WAIT = 86400.0
 
 
 class Alarm:
@@ -77,5 +79,5 @@ class Alarms:
                 ring()
 
     def _timeout(self) -> float | None:
-        """Return the seconds until the next alarm, or None if there is none."""
-        return max(0.0, self._due[0][0] - time.monotonic()) if self._due else None
+        """Return the seconds to wait for the next alarm, or None if there is none."""
+        return min(max(0.0, self._due[0][0] - time.monotonic()), _LONGEST_WAIT) if self._due else None
