@@ -30,6 +30,8 @@ OUTLIVING_OPTION = "creationflags=subprocess.CREATE_BREAKAWAY_FROM_JOB"
 
 #: From winnt.h.
 _EXTENDED_LIMIT_INFORMATION, _BREAKAWAY_OK, _KILL_ON_JOB_CLOSE = 9, 0x800, 0x2000
+#: Without it, a crashed process stays alive behind an error dialog, and keeps its job.
+_DIE_ON_UNHANDLED_EXCEPTION = 0x400
 _create_job = declare("CreateJobObjectW", HANDLE, LPVOID, LPCWSTR)
 _set_job_information = declare("SetInformationJobObject", BOOL, HANDLE, ctypes.c_int, LPVOID, DWORD)
 _assign_to_job = declare("AssignProcessToJobObject", BOOL, HANDLE, HANDLE)
@@ -167,7 +169,7 @@ class ProcessGroup:
 
 def _confine(process: subprocess.Popen[bytes]) -> int:
     """Put a process into a new job object, whose processes are killed when the returned handle is closed."""
-    limits = _Limits(basic=_BasicLimits(flags=_KILL_ON_JOB_CLOSE | _BREAKAWAY_OK))
+    limits = _Limits(basic=_BasicLimits(flags=_KILL_ON_JOB_CLOSE | _BREAKAWAY_OK | _DIE_ON_UNHANDLED_EXCEPTION))
     job: int = _create_job(None, None)
     is_confined = (
         job
