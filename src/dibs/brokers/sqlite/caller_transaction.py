@@ -75,13 +75,16 @@ def store_in(connection: sqlite3.Connection, jobs: NewJobs, path: Path, *, may_s
         try:
             if not _lock_tables(cursor):
                 check_owner(cursor, path, may_share=may_share)
-                _create_tables(cursor)
+                with _all_or_nothing(cursor):
+                    schema.create(cursor)
             check_known(cursor, path)
             if jobs.rows:  # plain jobs need none of the additions
                 schema.extend(cursor)
             changing = Transaction(cursor, JOBS)  # the commit is the caller's, so no worker is woken
-            changing.add_queues(jobs.queues)
-            if (error := changing.enqueue_or_refuse(jobs, str(path))) is not None:
+            with _all_or_nothing(cursor):
+                changing.add_queues(jobs.queues)
+                error = changing.enqueue_or_refuse(jobs, str(path))
+            if error is not None:
                 raise error
         except (DibsError, sqlite3.Error):
             if has_begun:
@@ -126,16 +129,17 @@ def _lock_tables(cursor: sqlite3.Cursor) -> bool:
     return True
 
 
-def _create_tables(cursor: sqlite3.Cursor) -> None:
-    """Create all tables or none: the caller may catch an error and commit."""
-    cursor.execute("SAVEPOINT dibs_tables")
+@contextmanager
+def _all_or_nothing(cursor: sqlite3.Cursor) -> Iterator[None]:
+    """Undo the block if it fails or is interrupted: the caller may catch the exception and commit."""
+    cursor.execute("SAVEPOINT dibs_step")
     try:
-        schema.create(cursor)
+        yield
     except BaseException:
         with suppress(sqlite3.Error):  # some errors end the transaction
-            cursor.execute("ROLLBACK TO dibs_tables")
+            cursor.execute("ROLLBACK TO dibs_step")
         raise
-    cursor.execute("RELEASE dibs_tables")
+    cursor.execute("RELEASE dibs_step")
 
 
 def join_transaction(connection: sqlite3.Connection, cursor: sqlite3.Cursor) -> bool:
