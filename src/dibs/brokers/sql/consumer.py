@@ -21,7 +21,7 @@ from dibs.brokers.sql.scheduler import SqlScheduler
 from dibs.brokers.sql.settlement import Receipt, Settled
 from dibs.brokers.sql.stack_requests import StackRequests
 from dibs.brokers.sql.transitions import Transaction, transaction
-from dibs.brokers.sql.workers import CLAIM_BITS, own_name
+from dibs.brokers.sql.workers import CLAIM_BITS, first_claim, own_name
 from dibs.errors import BrokerBusy, DibsError, ReceiptLost
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
@@ -65,7 +65,8 @@ class SqlConsumer:
         self._holder = Holder(session, self._queues, prefix)
         #: See `QueueHead.has_pauses`.
         self._has_pauses = False
-        self._claims = self._shares = 0
+        self._claims = first_claim()
+        self._shares = 0
         self._is_strict = False
         self._has_room = True
         #: Jobs may be ready without a wake-up, so the owner must receive again before it waits.
@@ -332,7 +333,7 @@ class SqlConsumer:
         return transaction(self._session, self._prefix, size=_size(outcomes))
 
     def _new_receipt(self) -> int:
-        self._claims += 1
+        self._claims = (self._claims + 1) % (1 << CLAIM_BITS)
         return self._session.id << CLAIM_BITS | self._claims
 
     def _is_mine(self, delivery: Delivery) -> bool:

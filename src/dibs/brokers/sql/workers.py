@@ -14,9 +14,10 @@ from typing import NamedTuple
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import insert_into
 
-#: The low bits of a receipt, which number a worker's claims. 40 bits last 3 years at 10,000 claims a second, and
-#: leave room for 8 million workers.
+#: The low bits of a receipt, which number a worker's claims. The number wraps around.
 CLAIM_BITS = 40
+#: The last id that fits into the other bits. Later workers get the free ids from 1 on.
+_LAST_ID = 2 ** (63 - CLAIM_BITS) - 1
 
 
 class Worker(NamedTuple):
@@ -44,16 +45,27 @@ _FREE_SLOT = """
 SELECT min(slot) + 1 FROM (SELECT -1 AS slot UNION ALL SELECT slot FROM dibs_workers) AS taken
 WHERE slot + 1 NOT IN (SELECT slot FROM dibs_workers)
 """
-_ADD = insert_into("dibs_workers", ("slot", "host", "pid", "boot", "started", "lock", "queues")) + " RETURNING id"
+_GIVEN = "slot", "host", "pid", "boot", "started", "lock", "queues"
+_ADD = insert_into("dibs_workers", _GIVEN) + " RETURNING id"
+ADD_WITH_ID = insert_into("dibs_workers", ("id", *_GIVEN)) + " ON CONFLICT (id) DO NOTHING"
 _REMOVE = "DELETE FROM dibs_workers WHERE id = ?"
 
 
 def register(connection: Connection, queues: Sequence[str], *, started: int, boot: str = "") -> tuple[int, int]:
-    """Add a row for a worker in this process. Return its id, which is never used again, and the lowest free slot."""
+    """Add a row for a worker in this process. Return its id and the lowest free slot.
+
+    The table's counter only grows, so an id returns only after 8 million other starts.
+    """
     (slot,) = connection.execute(_FREE_SLOT).fetchone()
     values = slot, socket.gethostname(), os.getpid(), boot, started, "", json.dumps(list(queues))
-    ((worker,),) = connection.execute(_ADD, values).fetchall()
-    return worker, slot
+    while True:
+        ((starts,),) = connection.execute(_ADD, values).fetchall()
+        if starts <= _LAST_ID:
+            return starts, slot
+        remove(connection, starts)
+        worker = (starts - 1) % _LAST_ID + 1
+        if connection.execute(ADD_WITH_ID, (worker, *values)).rowcount:
+            return worker, slot
 
 
 def remove(connection: Connection, worker: int) -> bool:
@@ -62,7 +74,7 @@ def remove(connection: Connection, worker: int) -> bool:
 
 
 def read_all(connection: Connection) -> list[Worker]:
-    """Return the registered workers, oldest first."""
+    """Return the registered workers, by id."""
     return [Worker(*row) for row in connection.execute(_ALL).fetchall()]
 
 
@@ -71,6 +83,13 @@ def own_name() -> str:
     return f"{socket.gethostname()}:{os.getpid()}"
 
 
+def first_claim() -> int:
+    """Return a random start for the numbers of claims, so that two workers with one id have different receipts."""
+    return int.from_bytes(os.urandom(4))
+
+
 def receipts_of(worker: int) -> tuple[int, int]:
     """Return the first and the last receipt that a worker can make."""
+    if worker > _LAST_ID:  # an earlier version gives out such ids, with which no claim succeeds
+        return 1, 0
     return worker << CLAIM_BITS, (worker + 1 << CLAIM_BITS) - 1

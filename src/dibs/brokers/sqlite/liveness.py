@@ -341,7 +341,7 @@ def _is_locked(path: Path) -> bool:
 
 
 def _remove_files(directory: Path, worker: int) -> None:
-    """Remove the files of a worker that is gone. A leftover is harmless, because ids are never used again."""
+    """Remove the files of a worker that is gone. A leftover is harmless, because a new worker can take it over."""
     for path in (lock_path(directory, worker), fifo_path(directory, worker), snapshot_path(directory, worker)):
         with suppress(OSError):
             path.unlink()

@@ -13,7 +13,7 @@ import msgspec
 from dibs.brokers.tables.connection import Connection
 from dibs.model.keys import Declared, Keys, Terms, running_of
 
-#: In place of a worker's id. The highest id counts, and workers' ids grow with each start.
+#: In place of a worker's id. The highest id counts, and workers' ids grow for 8 million starts.
 _BY_HAND = 2**63 - 1
 _IS_VALID = f"(worker = {_BY_HAND} OR worker IN (SELECT id FROM dibs_workers))"  # noqa: S608 -- of constants
 
