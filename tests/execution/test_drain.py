@@ -363,7 +363,7 @@ class SlowBroker:
         self.left = asked
         self._reader, self._writer = os.pipe()
 
-    def queues(self, names: Sequence[str]) -> list[QueueInfo]:
+    def queues(self, names: Sequence[str], **_: bool) -> list[QueueInfo]:
         self.left -= 1
         ready = int(self.left >= 0)
         return [QueueInfo(name=name, ready=ready, running=None, delayed=None, dead=0, consumers=1) for name in names]

@@ -253,15 +253,16 @@ def _suggest_list(options: argparse.Namespace, *terms: str, **more: object) -> s
     return command("dead list", *queue, *terms, **more, app=options.app, url=options.url)
 
 
-def _queues(app: Dibs, options: argparse.Namespace) -> list[str]:
-    """Return the queues to look in.
+def _queues(app: Dibs, options: argparse.Namespace, *, skips_empty: bool = True) -> list[str]:
+    """Return the queues to look in. Those without dead letters are skipped, where the broker's count is exact.
 
     Raises:
         UsageError: none is named, and nobody knows any.
     """
     if options.queue is not None:
         return [options.queue]
-    return [info.name for info in app.control.queues(*find_queues(app), workers=())]
+    skips_empty &= app.broker.capabilities.is_ledger_exact
+    return [info.name for info in app.control.queues(*find_queues(app), workers=()) if info.dead or not skips_empty]
 
 
 def _if_there(options: argparse.Namespace, found: Iterable[T]) -> Generator[T]:
@@ -373,7 +374,7 @@ def _summarize(app: Dibs, options: argparse.Namespace, queues: list[str], filter
 def show_dead(options: argparse.Namespace) -> int:
     """Print one dead letter with its error and its message as it came."""
     with _open(options) as app:
-        queues = _queues(app, options)
+        queues = _queues(app, options, skips_empty=False)
         letter = _find_any(app, options, [options.id])
     if letter is None:
         raise UsageError(f"There is no dead letter {options.id!r} in {_listed(queues)}. See {_suggest_list(options)}")
@@ -437,6 +438,8 @@ def _change(options: argparse.Namespace, verb: str) -> int:
             done = act(*found.values(), **filters)
         if done and verb == "replay":
             _warn_of_pauses(app, options, {task for by_id in tasks.values() for task in by_id.values()})
+        if missing:
+            queues = _queues(app, options, skips_empty=False)
     if done or not missing:
         print(f"{'replayed' if verb == 'replay' else 'dropped'} {done}{_describe_spread(done, options.per_second)}")
     if missing:

@@ -114,10 +114,10 @@ _NAMED = defaultdict(lambda: 1)
         (depths._NEXT_PRIORITY, _NAMED, "COVERING INDEX dibs_ready (state=? AND queue=? AND priority<?)"),
         (depths._COUNT_SLICE, _NAMED, "COVERING INDEX dibs_ready (state=? AND queue=? AND priority=? AND rowid>?)"),
         (depths._COUNT_DELAYED, _NAMED, "COVERING INDEX dibs_delayed (state=? AND queue=?)"),
-        (counts._READY, {"now": 1}, "COVERING INDEX dibs_ready (state=? AND queue=?)"),
-        (counts._DELAYED, {"now": 1}, "COVERING INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
+        (counts._ALL, {"now": 1}, "COVERING INDEX dibs_ready (state=? AND queue=?)"),
+        (counts._ALL, {"now": 1}, "COVERING INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
         (counts._RUNNING, (), "INDEX dibs_running (state=?)"),
-        (counts._DEAD, (), "COVERING INDEX dibs_dead (state=? AND queue=?)"),
+        (counts._ALL, {"now": 1}, "COVERING INDEX dibs_dead (state=? AND queue=?)"),
         (
             job_table._PURGE["ready"],
             {"queue": "a", "now": 1, "most": 1},

@@ -44,7 +44,7 @@ def connection() -> Iterator[sqlite3.Connection]:
         (history.OVER, "SEARCH dibs_jobs USING INDEX dibs_over (state=? AND <expr>>? AND <expr><?)"),
         (history.DEAD, "SEARCH dibs_jobs USING INDEX dibs_dead (state=? AND queue=? AND ended>?)"),
         (history.RUNS, "SEARCH dibs_jobs USING INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
-        (history._UNCOUNTED, "SEARCH dibs_minutes USING PRIMARY KEY (minute=? AND queue=?)"),
+        (history.UNCOUNTED, "SEARCH dibs_minutes USING PRIMARY KEY (minute=? AND queue=?)"),
     ],
 )
 def test_a_statement_is_served_by_its_index(connection: sqlite3.Connection, statement: str, index: str) -> None:

@@ -1,7 +1,7 @@
 """Counts the waiting jobs for the statistics, once per minute and queue.
 
-The count shares the worker's only connection. A long queue is therefore counted in slices, between which jobs and
-heartbeats go on.
+The count shares the worker's only connection. Long queues, and many queues, are therefore counted in slices, between
+which jobs and heartbeats go on.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Generator, Iterator
 
+from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.tables import history
 from dibs.brokers.tables.history import Begun
@@ -16,7 +17,11 @@ from dibs.brokers.tables.queries import STALLED
 
 #: The ready jobs that one statement counts, which takes about 10 ms, and the seconds between two.
 _SLICE, _PAUSE = 50_000, 0.2
+#: The queues that one step counts.
+_QUEUES = 100
 
+# Served by the primary key.
+_COUNTED = "SELECT queue FROM dibs_minutes WHERE minute = ? AND queue = ANY(?) AND depth IS NOT NULL"
 # Served by dibs_ready, in its order, and by dibs_delayed.
 _FIRST = f"""
 SELECT (SELECT count(*) FROM (
@@ -55,15 +60,24 @@ class Depths:
 
     def _count(self, begun: set[Begun]) -> Iterator[bool]:
         minute = max(each.minute for each in begun)
-        queues = sorted(history.uncounted(self._connection, minute))  # concurrent writers must agree on an order
-        firsts = [self._connection.execute(_FIRST, (queue, _SLICE)) for queue in queues]
-        depths: dict[Begun, int] = {}
-        for queue, (ready, delayed) in zip(queues, [first.fetchone() for first in firsts], strict=True):
-            depth = delayed + (ready if ready < _SLICE else (yield from self._count_ready(queue)))
-            if depth or Begun(minute, queue) in begun:
-                depths[Begun(minute, queue)] = depth
-        if depths:
-            history.set_depths(self._connection, depths)
+        queue_list.complete(self._session)  # for readers that may not write
+        ended = {each.queue for each in begun if each.minute == minute}
+        ended -= {queue for (queue,) in self._connection.execute(_COUNTED, (minute, list(ended)))}
+        # Concurrent writers must agree on an order.
+        queues = sorted(ended.union(history.uncounted(self._connection, minute)))
+        for first in range(0, len(queues), _QUEUES):
+            if first:
+                yield True
+            firsts = {
+                queue: self._connection.execute(_FIRST, (queue, _SLICE)) for queue in queues[first : first + _QUEUES]
+            }
+            depths: dict[Begun, int] = {}
+            for queue, (ready, delayed) in [(queue, cursor.fetchone()) for queue, cursor in firsts.items()]:
+                depth = delayed + (ready if ready < _SLICE else (yield from self._count_ready(queue)))
+                if depth or queue in ended:
+                    depths[Begun(minute, queue)] = depth
+            if depths:
+                history.set_depths(self._connection, depths)
 
     def _count_ready(self, queue: str) -> Generator[bool, None, int]:
         connection, total, lane = self._connection, 0, 2**15

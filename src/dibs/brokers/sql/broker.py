@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection, Generator, Iterator, Sequence
 from functools import partial
 from itertools import islice
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 
 # Served by the primary key.
 _EXISTS = "SELECT 1 FROM dibs_queues WHERE name = ?"
+_EXISTING = "SELECT name FROM dibs_queues WHERE name IN (SELECT value FROM json_each(?))"
 _PAUSE = "INSERT INTO dibs_queues (name, paused) VALUES (?, 1) ON CONFLICT (name) DO UPDATE SET paused = 1"
 _RESUME = "UPDATE dibs_queues SET paused = 0 WHERE name = ? AND paused = 1"
 
@@ -79,7 +81,8 @@ class SqlBroker:
             return
         with self._engine.session(checks_deadlock=True) as session:
             with session.read():
-                missing = stored.difference(name for name, _ in session.connection.execute(counts.NAMES))
+                existing = session.connection.execute(_EXISTING, (json.dumps(list(stored)),))
+                missing = stored.difference(name for (name,) in existing)
                 claims = self._ownership.missing_claims(session.connection, names)
             if missing or claims:
                 session.refuse_deadlock(is_thorough=True)
@@ -107,10 +110,12 @@ class SqlBroker:
         stored = [self._prefix + name for name in dict.fromkeys(queues)]
         return self._engine.consume(stored, prefix=self._prefix)
 
-    def queues(self, names: Collection[str] = ()) -> list[QueueInfo]:
-        """Return the app's queues and the existing ones among `names`, by name."""
+    def queues(self, names: Collection[str] = (), *, only: bool = False) -> list[QueueInfo]:
+        """Return the app's queues and the existing ones among `names`, by name. See `Broker.queues`."""
         with self._engine.session() as session, session.read():
             session.check()  # a program that only reads would otherwise keep using a removed database
+            if only:
+                return counts.queues(session, prefix=self._prefix, only=[self._prefix + name for name in names])
             queue_list.complete(session)
             hidden = self._ownership.foreign_queues(session.connection, names)
             found = counts.queues(session, prefix=self._prefix)

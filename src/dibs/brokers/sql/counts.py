@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
+from collections.abc import Collection
 
 from dibs.brokers.contract import QueueInfo
 from dibs.brokers.sql import workers
@@ -14,36 +15,40 @@ NAMES = "SELECT name, paused FROM dibs_queues ORDER BY name"
 # Each is served by its state's index alone, except for the few running jobs. They count queue by queue, because
 # grouping takes nearly twice as long.
 _COUNT = "(SELECT count(*) FROM dibs_jobs WHERE {} AND queue = name)"
-_READY = f"SELECT name, {' + '.join(map(_COUNT.format, WAITING['ready']))} FROM dibs_queues"  # noqa: S608 -- of constants
-_DELAYED = f"SELECT name, {' + '.join(map(_COUNT.format, WAITING['delayed']))} FROM dibs_queues"  # noqa: S608
+_READY, _DELAYED = (" + ".join(map(_COUNT.format, WAITING[state])) for state in ("ready", "delayed"))
+_ALL = f"SELECT name, paused, {_READY}, {_DELAYED}, {_COUNT.format('state = 3')} FROM dibs_queues"  # noqa: S608 -- of constants
+_NAMED = f"{_ALL} WHERE name IN (SELECT value FROM json_each(:names))"  # noqa: S608
 _RUNNING = "SELECT queue, count(*) FROM dibs_jobs WHERE state = 2 GROUP BY queue"
-_DEAD = "SELECT name, (SELECT count(*) FROM dibs_jobs WHERE state = 3 AND queue = name) FROM dibs_queues"
 
 
-def queues(session: Session, *, prefix: str) -> list[QueueInfo]:
-    """Return all queues whose name begins with `prefix`, without it."""
+def queues(session: Session, *, prefix: str, only: Collection[str] | None = None) -> list[QueueInfo]:
+    """Return the queues whose name begins with `prefix`, without it. `only` selects some, by their stored names."""
     connection = session.connection
-    now = {"now": session.jobs.now()}
-    # All are started before the first is read, so they take one round trip.
-    cursors = [connection.execute(statement, now) for statement in (NAMES, _READY, _DELAYED, _RUNNING, _DEAD)]
-    names, ready, delayed, running, dead = (dict(cursor.fetchall()) for cursor in cursors)
-    consumers = _count_consumers(session)
+    wanted = {"now": session.jobs.now(), "names": json.dumps(list(only or ()))}
+    # Both are started before the first is read, so they take one round trip.
+    cursors = connection.execute(_ALL if only is None else _NAMED, wanted), connection.execute(_RUNNING)
+    found, running = sorted(cursors[0]), dict(cursors[1].fetchall())
+    consumers = _count_consumers(session, {name for name, *_ in found})
     return [
         QueueInfo(
             name=name.removeprefix(prefix),
-            ready=ready[name],
+            ready=ready,
             running=running.get(name, 0),
-            delayed=delayed[name],
-            dead=dead[name],
+            delayed=delayed,
+            dead=dead,
             consumers=consumers[name],
             is_paused=bool(paused),
         )
-        for name, paused in names.items()
+        for name, paused, ready, delayed, dead in found
         if name.startswith(prefix)
     ]
 
 
-def _count_consumers(session: Session) -> Counter[str]:
-    """Count the live workers of each queue. A dead one keeps its row until it is recovered."""
-    alive = filter(session.is_alive, workers.read_all(session.connection))
-    return Counter(queue for worker in alive for queue in json.loads(worker.queues))
+def _count_consumers(session: Session, names: set[str]) -> Counter[str]:
+    """Count the live workers of these queues. A dead one keeps its row until it is recovered."""
+    consumers: Counter[str] = Counter()
+    for worker in workers.read_all(session.connection):
+        served = names.intersection(json.loads(worker.queues))
+        if served and session.is_alive(worker):
+            consumers.update(served)
+    return consumers

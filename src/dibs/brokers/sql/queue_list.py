@@ -11,29 +11,14 @@ from contextlib import contextmanager
 
 from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.sql.transitions import transaction
+from dibs.brokers.tables import occupied
 from dibs.brokers.tables.connection import Connection
 
-# Served by the index of the state, with one lookup for each queue that has such jobs.
-_USED = """
-used_{state} (queue) AS (
-    SELECT (SELECT queue FROM {table} WHERE state = {state} ORDER BY queue LIMIT 1)
-    UNION ALL
-    SELECT (SELECT queue FROM {table} WHERE state = {state} AND queue > previous.queue ORDER BY queue LIMIT 1)
-    FROM used_{state} AS previous WHERE previous.queue IS NOT NULL)
-"""
-_UNLISTED = """
-WITH RECURSIVE {used}
-SELECT queue FROM (SELECT queue FROM used_0 UNION SELECT queue FROM used_1 UNION SELECT queue FROM used_3) AS used
-WHERE queue IS NOT NULL AND (SELECT 1 FROM dibs_queues WHERE name = queue) IS NULL
-"""
-
-
-def unlisted_in(table: str) -> str:
-    """Return the statement that finds the unlisted queues of the ready, delayed and dead jobs in this table."""
-    return _UNLISTED.format(used=",".join(_USED.format(state=state, table=table) for state in (0, 1, 3)))
-
-
-UNLISTED = unlisted_in("dibs_jobs")
+# Served by the index of each state, with one lookup for each queue that has such jobs.
+UNLISTED = f"""
+SELECT name FROM ({occupied.queues_with(0, 1, 3)}) AS used
+WHERE (SELECT 1 FROM dibs_queues AS listed WHERE listed.name = used.name) IS NULL
+"""  # noqa: S608 -- of constants
 
 
 def complete(session: Session) -> list[str]:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from dibs.brokers.tables import letters, queries
+from dibs.brokers.tables import letters, occupied, queries
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.error_counts import UNGROUPED
 from dibs.brokers.tables.letters import Letters
@@ -72,7 +72,7 @@ def report(
 ) -> ErrorReport:
     """Return the groups that have failures in the window. See `Ledger.errors`, and `scope` for the namespace."""
     ours = scope(prefix, hidden)
-    queues = sorted(prefix + name for name in queries.queues(connection, prefix=prefix, hidden=hidden))
+    queues = occupied.read(connection, occupied.WITH_DEAD, prefix=prefix, hidden=hidden)
     kept: dict[str, list[Letters]] = defaultdict(list)
     for each in letters.count(connection, queues, window.start, window.end):
         kept[each.group].append(each)

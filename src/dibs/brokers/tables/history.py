@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from dibs.brokers.tables import occupied
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.queries import IN_SCOPE, scope
 from dibs.brokers.tables.schema import insert_into, select_list
@@ -41,11 +42,11 @@ INSERT INTO dibs_minutes (minute, queue, done, retried, dead, cancelled, runs, r
 VALUES (:minute, :queue, 0, 0, 0, 0, 0, 0, 0, 0, 0, :depth)
 ON CONFLICT (minute, queue) DO UPDATE SET depth = excluded.depth
 """
-# Served by the primary key, with one lookup per queue.
-_UNCOUNTED = """
-SELECT name FROM dibs_queues
-WHERE NOT EXISTS (SELECT 1 FROM dibs_minutes WHERE minute = :minute AND queue = name AND depth IS NOT NULL)
-"""
+# Served by dibs_ready, dibs_delayed and the primary key, with one lookup for each queue that has waiting jobs.
+UNCOUNTED = f"""
+SELECT name FROM ({occupied.WITH_WAITING}) AS waiting
+WHERE (SELECT depth FROM dibs_minutes WHERE minute = :minute AND queue = name AND depth IS NOT NULL LIMIT 1) IS NULL
+"""  # noqa: S608 -- of constants
 _COUNTERS = ", ".join((*Sums.__struct_fields__, "depth"))
 #: The expression that combines several rows, for each counter.
 TOTALS = {name: f"CAST(sum({name}) AS bigint)" for name in Sums.__struct_fields__} | {
@@ -84,7 +85,6 @@ DEAD = """
 SELECT id, task, queue, attempt, started, ended, worker, state FROM dibs_jobs
 WHERE state = 3 AND queue = :queue AND ended >= :since AND started IS NOT NULL ORDER BY ended DESC LIMIT :limit
 """
-_QUEUES = f"SELECT queue FROM (SELECT name AS queue FROM dibs_queues) AS known WHERE {IN_SCOPE}"  # noqa: S608
 # Newest first by the row's number. A deleted job has no runs.
 RUNS = f"""
 SELECT job, task, queue, past.attempt, past.started, past.ended, past.worker, outcome
@@ -127,8 +127,8 @@ def add(connection: Connection, tally: MinuteSums) -> list[Begun]:
 
 
 def uncounted(connection: Connection, minute: int) -> list[str]:
-    """Return the stored names of the queues whose waiting jobs have not been counted in this minute."""
-    return [name for (name,) in connection.execute(_UNCOUNTED, {"minute": minute})]
+    """Return the stored names of the queues that have waiting jobs, and no count in this minute."""
+    return [name for (name,) in connection.execute(UNCOUNTED, {"minute": minute})]
 
 
 def set_depths(connection: Connection, depths: Mapping[Begun, int]) -> None:
@@ -175,9 +175,9 @@ def runs(
     If jobs have many different values of `keep`, some runs may be left out.
     """
     wanted = {"since": since, "now": now, "limit": limit, **scope(prefix, hidden)}
-    queues = connection.execute(_QUEUES, wanted).fetchall()
+    queues = occupied.read(connection, occupied.WITH_DEAD, prefix=prefix, hidden=hidden)
     read = partial(_to_run, prefix=prefix)
-    dead = [map(read, connection.execute(DEAD, {**wanted, "queue": queue})) for (queue,) in queues]
+    dead = [map(read, connection.execute(DEAD, {**wanted, "queue": queue})) for queue in queues]
     failed = [*map(read, connection.execute(RUNS, wanted)), *islice(merge(*dead, key=_latest), limit)]
     failed = sorted(failed, key=_latest)[:limit]
     ended, whole_since = [], since
@@ -199,9 +199,9 @@ def runs(
 def failures(connection: Connection, *, limit: int, prefix: str = "", hidden: Collection[str] = ()) -> list[Failure]:
     """Return the latest failures of dead and unfinished jobs. See `Ledger.failures`."""
     wanted = {"limit": limit, "most": _MOST * limit, **scope(prefix, hidden)}
-    queues = connection.execute(_QUEUES, wanted).fetchall()
+    queues = occupied.read(connection, occupied.WITH_DEAD, prefix=prefix, hidden=hidden)
     read = partial(_to_failure, prefix=prefix)
-    dead = [map(read, connection.execute(DEAD_LAST, {**wanted, "queue": queue})) for (queue,) in queues]
+    dead = [map(read, connection.execute(DEAD_LAST, {**wanted, "queue": queue})) for queue in queues]
     again = sorted(map(read, connection.execute(FAILED_LAST, wanted)), key=_when)
     found: dict[str, Failure] = {}
     for failure in merge(*dead, again, key=_when):

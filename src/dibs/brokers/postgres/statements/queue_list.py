@@ -1,12 +1,16 @@
-"""PostgreSQL's version of the search for unlisted queues. It finds none for a reader that could not add them."""
+"""PostgreSQL's versions of the searches for queues. A reader that could not add the unlisted ones finds none."""
 
 from __future__ import annotations
 
 from dibs.brokers.sql import queue_list
+from dibs.brokers.tables import history, occupied
 
 _MAY_ADD = """
 AND NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'
 AND has_table_privilege('dibs_queues'::regclass, 'INSERT')
 """
 
-REPLACED = {queue_list.UNLISTED: queue_list.unlisted_in("dibs_states") + _MAY_ADD}
+_SEARCHES = queue_list.UNLISTED, history.UNCOUNTED, occupied.WITH_WAITING, occupied.WITH_DEAD
+
+REPLACED = {search: search.replace("dibs_jobs", "dibs_states") for search in _SEARCHES}
+REPLACED[queue_list.UNLISTED] += _MAY_ADD

@@ -9,6 +9,7 @@ from dibs.brokers import pacing
 from dibs.brokers.pacing import Pace
 from dibs.brokers.sql.gate import lines
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.occupied import queues_in
 
 # Served by the primary key.
 READ = """
@@ -32,17 +33,19 @@ SELECT * FROM (SELECT line FROM dibs_timers WHERE of_queue = ?1 AND since > ?2 +
 """  # noqa: S608 -- of constants
 _NEXT_WAKE = "SELECT min(wake) FROM dibs_timers WHERE of_queue = ? AND wake > ?"
 _DROP_TIMERS = "DELETE FROM dibs_timers WHERE line = ?"
-# Served by dibs_waiting_line, with one lookup per queue.
-_SET_TIMERS = """
-INSERT INTO dibs_timers (line, of_queue, wake, since) SELECT ?1, name, ?2, ?3 FROM dibs_queues
+# Served by dibs_waiting_line, with one lookup for each queue that has parked jobs.
+_SET_TIMERS = f"""
+INSERT INTO dibs_timers (line, of_queue, wake, since)
+SELECT ?1, name, ?2, ?3 FROM {queues_in("dibs_waiting", "of_queue")}
 WHERE (SELECT 1 FROM dibs_waiting WHERE of_queue = name AND line = ?1)
-"""
+"""  # noqa: S608
 _WAKE = "UPDATE dibs_timers SET wake = 0 WHERE line = ?"
 _WAKE_ALL = "UPDATE dibs_timers SET wake = 0 WHERE wake > 0"
 #: The timers of queues without parked jobs, which no claim reads.
-UNUSED_TIMERS = """dibs_timers WHERE of_queue IN (
-    SELECT name FROM dibs_queues WHERE (SELECT 1 FROM dibs_waiting WHERE of_queue = name LIMIT 1) IS NULL)
-"""
+UNUSED_TIMERS = f"""dibs_timers WHERE of_queue IN (
+    SELECT name FROM {queues_in("dibs_timers", "of_queue")}
+    WHERE (SELECT 1 FROM dibs_waiting WHERE of_queue = name LIMIT 1) IS NULL)
+"""  # noqa: S608
 _PRUNE_TIMERS = f"""
 DELETE FROM dibs_timers WHERE (line, of_queue) IN (SELECT line, of_queue FROM {UNUSED_TIMERS} LIMIT ?)
 """  # noqa: S608

@@ -20,6 +20,7 @@ from dibs.brokers.sql.gate.order_table import OrderTable
 from dibs.brokers.sql.gate.pace_table import PaceTable
 from dibs.brokers.sql.gate.turn_table import TurnTable, Value
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.occupied import queues_in
 from dibs.brokers.tables.queries import DUE, IS_PARKED, PARKED, STALLED
 from dibs.model.keys import KEYS, Keys, read_keys
 
@@ -63,9 +64,10 @@ INSERT OR REPLACE INTO dibs_waiting (place, of_queue, rank, unique_key, not_befo
 VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)
 """
 # Served by dibs_waiting_line.
-_BLOCKED_QUEUES = """
-SELECT name FROM dibs_queues WHERE EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = name AND line > '')
-"""
+_BLOCKED_QUEUES = f"""
+SELECT name FROM {queues_in("dibs_waiting", "of_queue")}
+WHERE EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = name AND line > '')
+"""  # noqa: S608 -- of constants
 
 #: The header is NULL for a stale row.
 _WITH_JOB = f"LEFT JOIN dibs_jobs ON seq = place AND (queue = of_queue OR instr(headers, unique_key)) AND {IS_PARKED}"
