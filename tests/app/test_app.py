@@ -29,15 +29,15 @@ from dibs import (
     UsageError,
 )
 from dibs.brokers.contract import Broker, Queue
-from dibs.client.connection import ProcessLock
+from dibs.system.forks import PerProcess
 from tests.support.ids import stable
 
 
 def test_a_child_that_is_forked_while_a_thread_is_in_the_lock_gets_in() -> None:
-    lock, is_in, is_over = ProcessLock(), threading.Event(), threading.Event()
+    lock, is_in, is_over = PerProcess(threading.RLock), threading.Event(), threading.Event()
 
     def hold() -> None:
-        with lock:
+        with lock.get():
             is_in.set()
             is_over.wait()
 
@@ -46,7 +46,7 @@ def test_a_child_that_is_forked_while_a_thread_is_in_the_lock_gets_in() -> None:
     is_in.wait()
     if not (pid := os.fork()):
         signal.alarm(10)
-        with lock:
+        with lock.get():
             os._exit(0)
     _, status = os.waitpid(pid, 0)
     is_over.set()

@@ -12,24 +12,12 @@ from dibs.client.logins import Locator
 from dibs.errors import StoreUnusable
 from dibs.model.amounts import ABOVE_ZERO, FINITE, check_seconds
 from dibs.model.url import Address, of_file
+from dibs.system.forks import PerProcess
 from dibs.text import notices
 from dibs.text.escaping import trimmed
 
 #: In seconds. SQLite counts its timeout in 31 bits of milliseconds.
 _LONGEST_HANDOVER = 24 * 86400.0
-
-
-class ProcessLock:
-    """A lock that is free in a forked child, even if a thread of the parent held it."""
-
-    def __init__(self) -> None:
-        self._locks: dict[int, threading.RLock] = {}
-
-    def __enter__(self) -> None:
-        self._locks.setdefault(os.getpid(), threading.RLock()).acquire()
-
-    def __exit__(self, *raised: object) -> None:
-        self._locks[os.getpid()].release()
 
 
 class LazyBroker:
@@ -58,7 +46,7 @@ class LazyBroker:
         self._may_declare = may_declare
         #: None: only a file that a URL names.
         self._may_create: bool | None = None
-        self._lock = ProcessLock()
+        self._lock = PerProcess(threading.RLock)
         self._broker: Broker | None = None
         #: The URL of `_broker`: the working directory and the environment may change after first use.
         self._used_url = ""
@@ -106,7 +94,7 @@ class LazyBroker:
     def broker(self) -> Broker:
         """The broker, made at first use."""
         if self._broker is None:
-            with self._lock:
+            with self._lock.get():
                 if self._broker is None:
                     self._broker = self._connect()
         return self._broker
@@ -122,7 +110,7 @@ class LazyBroker:
         broker = self.broker
         if not self._may_lack_default:
             return False
-        with self._lock:  # closing a descriptor would drop the locks of a thread that had opened the database
+        with self._lock.get():  # closing a descriptor would drop the locks of a thread that had opened the database
             is_created = _create(broker.location)
             self._may_lack_default = False
         return is_created
@@ -132,7 +120,7 @@ class LazyBroker:
         broker = self.broker
         if not self._may_lack_default:
             return False
-        with self._lock:  # see `create_default`
+        with self._lock.get():  # see `create_default`
             if os.path.lexists(broker.location):
                 self._may_lack_default = False
                 return False
@@ -147,7 +135,7 @@ class LazyBroker:
     def use(self, url: str | None, *, may_create: bool | None, timeout: float) -> None:
         """Switch to another broker or change its settings. See `Dibs.use`."""
         timeout = check_seconds("timeout", timeout, 0, float("inf"), "0 seconds or more")
-        with self._lock:
+        with self._lock.get():
             self.close()
             self._broker = self._used_address = None
             if url:
