@@ -12,9 +12,7 @@ import re
 import sys
 import time
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import psycopg
 from psycopg import conninfo, pq
@@ -22,6 +20,7 @@ from psycopg.pq.abc import PGconn
 from psycopg.pq.misc import find_libpq_full_path
 
 from dibs.errors import AccessRefused, BadURL, BrokerError, BrokerUnavailable
+from dibs.system.libraries import find_function
 from dibs.system.polling import wait_for
 
 #: Values of libpq's `PGVerbosity`. Only the second puts the SQLSTATE into the error of a login.
@@ -42,7 +41,7 @@ _KINDS = {
     "option": (
         ("22023", "42601", "42704", "55P02"),
         ("is bad: invalid", "connection option", "bad value", "invalid port", "definition of service", "service file",
-         "unsupported startup parameter"),
+         "unsupported startup parameter", "configuration parameter"),
     ),
 }  # fmt: skip
 
@@ -94,15 +93,12 @@ def _complete(libpq: PGconn, timeout: float) -> str | None:
 def _set_verbosity() -> Callable[[int | None, int], object]:
     """Return `PQsetErrorVerbosity` of the libpq that psycopg has loaded. psycopg does not wrap it."""
     module = Path(sys.modules[pq.PGconn.__module__].__file__ or "")
-    # Windows does not search the libraries that a module depends on.
     bundled = module.parent.with_name("psycopg_binary.libs").glob("libpq*.dll")
-    for library in [find_libpq_full_path()] if pq.__impl__ == "python" else [module, *bundled]:
-        with suppress(OSError, AttributeError):
-            function: Any = ctypes.CDLL(str(library)).PQsetErrorVerbosity
-            function.argtypes = ctypes.c_void_p, ctypes.c_int
-            found: Callable[[int | None, int], object] = function
-            return found
-    return lambda _connection, _verbosity: None  # the server's words then decide too
+    files = [find_libpq_full_path()] if pq.__impl__ == "python" else [module, *bundled]
+    function = find_function("PQsetErrorVerbosity", files)
+    if function is None:
+        return lambda _connection, _verbosity: None  # the server's words then decide too
+    return lambda connection, verbosity: function(ctypes.c_void_p(connection), verbosity)
 
 
 def explain(failures: list[str], *, location: str, setting: str) -> BrokerError | BadURL:
