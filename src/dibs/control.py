@@ -398,13 +398,15 @@ class Control:
         return self._app._connection.is_default_missing()  # noqa: SLF001 -- not part of the public interface
 
     def _in_each(self, queue: str | None, call: Callable[[str], T]) -> list[T]:
-        """Return the result of `call` for this queue, or for each queue of which `app.jobs` can list jobs."""
+        """Return the result of `call` for this queue, or for each of the app's queues that may have dead letters."""
         if queue is not None:
             return [call(queue)]
         broker = self._app.broker
         results = []
         named = {queue.name for queue in self._app.declared() if not is_family(queue.name)}
         for info in broker.queues(named | known_queues(broker, ())):
+            if not info.dead and broker.capabilities.is_ledger_exact:
+                continue
             with suppress(UnknownQueue):  # deleted just now, or another program's queue without dead letters
                 results.append(call(info.name))
         return results
