@@ -34,6 +34,8 @@ task.enqueue()
 GREENLETS = """
 from gevent import monkey; monkey.patch_all()
 import sys, gevent, psycopg, dibs
+from dibs.brokers.postgres import producer
+producer._LOCK_TIMEOUT = "1min"
 app = dibs.Dibs(sys.argv[1])
 @app.task(name="t")
 def task(): ...

@@ -136,6 +136,11 @@ class PostgresConnection:
         """Whether a `transaction` block is open."""
         return bool(self._opening)
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether it is open, with no transaction and no statement under way."""
+        return not (self.is_closed or self._opening or self._queued or self._has_begun)
+
     def configure(self, settings: str, *, is_pooled: bool) -> None:
         """Apply settings to all later transactions.
 
@@ -255,10 +260,9 @@ class PostgresConnection:
     def close(self) -> None:
         """Disconnect, which rolls back. Never blocks. Safe to call twice."""
         self._has_begun = False
-        if not self.is_closed:
-            self.is_closed = True
-            if self._pid == os.getpid():  # a child's goodbye would end the parent's session
-                self._libpq.finish()
+        self.is_closed = True
+        if self._pid == os.getpid():  # a child's goodbye would end the parent's session
+            self._libpq.finish()
 
     def _take(self, opening: tuple[bytes, ...]) -> list[_Queued]:
         """Empty the queue. Return its statements, after those that begin a transaction if none has begun."""
@@ -284,10 +288,10 @@ class PostgresConnection:
 
     def _roll_back(self) -> None:
         self._queued = []
-        self._has_begun = False
         if not self.is_closed and self._libpq.transaction_status != pq.TransactionStatus.IDLE:
             with suppress(errors.ConnectionLost):  # which rolls back too
                 self._exchange([(_ROLLBACK, _NO_VALUES, None)])
+        self._has_begun = False
 
     def _exchange(self, queued: list[_Queued], *, is_committing: bool = False) -> None:
         """Make one round trip."""

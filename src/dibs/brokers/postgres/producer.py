@@ -1,6 +1,9 @@
 """Stores new jobs. Concurrent sends share a round trip and a commit, and a lost connection costs no job.
 
 If the answer to a commit is lost, the same ids are sent again. The server then either stores or refuses them.
+
+A send waits only briefly for a lock on the shared connection. It then tries without the other sends, and then waits
+on a separate connection. A process opens one such connection at most, so further sends keep trying.
 """
 
 from __future__ import annotations
@@ -10,8 +13,9 @@ import json
 import threading
 import time
 from collections import deque
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 
 from dibs.brokers.postgres import enqueueing, errors, timeouts
 from dibs.brokers.postgres.connection import PostgresConnection
@@ -21,13 +25,21 @@ from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.errors import BrokerBusy, BrokerError, HandoverUncertain, JobExists
 from dibs.model.names import REMEMBERED_QUEUES
+from dibs.process.interruptions import ensuring
 from dibs.system.forks import PerProcess
+from dibs.system.locks import is_held, release_if_held
 
 #: A job is sent in one JSON value, which the server limits to 256 MiB.
 BODY_BYTES = 128 * 1024 * 1024
 
-#: Seconds before each attempt after the second.
-_PAUSE = 0.1
+#: Seconds before each attempt after the second. They double up to the limit while a lock is taken.
+_PAUSE, _LONGEST_PAUSE = 0.1, 1.0
+#: Seconds after which a waiting thread checks by itself. The thread that should wake it may have been interrupted.
+_LOOK_EVERY = 0.1
+#: How long a send waits for a lock on the shared connection.
+_LOCK_TIMEOUT = "50ms"
+_LIMIT_WAITS = "SELECT set_config('lock_timeout', ?, true)"
+_ENQUEUE = f"{enqueueing.ENQUEUE} FROM set_config('lock_timeout', ?, true)"
 # Served by the index of the ids.
 _ENQUEUED = "SELECT id, enqueued FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"
 
@@ -45,9 +57,9 @@ class _Call:
         self._signal = threading.Lock()
         self._signal.acquire()
 
-    def wait(self, timeout: float) -> bool:
-        """Wait for `wake`. Return False after the timeout."""
-        return self._signal.acquire(timeout=max(0, timeout))
+    def wait(self, timeout: float) -> None:
+        """Wait for `wake`, or until the timeout."""
+        self._signal.acquire(timeout=timeout)
 
     def wake(self) -> None:
         """End the current or the next `wait`."""
@@ -60,22 +72,26 @@ class _Line:
 
     def __init__(self) -> None:
         self.waiting: deque[_Call] = deque()
-        self._turn = threading.RLock()
+        self.turn = threading.RLock()
+        #: Held by the thread that has the separate connection.
+        self.aside = threading.RLock()
 
-    @contextmanager
-    def wait(self, call: _Call, deadline: float) -> Iterator[None]:
-        """Enter the block when this thread has the turn, when the call has its answer, or at the deadline."""
+    def wait(self, call: _Call, deadline: float) -> None:
+        """Return when this thread has the turn, when the call has its answer, or at the deadline."""
         self.waiting.append(call)
-        while not (has_turn := self._turn.acquire(blocking=False)):
-            if not call.wait(deadline - time.monotonic()) or call.answer is not None:
-                break
-        try:
-            yield
-        finally:
-            if has_turn:
-                self._turn.release()
-                for other in self.waiting.copy():
-                    other.wake()
+        while call.answer is None and not self.turn.acquire(blocking=False):
+            if (left := deadline - time.monotonic()) <= 0:
+                return
+            call.wait(min(left, _LOOK_EVERY))
+
+    def leave(self, call: _Call) -> None:
+        """Remove a call, and pass the turn on if this thread has it."""
+        if call.answer is None:
+            self.withdraw(call)
+        if is_held(self.turn):
+            self.turn.release()
+            for other in self.waiting.copy():
+                other.wake()
 
     def withdraw(self, call: _Call) -> bool:
         """Remove a call. Return False if a thread has taken it."""
@@ -101,16 +117,20 @@ class Producer:
         left, pause = self._database.timeout, 0.0
         deadline = time.monotonic() + left
         unanswered: list[_Call] = []
-        store = self._store_together if enqueueing.is_one_statement(jobs) else self._store_alone
+        ways: list[Callable[[_Call, float], None]] = [self._store_alone, self._store_aside]
+        if enqueueing.is_one_statement(jobs) and not is_held(self._line.get().turn):  # as in a signal handler
+            ways.insert(0, self._store_together)
+        way = 0
         while True:
             call = _Call(jobs)
             try:
-                store(call, left)
+                ways[way](call, left)
             except BrokerError as error:
                 if isinstance(error, errors.ConnectionLost) and error.is_uncertain:
                     unanswered.append(call)
                 left = deadline - time.monotonic() - pause
-                # The server is busy before the deadline if this transaction has lost a deadlock.
+                # The server is busy before the deadline if a brief wait for a lock has ended, or in a deadlock.
+                way = min(way + 1, len(ways) - 1) if isinstance(error, BrokerBusy) else 0
                 if left <= 0 or not (isinstance(error, BrokerBusy) or self._database.is_outage(error)):
                     if not unanswered:
                         raise
@@ -119,20 +139,20 @@ class Producer:
             else:
                 return
             time.sleep(pause)
-            pause = _PAUSE
+            pause = min(max(_PAUSE, 2 * pause), _LONGEST_PAUSE) if way else _PAUSE
 
     def _store_together(self, call: _Call, timeout: float) -> None:
         deadline, line = time.monotonic() + timeout, self._line.get()
-        try:
-            with line.wait(call, deadline):
+        with ensuring(partial(line.leave, call)):
+            line.wait(call, deadline)
+            try:
                 if call.answer is None:
                     with self._shared.lend(max(0, deadline - time.monotonic())) as session:
                         self._send_all(session.connection, line.waiting)
-        except BaseException as error:
-            # If another thread has taken the call, that thread's answer counts.
-            if line.withdraw(call) or not isinstance(error, BrokerError):
-                raise
-        if call.answer is None:
+            except BrokerError:
+                if line.withdraw(call):  # otherwise another thread has taken it, and that thread's answer counts
+                    raise
+        if call.answer is None:  # the thread that took it is still waiting, or was interrupted
             raise errors.lost(self._database.location, "the server has not answered in time", is_uncertain=True)
         if isinstance(call.answer, Exception):
             raise call.answer
@@ -155,7 +175,7 @@ class Producer:
                         call.wake()
                     else:
                         connection.timeout += timeouts.seconds_for(len(call.jobs.members))
-                        sent.append((call, connection.execute(enqueueing.ENQUEUE, (text,))))
+                        sent.append((call, connection.execute(_ENQUEUE, (text, _LOCK_TIMEOUT))))
         except BrokerError as error:
             for call, _ in sent:
                 call.answer = error if len(sent) == 1 else copy.copy(error)
@@ -168,18 +188,25 @@ class Producer:
             for call, _ in sent:
                 call.wake()
 
-    def _store_alone(self, call: _Call, timeout: float) -> None:
+    def _store_alone(self, call: _Call, timeout: float, *, is_separate: bool = False) -> None:
         jobs = call.jobs
-        with self._shared.lend(timeout) as session:
+        with self._shared.lend(timeout, is_separate=is_separate) as session:
             call.skew = self._database.clock.skew
             try:
                 with transaction(session, is_enqueue=True) as changing:
+                    if not is_separate:
+                        session.connection.execute(_LIMIT_WAITS, (_LOCK_TIMEOUT,))
                     session.connection.timeout += timeouts.extend(session.connection, len(jobs.messages))
                     changing.add_queues(jobs.queues)
                     changing.enqueue([jobs])
             except session.jobs.faults as fault:
                 refusal = Transaction(session.connection, session.jobs).explain(fault, jobs, self._database.location)
                 raise refusal from fault
+
+    def _store_aside(self, call: _Call, timeout: float) -> None:
+        aside = self._line.get().aside
+        with ensuring(partial(release_if_held, aside)):
+            self._store_alone(call, timeout, is_separate=aside.acquire(blocking=False))
 
     def _resolve(self, error: BrokerError, unanswered: list[_Call]) -> None:
         """Return if the last attempt failed only because an unanswered one has stored the jobs. Otherwise raise."""

@@ -1,7 +1,12 @@
-"""The one connection that the threads of a process share. It is opened at first use, and again after it has ended."""
+"""The one connection that the threads of a process share. It is opened at first use, and again after it has ended.
+
+The server ends it when it has been idle for a minute. A timer here would need a thread, and a process that is forked
+from C while a thread waits for the GIL hangs for ever.
+"""
 
 from __future__ import annotations
 
+import logging
 import threading
 import time
 from collections.abc import Iterator
@@ -11,24 +16,19 @@ from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.errors import ConnectionLost
 from dibs.brokers.postgres.session import PostgresSession
 from dibs.errors import BrokerBusy, BrokerError
+from dibs.process.interruptions import ensuring
 from dibs.system.forks import PerProcess
 from dibs.system.locks import is_held
 
 #: Seconds after which the connection is tried before its next use, and the most seconds for that. A router may have
 #: dropped it silently, and then the call itself would time out without knowing its outcome.
 _TRUST, _TRIAL = 10.0, 2.0
+#: Seconds after which the server ends an idle connection. Far above `_TRUST`, so only a trial can meet that moment.
+_IDLE = 60.0
 #: Seconds between two attempts to connect.
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 0.5
 
-
-class _State:
-    """The session of one process."""
-
-    def __init__(self) -> None:
-        self.lock = threading.RLock()
-        self.session: PostgresSession | None = None
-        #: When the connection was opened or last tried.
-        self.tried = 0.0
+_log = logging.getLogger("dibs.postgres")
 
 
 class SharedSession:
@@ -36,53 +36,63 @@ class SharedSession:
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._state = PerProcess(_State)
+        self._lender = PerProcess(lambda: _Lender(database))
 
     @contextmanager
-    def lend(self, timeout: float | None = None) -> Iterator[PostgresSession]:
+    def lend(self, timeout: float | None = None, *, is_separate: bool = False) -> Iterator[PostgresSession]:
         """Lend the session to the calling thread. Wait for other threads, and for a server that is down or full.
 
         A nested call gets a connection of its own. It may come from a signal handler, in the middle of a round trip.
 
         Args:
             timeout: the most seconds to wait. Default: the database's.
+            is_separate: lend a new connection, on which the caller may wait for a lock without blocking others.
         """
-        lock = self._state.get().lock
+        lender = self._lender.get()
         timeout = self._database.timeout if timeout is None else timeout
-        if is_held(lock):
-            with closing(self._database.connect(timeout=timeout)) as connection:
+        if is_separate or is_held(lender.lock):
+            with closing(self._database.connect(timeout=timeout, lock_timeout=timeout)) as connection:
                 yield PostgresSession(self._database, connection)
-            return
-        session = self._acquire(lock, timeout)
-        try:
-            yield session
-        finally:
-            lock.release()
+        else:
+            with ensuring(lender.release):
+                yield lender.acquire(timeout)
 
     def is_lent_here(self) -> bool:
         """Tell whether the calling thread has the session."""
-        return is_held(self._state.get().lock)
+        return is_held(self._lender.get().lock)
 
     def close(self) -> None:
         """Disconnect, after the call that another thread is making."""
-        lock = self._state.get().lock
-        if not is_held(lock) and lock.acquire(timeout=self._database.timeout):
-            try:
-                self._disconnect()
-            finally:
-                lock.release()
+        lender = self._lender.get()
+        if not is_held(lender.lock):
+            with ensuring(lender.release):
+                if lender.lock.acquire(timeout=self._database.timeout):
+                    lender.disconnect()
 
-    def _acquire(self, lock: threading.RLock, timeout: float) -> PostgresSession:
-        """Return an open session with the lock held. The lock is free between attempts."""
+
+class _Lender:
+    """The session of one process. Only the thread that holds `lock` uses it."""
+
+    def __init__(self, database: Database) -> None:
+        self.lock = threading.RLock()
+        self._database = database
+        self._session: PostgresSession | None = None
+        self._tried = 0.0
+        self._has_warned = False
+
+    def acquire(self, timeout: float) -> PostgresSession:
+        """Return an open session with the lock held. The lock is free between attempts. `release` must follow."""
         deadline, pause = time.monotonic() + timeout, _FIRST_PAUSE
-        while lock.acquire(timeout=max(0, deadline - time.monotonic())):
+        while self.lock.acquire(timeout=max(0, deadline - time.monotonic())):
             try:
                 return self._open(max(0, deadline - time.monotonic()))
-            except BaseException as error:
-                lock.release()
-                is_passing = isinstance(error, BrokerError) and self._database.is_outage(error)
-                if not is_passing or time.monotonic() + pause >= deadline:
+            except BrokerError as error:
+                if not self._database.is_outage(error) or time.monotonic() + pause >= deadline:
                     raise
+                has_warned, self._has_warned = self._has_warned, True
+                self.lock.release()
+                if not has_warned:
+                    _log.warning("No connection to PostgreSQL; trying again. error=%s", error)
             time.sleep(pause)
             pause = min(2 * pause, _LONGEST_PAUSE)
         raise BrokerBusy(
@@ -90,14 +100,29 @@ class SharedSession:
             "or unreachable. Try again later."
         )
 
+    def release(self) -> None:
+        """Release the lock if this thread holds it. Disconnect if the thread has left something unfinished."""
+        if is_held(self.lock):
+            if self._session is not None and not self._session.connection.is_idle:
+                self.disconnect()
+            self.lock.release()
+
+    def disconnect(self) -> None:
+        """Close the connection, which rolls back."""
+        if self._session is not None:
+            self._session.connection.close()
+            self._session = None
+
     def _open(self, timeout: float) -> PostgresSession:
-        session = self._state.get().session
+        session = self._session
         if session is None or not self._is_usable(session):
-            self._disconnect()
-            session = self._state.get().session = PostgresSession(
-                self._database, self._database.connect(timeout=timeout)
-            )
-            self._state.get().tried = time.monotonic()
+            self.disconnect()
+            connection = self._database.connect(timeout=timeout)
+            if not connection.is_pooled:  # a pooler's sessions serve other clients too
+                connection.execute_verbatim(f"SET idle_session_timeout = {round(_IDLE * 1000)}")
+                connection.flush()
+            session = self._session = PostgresSession(self._database, connection)
+            self._tried, self._has_warned = time.monotonic(), False
         session.connection.timeout = self._database.patience(timeout)
         return session
 
@@ -105,16 +130,11 @@ class SharedSession:
         connection = session.connection
         if not connection.is_usable():
             return False
-        if time.monotonic() - self._state.get().tried >= _TRUST:
+        if time.monotonic() - self._tried >= _TRUST:
             connection.timeout = _TRIAL
             try:
                 self._database.read_clock(connection)
             except ConnectionLost:
                 return False
-            self._state.get().tried = time.monotonic()
+            self._tried = time.monotonic()
         return True
-
-    def _disconnect(self) -> None:
-        session, self._state.get().session = self._state.get().session, None
-        if session is not None:
-            session.connection.close()
