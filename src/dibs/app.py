@@ -16,6 +16,7 @@ from dibs.brokers.contract import Broker, Queue
 from dibs.client import logins
 from dibs.client.connection import LazyBroker
 from dibs.client.gating import Gating, require_ledger
+from dibs.client.guard import guarded
 from dibs.client.queues import Queues, QueueType
 from dibs.client.registry import Registry
 from dibs.client.schedules import Schedules
@@ -463,6 +464,7 @@ class Dibs:
         """
         return Job(check_id(id), self)
 
+    @guarded
     def jobs(
         self,
         *,
@@ -665,6 +667,7 @@ class Dibs:
             logs_json=log == "json",
         )
 
+    @guarded
     def close(self) -> None:
         """Close the broker's connections; the next use opens them again. Safe to call twice."""
         self._connection.close()
@@ -697,6 +700,7 @@ class Dibs:
             messages = [self._hooks.add_headers(each, self._tasks.get(each.task or "")) for each in messages]
         return [without_draft(message) if message.headers else message for message in messages]
 
+    @guarded
     def _send(self, messages: Sequence[Message]) -> Sequence[Message]:
         if messages:
             self._check(messages)
@@ -704,6 +708,7 @@ class Dibs:
             return self._pass_on(messages, self.broker.send)
         return messages
 
+    @guarded
     def _check_and_pass_on(self, send: Send, messages: Sequence[Message]) -> Sequence[Message]:
         self._check(messages)
         return self._pass_on(messages, send)

@@ -12,6 +12,7 @@ import msgspec
 
 from dibs.brokers.contract import Broker, Queue, QueueInfo, known_queues
 from dibs.client.connection import LazyBroker
+from dibs.client.guard import guarded_methods
 from dibs.client.search import DeadFilters, Moment, check_limit, check_text, select_dead
 from dibs.errors import BadOption, UnknownQueue
 from dibs.ledger.snapshot import WorkerInfo
@@ -54,6 +55,7 @@ class _App(Protocol):
     async def _in_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
 
 
+@guarded_methods
 class Control:
     """Inspects and changes queues, workers and dead letters. Use it as `app.control`.
 

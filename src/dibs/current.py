@@ -49,6 +49,10 @@ class Watch(Protocol):
         """Call a plain function. Only inside may it be interrupted, by `JobTimeout` or `JobCancelled`."""
         ...
 
+    def hold_back(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        """Call a function of dibs from inside the run, and defer an interruption until it returns."""
+        ...
+
     def why_cancelled(self, error: BaseException) -> BaseException | None:
         """Return what is to be judged where a coroutine ended with a `CancelledError`.
 

@@ -13,6 +13,7 @@ import msgspec
 
 from dibs.brokers.contract import Broker
 from dibs.client import unserved
+from dibs.client.guard import guarded, wait_until_done
 from dibs.client.watch import LAG, Watcher
 from dibs.current import watch_here
 from dibs.errors import (
@@ -44,7 +45,7 @@ if TYPE_CHECKING:
 _PAUSE = 0.05
 #: Seconds of waiting for a result before the first check for a consumer, and the longest time between two checks.
 _CHECK_AFTER, _CHECK_EVERY = 5.0, 60.0
-#: In seconds: the longest wait for a lock on Linux. Windows has a lower limit, but waits in slices.
+#: In seconds: 63 bits of nanoseconds.
 _LONGEST_TIMEOUT = 9_223_372_036
 
 P = ParamSpec("P")
@@ -111,6 +112,7 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         """
         return self.info().status
 
+    @guarded
     def info(self) -> JobInfo:
         """Return the job's record: times, tags, runs, error, progress and log.
 
@@ -165,6 +167,7 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
             waiting.cancel()  # whoever gave up, by Ctrl-C say, waits no more
         return self._read(ending)
 
+    @guarded
     def cancel(self) -> Literal["cancelled", "requested", "over"]:
         """Cancel the job. Return "cancelled" if it was waiting, "over" if it had already ended, or "requested".
 
@@ -223,13 +226,13 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         for pause in _pauses():
             if left is not None and left <= pause:
                 break
-            if _is_done(waiting, pause):
+            if wait_until_done(waiting, pause):
                 return True
             is_reported = self._report()
             left = None if timeout is None else max(0, start + timeout - time.monotonic())
             if is_reported:
                 break
-        return _is_done(waiting, left)
+        return wait_until_done(waiting, left)
 
     async def _areport(self) -> None:
         """Check for a consumer beside the wait, so that busy threads cannot delay the result."""
@@ -240,11 +243,13 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
             if await in_thread(self._report):
                 return
 
+    @guarded
     def _report(self) -> bool:
         with suppress(BrokerError):  # the wait for the result reports a broken broker
             return unserved.report(self._source.broker, self.id, self.queue)
         return False
 
+    @guarded
     def _explain(self) -> str:
         return unserved.explain(self._source.broker, self.id, self.queue)
 
@@ -256,6 +261,7 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         except (TimeoutError, BrokerError):  # all threads are busy, or the broker was never reached
             return ""
 
+    @guarded
     def _watch(self, timeout: float | None) -> Future[Ending | None]:
         waiting = self._source.broker.ledger.watch(self.id, is_ours=self._is_ours)
         if timeout is None and not waiting.done() and (run := watch_here()) is not None:
@@ -276,6 +282,7 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         """Whether this process handed it over just now, so that its record may be on its way still."""
         return self._is_ours and self._handed_over is not None and time.monotonic() <= self._handed_over[1] + LAG
 
+    @guarded
     def _look(self) -> Ending | None:
         """Return how it ended, without waiting for it."""
         ledger = self._source.broker.ledger
@@ -284,6 +291,7 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
             raise self._pending(0, unserved.explain(self._source.broker, self.id, found.queue))
         return Ending(status="forgotten") if ending is None and self._is_ours else ending
 
+    @guarded
     def _read(self, ending: Ending | None) -> R_co:
         """Return the result that an ending has, or raise what it says instead."""
         if ending is None:
@@ -446,17 +454,6 @@ def check_calls(prepared: Iterable[Prepared[Any]]) -> tuple[list[Prepared[Any]],
 
 def _pauses() -> Iterator[float]:
     return map(Backoff(first=_CHECK_AFTER, limit=_CHECK_EVERY, jitter=False).delay_after, itertools.count(1))
-
-
-def _is_done(waiting: Future[Ending | None], timeout: float | None) -> bool:
-    from dibs.system.waits import slices  # noqa: PLC0415 -- `import dibs` must not load it
-
-    for seconds in slices(timeout):
-        with suppress(TimeoutError):  # if it is the future's own error, reading the result raises it again
-            waiting.result(seconds)
-        if waiting.done():
-            return True
-    return False
 
 
 def _check_timeout(timeout: float | None) -> float | None:

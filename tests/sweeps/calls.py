@@ -30,6 +30,10 @@ class Shop:
     """An app. Each method in `CALLS` prepares a call, and returns it with the ids of the jobs that it enqueues."""
 
     def __init__(self, url: str) -> None:
+        if url.startswith("amqp"):
+            from dibs.brokers.rabbitmq.ledger import replies
+
+            replies._QUIET = 0.001  # each read would wait for the answers of workers, and there are none
         self.url = url
         self.app = Dibs(url, handover_timeout=TIMEOUT)
         self.plain = self.app.task(name="plain")(work)
@@ -67,11 +71,14 @@ class Shop:
         return functools.partial(self.app.enqueue_many, [last]), [first.id, last.id]
 
     def enqueue_in(self):
-        calls = [self.plain.prepare(), self.plain.prepare()]
+        calls = [self.plain.prepare(), self.plain.using(delay=60, tags={"shop": "1"}).prepare()]
 
         def call():
-            with contextlib.closing(self._connect()) as connection, connection:
-                self.app.enqueue_in(connection, calls)
+            with contextlib.closing(self._connect()) as connection:
+                try:
+                    self.app.enqueue_in(connection, calls)
+                finally:
+                    connection.commit()  # a program may catch the interruption
 
         return call, [call.id for call in calls]
 

@@ -9,6 +9,7 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
+from dibs.client.guard import guarded_methods
 from dibs.errors import BadName, BadOption, BadTask, MessageTooLarge, UnknownSchedule
 from dibs.functions.origins import Origins
 from dibs.job import Job, Prepared, Source
@@ -39,6 +40,7 @@ class _App(Source, Protocol):
     def _create_default(self) -> None: ...
 
 
+@guarded_methods
 class Schedules:
     """The schedules of an app's namespace. Use it as `app.schedules`; iterating yields each `ScheduleInfo`.
 

@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol, Self
 
 from dibs.brokers.contract import Broker
+from dibs.client.guard import guarded, wait_until_done
 from dibs.ledger.job_info import ENDED, JobInfo
 from dibs.system.forks import PerProcess
 
@@ -48,6 +49,7 @@ class Watcher:
         if (future := self._ask()) is None:
             raise StopIteration
         try:
+            wait_until_done(future, None)
             return self._take(future.result())
         finally:
             future.cancel()  # after Ctrl-C or a time limit
@@ -59,6 +61,7 @@ class Watcher:
             raise StopAsyncIteration
         return self._take(await asyncio.wrap_future(future))
 
+    @guarded
     def _ask(self) -> Future[JobInfo | None] | None:
         if self._last is not None and self._last.status in ENDED:
             return None
@@ -114,24 +117,29 @@ class _Poller:
     """The open requests of this process. An app has a thread for as long as it has an entry here."""
 
     def __init__(self) -> None:
-        self._changed = threading.Condition()
+        self._lock = threading.RLock()  # entering a condition can be interrupted, and entering its lock cannot
+        self._changed = threading.Condition(self._lock)
         self._requests: dict[_App, list[_Request]] = {}
 
     def submit(self, app: _App, request: _Request) -> None:
         """Poll for this request until its future is resolved or cancelled."""
-        with self._changed:
+        with self._lock:
             if app not in self._requests:
-                threading.Thread(target=self._run, args=(app,), name="dibs-watch", daemon=True).start()
-            self._requests.setdefault(app, []).append(request)
+                requests: list[_Request] = []
+                threading.Thread(target=self._run, args=(app, requests), name="dibs-watch", daemon=True).start()
+                self._requests[app] = requests
+            self._requests[app].append(request)
             if request.is_urgent:
                 self._changed.notify_all()
 
-    def _run(self, app: _App) -> None:
+    def _run(self, app: _App, requests: list[_Request]) -> None:
         next_poll = time.monotonic() + _SHORT_INTERVAL
         while True:
-            with self._changed:
+            with self._lock:
+                if self._requests.get(app) is not requests:  # the call that started this thread was interrupted
+                    return
                 self._changed.wait_for(lambda: self._urgent(app), next_poll - time.monotonic())
-                requests = self._requests[app] = [each for each in self._requests[app] if not each.future.done()]
+                requests[:] = [each for each in requests if not each.future.done()]
                 if not requests:
                     del self._requests[app]
                     return

@@ -79,6 +79,8 @@ class Unwatched:
         __tracebackhide__ = True
         return function(*args, **kwargs)
 
+    hold_back = call
+
     def why_cancelled(self, error: BaseException) -> BaseException | None:
         """Return None, because this watch never cancels a coroutine."""
         del error

@@ -8,6 +8,8 @@ from collections.abc import Callable
 from typing import Generic, TypeVar
 
 from dibs.errors import BrokerBusy
+from dibs.process.interruptions import ensuring
+from dibs.system.locks import release_if_held
 
 T = TypeVar("T")
 
@@ -22,22 +24,20 @@ class Cached(Generic[T]):
 
     def __init__(self, read: Callable[[], T]) -> None:
         self._read = read
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         #: The value and its expiry. `forget` replaces the list, which discards a read that began before.
         self._last: list[tuple[T, float]] = []
 
     def get(self) -> T:
         """Return the value. Raises the read's error, or `BrokerBusy` if another thread's read takes too long."""
-        if not self._lock.acquire(timeout=_TIMEOUT):
-            raise BrokerBusy(f"The broker has not answered for {_TIMEOUT:.0f} seconds.")
-        try:
+        with ensuring(lambda: release_if_held(self._lock)):
+            if not self._lock.acquire(timeout=_TIMEOUT):
+                raise BrokerBusy(f"The broker has not answered for {_TIMEOUT:.0f} seconds.")
             began, last = time.monotonic(), self._last
             if not last or began >= last[0][1]:
                 value, ended = self._read(), time.monotonic()
                 last[:] = [(value, ended + min(_FACTOR * (ended - began), _LONGEST))]
             return last[0][0]
-        finally:
-            self._lock.release()
 
     def forget(self) -> None:
         """Make the next `get` read again."""

@@ -43,9 +43,11 @@ class Pool:
     def __init__(self, name: str, *, is_daemon: bool) -> None:
         self._name = name
         self._is_daemon = is_daemon
-        self._changed = threading.Condition()
+        self._lock = threading.RLock()  # entering a condition can be interrupted, and entering its lock cannot
+        self._changed = threading.Condition(self._lock)
         self._calls: deque[Callable[[], None]] = deque()
-        self._threads = self._idle = 0
+        self._threads: set[threading.Thread] = set()
+        self._idle = 0
 
     async def run(self, function: Callable[[], T]) -> T:
         """Call `function` on one of the threads, or on the caller's if Python cannot start any."""
@@ -58,11 +60,12 @@ class Pool:
         return await asyncio.wrap_future(future)
 
     def _submit(self, call: Callable[[], None]) -> bool:
-        with self._changed:
-            if len(self._calls) >= self._idle and self._threads < _MOST:
+        with self._lock:
+            if len(self._calls) >= self._idle and len(self._threads) < _MOST:
                 with contextlib.suppress(RuntimeError):  # Python 3.12 starts no thread in an exit handler
-                    threading.Thread(target=self._serve, name=self._name, daemon=self._is_daemon).start()
-                    self._threads += 1
+                    thread = threading.Thread(target=self._serve, name=self._name, daemon=self._is_daemon)
+                    thread.start()
+                    self._threads.add(thread)
             if not self._threads:
                 return False
             self._calls.append(call)
@@ -75,13 +78,13 @@ class Pool:
             del call  # an idle thread must not keep an app alive
 
     def _next_call(self) -> Callable[[], None] | None:
-        with self._changed:
+        with self._lock:
             self._idle += 1
             self._changed.wait_for(lambda: self._calls, _IDLE_TIMEOUT)
             self._idle -= 1
             if self._calls:
                 return self._calls.popleft()
-            self._threads -= 1
+            self._threads.discard(threading.current_thread())
             return None
 
 

@@ -130,4 +130,4 @@ def test_threads_of_one_process_wait_no_longer_than_they_may(lines: tuple[FairLo
     one, _ = lines
 
     with ThreadPoolExecutor() as pool, one.turn(soon()), pytest.raises(Busy):
-        pool.submit(one.enter, time.monotonic() + 0.01).result()
+        pool.submit(one.turn(time.monotonic() + 0.01).__enter__).result()

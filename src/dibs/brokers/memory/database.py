@@ -13,12 +13,14 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from dibs.brokers.sqlite.job_table import JobConnection
 from dibs.brokers.tables import schema
 from dibs.errors import StoreUnusable
+from dibs.process.interruptions import ensuring
 from dibs.system.forks import PerProcess, at_fork
+from dibs.system.locks import is_held
 
 #: Seconds that a fork waits for a thread that uses a database.
 _FORK_TIMEOUT = 10.0
@@ -48,7 +50,15 @@ class _Use:
         #: See `Database.defer`.
         self.deferred: deque[Callable[[], object]] = deque()
         #: See `Database.call_unlocked`.
-        self.callbacks: list[Callable[[], object]] = []
+        self.callbacks: deque[Callable[[], object]] = deque()
+
+    def call_back(self) -> None:
+        """Run the callbacks, unless this thread still holds the lock. Each is removed only after it has run."""
+        if self.callbacks and not is_held(self.lock):
+            for callback in self.callbacks.copy():
+                callback()
+                with suppress(ValueError):  # another thread has run it too
+                    self.callbacks.remove(callback)
 
 
 class Database:
@@ -74,29 +84,19 @@ class Database:
     def read(self) -> Iterator[None]:
         """Hold the lock, and translate the driver's errors."""
         use = self._use.get()
-        callbacks: list[Callable[[], object]] = []
         try:
-            with use.lock:
+            with ensuring(use.call_back), use.lock:
                 if use.is_in_use:
                     yield
                     return
-                try:
+                with ensuring(functools.partial(self._end_use, use)):
                     use.is_in_use = True
                     if self.connection.is_collected:  # the caller is a finalizer, and the app is garbage too
                         self.connection = _copy_template(self._additions)
                     self._catch_up(use)
                     yield
-                finally:
-                    try:
-                        self._catch_up(use)
-                    finally:
-                        use.is_in_use = False
-                        callbacks, use.callbacks = use.callbacks, []
         except sqlite3.Error as error:
             raise StoreUnusable(f"memory:// could not be used: {error}.") from error
-        finally:
-            for callback in callbacks:
-                callback()
 
     @contextmanager
     def write(self, *, is_trial: bool = False) -> Iterator[None]:
@@ -124,8 +124,14 @@ class Database:
         self._use.get().deferred.append(write)
 
     def call_unlocked(self, callback: Callable[[], object]) -> None:
-        """Call `callback` when the current `read` has released the lock."""
+        """Call `callback` when the current `read` has released the lock. It may be called more than once."""
         self._use.get().callbacks.append(callback)
+
+    def _end_use(self, use: _Use) -> None:
+        try:
+            self._catch_up(use)
+        finally:
+            use.is_in_use = False
 
     def _catch_up(self, use: _Use) -> None:
         if self.connection.in_transaction:

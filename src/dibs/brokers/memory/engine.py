@@ -62,7 +62,13 @@ class MemoryEngine(Engine):
             if pruning.has_forgettable(database.connection, cutoff) and not database.is_interrupted():
                 with database.write():
                     pruning.prune(database.connection, cutoff, sys.maxsize)
-            yield self._session
+            try:
+                yield self._session
+            except DibsError:
+                raise
+            except BaseException:
+                self.notifier.make_up()
+                raise
 
     @contextmanager
     def snapshot(self) -> Iterator[Connection]:

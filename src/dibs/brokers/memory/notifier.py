@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
-from concurrent.futures import Future
+from concurrent.futures import Future, InvalidStateError
+from contextlib import suppress
 
 from dibs.brokers.memory.database import Database
 from dibs.brokers.sql.changes import Changes
@@ -49,6 +50,14 @@ class MemoryNotifier:
             if watched := [event.id for event in changes.ended if event.id in self.watchers]:
                 self._resolve(watched, missing=_FORGOTTEN)
 
+    def make_up(self) -> None:
+        """Send the wake-ups that an interrupted call may have left out. Call it inside `Database.read`."""
+        for mailbox in list(self.mailboxes.values()):
+            mailbox.has_cancels = True
+            mailbox.waker.wake()
+        if self.watchers and not self._database.is_interrupted():
+            self._resolve(list(self.watchers), missing=_FORGOTTEN)
+
     def watch(self, job_id: str, *, is_ours: bool) -> Future[Ending | None]:
         """See `Engine.watch`. Call it inside `Database.read`."""
         future: Future[Ending | None] = Future()
@@ -59,8 +68,9 @@ class MemoryNotifier:
 
     def _resolve(self, ids: list[str], *, missing: Ending | None) -> None:
         for job_id, ending in queries.outcomes(self._database.connection, ids, prefix="", missing=missing).items():
-            for future in self.watchers.pop(job_id, ()):
+            for future in self.watchers.get(job_id, ()):
                 self._database.call_unlocked(functools.partial(_set_result, future, ending))
+            self.watchers.pop(job_id, None)
 
     def _forget(self, job_id: str, future: Future[Ending | None]) -> None:
         """Remove the future of a caller that has stopped waiting."""
@@ -73,5 +83,5 @@ class MemoryNotifier:
 
 
 def _set_result(future: Future[Ending | None], ending: Ending | None) -> None:
-    if future.set_running_or_notify_cancel():
+    with suppress(InvalidStateError):  # it is cancelled or resolved
         future.set_result(ending)

@@ -92,9 +92,8 @@ class _Listener:
             if self._is_closed:
                 raise BrokerUnavailable(f"The broker of {self._database.location} is closed.")
             _, waker = self._running = self._running or self._start()
-            future = self._watchers.add(job_id)
-            waker.wake()
-        return future
+            waker.wake()  # first, in case of an interruption; the thread needs the lock before it checks
+            return self._watchers.add(job_id)
 
     def close(self) -> None:
         """Fail the futures, and wait for the thread."""
@@ -133,6 +132,9 @@ class _Listener:
     def _stops(self, waker: Waker, *, is_idle: bool) -> bool:
         """Tell whether the thread must end, and if so, close what it owns."""
         with self._lock:
+            if self._running != (threading.current_thread(), waker):  # the call that started it was interrupted
+                waker.close()
+                return True
             if not (self._is_closed or (is_idle and not self._watchers)):
                 return False
             self._running = None

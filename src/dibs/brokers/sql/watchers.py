@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Mapping
-from concurrent.futures import Future
+from concurrent.futures import Future, InvalidStateError
+from contextlib import suppress
 from functools import partial
 
 from dibs.errors import BrokerError
@@ -44,7 +45,7 @@ class Watchers:
             with self._lock:
                 futures = self._futures.pop(job_id, [])
             for future in futures:
-                if future.set_running_or_notify_cancel():
+                with suppress(InvalidStateError):  # its caller has cancelled or resolved it
                     future.set_result(ending)
 
     def fail(self, error: BrokerError) -> None:
@@ -53,7 +54,7 @@ class Watchers:
             futures = [future for each in self._futures.values() for future in each]
             self._futures.clear()
         for future in futures:
-            if future.set_running_or_notify_cancel():
+            with suppress(InvalidStateError):  # its caller has cancelled or resolved it
                 future.set_exception(error)
 
     def _drop(self, job_id: str, future: Future[Ending | None]) -> None:

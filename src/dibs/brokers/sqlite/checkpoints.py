@@ -14,6 +14,7 @@ from pathlib import Path
 
 from dibs.brokers.sqlite.files import Files
 from dibs.brokers.sqlite.transactions import roll_back, take_write_lock
+from dibs.process.interruptions import ensuring
 
 #: Pages that this process may write before it copies the WAL into the database. Larger means rarer fsyncs of the
 #: database file; reading slows down as the WAL grows.
@@ -61,20 +62,17 @@ class Checkpoints:
         Raises:
             sqlite3.Error: another connection has the write lock, or the disk failed.
         """
-        with self._mutex:
-            try:
-                take_write_lock(self._gate)
-                if self._files.find_changed() is None or self._files.has_lost_wal():
-                    # In one call into C, so that the handler of a signal that arrives during the checkpoint runs
-                    # after the rollback, when it can enqueue.
-                    cursor, _ = map(sqlite3.Connection.execute, (connection, self._gate), (_CHECKPOINT, "ROLLBACK"))
-                    cursor.fetchone()
-                elif self._files.has_successor():
-                    _, pages, copied = connection.execute(_CHECKPOINT).fetchone()
-                    if copied == pages:  # so the old database is complete, wherever it is now
-                        self._files.step_aside()
-            finally:
-                roll_back(self._gate)
+        with self._mutex, ensuring(lambda: roll_back(self._gate)):
+            take_write_lock(self._gate)
+            if self._files.find_changed() is None or self._files.has_lost_wal():
+                # In one call into C, so that the handler of a signal that arrives during the checkpoint runs
+                # after the rollback, when it can enqueue.
+                cursor, _ = map(sqlite3.Connection.execute, (connection, self._gate), (_CHECKPOINT, "ROLLBACK"))
+                cursor.fetchone()
+            elif self._files.has_successor():
+                _, pages, copied = connection.execute(_CHECKPOINT).fetchone()
+                if copied == pages:  # so the old database is complete, wherever it is now
+                    self._files.step_aside()
 
 
 def wal_bytes(path: Path) -> int:

@@ -16,6 +16,7 @@ from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.worker_session import SqliteWorkerSession
 from dibs.errors import BrokerError, BrokerUnavailable
 from dibs.process.closing import close_with
+from dibs.process.interruptions import ensuring
 from dibs.system.locks import is_held
 
 
@@ -46,7 +47,9 @@ class OpenDatabase:
 
     def is_held(self) -> bool:
         """Tell whether the calling thread holds a lock that a send may need."""
-        return is_held(self.commits.turn) or is_held(self.store.fair_lock.mutex) or is_held(self.store.lending)
+        store = self.store
+        has_lock = is_held(self.commits.turn) or is_held(store.fair_lock.mutex) or is_held(store.lending)
+        return has_lock and store.pid == os.getpid()  # a child's thread may get the id of one of its parent's
 
     @contextmanager
     def connection(self) -> Iterator[sqlite3.Connection]:
@@ -58,14 +61,11 @@ class OpenDatabase:
     @contextmanager
     def snapshot(self) -> Iterator[sqlite3.Connection]:
         """Lend a connection whose reads all see the file as it is at the first of them."""
-        with self.connection() as connection, self.store.read():
+        store = self.store
+        with self.connection() as connection, store.read(), ensuring(lambda: store.end_transaction(connection)):
             connection.execute("BEGIN")
-            try:
-                self.store.in_transaction.add(connection)
-                yield connection
-            finally:
-                self.store.in_transaction.discard(connection)
-                connection.execute("ROLLBACK")
+            store.in_transaction.add(connection)
+            yield connection
 
     def join(self, queues: Sequence[str]) -> SqliteWorkerSession:
         """See `Engine.join`."""

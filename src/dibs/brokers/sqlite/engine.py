@@ -19,7 +19,7 @@ from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.trial import try_job
 from dibs.brokers.sqlite import caller_transaction, diagnostics
 from dibs.brokers.sqlite.database import OpenDatabase
-from dibs.brokers.sqlite.deadlocks import TIMEOUT, blocks_wal, refuse_deadlock
+from dibs.brokers.sqlite.deadlocks import TIMEOUT, blocks_wal, refuse_deadlock, refuse_reentry
 from dibs.brokers.sqlite.group_commit import PendingWrite
 from dibs.brokers.sqlite.permissions import open_file
 from dibs.brokers.sqlite.session import SqliteSession
@@ -30,8 +30,9 @@ from dibs.errors import BrokerBusy
 from dibs.ledger.job_info import Ending
 from dibs.model.facts import Facts
 from dibs.model.url import Address
+from dibs.process.interruptions import ensuring
 from dibs.system.forks import PerProcess
-from dibs.system.locks import is_held, try_lock
+from dibs.system.locks import is_held, release_if_held, try_lock
 
 #: Seconds that a health check waits for other writers at most.
 _CHECK_TIMEOUT = 3.0
@@ -72,10 +73,11 @@ class SqliteEngine(Engine):
         """Lend the process's shared session. See `Engine.session`."""
         opened = self._open()
         if checks_deadlock:
-            if opened.store.lending.acquire(timeout=TIMEOUT):
-                opened.store.lending.release()
-            else:  # the thread that has the connection may be waiting for this one
-                refuse_deadlock(opened.store.path)
+            lending = opened.store.lending
+            refuse_reentry(lending)
+            with ensuring(lambda: release_if_held(lending)):
+                if not lending.acquire(timeout=TIMEOUT):  # the thread that has it may be waiting for this one
+                    refuse_deadlock(opened.store.path)
         with opened.connection():
             yield opened.session
 
@@ -130,9 +132,7 @@ class SqliteEngine(Engine):
     def is_interrupted(self) -> bool:
         """See `Engine.is_interrupted`."""
         opened = self._opened
-        if opened is None or opened.store.pid != os.getpid():
-            return is_held(self._opening.get())
-        return opened.is_held()
+        return is_held(self._opening.get()) if opened is None else opened.is_held()
 
     def check_storage(self) -> None:
         """Raise if the disk is nearly full, if a job is refused, or if a page cannot be written and synced."""

@@ -14,13 +14,14 @@ import os
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from dibs.brokers.sqlite.deadlocks import TIMEOUT, refuse_deadlock, refuse_reentry
 from dibs.brokers.sqlite.errors import Busy
 from dibs.brokers.sqlite.permissions import open_file
-from dibs.system.locks import lock, try_lock, unlock
+from dibs.process.interruptions import ensuring
+from dibs.system.locks import is_held, lock, try_lock, unlock
 
 #: Seconds until the lock is bypassed. A holder normally needs milliseconds.
 _TIMEOUT = 1.0
@@ -38,47 +39,24 @@ class FairLock:
         self.mutex = threading.RLock()
         self._timeout = _TIMEOUT
         self._waiting: _Waiter | None = None
-        #: The lock is held through these files, or through a waiter. If neither is set, it was bypassed.
-        self._is_mine = False
-        self._reached: _Waiter | None = None
+        #: Whether the door may be locked through `_door`.
+        self._is_at_door = False
 
     @contextmanager
-    def turn(self, deadline: float) -> Iterator[None]:
-        """Wait for this thread's turn, and keep it inside the block. See `enter`."""
-        self.enter(deadline)
-        try:
-            yield
-        finally:
-            self.leave()
-
-    def enter(self, deadline: float, database: Path | None = None) -> None:
-        """Wait for this thread's turn, at most until `deadline` (monotonic), and keep it until `leave`.
+    def turn(self, deadline: float, database: Path | None = None) -> Iterator[None]:
+        """Wait for this thread's turn, at most until `deadline` (monotonic), and keep it inside the block.
 
         Raises:
             Busy: other threads of this process kept their turns until then.
             Deadlock: they wait for the calling thread's own lock on `database`, if that is given.
         """
         refuse_reentry(self.mutex)
-        if not self.mutex.acquire(blocking=False):
-            self._wait_for_mutex(deadline, database)
-        try:
-            self._is_mine = self._try_lock()
-            if not self._is_mine:
-                self._reached = self._wait(deadline)
-        except BaseException:
-            self.mutex.release()
-            raise
-
-    def leave(self) -> None:
-        """Release the lock."""
-        try:
-            if self._is_mine:
-                unlock(self._line)
-            elif self._reached is not None:
-                self._reached.leave()
-        finally:
-            self._is_mine, self._reached = False, None
-            self.mutex.release()
+        with ensuring(self._leave):
+            if not self.mutex.acquire(blocking=False):
+                self._wait_for_mutex(deadline, database)
+            if not self._try_lock():
+                self._wait(deadline)
+            yield
 
     def forget(self) -> None:
         """Close the files, which keep the parent's turn alive in a forked child. Safe to call twice."""
@@ -102,38 +80,43 @@ class FairLock:
 
     def _try_lock(self) -> bool:
         """Take the lock if no other process holds it or waits for it."""
-        if not try_lock(self._door):
-            return False
-        try:
-            if not try_lock(self._line):
-                return False
-        finally:
-            unlock(self._door)
-        self._timeout = _TIMEOUT
-        return True
+        self._is_at_door = True
+        is_locked = try_lock(self._door) and try_lock(self._line)
+        unlock(self._door)
+        self._is_at_door = False
+        if is_locked:
+            self._timeout = _TIMEOUT
+        return is_locked
 
-    def _wait(self, deadline: float) -> _Waiter | None:
-        """Return the waiter that got the lock, or None to bypass the lock."""
+    def _wait(self, deadline: float) -> None:
+        """Get the lock through a waiter, or bypass it."""
         waiter = self._waiting
-        if waiter is not None and waiter.is_over:  # it got the lock after it was abandoned: the lock works
-            waiter, self._timeout = None, _TIMEOUT
-        if waiter is None:
+        if waiter is not None and waiter.is_over:  # it got the lock, so the lock works
+            self._timeout = _TIMEOUT
+        if waiter is None or waiter.is_over or not waiter.is_alive():
             try:
-                waiter = _Waiter(*self._files)
+                waiter = self._waiting = _Waiter(*self._files)
             except OSError:  # the directory was removed, so later processes lock other files
-                return None
+                return
             try:
                 waiter.start()
             except RuntimeError:  # no thread can start, as during shutdown
                 waiter.close()
-                return None
-            self._waiting = waiter
-        if waiter.wait(min(self._timeout, max(0.0, deadline - time.monotonic()))):
-            self._waiting = None
-            self._timeout = _TIMEOUT
-            return waiter
-        self._timeout = _SHORT_TIMEOUT
-        return None
+                return
+        is_reached = waiter.wait(min(self._timeout, max(0.0, deadline - time.monotonic())))
+        self._timeout = _TIMEOUT if is_reached else _SHORT_TIMEOUT
+
+    def _leave(self) -> None:
+        """Release whatever the calling thread holds."""
+        if not is_held(self.mutex):
+            return
+        with suppress(OSError, ValueError):  # the files are closed
+            if self._is_at_door:
+                unlock(self._door)
+            unlock(self._line)
+        if self._waiting is not None:
+            self._waiting.leave()
+        self.mutex.release()
 
 
 class _Waiter(threading.Thread):
@@ -146,10 +129,13 @@ class _Waiter(threading.Thread):
     def __init__(self, door: Path, line: Path) -> None:
         super().__init__(name="dibs-lock-waiter", daemon=True)
         self._door, self._line = open_file(door), open_file(line)
-        self._changed = threading.Condition()
+        self._guard = threading.Lock()
+        #: Released when the thread has got the lock.
+        self._bell = threading.Lock()
+        self._bell.acquire()
         self._is_wanted = True
         self._is_reached = False
-        #: It got the lock and released it unused, so it cannot be reused.
+        #: It got the lock and has released it, so it cannot be reused.
         self.is_over = False
 
     def run(self) -> None:
@@ -158,30 +144,29 @@ class _Waiter(threading.Thread):
             lock(self._door)
             lock(self._line)
         finally:
-            _unlock_and_close(self._door)
-            with self._changed:
-                self._is_reached = self._is_wanted
+            unlock(self._door)  # closing alone does not unlock while a forked child has a copy
+            os.close(self._door)
+            with self._guard:
+                self._is_reached = True
                 if not self._is_wanted:
                     self._give_up()
-                self._changed.notify_all()
+            self._bell.release()
 
     def wait(self, timeout: float) -> bool:
-        """Wait for the lock. Return False after the timeout."""
-        with self._changed:
+        """Wait for the lock. Return False after the timeout. `leave` must follow."""
+        with self._guard:
             self._is_wanted = True
-            try:
-                self._changed.wait_for(lambda: self._is_reached or self.is_over, timeout)
-            except BaseException:  # an interrupt: no caller will collect this waiter
-                self._is_wanted = False
-                if self._is_reached:
-                    self._give_up()
-                raise
+        self._bell.acquire(timeout=timeout)
+        with self._guard:
             self._is_wanted = self._is_reached
             return self._is_reached
 
     def leave(self) -> None:
-        """Release the lock."""
-        _unlock_and_close(self._line)
+        """Release the lock, now or when the thread gets it."""
+        with self._guard:
+            self._is_wanted = False
+            if self._is_reached:
+                self._give_up()
 
     def close(self) -> None:
         """Close the files of a waiter that never started."""
@@ -189,11 +174,6 @@ class _Waiter(threading.Thread):
         os.close(self._line)
 
     def _give_up(self) -> None:
+        unlock(self._line)
         self.is_over, self._is_reached = True, False
-        self.leave()
-
-
-def _unlock_and_close(descriptor: int) -> None:
-    """Unlock, then close: closing alone does not unlock while a forked child has a copy."""
-    unlock(descriptor)
-    os.close(descriptor)
+        os.close(self._line)

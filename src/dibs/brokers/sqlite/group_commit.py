@@ -15,6 +15,7 @@ import time
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
@@ -27,6 +28,8 @@ from dibs.brokers.sqlite.notifier import IdleWorkers
 from dibs.brokers.sqlite.store import Store
 from dibs.errors import BrokerBusy, BrokerError, DibsError, HandoverUncertain
 from dibs.model.names import REMEMBERED_QUEUES
+from dibs.process.interruptions import ensuring
+from dibs.system.locks import is_held
 
 #: Seconds that the storing thread waits for each thread of the last commit. Each needs a third of that to return, one
 #: after the other; a commit takes twice as long.
@@ -73,16 +76,12 @@ class GroupCommit:
 
     def send(self, handover: PendingWrite) -> None:
         """Return when the jobs are on disk, or raise the send's error."""
-        if self.turn.acquire(blocking=False) or self._wait(handover):
-            try:
+        with ensuring(partial(self._leave, handover)):
+            if self.turn.acquire(blocking=False) or self._wait(handover):
                 if handover.is_inserted and not handover.is_over and self._has_committed(handover):
                     self._finish([handover])
                 elif not (handover.is_over or self._store_alone(handover)):
                     self._store_all(handover)
-            finally:
-                self.turn.release()
-                if self._waiting:  # they arrived meanwhile; a later send finds the turn free
-                    self._call_next()
         if handover.follower is not None:
             _wake(handover.follower)
         if handover.error is not None:
@@ -94,25 +93,30 @@ class GroupCommit:
         check_at = time.monotonic() + deadlocks.TIMEOUT
         handover.bell = threading.Lock()
         handover.bell.acquire()
-        try:
-            self._waiting.append(handover)
-            if len(self._waiting) >= self._crowd - 1:
-                _ring(self._gathered)
-            while not handover.is_over:
-                if self.turn.acquire(blocking=False):
-                    return True
-                if time.monotonic() >= check_at:  # the thread that has the turn may be waiting for this one
-                    check_at = math.inf
-                    self._refuse_deadlock(handover)
-                left = deadline - time.monotonic()
-                if left <= 0:
-                    self._withdraw(handover)
-                handover.bell.acquire(timeout=min(left, _LOOK_EVERY))
-        except BaseException:  # such as Ctrl-C: the send has failed for its caller, so no thread may store it
+        self._waiting.append(handover)
+        if len(self._waiting) >= self._crowd - 1:
+            _ring(self._gathered)
+        while not handover.is_over:
+            if self.turn.acquire(blocking=False):
+                return True
+            if time.monotonic() >= check_at:  # the thread that has the turn may be waiting for this one
+                check_at = math.inf
+                self._refuse_deadlock(handover)
+            left = deadline - time.monotonic()
+            if left <= 0:
+                self._withdraw(handover)
+            handover.bell.acquire(timeout=min(left, _LOOK_EVERY))
+        return False
+
+    def _leave(self, handover: PendingWrite) -> None:
+        """Pass the turn on if this thread has it. No thread may store a send that has failed for its caller."""
+        if self._waiting and not handover.is_over:
             with suppress(ValueError):
                 self._waiting.remove(handover)
-            raise
-        return False
+        if is_held(self.turn):
+            self.turn.release()
+            if self._waiting:  # they arrived meanwhile; a later send finds the turn free
+                self._call_next()
 
     def _refuse_deadlock(self, handover: PendingWrite) -> None:
         try:
@@ -214,10 +218,11 @@ class GroupCommit:
             if missing > 0:
                 self._gathered.acquire(timeout=missing * _TIMEOUT)
         batch = [mine]
-        while self._waiting:
-            handover = self._waiting.popleft()
-            if handover is not mine:
-                batch.append(handover)
+        with suppress(IndexError):  # the last one has just left
+            while self._waiting:
+                handover = self._waiting.popleft()
+                if handover is not mine:
+                    batch.append(handover)
         return batch
 
     def _insert(self, changing: Transaction, batch: Sequence[PendingWrite]) -> None:

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Collection, Iterable
-from concurrent.futures import Future
+from collections.abc import Collection, Iterable, Mapping
+from concurrent.futures import Future, InvalidStateError
+from contextlib import suppress
 from pathlib import Path
 
 from dibs.brokers.sql.watchers import FORGOTTEN, Watchers
@@ -84,6 +85,7 @@ class ResultWaiter:
                 try:
                     self._thread.start()
                 except BaseException:
+                    self._is_closed = True  # after an interruption, the thread may be running
                     self.abandon()
                     raise
             except BaseException:  # no descriptor or thread is available
@@ -95,14 +97,17 @@ class ResultWaiter:
         with self._lock:
             if self._is_closed:
                 raise BrokerUnavailable(f"The broker of {self._store.path} is closed.")
-            is_first = not self._watchers
+            if not self._watchers:
+                self._poke()  # the thread is sleeping without a timeout
             future = self._watchers.add(id)
             self._mask |= mask_of([id])
             self._write()  # before the check, so that any later settle wakes this process
-        self._look([id], missing=FORGOTTEN if is_ours else None)
-        if is_first:
-            with self._lock:
-                self._poke()  # the thread was sleeping without a timeout
+        with suppress(InvalidStateError):  # a caller may be interrupted, so it resolves only its own future
+            try:
+                for ending in self._read([id], missing=FORGOTTEN if is_ours else None).values():
+                    future.set_result(ending)
+            except BrokerError as error:
+                future.set_exception(error)
         return future
 
     def close(self) -> None:
@@ -143,33 +148,38 @@ class ResultWaiter:
             begun = time.monotonic()
             if not ids:
                 continue
-            if self._look(ids, missing=FORGOTTEN, is_checked=not is_woken):
+            if self._look(ids, is_checked=not is_woken):
                 with self._lock:
                     self._renew_mask()
             else:
                 time.sleep(min(time.monotonic() - begun, _LONGEST_REST))
 
-    def _look(self, ids: Collection[str], *, missing: Ending | None, is_checked: bool = False) -> int:
-        """Resolve the futures of the jobs among these that have ended, and return the number of those jobs.
+    def _look(self, ids: Collection[str], *, is_checked: bool) -> int:
+        """Resolve the futures of the jobs among these that have ended, and return the number of those jobs."""
+        try:
+            ended = self._read(ids, missing=FORGOTTEN, is_checked=is_checked)
+        except BrokerError as error:
+            self._watchers.fail(error)
+            return 0
+        self._watchers.resolve(ended)
+        return len(ended)
+
+    def _read(
+        self, ids: Collection[str], *, missing: Ending | None, is_checked: bool = False
+    ) -> Mapping[str, Ending | None]:
+        """Return the ends of the jobs among these that have ended.
 
         Args:
             ids: of the jobs.
             missing: the result for a job that does not exist.
             is_checked: verify that the file is still the one that was opened.
         """
-        try:
-            # A child forked meanwhile would wait for SQLite's mutexes for ever.
-            with NO_FORK.get(), self._store.read():
-                if self._is_closed:
-                    return 0
-                if is_checked:
-                    self._store.check(self._connection)
-                ended = queries.outcomes(self._connection, ids, prefix=self._prefix, missing=missing)
-        except BrokerError as error:
-            self._watchers.fail(error)
-            return 0
-        self._watchers.resolve(ended)
-        return len(ended)
+        with NO_FORK.get(), self._store.read():  # a child forked meanwhile would wait for SQLite's mutexes for ever
+            if self._is_closed:
+                return {}
+            if is_checked:
+                self._store.check(self._connection)
+            return queries.outcomes(self._connection, ids, prefix=self._prefix, missing=missing)
 
     def _renew_mask(self) -> list[str]:
         """Write the mask of the awaited jobs, and return their ids."""

@@ -15,6 +15,7 @@ import time
 import weakref
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal, NoReturn
 
@@ -35,6 +36,7 @@ from dibs.brokers.sqlite.transactions import begin, roll_back
 from dibs.brokers.tables import schema
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, StoreGone, StoreUnusable
+from dibs.process.interruptions import ensuring
 from dibs.system.files import HAS_WEAK_FSYNC, file_uri
 from dibs.text.commands import url_setting
 
@@ -138,11 +140,9 @@ class Store:
     def _transaction(self, connection: sqlite3.Connection, size: int, room: Room | None = None) -> Iterator[None]:
         timeout = self._timeout_of(connection)
         deadline = time.monotonic() + timeout
-        try:  # one context manager for everything, because each one slows a single enqueue
-            self.fair_lock.enter(deadline, self.path if connection in self._hasty else None)
-            try:
-                try:
-                    # Inside the `try`, because an interrupt during the wait is raised once the lock is taken.
+        try:
+            with self.fair_lock.turn(deadline, self.path if connection in self._hasty else None):
+                with ensuring(partial(self.end_transaction, connection)):
                     begin(connection, deadline, timeout, is_hasty=connection in self._hasty)
                     self.in_transaction.add(connection)
                     self._check_files()
@@ -152,15 +152,14 @@ class Store:
                         connection.execute("COMMIT")
                     elif self.space.commit(connection, room):
                         size = WAL_BYTES  # makes a checkpoint due
-                except BaseException:
-                    roll_back(connection)
-                    raise
                 self._checkpoints.count(connection, size)
-            finally:
-                self.in_transaction.discard(connection)
-                self.fair_lock.leave()
         except (Busy, StoreGone, sqlite3.Error, OSError) as error:
             self._refuse(error, connection, timeout)
+
+    def end_transaction(self, connection: sqlite3.Connection) -> None:
+        """Roll back the connection's transaction, if it has one."""
+        roll_back(connection)
+        self.in_transaction.discard(connection)
 
     def run_alone(
         self, connection: sqlite3.Connection, statement: str, values: Sequence[object], *, size: int
@@ -185,8 +184,7 @@ class Store:
         if connection.in_transaction or self.space.is_due(size):
             return None
         try:
-            self.fair_lock.enter(time.monotonic() + timeout, self.path if connection in self._hasty else None)
-            try:
+            with self.fair_lock.turn(time.monotonic() + timeout, self.path if connection in self._hasty else None):
                 self._check_files()
                 cursor = connection.execute(statement, values)
                 returned = cursor.fetchall()
@@ -195,8 +193,6 @@ class Store:
                 if cursor.rowcount < 1:
                     self.check_version(connection)
                 self._checkpoints.count(connection, size)
-            finally:
-                self.fair_lock.leave()
         except FAULTS:
             raise
         except (Busy, StoreGone, sqlite3.Error, OSError) as error:

@@ -5,15 +5,16 @@ A function that exceeds its time limit, or whose job is cancelled, is interrupte
 ignores the interrupt, the supervisor kills its executor.
 
 A run is open to an interrupt only while the function itself runs, so an interrupt never hits the surrounding code or
-the next job. A run is interrupted at most once.
+the next job. It is closed while the function calls dibs, but only for `_LONGEST_MASK` seconds after an interrupt was
+requested. A run is interrupted at most once.
 """
 
 from __future__ import annotations
 
 import logging
-from _thread import get_ident  # bound before gevent can patch it
+from _thread import allocate_lock, get_ident, start_new_thread  # bound before gevent can patch it
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -32,6 +33,9 @@ from dibs.worker.options import INTERRUPT_TIMEOUT
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
+#: Seconds that an interrupt waits for a call of dibs, which may be waiting for the broker. The job then still has
+#: time to end before its executor is killed.
+_LONGEST_MASK = 0.4 * INTERRUPT_TIMEOUT
 #: The warning for a run that may never end.
 _AWAITS = "a job waits for another without a timeout, which can deadlock the worker task=%s queue=%s awaited=%s"
 
@@ -63,6 +67,12 @@ class ExecutorWatch:
         """Call a function."""
         __tracebackhide__ = True
         return function(*args, **kwargs)
+
+    def hold_back(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        """Call a function of dibs from inside the run, and defer an interrupt until it returns."""
+        __tracebackhide__ = True
+        with self._masked():
+            return function(*args, **kwargs)
 
     def why_cancelled(self, error: BaseException) -> BaseException | None:
         """Return the error that decides the outcome of a run that ended with `CancelledError`: by default, itself."""
@@ -145,6 +155,8 @@ class FunctionWatch(ExecutorWatch):
         #: Has one item while the run is open to an interrupt. `pop` is atomic, so either the run closes or one
         #: interrupt is raised, never both.
         self._open: list[None] = []
+        #: Has one item while `_masked` keeps the run closed. The thread that pops it opens the run.
+        self._mask: list[None] = []
         #: The pending exception, which is raised as soon as the run is open.
         self._wanted: type[BaseException] | None = None
         #: The exception that was raised, or is about to be.
@@ -194,6 +206,9 @@ class FunctionWatch(ExecutorWatch):
         if self._wanted is None:
             self._wanted = kind
             self._interrupter.interrupt(self)
+            if self.sent is None:
+                with suppress(RuntimeError):  # no thread is available
+                    start_new_thread(self._unmask_later, ())  # a signal handler must not take the alarms' lock
 
     def take(self) -> bool:
         """Claim the right to interrupt. Return whether the run was open."""
@@ -231,10 +246,28 @@ class FunctionWatch(ExecutorWatch):
         if get_ident() != self.thread or not self.take():
             yield  # the task's other threads are never interrupted, and this one only once
             return
+        self._mask.append(None)
         try:
             yield
         finally:
-            self.admit()
+            if self._unmask():
+                self.admit()
+
+    def _unmask(self) -> bool:
+        """Claim the right to open a run that `_masked` has closed."""
+        try:
+            self._mask.pop()
+        except IndexError:
+            return False
+        return True
+
+    def _unmask_later(self) -> None:
+        """Interrupt the run even inside dibs, if it is still there after `_LONGEST_MASK`."""
+        with (never := allocate_lock()):  # gevent may have patched `time.sleep`
+            never.acquire(timeout=_LONGEST_MASK)
+        if self._unmask():
+            self.reopen()
+            self._interrupter.interrupt(self)
 
     def _expire(self) -> None:
         """Interrupt the run from the alarm thread, and report it as overdue if it keeps running."""

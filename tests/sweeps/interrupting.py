@@ -1,0 +1,74 @@
+"""Interrupts each call at one line after the other, and ends with the first place where that harms another call.
+
+python -m tests.sweeps.interrupting URL SAMPLE
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from concurrent.futures import Future
+
+from dibs.process.threads import resolve
+from tests.support.waiting import TIMEOUT
+from tests.sweeps.calls import Shop, calls_of, points_of, run_until
+
+
+class Interruption(BaseException):
+    """As `KeyboardInterrupt`, `JobTimeout` or gevent's `Timeout`."""
+
+
+def in_thread(function) -> Future:
+    future = Future()
+    threading.Thread(target=resolve, args=(future, function), daemon=True).start()
+    return future
+
+
+def harm(shop: Shop, neighbour: Shop, name: str, point: int, timeout: float = TIMEOUT / 2) -> str:
+    """Interrupt a call while another thread enqueues. Say what went wrong afterwards, or return ""."""
+    call, ids = getattr(shop, name)()
+    place, others, caught = "no line", [], []
+
+    def interrupt(here: str) -> None:
+        nonlocal place
+        place = here
+        others.append(in_thread(shop.plain.enqueue))
+        threading.Event().wait(0.001)  # often enough for it to begin waiting for this thread
+        raise Interruption
+
+    def check() -> None:
+        for other in others:
+            assert shop.is_stored(other.result().id), "the other thread's job is lost"
+        shop.check()
+        neighbour.plain.enqueue()
+        if name in {"result", "watch", "aenqueue"}:
+            getattr(shop, name)()[0]()
+        if not (shop.url.startswith("amqp") and name == "enqueue_many"):  # which RabbitMQ does not promise
+            assert len(shop.app.broker.ledger.find(ids)) in {0, len(ids)}, "a part of the jobs is stored"
+
+    try:
+        try:
+            run_until(call, point, interrupt)
+        except Interruption as error:
+            caught.append(error)  # its traceback keeps the frames alive, as a log record or a REPL does
+        in_thread(check).result(timeout)
+        shop.check()
+    except Exception as error:  # noqa: BLE001 -- any error is a harm
+        return f"{name} at {place}: {error!r}"
+    return ""
+
+
+def main(url: str, sample: str) -> None:
+    shop, neighbour, count = Shop(url), Shop(url), 0
+    for name in calls_of(url):
+        for point in points_of(getattr(shop, name), int(sample)):
+            count += 1
+            if found := harm(shop, neighbour, name, point):
+                print(found, flush=True)
+                os._exit(1)  # closing may wait for a lock that is never released
+    print(count, "points", file=sys.stderr)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
