@@ -11,11 +11,12 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 
-from dibs.brokers.sql import counts, delays, pauses
+from dibs.brokers.sql import delays, pauses
 from dibs.brokers.sql.dead import BATCH
 from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.sql.ownership import Ownership
 from dibs.brokers.sql.transitions import transaction
+from dibs.brokers.tables import occupied
 from dibs.model.message import Delivery, now_ms
 from dibs.model.pauses import PausedTask, split_paused
 
@@ -32,8 +33,8 @@ def set_pause(engine: Engine, ownership: Ownership, task: str, pause: PausedTask
             changing.set_pause(task, pause)
         with session.read():
             hidden = ownership.foreign_queues(connection)
-            queues = [name for name, _ in connection.execute(counts.NAMES) if name.startswith(prefix)]
-            find = partial(delays.find, connection, queues=set(queues) - hidden, tasks=[task], now=jobs.now())
+            queues = occupied.read(connection, occupied.WITH_WAITING, prefix=prefix, hidden=hidden)
+            find = partial(delays.find, connection, queues=queues, tasks=[task], now=jobs.now())
             ids = find("aside")[task] + (find("ready")[task] if pause else [])
     for first in range(0, len(ids), BATCH):
         with engine.session() as session, transaction(session, prefix, size=BATCH * 256) as changing:
