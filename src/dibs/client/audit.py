@@ -9,6 +9,7 @@ Outside `acting`, the actor is the program that called `app.control`. A record t
 from __future__ import annotations
 
 import os
+import re
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -19,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from dibs.client.search import Moment, check_limit, select_range
-from dibs.errors import DibsError
+from dibs.errors import BrokerError, DibsError
 from dibs.ledger.audit import KEEP, AuditRecord
 from dibs.model.message import now_ms
 from dibs.system.identity import host_name
@@ -34,6 +35,7 @@ Count = TypeVar("Count", bound=int | None)
 
 #: The most targets of a record, and the most characters of each of its texts.
 _MOST_TARGETS, _LONGEST_TEXT = 20, 300
+_NOTHING_STORED = re.compile(r": nothing was stored| Nothing was stored\.")
 
 
 class _Actor(NamedTuple):
@@ -106,7 +108,8 @@ def counted(
 ) -> Count:
     """Call `act`, and record and return its count, if any. It works in batches, so Ctrl-C leaves a record too."""
     try:
-        count = act()
+        with _in_batches():
+            count = act()
     except KeyboardInterrupt:
         record(broker, action, targets, details=f"{details}, interrupted".removeprefix(", "))
         raise
@@ -116,10 +119,23 @@ def counted(
 
 def cancel(broker: Broker, ids: Collection[str]) -> dict[str, CancelAnswer]:
     """Call `Broker.cancel` for an operator, and record it."""
-    answers = broker.cancel(ids)
+    with _in_batches():
+        answers = broker.cancel(ids)
     reached = [job_id for job_id, answer in answers.items() if answer in {"cancelled", "requested"}]
     record(broker, "cancel", reached, count=len(reached))
     return answers
+
+
+@contextmanager
+def _in_batches() -> Iterator[None]:
+    """Correct the error of an action with several transactions. The broker's text describes only the last one."""
+    try:
+        yield
+    except BrokerError as error:
+        text = _NOTHING_STORED.sub("", str(error))
+        if text != str(error):
+            error.args = (f"{text} A part of the action may have been carried out. Repeat it to complete it.",)
+        raise
 
 
 def describe_filters(filters: Mapping[str, Any], ids: Collection[str] | None = None) -> str:
