@@ -47,7 +47,7 @@ class WorkersUnknown(BrokerError):
 class Fault(NamedTuple):
     """An error that has lasted."""
 
-    error: DibsError
+    cause: str
     #: False for an outage, a lock, an alarm or a full disk. A restart would only repeat jobs then.
     calls_for_restart: bool
 
@@ -55,7 +55,9 @@ class Fault(NamedTuple):
 class _Streak(NamedTuple):
     """The failures of one step. Times are monotonic."""
 
-    error: DibsError
+    #: Not the error itself. Its traceback may keep a cursor open, whose old snapshot makes SQLite refuse all writes.
+    cause: str
+    is_rejection: bool
     first: float
     last: float
     #: Since when the errors have called for a restart; None if the last one does not.
@@ -86,10 +88,12 @@ class Faults:
         now = time.monotonic()
         with self._lock:
             earlier = self._streaks.get(step)
-            if earlier is None or earlier.is_over(now):
-                earlier = _Streak(error, now, now, None)
-            restart_since = now if earlier.restart_since is None else earlier.restart_since
-            self._streaks[step] = _Streak(error, earlier.first, now, None if _is_external(error) else restart_since)
+            streak = _Streak(str(error), isinstance(error, Rejected), now, now, None if _is_external(error) else now)
+            if earlier is not None and not earlier.is_over(now):
+                streak = streak._replace(first=earlier.first)
+                if streak.restart_since is not None and earlier.restart_since is not None:
+                    streak = streak._replace(restart_since=earlier.restart_since)
+            self._streaks[step] = streak
 
     def succeed(self, step: Hashable) -> None:
         """Record a successful attempt."""
@@ -108,7 +112,7 @@ class Faults:
     def has_rejection(self) -> bool:
         """Whether a write that was rejected will be tried again."""
         with self._lock:
-            return any(each.success is None and isinstance(each.error, Rejected) for each in self._streaks.values())
+            return any(each.success is None and each.is_rejection for each in self._streaks.values())
 
     def lasting(self) -> Fault | None:
         """Return the gravest error that has lasted, if there is one."""
@@ -118,7 +122,7 @@ class Faults:
         with self._lock:
             self._streaks = {step: streak for step, streak in self._streaks.items() if not streak.is_over(now)}
             found = [
-                Fault(streak.error, streak.has_lasted(streak.restart_since, now))
+                Fault(streak.cause, streak.has_lasted(streak.restart_since, now))
                 for streak in self._streaks.values()
                 if streak.has_lasted(streak.first, now)
             ]

@@ -11,11 +11,13 @@ from dibs.cli.arguments import add_broker, add_json, open_app, print_json, read_
 from dibs.cli.formatting import count
 from dibs.errors import AccessRefused, BrokerError
 from dibs.model.names import check_queue_name
+from dibs.system import sockets
 from dibs.text.escaping import visible
 from dibs.text.spelling import did_you_mean
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
+    from dibs.client.status import StatusSnapshot
 
 #: The exit code of `--check` where a queue has nobody.
 UNATTENDED = 9
@@ -25,12 +27,13 @@ _TIMEOUT = 1.0
 _DESCRIPTION = """\
 Print "ok" or "not ok", the numbers of workers and jobs, the paused queues and
 tasks, and the queues without a consumer. A pause is ok. A broker that cannot
-store jobs is not, and --check then exits with 1.
+store jobs is not, nor is a worker whose storage errors have lasted 15 seconds.
+--check then exits with 1.
 
 The command checks the named queues, or else the app's queues, or else all
 queues with unfinished jobs. On RabbitMQ you must name the queues or the app.
-It waits at most one second for each response of the broker, and then exits
-with 1.
+It waits at most one second for each response of the broker (3.5 on Windows),
+and then exits with 1.
 """
 _EPILOG = """\
 JSON output (null means that the broker cannot count it):
@@ -62,11 +65,17 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print it, and tell by the exit code what is asked for."""
+    from dibs.client.status import gather_app_status  # noqa: PLC0415
+
     for name in options.names:
         check_queue_name(name)
-    with open_app(options, timeout=_TIMEOUT) as app:
-        status = _look(app, options.names)
+    with open_app(options, timeout=_TIMEOUT + sockets.REFUSAL_DELAY) as app:
+        wanted = set(options.names) or set(app.queue_names)
+        require_queues(app, wanted)
+        snapshot = gather_app_status(app, options.names)
+        status = _summarize(app, snapshot, options.names, wanted)
         can_store = _can_store(app)  # last: an alarm blocks the connection that asks
+    can_store &= _can_workers_store(snapshot, wanted)
     status["ok"] = status["ok"] and can_store
     if options.json:
         print_json(status)
@@ -89,12 +98,18 @@ def _can_store(app: Dibs) -> bool:
     return True
 
 
-def _look(app: Dibs, names: Sequence[str]) -> dict[str, Any]:
-    from dibs.client.status import gather_app_status  # noqa: PLC0415
+def _can_workers_store(snapshot: StatusSnapshot, wanted: set[str]) -> bool:
+    """Tell whether the workers of these queues are free of lasting storage errors, and print those errors."""
+    from dibs.brokers.faults import STORAGE  # noqa: PLC0415
 
-    wanted = set(names) or set(app.queue_names)
-    require_queues(app, wanted)
-    snapshot = gather_app_status(app, names)
+    workers = [worker for worker in snapshot.workers if not wanted or wanted.intersection(worker.queues)]
+    failing = [worker for worker in workers if STORAGE in worker.errors]
+    for worker in failing:
+        print(visible(f"dibs: {worker.worker}: {worker.errors[STORAGE]}"), file=sys.stderr)
+    return not failing
+
+
+def _summarize(app: Dibs, snapshot: StatusSnapshot, names: Sequence[str], wanted: set[str]) -> dict[str, Any]:
     found, workers = {info.name: info for info in snapshot.queues}, snapshot.known_workers
     for name in names:
         if name not in found and name not in app.queue_names:

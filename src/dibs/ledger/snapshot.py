@@ -65,7 +65,7 @@ class WorkerInfo(msgspec.Struct, frozen=True, kw_only=True):
     memory_bytes: int = 0
     #: The worker is stopping and takes no more jobs.
     is_ending: bool = False
-    #: Why a part of the worker cannot start, by the part's name, such as "schedules" or "gate".
+    #: Why a part of the worker does not work, by the part's name: "storage", "schedules" or "gate".
     errors: dict[str, str] = {}
     #: The answers to recent requests for stacks: a `JobStack` as JSON, by the job's id.
     _stacks: dict[str, str] | msgspec.UnsetType = msgspec.UNSET

@@ -9,6 +9,8 @@ from collections.abc import Callable
 #: The value for `allow_reuse_address`. On Windows, the option would let two servers listen on one port, and a
 #: restarted server does not need it.
 REUSE_ADDRESS = sys.platform != "win32"
+#: Seconds until a refused connection fails. Windows tries three times, and `localhost` has two addresses to try.
+REFUSAL_DELAY = 2.5 if sys.platform == "win32" else 0.0
 
 
 def connected_pair() -> tuple[socket.socket, socket.socket]:

@@ -25,6 +25,7 @@ class FakeClient:
 
     def __init__(self) -> None:
         self.is_connected = True
+        self.errors: dict[str, str] = {}
         self.ended: Counter[type[Outcome]] = Counter({Done: 3, RetryIn: 1})
         self.shown: list[WorkerInfo] = []
 

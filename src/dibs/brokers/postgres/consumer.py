@@ -12,6 +12,7 @@ import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 
+from dibs.brokers.faults import Faults
 from dibs.brokers.postgres.consumer_thread import ConsumerThread
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.mailbox import Mailbox
@@ -57,6 +58,11 @@ class PostgresConsumer:
     def is_closed(self) -> bool:
         """Whether `close` was called."""
         return self._mailbox.is_closing
+
+    @property
+    def faults(self) -> Faults:
+        """See `Consumer.faults`."""
+        return self._thread.faults
 
     def use_strict_order(self) -> None:
         """See `Consumer.use_strict_order`."""

@@ -13,9 +13,10 @@ import threading
 import time
 from collections.abc import Mapping, Sequence
 
+from dibs.brokers.faults import Rejected
 from dibs.brokers.postgres import liveness
 from dibs.brokers.postgres.database import Database
-from dibs.brokers.postgres.errors import Refused
+from dibs.brokers.postgres.errors import ConnectionLost, Refused
 from dibs.brokers.postgres.mailbox import Mailbox, Requests
 from dibs.brokers.postgres.pipelining import PipeliningConsumer
 from dibs.brokers.postgres.wakeups import Polling
@@ -38,6 +39,8 @@ _WARN_EVERY = 60.0
 _CLOCK_EVERY = 10.0
 #: From this many outcomes on, the claim goes ahead of them, so that the next jobs run while the server records them.
 _MANY_OUTCOMES = 32
+#: The most attempts to store rejected outcomes while the worker closes.
+_MOST_LAST_ATTEMPTS = 3
 #: The SQLSTATE with which a claim refuses a worker that has no row.
 _TAKEN_FOR_DEAD = "P0002"
 
@@ -62,6 +65,7 @@ class ConsumerThread:
         self._session = self._connect_first()
         self._events = poll_for(mailbox.for_thread, self._session)
         self._consumer = PipeliningConsumer(self._session, queues, prefix=prefix)
+        self.faults = self._consumer.faults
         self._limits: Mapping[str, Declared] | None = None
         self._status: WorkerInfo | None = None
         self._scheduler: SqlScheduler | None = None
@@ -85,6 +89,7 @@ class ConsumerThread:
                 failures += 1
                 if (left := deadline - time.monotonic()) <= 0 or not self._database.is_outage(error):
                     raise
+                self._warn(error)
                 time.sleep(min(left, _BACKOFF.delay_after(failures)))
         if session.connection.is_pooled:
             _LOG.warning(
@@ -109,10 +114,11 @@ class ConsumerThread:
         mailbox = self._mailbox
         while not mailbox.is_abandoned:
             self._requests = mailbox.collect(self._requests)
-            is_closing = self._requests.is_closing
+            is_closing, has_reconnected = self._requests.is_closing, False
             try:
                 if self._session.connection.is_closed:
                     self._reconnect()
+                    has_reconnected = True
                 if is_closing:
                     self._record()
                     self._consumer.close()
@@ -124,16 +130,21 @@ class ConsumerThread:
                 if is_closing and not self._is_worth_waiting(error):
                     _LOG.warning("A worker could not give back its jobs, others will take them over: error=%s", error)
                     return
+                self._report(error, has_reconnected=has_reconnected)
                 self._back_off(error)
 
     def _is_worth_waiting(self, error: BrokerError) -> bool:
         """Tell whether a worker that is closing must try again."""
         if isinstance(error, BrokerUnavailable):
             return not self._failures or bool(self._requests.outcomes)
+        if isinstance(error, Rejected):  # a few more attempts store the other outcomes
+            return bool(self._requests.outcomes) and self._failures < _MOST_LAST_ATTEMPTS
         return isinstance(error, BrokerBusy)
 
     def _turn(self) -> None:
         mailbox, polling = self._mailbox, self._polling
+        if self._failures:
+            self._show_status()  # it names the error, and the rest of this turn may fail again
         if mailbox.is_strict:
             self._consumer.use_strict_order()
         if (limits := mailbox.limits) is not self._limits and limits is not None:
@@ -149,9 +160,7 @@ class ConsumerThread:
             self._claim(room)
         else:
             self._consumer.keep_house()
-        if (status := mailbox.status) is not self._status and status is not None:
-            self._consumer.show(status)
-            self._status = status
+        self._show_status()
         self._keep_lease()
         self._read_news()
         may_have_work = time.monotonic() >= polling.due
@@ -159,6 +168,7 @@ class ConsumerThread:
         cancelled = frozenset(each.receipt for each in self._consumer.cancelled())
         mailbox.answer(self._requests.number, cancelled, may_have_work=may_have_work)
         self._failures, self._warnings = 0, {}
+        self.faults.succeed(self)
         # An owner in the background wakes this thread when it has room again. Any other must be told when to ask.
         self._wait(polls=bool(mailbox.room) or not (may_have_work or mailbox.is_in_background))
 
@@ -172,7 +182,8 @@ class ConsumerThread:
             self._read_news()  # the settle's own notification names the queues, so the claim needs no look
         elif self._requests.notes:
             self._record()
-        if not (room := mailbox.room) or not mailbox.is_in_background:
+        # After a failure the outcomes travel alone, so that the error of a claim cannot bury a job.
+        if not (room := mailbox.room) or not mailbox.is_in_background or self._failures:
             self._record()
             return
         consumer.send_claims(room)
@@ -189,7 +200,10 @@ class ConsumerThread:
         """Store the notes and the outcomes. After an error, those that are not stored stay in the requests."""
         requests = self._requests
         if requests.notes:
-            self._consumer.note(requests.notes)
+            try:
+                self._consumer.note(requests.notes)
+            except Rejected as error:
+                _LOG.warning("The progress or the history of running jobs could not be stored. error=%s", error)
             requests.notes = []
         if not requests.outcomes:
             return
@@ -201,7 +215,16 @@ class ConsumerThread:
             if self._session.connection.is_closed:
                 self._in_doubt = {each.receipt for each, _ in requests.outcomes} & self._consumer.held
             raise
+        finally:
+            if self.faults.buried:
+                self._mailbox.wake_owner()
         requests.outcomes = []
+
+    def _show_status(self) -> None:
+        status = self._mailbox.status
+        if status is not self._status and status is not None:
+            self._consumer.show(status)
+            self._status = status
 
     def _run_schedules(self) -> None:
         mailbox, member = self._mailbox, self._mailbox.member
@@ -282,6 +305,19 @@ class ConsumerThread:
         else:
             _LOG.warning("This worker was taken for dead and has joined again. Its jobs were requeued.")
 
+    def _report(self, error: BrokerError, *, has_reconnected: bool) -> None:
+        if has_reconnected and isinstance(error, ConnectionLost):  # the server is up, so this is not an outage
+            error = BrokerError(f"Each new connection ends at once. {error}")
+        self.faults.fail(self, error)
+        self._mailbox.wake_owner()
+
+    def _warn(self, error: BrokerError) -> None:
+        """Log why there is no connection. Each cause is logged at once, and then rarely."""
+        if time.monotonic() >= self._warnings.get(str(error), -math.inf) + _WARN_EVERY:
+            self._warnings[str(error)] = time.monotonic()
+            level = logging.WARNING if isinstance(error, BrokerUnavailable) else logging.ERROR
+            _LOG.log(level, "No connection to PostgreSQL; trying again. error=%s", error)
+
     def _back_off(self, error: BrokerError) -> None:
         mailbox = self._mailbox
         self._failures += 1
@@ -289,9 +325,7 @@ class ConsumerThread:
             self._session.connection.close()
         if self._session.connection.is_closed:
             mailbox.outage = error
-            if time.monotonic() >= self._warnings.get(str(error), -math.inf) + _WARN_EVERY:
-                self._warnings[str(error)] = time.monotonic()
-                _LOG.warning("No connection to PostgreSQL; trying again. error=%s", error)
+            self._warn(error)
         else:
             self._next_comparison = 0.0  # a part of a claim may have been committed
             if self._failures > 1 or not isinstance(error, BrokerBusy):  # the loser of a deadlock just tries again

@@ -21,6 +21,13 @@ SELECT current_user::text, current_setting('transaction_read_only') = 'on',
             FROM pg_namespace n WHERE nspname = ?),
            has_database_privilege(current_database(), 'CREATE'))
 """
+# A forced policy also applies to the owner. Served by the catalog's index of names.
+_ROW_SECURITY = """
+SELECT relname::text FROM pg_class
+WHERE relname >= 'dibs_' AND relname < 'dibs`' AND relnamespace = to_regnamespace(quote_ident(?))::oid
+  AND row_security_active(oid)
+ORDER BY relname
+"""
 # A session of another database does not hold back this one's vacuum directly. A standby and a slot do. Vacuum ignores
 # the snapshots of other vacuums.
 _HOLDERS = """
@@ -47,6 +54,7 @@ def examine(database: Database) -> Facts:
     with closing(database.connect(installs=False)) as connection:
         found = _collect(connection, database)
     is_usable = found.schema == found.known_schema and not found.missing and not found.denials
+    is_usable = is_usable and not found.row_security  # it hides rows without an error
     return Facts(
         location=database.location,
         server=database.server,
@@ -75,6 +83,7 @@ def _collect(connection: PostgresConnection, database: Database) -> PostgresFact
         missing=missing,
         may_install=may_install,
         denials=denials,
+        row_security=[name for (name,) in connection.execute(_ROW_SECURITY, (schema,))],
         is_pooled=connection.is_pooled,
         is_read_only=is_read_only,
         settings_off=settings_off,

@@ -19,7 +19,8 @@ from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.postgres.shared_session import SharedSession
 from dibs.brokers.sql.engine import CAPABILITIES, Engine
 from dibs.brokers.sql.rows import NewJobs
-from dibs.errors import BrokerBusy
+from dibs.brokers.sql.trial import try_job
+from dibs.errors import AccessRefused, BrokerBusy, StoreUnusable
 from dibs.ledger.job_info import Ending
 from dibs.model.facts import Facts
 from dibs.model.url import Address
@@ -36,6 +37,7 @@ _CHECK = """
 INSERT INTO dibs_meta SELECT coalesce(max(version), 1) FROM dibs_meta
 ON CONFLICT (version) DO UPDATE SET version = excluded.version
 """
+_MAY_ENQUEUE = "SELECT has_table_privilege('dibs_calls'::regclass, 'INSERT')"
 # A lock of a transaction works through a pooler too.
 _LOCK_MOVES = "SELECT pg_try_advisory_xact_lock('dibs_meta'::regclass::oid::int, 1)"
 # As the transaction's last statement, it also releases the snapshot of the one before, which would block vacuum.
@@ -111,10 +113,17 @@ class PostgresEngine(Engine):
         return self._shared.is_lent_here()
 
     def check_storage(self) -> None:
-        """Raise if a row cannot be written and committed."""
+        """Raise if a job is refused, or a row cannot be committed. `AccessRefused`: the role is only for reading."""
         timeout = min(self._database.timeout, _CHECK_TIMEOUT)
-        with self._shared.lend(timeout) as session, session.write():
-            session.connection.execute(_CHECK)
+        with self._shared.lend(timeout) as session:
+            try:
+                with session.write():
+                    try_job(session)
+                    session.connection.execute(_CHECK)
+            except AccessRefused as error:
+                if session.connection.execute(_MAY_ENQUEUE).fetchone()[0]:
+                    raise StoreUnusable(str(error)) from error
+                raise
 
     def examine(self, *, is_deep: bool) -> Facts:  # noqa: ARG002
         """Examine the server and the schema."""

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from dibs.brokers.faults import BadWrite, OutOfSpace, Rejected
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, StoreGone, StoreUnusable
 from dibs.text.commands import command, url_setting
 
 #: SQLSTATEs, or their classes.
 _READ_ONLY = "25006"
 _ENDED = ("08", "57P", "25P03", "25P04")
-_BUSY = ("40", "55P03", "57014")
+_BUSY = ("40", "55P03")
+_CANCELLED = "57014"
+_DISK_FULL = "53100"
+_TOO_LARGE = ("54", "53200")
 _BAD_VALUE = ("22", "23", "P0")
 _MISSING = ("3F000", "42P01", "42883")
 _DENIED = "42501"
@@ -27,7 +31,11 @@ class ReadOnly(ConnectionLost):
     """The server takes no writes. After a failover, a new connection finds the primary."""
 
 
-class Refused(StoreUnusable):
+class Cancelled(Rejected, BrokerBusy):
+    """An administrator or a watchdog cancelled a statement. If that repeats, the statement is too slow."""
+
+
+class Refused(BadWrite):
     """The server refused a value, or a function raised an error. The transaction is aborted."""
 
     def __init__(self, text: str, *, sqlstate: str) -> None:
@@ -52,14 +60,21 @@ def translate(sqlstate: str, message: str, location: str, *, is_committing: bool
         error = lost(location, message, is_uncertain=is_committing)
     elif sqlstate.startswith(_BUSY):
         error = BrokerBusy(f"{location} is busy ({message}): nothing was stored. Try again later.")
+    elif sqlstate == _CANCELLED:
+        error = Cancelled(f"{location} cancelled a statement ({message}): nothing was stored. See the server's log.")
+    elif sqlstate == _DISK_FULL:
+        error = OutOfSpace(f"The disk of {location} is full ({message}). Free some space; no job is lost.")
+    elif sqlstate.startswith(_TOO_LARGE):
+        error = BadWrite(f"A statement exceeds a limit of {location}: {message} (SQLSTATE {sqlstate}).")
     elif sqlstate.startswith(_BAD_VALUE):
         error = Refused(f"{location} refused a statement: {message} (SQLSTATE {sqlstate}).", sqlstate=sqlstate)
     elif sqlstate == _DENIED:
         error = AccessRefused(
-            f"The role of {location} lacks a right: {message}. An administrator can create dibs' schema and grant "
-            f"the rights with the SQL from: {command('schema')}"
+            f"The role of {location} lacks a right: {message}. If row-level security is enabled on dibs' tables, "
+            f"disable it there; {command('doctor')} names them. Otherwise an administrator can create dibs' schema "
+            f"and grant the rights with the SQL from: {command('schema')}"
         )
-    elif (sqlstate in _MISSING and "dibs_" in message) or sqlstate == _MISSING[0]:
+    elif sqlstate in _MISSING:
         error = StoreGone(
             f"dibs' schema in {location} was dropped or changed while it was in use ({message}): nothing was stored. "
             "Producers create it again on their next call; restart the workers."

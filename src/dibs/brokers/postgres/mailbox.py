@@ -248,6 +248,11 @@ class Mailbox:
                 self._wake_owner()
             self._lost = lost
 
+    def wake_owner(self) -> None:
+        """Make the owner look at the consumer's faults."""
+        with self._lock:
+            self._wake_owner()
+
     def sleep(self, seconds: float) -> None:
         """Pause after a failure. The start of closing ends the pause."""
         with self._lock:

@@ -7,6 +7,7 @@ other error, such as an outage, a lock or a missing right, never buries a job.
 
 from __future__ import annotations
 
+import copy
 from collections import Counter
 from collections.abc import Callable
 
@@ -71,7 +72,7 @@ class Rejections:
         try:
             self._lost += write(outcomes)
         except Rejected as error:
-            return error
+            return copy.copy(error)  # its traceback may keep a cursor open, and with it an old snapshot
         self._settled.update(delivery.receipt for delivery, _ in outcomes)
         return None
 

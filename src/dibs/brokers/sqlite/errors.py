@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from dibs.brokers.faults import BadWrite, OutOfSpace
 from dibs.brokers.sqlite.filesystem import explain_inodes, explain_read_only
 from dibs.brokers.sqlite.permissions import explain_owner
 from dibs.errors import BrokerBusy, BrokerError, StoreGone, StoreUnusable
@@ -33,11 +34,15 @@ _TEXTS = {
         "directory must exist and be writable for this user."
     ),
     sqlite3.SQLITE_IOERR: (
-        "The disk of {path} reports an error ({error}, {name}): nothing was stored. Check the free "
+        "The disk of {path} reports an error ({error}, {name}): {effect}. Check the free "
         "space, quotas, limits and the system log, and whether the -wal file was removed."
     ),
     sqlite3.SQLITE_TOOBIG: "SQLite refuses a value for {path} as too large ({error}).",
+    sqlite3.SQLITE_CONSTRAINT: "A constraint or a trigger in {path} refuses a write ({error}, {name}).",
 }
+
+#: The codes that the values of a write can cause.
+_BAD_VALUE = {sqlite3.SQLITE_TOOBIG, sqlite3.SQLITE_CONSTRAINT}
 
 #: The codes that a missing permission can cause.
 _DENIED = {sqlite3.SQLITE_READONLY, sqlite3.SQLITE_PERM, sqlite3.SQLITE_CANTOPEN}
@@ -50,7 +55,7 @@ class Busy(Exception):
     """The wait for the write lock timed out. It leaves this package as `BrokerBusy`."""
 
 
-class DiskFull(StoreUnusable):
+class DiskFull(OutOfSpace):
     """The write did not fit on the disk. A smaller one may."""
 
 
@@ -124,7 +129,10 @@ def translate(error: sqlite3.Error | OSError, path: Path) -> BrokerError:
     if text := _TEXTS.get(code):
         # Only if needed: building a command imports a module, which fails if no file can be opened.
         doctor = command("doctor", deep=True) if code == sqlite3.SQLITE_CORRUPT else ""
-        return StoreUnusable(text.format(setting=url_setting(), doctor=doctor, path=path, error=error, name=name))
+        is_in_doubt = getattr(error, "sqlite_errorcode", 0) in _BEHIND_THE_COMMIT
+        effect = "the write may or may not be stored" if is_in_doubt else "nothing was stored"
+        text = text.format(setting=url_setting(), doctor=doctor, path=path, error=error, name=name, effect=effect)
+        return BadWrite(text) if code in _BAD_VALUE else StoreUnusable(text)
     return StoreUnusable(f"{path} could not be used: {error} ({name}). It may have been changed by another program.")
 
 

@@ -17,7 +17,7 @@ from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.settlement import Receipt, Settled
 from dibs.brokers.sqlite.depths import Depths
 from dibs.brokers.sqlite.errors import DiskFull
-from dibs.brokers.sqlite.job_table import CLAIM_ALONE
+from dibs.brokers.sqlite.job_table import CLAIM_ALONE, FAULTS
 from dibs.brokers.sqlite.liveness import Membership, snapshot_path
 from dibs.brokers.sqlite.notifier import IdleWorkers, queue_mask
 from dibs.brokers.sqlite.repairs import FlowSweeper, OrderSweeper, TagSweeper, repair_gate
@@ -102,7 +102,7 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
         values = receipt, queue, limit, now_ms()
         try:
             claimed = self._store.run_alone(self._connection, CLAIM_ALONE, values, size=limit * 256)
-        except DiskFull:
+        except (DiskFull, *FAULTS):
             return []
         return rows.to_deliveries(starmap(rows.ClaimedRow, claimed or ()), name, receipt)
 

@@ -17,6 +17,7 @@ from dibs.tools.doctor import (
     rights,
     schedules,
     server,
+    storage,
     topology,
     workers,
 )
@@ -27,6 +28,7 @@ _CHECKS: tuple[Callable[[DoctorSnapshot], Iterable[Finding]], ...] = (
     file.check,
     postgres.check,
     server.check,
+    storage.check,
     topology.check,
     rights.check,
     ledger.check,

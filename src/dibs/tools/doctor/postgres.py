@@ -42,6 +42,8 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
             why="Producers and workers need to read and write all of dibs' tables.",
             mend=_by_administrator(scene, server),
         )
+    if server.row_security:
+        yield _row_security(server)
     if oldest := next(filter(_is_old, server.holders), None):
         yield _old_snapshot(oldest)
 
@@ -120,6 +122,18 @@ def _schema(scene: DoctorSnapshot, server: PostgresFacts) -> Iterator[Finding]:
             else "Producers and workers of this version cannot start without them.",
             mend=f"{scene.worker_command()}  # adds them" if server.may_install else by_administrator,
         )
+
+
+def _row_security(server: PostgresFacts) -> Finding:
+    schema = '"{}"'.format(server.schema_name.replace('"', '""'))
+    return Finding(
+        name="row-security",
+        severity="problem",
+        what=f"Row-level security applies to role {server.role!r} on {list_names(server.row_security)}.",
+        why="It hides jobs from workers and commands, and refuses new ones.",
+        mend="run as the tables' owner: "
+        + " ".join(f"ALTER TABLE {schema}.{table} DISABLE ROW LEVEL SECURITY;" for table in server.row_security),
+    )
 
 
 def _by_administrator(scene: DoctorSnapshot, server: PostgresFacts) -> str:

@@ -13,7 +13,7 @@ from dibs.brokers.gate import GateReport
 from dibs.client.gating import Gating
 from dibs.client.schedule_report import describe
 from dibs.client.status import RollCall, call_roll, gather_status
-from dibs.errors import AccessRefused, BrokerError
+from dibs.errors import AccessRefused, BrokerBusy, BrokerError
 from dibs.ledger.job_info import Backlog, JobInfo, JobSelection, Status
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.facts import Facts
@@ -80,6 +80,8 @@ class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     dead: list[JobInfo] = []
     #: Jobs that were started in the last two hours.
     started: list[JobInfo] = []
+    #: Why the broker refused a trial job.
+    refusal: str | None = None
     #: The broker's error for each query that failed.
     troubles: list[str] = []
     #: If reading the ledger timed out: the number of records read, and their total.
@@ -147,11 +149,27 @@ def gather(
         declared=schedules,
     )
     counts = (_ask_workers, _ask_queues, _ask_pauses, _ask_gate, _ask_flows)
-    for ask in (*counts, _ask_jobs, _ask_former_queues, _ask_overdue, _ask_schedules):
+    for ask in (*counts, _ask_jobs, _ask_former_queues, _ask_overdue, _ask_schedules, _try_job):
         try:
             scene = ask(scene, broker, [queue.name for queue in queues])
         except BrokerError as error:
             scene = msgspec.structs.replace(scene, troubles=[*scene.troubles, str(error)])
+    return scene
+
+
+def _try_job(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
+    """Store a job and roll it back. The facts about RabbitMQ already include a trial."""
+    del names
+    facts = scene.facts
+    if facts.rabbitmq is not None or not facts.has_jobs:
+        return scene
+    if (facts.postgres and facts.postgres.is_read_only) or (facts.store and facts.store.locked_by):
+        return scene  # these have their own findings
+    try:
+        broker.check_storage()
+    except BrokerError as error:
+        if facts.store is None or not isinstance(error, BrokerBusy):  # a file's writers may only be taking turns
+            return msgspec.structs.replace(scene, refusal=str(error))
     return scene
 
 

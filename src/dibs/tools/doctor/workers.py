@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from dibs.brokers.faults import STORAGE
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.tools.doctor.finding import Finding, count, list_names
 from dibs.tools.doctor.snapshot import DoctorSnapshot
@@ -33,6 +34,7 @@ def report_too_old(workers: Sequence[WorkerInfo], feature: str, why: str, *, nee
 
 def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
+    yield from _failing(scene.workers)
     yield from _stopped_parts(scene.workers)
     others = [worker for worker in scene.workers if worker.version != scene.version]
     if others:
@@ -59,8 +61,19 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
             )
 
 
+def _failing(workers: Sequence[WorkerInfo]) -> Iterator[Finding]:
+    if failing := [worker for worker in workers if STORAGE in worker.errors]:
+        yield Finding(
+            name="worker-failing",
+            severity="problem",
+            what=f"These workers cannot take or finish jobs: {list_names([worker.worker for worker in failing])}.",
+            why=failing[0].errors[STORAGE],
+            mend="remove that cause; the workers try again by themselves",
+        )
+
+
 def _stopped_parts(workers: Sequence[WorkerInfo]) -> Iterator[Finding]:
-    for part in sorted({part for worker in workers for part in worker.errors}):
+    for part in sorted({part for worker in workers for part in worker.errors} - {STORAGE}):
         stopped = [worker for worker in workers if part in worker.errors]
         yield Finding(
             name="worker-incomplete",

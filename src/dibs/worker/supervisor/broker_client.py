@@ -10,10 +10,11 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from dibs.brokers.contract import Broker, Consumer, DrainCheck
+from dibs.brokers.faults import STORAGE, Faults, Rejected
 from dibs.errors import BrokerError, ReceiptLost, StoreGone
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
-from dibs.model.deaths import DeathHandler, with_follow_ups
+from dibs.model.deaths import with_follow_ups
 from dibs.model.message import Delivery, now_ms
 from dibs.model.url import Address
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn, Run
@@ -37,6 +38,8 @@ log = logging.getLogger("dibs.worker")
 _COMPLAINT_INTERVAL = 60.0
 #: Seconds between checks of the remaining grace period.
 _TIMEOUT_INTERVAL = 0.25
+#: Seconds between checks whether an error has lasted or ended.
+_FAULT_INTERVAL = 1.0
 
 
 class BrokerClient:
@@ -56,7 +59,8 @@ class BrokerClient:
         #: Counts the stored outcomes if metrics are served.
         self.tally: OutcomeCounters | None = None
         self._complaint_due = 0.0
-        self._on_dead: Sequence[DeathHandler] = ()
+        #: The consumer's, after `connect`.
+        self.faults = Faults()
         #: The backoff after a broker error. While it lasts, nothing is received, and outcomes are kept.
         self.pause = RetryPause()
         #: The consumed queues, known after `connect`.
@@ -75,7 +79,8 @@ class BrokerClient:
         """Connect to the app's broker. Raises the same errors as `consume`."""
         self._broker, self._consumer, self.queues = consume(address, ready, options)
         self.tasks = tuple(ready.tasks)
-        self._on_dead = ready.on_dead
+        self.faults = self._consumer.faults
+        self.faults.on_dead = ready.on_dead
         self.outcome_log.is_wanted = ready.logs_outcomes
         if options.is_burst:
             self._drain_check = DrainCheck(self._broker, self.queues)
@@ -119,6 +124,12 @@ class BrokerClient:
         """Whether outcomes wait to be stored."""
         return bool(self._outcomes)
 
+    @property
+    def errors(self) -> dict[str, str]:
+        """The error that has lasted, if any, for `WorkerInfo.errors`."""
+        fault = self.faults.lasting()
+        return {} if fault is None else {STORAGE: f"This worker's broker keeps failing. {fault.cause}"}
+
     def check_storage(self) -> None:
         """Raise if the broker cannot store new jobs. Any thread may call this."""
         if self._broker is not None:
@@ -129,12 +140,14 @@ class BrokerClient:
         if self._consumer is None or self.pause.is_on:
             return self.pause.left
         timeout, until_poll = self._consumer.timeout(), self.scheduling.due - time.monotonic()
+        if self.faults.has_any:
+            until_poll = min(until_poll, _FAULT_INTERVAL)
         return until_poll if timeout is None or until_poll < timeout else timeout
 
     def end(self, delivery: Delivery, outcome: Outcome) -> None:
         """Log an outcome and keep it for `record`. A dead letter gets its `on_dead` jobs."""
         if type(outcome) is Dead:
-            outcome = with_follow_ups(outcome, delivery.message, self._on_dead)
+            outcome = with_follow_ups(outcome, delivery.message, self.faults.on_dead)
         self._outcomes.append((delivery, outcome))
         if isinstance(outcome, Done):
             self.ended[Done] += 1
@@ -154,29 +167,51 @@ class BrokerClient:
 
     def record(self) -> None:
         """Store the outcomes. If the broker fails, keep them and receive nothing until the retry."""
-        if self._consumer is None or not (self._outcomes or self._interrupted) or self.pause.is_on:
-            return
+        if self._consumer is not None and (self._outcomes or self._interrupted) and not self.pause.is_on:
+            self._settle(self._consumer)
+        if self.faults.buried:
+            self._report_buried()
+
+    def _settle(self, consumer: Consumer) -> None:
         outcomes, self._outcomes = self._outcomes, []
         if self._drain_check is not None:
             self._drain_check.reset()
         try:
             if self._interrupted:
-                self._consumer.note(self._interrupted)
-                self._interrupted = []
+                self._store_interrupted(consumer)
             if outcomes:
-                self._consumer.settle(outcomes)
+                consumer.settle(outcomes)
         except ReceiptLost as error:
+            self.faults.succeed("settle")
             log.warning("jobs ended after the broker took them back; they run again jobs=%s", ids(error.deliveries))
             if self.tally is not None:
                 lost = [delivery.receipt for delivery in error.deliveries]
                 self.tally.count(ended for ended in outcomes if ended[0].receipt not in lost)
         except BrokerError as error:
             self._outcomes = outcomes + self._outcomes
-            self._begin_pause(error)
+            self._begin_pause("settle", error)
         else:
             self.pause.reset()
+            self.faults.succeed("settle")
             if self.tally is not None:
                 self.tally.count(outcomes)
+
+    def _store_interrupted(self, consumer: Consumer) -> None:
+        try:
+            consumer.note(self._interrupted)
+        except Rejected as error:
+            self._complain("interrupted runs could not be stored: %s", error)
+        self._interrupted = []
+
+    def _report_buried(self) -> None:
+        """Log and count the deaths with which the consumer has replaced outcomes."""
+        while self.faults.buried:
+            delivery, dead = self.faults.buried.popleft()
+            report(delivery, dead)
+            self.outcome_log.add(delivery.message, dead)
+            self.ended[Dead] += 1
+            if self.tally is not None:
+                self.tally.count([(delivery, dead)])
 
     def receive(self, limit: int) -> list[Delivery]:
         """Return at most `limit` deliveries."""
@@ -187,10 +222,12 @@ class BrokerClient:
         try:
             if time.monotonic() >= self.scheduling.due:
                 self.scheduling.poll()
-            return self._consumer.receive(limit)
+            deliveries = self._consumer.receive(limit)
         except BrokerError as error:
-            self._begin_pause(error)
+            self._begin_pause("receive", error)
             return []
+        self.faults.succeed("receive")
+        return deliveries
 
     def lost(self) -> frozenset[object]:
         """Return the receipts of the held deliveries that the broker has taken back."""
@@ -218,8 +255,8 @@ class BrokerClient:
             self._complain("progress and logs of running jobs could not be stored: %s", error)
 
     def show(self, snapshot: WorkerInfo) -> None:
-        """Publish this worker's status, if the broker is available."""
-        if self._consumer is None or self.pause.is_on:
+        """Publish this worker's status, if the broker is available or the status says why it is not."""
+        if self._consumer is None or (self.pause.is_on and not snapshot.errors):
             return
         try:
             self._consumer.show(snapshot)
@@ -234,13 +271,13 @@ class BrokerClient:
 
     def is_drained(self) -> bool:
         """Return whether the broker counts no ready job in this worker's queues."""
-        if self._drain_check is None or self._outcomes or self.scheduling.is_running:
+        if self._drain_check is None or self._outcomes or self.scheduling.is_running or self.faults.has_rejection:
             return False
         try:
             if not self._drain_check.poll():
                 return False
         except BrokerError as error:
-            self._begin_pause(error)
+            self._begin_pause("receive", error)
             return False
         # A job that was delivered during the count is not counted as ready, but can still be received.
         return self._consumer is None or not is_readable(self._consumer, 0.0)
@@ -256,6 +293,7 @@ class BrokerClient:
             time.sleep(min(left, self.pause.left or 0.0, _TIMEOUT_INTERVAL))
             self.record()
         self._consumer.close(timeout)
+        self._report_buried()
 
     def disconnect(self) -> None:
         """Close the broker."""
@@ -266,8 +304,9 @@ class BrokerClient:
         self._is_heard = True
         self._selector.register(consumer, selectors.EVENT_READ, self)
 
-    def _begin_pause(self, error: BrokerError) -> None:
+    def _begin_pause(self, step: str, error: BrokerError) -> None:
         self.pause.begin()
+        self.faults.fail(step, error)
         if isinstance(error, StoreGone):
             self.failure = error
             return

@@ -35,6 +35,7 @@ STUCK_AFTER = 15.0
 _FRESH = 5.0
 #: Seconds that counting may wait for the broker.
 _TIMEOUT = 3.0
+_FAILING = "the broker keeps failing; the worker's log has the cause"
 
 
 class Health:
@@ -75,10 +76,19 @@ class Health:
         """Whether the worker takes jobs: it has an executor, its broker responds, and it is not shutting down."""
         if not self.is_well or self._depths is None or not self._client.is_consuming or self._shutdown.is_begun:
             return False
-        return self.has_executor and bool(self._depths.ask())
+        return self.has_executor and self._client.faults.lasting() is None and bool(self._depths.ask())
+
+    def find_illness(self) -> str | None:
+        """Return why the worker should be restarted, for a client without authentication; None if it should not."""
+        if not self.is_well:
+            return "the supervisor is not responding"
+        fault = self._client.faults.lasting()
+        return _FAILING if fault is not None and fault.calls_for_restart else None
 
     def find_obstacle(self) -> str | None:
         """Return why the worker is not ready, for a client without authentication; None if it is ready."""
+        if self._client.faults.lasting() is not None:
+            return _FAILING
         if not self.is_ready:
             return "not connected, or shutting down"
         return None if self._storage.passes() else "the broker cannot store jobs; the worker's log has the cause"

@@ -141,8 +141,8 @@ class _Handler(BaseHTTPRequestHandler):
             case "/metrics":
                 self._answer(200, health.page(), CONTENT_TYPE)
             case "/healthz":
-                is_well = health.is_well
-                self._answer(200 if is_well else 503, "ok\n" if is_well else "the supervisor is not responding\n")
+                illness = health.find_illness()
+                self._answer(503 if illness else 200, f"{illness or 'ok'}\n")
             case "/readyz":
                 obstacle = health.find_obstacle()
                 self._answer(503 if obstacle else 200, f"{obstacle or 'ready'}\n")

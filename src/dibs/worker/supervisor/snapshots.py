@@ -65,6 +65,8 @@ class SnapshotPublisher:
 
     def look(self, now: float, *, is_ending: bool) -> None:
         """Publish a snapshot if one is due."""
+        if self.last is not None and self.last.errors != self._client.errors:
+            self.is_stale = True
         if self.timeout(now) == 0.0:
             self.is_stale, self._shown, self._due = False, now, None
             self.last = self._snapshot(is_ending=is_ending)
@@ -87,6 +89,7 @@ class SnapshotPublisher:
             ended={kind: count for kind, outcome in _KINDS.items() if (count := self._client.ended[outcome])},
             memory_bytes=resident_bytes(os.getpid()),
             is_ending=is_ending,
+            errors=self._client.errors,
             _stacks=dict(self.stacks) or msgspec.UNSET,
         )
 

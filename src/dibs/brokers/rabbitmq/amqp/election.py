@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Hashable
 from typing import Any
 
 from pika import exceptions
@@ -18,7 +18,7 @@ from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, Channel
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
-from dibs.errors import DibsError
+from dibs.errors import BrokerUnavailable, DibsError
 from dibs.model.url import Address
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -40,6 +40,8 @@ class Candidate(Link):
         self.error: Exception | None = None
         #: The `trouble` that only followed from the last resignation.
         self._resignation: Exception | None = None
+        #: Is told of each lost or failed connection, and with None of each new one. See `Mailbox.report`.
+        self.report_fault: Callable[[Hashable, DibsError | None], None] = lambda _step, _error: None
         self._role = role
         self._serve_connection = serve
         self._serving: asyncio.Task[None] | None = None
@@ -52,7 +54,14 @@ class Candidate(Link):
         return (self.error or trouble) if trouble is None or trouble is self._resignation else trouble
 
     def _start(self, connection: Connection) -> None:
+        self.report_fault(self, None)
         self._serving = asyncio.create_task(self._serve_then_resign(connection))
+
+    async def _pause(self) -> None:
+        # As an outage, because the worker still runs plain jobs, which a restart would interrupt.
+        text = f"Its connection for the role {self._role!r} does not last: {errors.text_of(self.failure)}"
+        self.report_fault(self, BrokerUnavailable(text))
+        await super()._pause()
 
     def _stop(self, _: BaseException) -> None:
         if self._serving is not None and not self._serving.cancel():
@@ -75,6 +84,7 @@ class Candidate(Link):
             _log.warning(text, self._role, errors.text_of(error), exc_info=None if is_expected else error)
 
     def _begin_close(self, timeout: float) -> None:
+        self.report_fault(self, None)
         if self._connection is None:
             super()._begin_close(timeout)
         else:  # pika's `close` would cancel the consumers first

@@ -206,7 +206,7 @@ class GatedConsumer(RabbitConsumer):
             from dibs.brokers.rabbitmq.gate.participant import Participant  # noqa: PLC0415 -- most apps never need it
 
             receiver = self._receiver
-            health = GateHealth({} if receiver.roll is None else receiver.roll.errors, receiver.link)
+            health = GateHealth({} if receiver.roll is None else receiver.roll.errors, receiver.link, self._mailbox)
             self._participant = Participant(self._context, receiver.queues, self._mailbox, health)
         return self._participant
 

@@ -13,6 +13,7 @@ from dibs.brokers.rabbitmq.amqp.election import Candidate
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.gate.protocol import TICK
 from dibs.brokers.rabbitmq.ledger.standstill import Standstill
+from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -25,16 +26,18 @@ _SILENCE = 3 * TICK
 class GateHealth:
     """Runs on the I/O thread of the worker's `Participant`."""
 
-    def __init__(self, shown: dict[str, str], worker: Link) -> None:
+    def __init__(self, shown: dict[str, str], worker: Link, mailbox: Mailbox) -> None:
         """`shown` is as in `Standstill`. `worker` is the connection for plain jobs."""
         self._shown = shown
         self._worker = worker
+        self._mailbox = mailbox
         self._watched: list[tuple[Standstill, Candidate]] = []
         self._heard = -math.inf
         self._was_full = False
 
     def watch(self, link: Candidate) -> None:
         """Report this connection's failures while no order arrives."""
+        link.report_fault = self._mailbox.report
         standstill = Standstill(_PART, _CANNOT_START, self._shown, self._is_silent)
         self._watched.append((standstill, link))
         standstill.watch(link)

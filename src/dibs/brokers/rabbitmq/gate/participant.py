@@ -62,7 +62,7 @@ class Participant:
         self._withheld: dict[str, asyncio.TimerHandle] = {}
         #: The receipts whose ends share one message to the log of flows, by the stand-in that publishes it.
         self._joined: dict[HeldMessage, list[HeldMessage]] = {}
-        self._republisher = Republisher(context.names, context.producer, self._advance, self._advance)
+        self._republisher = Republisher(context.names, context.producer, self._advance, self._advance, mailbox.report)
         self._outcomes = OutcomeWriter(context.producer, self._advance_all, lambda: len(self._receipts))
         self._leader: GateLeader | None = None
         self.reporter = Reporter(context, self)

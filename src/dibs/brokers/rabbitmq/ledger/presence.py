@@ -134,5 +134,7 @@ class Presence:
         asked = codec.decode(properties.data)
         if (queue := self._names.reply_queue(asked.get("reply_to"))) is None:
             return
-        snapshot = self._snapshot and msgspec.structs.replace(self._snapshot, errors=self.errors.copy())
+        snapshot = self._snapshot
+        if snapshot is not None:
+            snapshot = msgspec.structs.replace(snapshot, errors=snapshot.errors | self.errors)
         self._notify(Notification(queue, msgspec.json.encode(snapshot), asked.get("correlation_id"), fit_snapshot))

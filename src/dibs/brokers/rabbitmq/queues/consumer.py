@@ -62,6 +62,8 @@ class RabbitConsumer:
         self._pid = os.getpid()
         self._worker = receiver.worker
         self._mailbox = receiver.mailbox
+        #: See `Consumer.faults`.
+        self.faults = receiver.mailbox.faults
         if receiver.roll is not None:
             receiver.roll.on_stack_request = self._mailbox.wake
         self.is_closed = False

@@ -8,8 +8,9 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 
+from dibs.brokers.faults import Faults
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.queues.held import HeldMessage
 from dibs.errors import DibsError
@@ -35,6 +36,7 @@ class Mailbox:
         #: How many more deliveries the worker wanted in its last `take`.
         self._room = 0
         self._error: DibsError | None = None
+        self.faults = Faults()
         #: How often `check_overdue` found overdue deliveries.
         self.overdue_count = 0
         #: In a strict order, each queue's rank. `take` prefers the lowest.
@@ -172,6 +174,14 @@ class Mailbox:
         with self._lock:
             self._error = error
             self._wake()
+
+    def report(self, step: Hashable, error: DibsError | None) -> None:
+        """Tell the worker that a step in the background has failed, or with None that it has succeeded."""
+        if error is None:
+            self.faults.succeed(step)
+        else:
+            self.faults.fail(step, error)
+            self.wake()
 
     def wake(self) -> None:
         """Make the worker call `take`, by which it reports its room."""

@@ -163,8 +163,9 @@ class Receiver:
         self.topology.forget()
         self._background.begin(self._establish(connection))
 
-    def on_lost(self, _: BaseException) -> None:
+    def on_lost(self, reason: BaseException) -> None:
         """End the extra connections too. Each channel reports its own loss."""
+        self.mailbox.report(self, errors.from_channel(reason, self._location, "consuming"))
         while self._extra_connections:
             self._extra_connections.pop().cancel()
 
@@ -219,6 +220,7 @@ class Receiver:
 
     def on_ready(self, subscription: Subscription) -> None:
         """Subscribe for the running jobs that were lost: they are at the front of their queue."""
+        self.mailbox.report(self, None)
         lost = sum(delivery.message.queue == subscription.queue for delivery in self.mailbox.lost())
         self.capacity = 0
         self.mailbox.wake()
@@ -233,6 +235,7 @@ class Receiver:
     def on_health(self, subscription: Subscription) -> None:
         """Report an error to the worker only if no queue is left and waiting will not help."""
         self._starting.discard(subscription)
+        self.mailbox.report(subscription, self._unavailability(subscription))
         if not self._starting:
             self._tell(self._refusal(subscription) if all(map(self._refusal, self._subscriptions.values())) else None)
 
@@ -305,6 +308,12 @@ class Receiver:
             self._tell(None)
         if self.roll is not None:
             await self.roll.join(connection)
+
+    def _unavailability(self, subscription: Subscription) -> DibsError | None:
+        """Return the subscription's error as an outage. A restart would not help, and would stop the other queues."""
+        if subscription.error is None:
+            return None
+        return BrokerUnavailable(f"Queue {subscription.queue!r} is unavailable: {errors.text_of(subscription.error)}")
 
     def _refusal(self, subscription: Subscription) -> DibsError | None:
         """Return the subscription's error unless it is temporary, like a dead node or an exclusive consumer."""

@@ -14,7 +14,7 @@ from dibs.brokers.rabbitmq.queues.batch import PublishBatch
 from dibs.brokers.rabbitmq.queues.held import HeldMessage
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.topology import Names
-from dibs.errors import MessageTooLarge
+from dibs.errors import BrokerBusy, DibsError, MessageTooLarge
 from dibs.model.backoff import Backoff
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -23,7 +23,7 @@ _log = logging.getLogger("dibs.rabbitmq")
 _BACKOFF = Backoff(first=1.0, limit=60.0, jitter=False)
 #: Seconds that an optional record may wait to be published, as in an alarm or while its queue is full.
 _TIMEOUT = 2.0
-#: Seconds until replacements that the producer keeps retrying are logged, and between two such lines.
+#: Seconds until replacements that the producer keeps retrying are reported, and between two lines in the log.
 _FIRST_REPORT, _NEXT_REPORT = 5.0, 60.0
 
 
@@ -36,12 +36,15 @@ class Republisher:
         producer: Callable[[], Producer],
         on_stored: Callable[[HeldMessage], None],
         on_skipped: Callable[[HeldMessage], None],
+        report: Callable[[HeldMessage, DibsError | None], None],
     ) -> None:
         self._names = names
         self._producer = producer
         self._on_stored = on_stored
         #: Is called for an optional record that cannot be published.
         self._on_skipped = on_skipped
+        #: See `Mailbox.report`.
+        self._report_fault = report
         #: Messages whose replacement is not confirmed yet.
         self._waiting: set[HeldMessage] = set()
         #: How often each of them was refused.
@@ -49,6 +52,7 @@ class Republisher:
         #: The batches submitted to the producer.
         self._underway: dict[HeldMessage, tuple[Producer, PublishBatch]] = {}
         self._report_timer: asyncio.TimerHandle | None = None
+        self._next_log = 0.0
         self._is_idle = asyncio.Event()
         self._is_idle.set()
 
@@ -68,20 +72,25 @@ class Republisher:
         if hold.replacement.is_optional:
             asyncio.get_running_loop().call_later(_TIMEOUT, self._recall_overdue, hold)
         elif self._report_timer is None:
-            self._report_after(_FIRST_REPORT)
+            self._report_later()
 
-    def _report_after(self, delay: float) -> None:
-        batches = [batch for _, batch in self._underway.values()]
-        loop = asyncio.get_running_loop()
-        self._report_timer = loop.call_later(delay, self._report, batches) if batches else None
+    def _report_later(self) -> None:
+        underway, loop = dict(self._underway), asyncio.get_running_loop()
+        self._report_timer = loop.call_later(_FIRST_REPORT, self._report, underway) if underway else None
 
-    def _report(self, earlier: list[PublishBatch]) -> None:
-        """Log why these batches are still not stored. No caller waits for them, so none gets the error."""
-        stalled = [batch for batch in earlier if batch.trouble is not None and not batch.is_over]
+    def _report(self, earlier: dict[HeldMessage, tuple[Producer, PublishBatch]]) -> None:
+        """Say why these batches are still not stored. No caller waits for them, so none gets the error."""
+        stalled = [hold for hold, (_, batch) in earlier.items() if not batch.is_over and hold in self._waiting]
         if stalled:
-            text = "Retries or dead letters cannot be stored; trying again. jobs=%d job=%s error=%s"
-            _log.error(text, len(stalled), stalled[0].envelopes[0].id, stalled[0].trouble)
-        self._report_after(_NEXT_REPORT if stalled else _FIRST_REPORT)
+            producer, batch = earlier[stalled[0]]
+            link, now = producer.link, asyncio.get_running_loop().time()
+            error = batch.trouble or link.trouble or BrokerBusy(f"{link.location} does not confirm an outcome.")
+            self._report_fault(stalled[0], error)
+            if link.trouble is None and now >= self._next_log:  # an outage has its own warning
+                self._next_log = now + _NEXT_REPORT
+                text = "Retries or dead letters cannot be stored; trying again. jobs=%d job=%s error=%s"
+                _log.error(text, len(stalled), batch.envelopes[0].id, error)
+        self._report_later()
 
     def _recall_overdue(self, hold: HeldMessage) -> None:
         if hold in self._underway:
@@ -135,6 +144,7 @@ class Republisher:
         job, queues = batch.envelopes[0].id, ", ".join(batch.queues)
         text = "An outcome can't be stored; trying again in %.0f s. job=%s queue=%s error=%s"
         _log.error(text, pause, job, queues, batch.error)
+        self._report_fault(hold, batch.error)
         self._look_if_idle()
         asyncio.get_running_loop().call_later(pause, self._again, hold)
 
@@ -149,6 +159,7 @@ class Republisher:
     def _done_waiting(self, hold: HeldMessage) -> None:
         self._waiting.discard(hold)
         self._refused.pop(hold, None)
+        self._report_fault(hold, None)
         self._look_if_idle()
 
     def _look_if_idle(self) -> None:

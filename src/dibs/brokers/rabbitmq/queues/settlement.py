@@ -36,7 +36,7 @@ class Acknowledger:
         self.sessions: list[ChannelSession] = []
         self.expected = Redeliveries(memory)
         self.returns = RequeueCounter()
-        self.republisher = Republisher(names, producer, self._on_stored, self._on_skipped)
+        self.republisher = Republisher(names, producer, self._on_stored, self._on_skipped, mailbox.report)
         self.outcomes = OutcomeWriter(
             producer, self._acknowledge, lambda: sum(len(session.open) for session in self.sessions)
         )

@@ -60,6 +60,7 @@ class Candidacy:
         self._oversize = Standstill("declared schedules", _NOT_DECLARED, shown, lambda: True)
         self._has_joined = False
         self._link = Candidate(receiver.address, "schedules", self._serve)
+        self._link.report_fault = receiver.mailbox.report
         self._link.post(self._watch)
 
     def close(self) -> None:

@@ -1,0 +1,20 @@
+"""The finding about a database that answers, but refuses jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from dibs.tools.doctor.finding import Finding
+from dibs.tools.doctor.snapshot import DoctorSnapshot
+
+
+def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+    """Yield the finding."""
+    if scene.refusal is not None:
+        yield Finding(
+            name="cannot-store",
+            severity="problem",
+            what="A trial job could not be stored.",
+            why=scene.refusal,
+            mend="remove that cause; producers and workers need no restart",
+        )
