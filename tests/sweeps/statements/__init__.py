@@ -1,0 +1,1 @@
+"""The sweep that lets each statement of a worker fail."""
