@@ -12,7 +12,6 @@ import itertools
 import logging
 import random
 import socket
-import sys
 import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
@@ -22,6 +21,7 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import errors, login
 from dibs.brokers.rabbitmq.amqp.background import wait_at_most
 from dibs.brokers.rabbitmq.amqp.connection import Connection, connect
+from dibs.brokers.rabbitmq.amqp.green_threads import has_green_threads
 from dibs.brokers.rabbitmq.amqp.loop import Loop
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, UsageError
 from dibs.model.backoff import Backoff
@@ -41,6 +41,7 @@ _REFUSED_PAUSE = 30.0
 _WAKES = 4096
 #: Seconds to wait for the closing handshake, and for the I/O thread to end.
 _CLOSE_TIMEOUT, _JOIN_TIMEOUT = 2.0, 3.0
+_THREAD_PREFIX = "dibs-rabbitmq-"
 
 
 class Link:
@@ -77,7 +78,7 @@ class Link:
         self._is_closing = False
         self._task: asyncio.Task[Any] | None = None
         _quieten_pika()
-        self._loop = Loop(f"dibs-rabbitmq-{role}")
+        self._loop = Loop(_THREAD_PREFIX + role)
         #: Other threads must wait for the I/O thread through this: see `Loop.block`.
         self.block = self._loop.block
         self._news = asyncio.Event()
@@ -283,11 +284,10 @@ class Link:
 
 def _check_threads() -> None:
     """Refuse a second event loop under gevent, whose threads are all one thread to asyncio."""
-    monkey = sys.modules.get("gevent.monkey")
-    if monkey is None or not monkey.is_module_patched("threading"):
+    if not has_green_threads():
         return
-    with contextlib.suppress(RuntimeError):
-        asyncio.get_running_loop()
+    has_loop = any(thread.name.startswith(_THREAD_PREFIX) for thread in threading.enumerate())
+    if has_loop or asyncio._get_running_loop() is not None:  # noqa: SLF001 -- exported for implementers of loops
         raise UsageError(
             "Under gevent's monkey.patch_all() a process can enqueue and cancel jobs on RabbitMQ, but cannot "
             "read their status or results, or run them. That needs a second real thread. Use threads "
