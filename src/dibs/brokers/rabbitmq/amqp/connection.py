@@ -100,10 +100,10 @@ class Connection(AsyncioConnection):
         self.ended = asyncio.Event()
         #: The server's `max_message_size`, once it has refused a body, and the largest size that needs no trial.
         self.size_limit: int | None = None
-        #: See `Address.login`.
-        self.login: Login | None = None
         self.tried_bytes = _SAFE_BYTES
         self.trying_size = asyncio.Lock()
+        #: See `Address.login`.
+        self.login: Login | None = None
         super().__init__(parameters, **callbacks)
 
     @property
