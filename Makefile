@@ -76,6 +76,7 @@ test-chaos: system $(VENV)/.installed-dev ## Run the long tests: random calls, k
 test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with each released version
 	@tools/releases dibs-0.1.0
 	@tools/releases dibs-0.2.0
+	@tools/releases dibs-0.3.0
 	$(PYTEST) -n 3 tests/compat $(ARGS)
 
 test-python: $(VENV)/.installed-newest ## Run the core's quick tests on the newest Python and SQLite (needs micromamba)
@@ -130,7 +131,7 @@ wine: $(VENV)/.installed-dev ## Install Wine and Python for Windows (needs micro
 	@tools/releases windows-3.11
 
 releases: system wine $(VENV)/.installed-newest ## Install all other versions in advance; each target above installs its own
-	@for name in dibs-0.1.0 dibs-0.2.0 $(OLDER_SENTRY) $(TWINE) $(UV) postgresql-$(NEWEST_POSTGRES); do \
+	@for name in dibs-0.1.0 dibs-0.2.0 dibs-0.3.0 $(OLDER_SENTRY) $(TWINE) $(UV) postgresql-$(NEWEST_POSTGRES); do \
 		tools/releases $$name || exit; done
 	@for name in 4.2 newest; do tools/releases rabbitmq-$$name || true; done  # test-releases names the missing ones
 

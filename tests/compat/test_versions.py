@@ -20,7 +20,7 @@ from tests.support.waiting import until
 from tests.support.workers import ROOT, Worker
 
 APP = "tests.compat.program:app"
-PYTHONS = {release: str(ROOT / f".releases/dibs-{release}/bin/python") for release in ("0.1.0", "0.2.0")}
+PYTHONS = {release: str(ROOT / f".releases/dibs-{release}/bin/python") for release in ("0.1.0", "0.2.0", "0.3.0")}
 RESULTS = [2026] * 80 + [None] * 10
 
 
