@@ -18,6 +18,8 @@ from typing import Any, NamedTuple
 _TABLE = Path("/proc/self/fd")
 #: The bits of a descriptor's flags that say whether it reads, writes or does both.
 _ACCESS = os.O_RDONLY | os.O_WRONLY | os.O_RDWR
+#: With this type, Python does not apply its default timeout to a descriptor, which would make it non-blocking.
+_UNCHANGED = getattr(socket, "SOCK_NONBLOCK", 0)
 
 
 class _Stream(NamedTuple):
@@ -80,17 +82,17 @@ def _list_open() -> Iterator[tuple[int, os.stat_result]]:
 def _flags(descriptor: int) -> int:
     if sys.platform == "win32":
         raise NotImplementedError
-    import fcntl  # noqa: PLC0415
+    else:  # noqa: RET506 -- type checkers skip only a branch
+        import fcntl  # noqa: PLC0415
 
-    return fcntl.fcntl(descriptor, fcntl.F_GETFL)
+        return fcntl.fcntl(descriptor, fcntl.F_GETFL)
 
 
 def _inspect(descriptor: int) -> _Stream | None:
     """Return the ends of a socket, or None if it is one for datagrams."""
-    is_blocking = os.get_blocking(descriptor)
-    view = _raw_socket(fileno=descriptor)
+    view = _raw_socket(type=_UNCHANGED, fileno=descriptor)
     try:
-        if view.type not in {socket.SOCK_STREAM, socket.SOCK_SEQPACKET}:
+        if view.getsockopt(socket.SOL_SOCKET, socket.SO_TYPE) not in {socket.SOCK_STREAM, socket.SOCK_SEQPACKET}:
             return None
         remote: int | str = ""
         with suppress(OSError):  # it is not connected
@@ -99,7 +101,6 @@ def _inspect(descriptor: int) -> _Stream | None:
         return _Stream(is_listening, _port_or_path(view.getsockname()), remote)
     finally:
         view.detach()
-        os.set_blocking(descriptor, is_blocking)  # with a default timeout, Python has changed that
 
 
 def _port_or_path(address: Any) -> int | str:
