@@ -222,7 +222,6 @@ varying = {
     "Random": random.Random(),
     "copy": copy.deepcopy(random.Random()),
     "clock": random.Random(time.time()),
-    "pid": random.Random(os.getpid()),
     "default_rng": npr.default_rng(),
     "spawned": npr.default_rng().spawn(1)[0],
     "Philox": npr.Generator(npr.Philox()),

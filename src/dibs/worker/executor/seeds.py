@@ -23,6 +23,8 @@ _RECENT = 3600
 _CLOCK_UNITS = 1, 10**3, 10**6, 10**9
 #: A seed below this number is taken for a constant. A larger one may have been computed from something that varies.
 _SMALL = 10**9
+#: A pid below this number, as in a container, can equal a constant such as 42 by chance.
+_SMALL_PID = 1000
 #: The bytes that NumPy draws from the system for a generator without a seed.
 _ENTROPY_BYTES = 16
 #: How many numbers of a NumPy generator are searched for its position, and for how many seeds.
@@ -37,12 +39,13 @@ class Seeds:
     def __init__(self) -> None:
         #: The generators of `random` that need a new seed, by id.
         self._varying = WeakValueDictionary({id(_GLOBAL): _GLOBAL})
-        #: The hashes of the states that were read from those, as for a copy.
+        #: Those whose seed may be a constant or the pid.
+        self._doubtful = WeakValueDictionary[int, random.Random]()
+        #: The hashes of the states that were read from a varying one, as for a copy.
         self._varying_states: set[int] = set()
         #: The numbers that the system has supplied as seeds.
         self._entropy: list[int] = []
         self._global_seed: object = None
-        self._global_state: Any = None
         self._renewals: list[Callable[[], object]] = []
         self._originals: list[tuple[object, str, object]] = []
         self._observe()
@@ -52,7 +55,7 @@ class Seeds:
         for owner, name, original in self._originals:
             setattr(owner, name, original)
         self._renewals += [functools.partial(random.Random.seed, each) for each in self._varying.values()]
-        doubtful = self._settle_numpy(objects)
+        doubtful = name_objects(list(self._doubtful.values())) + self._settle_numpy(objects)
         if id(_GLOBAL) not in self._varying:
             self._renewals.append(functools.partial(_GLOBAL.setstate, _GLOBAL.getstate()))  # each fork seeds it
             if not _is_constant(self._global_seed):
@@ -103,6 +106,8 @@ class Seeds:
     def _note(self, generator: random.Random, seed: object, *, is_varying: bool) -> None:
         if generator is _GLOBAL:
             self._global_seed = seed
+        elif _may_be_pid(seed):
+            self._doubtful[id(generator)] = generator
         if is_varying:
             self._varying[id(generator)] = generator
         else:
@@ -114,7 +119,7 @@ class Seeds:
             return seed is None
         now = time.time()
         is_time = any((now - _RECENT) * unit <= seed <= (now + _RECENT) * unit for unit in _CLOCK_UNITS)
-        return is_time or seed == os.getpid() or seed in self._entropy
+        return is_time or seed == os.getpid() >= _SMALL_PID or seed in self._entropy
 
     def _settle_numpy(self, objects: list[Any]) -> list[str]:
         numpy = sys.modules.get("numpy.random")
@@ -126,26 +131,24 @@ class Seeds:
             if bits is shared or not type(bits).__module__.startswith("numpy."):
                 continue
             sequence = bits._seed_seq  # noqa: SLF001 -- `seed_seq` needs NumPy 1.25
-            if sequence is None:
-                if self._varies(_legacy_seed(bits)):
-                    self._renewals.append(bits.__init__)
-            elif self._varies(getattr(sequence, "entropy", ())):
-                if _descends(bits, sequence):
-                    self._renewals.append(bits.__init__)
-                else:
-                    doubtful.append(bits)  # its state was set, or it has drawn a lot
+            seed = _numpy_seed(bits)
+            if self._varies(seed) and (sequence is None or _descends(bits, sequence)):
+                self._renewals.append(bits.__init__)
+            elif self._varies(seed) or _may_be_pid(seed):
+                doubtful.append(bits)
         sequences = find_instances(objects, "numpy.random", "SeedSequence")
         self._renewals += [each.__init__ for each in sequences if self._varies(each.entropy)]
-        owners = find_instances(objects, "numpy.random", "Generator")
-        names = name_objects(
-            [next((each for each in owners if each.bit_generator is bits), bits) for bits in doubtful]
-        )
+        owners = {
+            id(each._bit_generator): each  # noqa: SLF001 -- a `RandomState` has no public name for it
+            for kind in ("Generator", "RandomState")
+            for each in find_instances(objects, "numpy.random", kind)
+        }
+        names = name_objects([owners.get(id(bits), bits) for bits in doubtful])
         return names + self._settle_numpy_functions(numpy, shared)
 
     def _settle_numpy_functions(self, numpy: Any, bits: Any) -> list[str]:
         """Decide about the generator behind the functions of `numpy.random`."""
-        sequence = bits._seed_seq  # noqa: SLF001
-        seed = _legacy_seed(bits) if sequence is None else getattr(sequence, "entropy", ())
+        seed = _numpy_seed(bits)
         # A library may have seeded it for a moment, and then restored its state.
         if self._varies(seed) or any(_descends(bits, each) for each in self._entropy[:_SEARCHED_SEEDS]):
             self._renewals.append(numpy.seed)
@@ -154,11 +157,17 @@ class Seeds:
 
 
 def _is_constant(seed: object) -> bool:
-    return isinstance(seed, str) or (isinstance(seed, int) and abs(seed) < _SMALL)
+    return isinstance(seed, str) or (isinstance(seed, int) and abs(seed) < _SMALL and not _may_be_pid(seed))
 
 
-def _legacy_seed(bits: Any) -> object:
-    """Return the seed of a `RandomState`, which starts its state until it has drawn. After that, return the state."""
+def _may_be_pid(seed: object) -> bool:
+    return isinstance(seed, int) and seed == os.getpid() < _SMALL_PID
+
+
+def _numpy_seed(bits: Any) -> object:
+    """Return a generator's seed, or else its state. A `RandomState` shows its seed only until it has drawn."""
+    if (sequence := bits._seed_seq) is not None:  # noqa: SLF001
+        return getattr(sequence, "entropy", ())
     state = bits.state["state"]
     key = state.get("key", ())
     return int(key[0]) if state.get("pos") == len(key) else state
