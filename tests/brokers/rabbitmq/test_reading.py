@@ -29,7 +29,7 @@ from dibs.model.message import new_id, now_ms
 from tests.support.histories import History
 from tests.support.indexes import content
 from tests.support.rabbit_node import Node
-from tests.support.waiting import until
+from tests.support.waiting import TIMEOUT, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 from tests.support.worlds_sqlite import Process
 
@@ -425,6 +425,8 @@ def test_what_the_reader_of_a_damaged_index_still_brings_is_not_for_the_new_one(
     open_reader = StreamReader.open
 
     async def opened(*given: Any, on_batch: Callable[[Batch], None], **more: Any) -> StreamReader:
+        if not isinstance(on_batch, partial):  # it only finds the stream's end
+            return await open_reader(*given, on_batch=on_batch, **more)
         if brought:
             brought[0]([(4, entries.encode(wanted[4:]))])
             await asyncio.sleep(0.1)  # so long what comes is gathered
@@ -436,7 +438,7 @@ def test_what_the_reader_of_a_damaged_index_still_brings_is_not_for_the_new_one(
     assert len(ids(broker)) == 5
 
     follower = ledger_of(broker)._follower()
-    follower.run(partial(follower._replace, "damaged"))
+    follower._link.run(partial(follower._replace, "damaged"), TIMEOUT, "testing")
 
     assert ids(broker) == {job.id for job in wanted}
     assert len(brought) == 2

@@ -122,7 +122,6 @@ def test_a_loop_over_finished_jobs_shares_its_searches(world, monkeypatch, room,
     search, rounds = results.ResultWatcher._look_through, []
     monkeypatch.setattr(results.ResultWatcher, "_look_through", lambda *each: rounds.append(each) or search(*each))
     monkeypatch.setattr(results, "_PASSED_BYTES", room)
-    monkeypatch.setattr(results, "_IDLE", 3600)
 
     found = [result(broker.ledger.watch(message.id, is_ours=True)) for message in messages]
 

@@ -77,30 +77,53 @@ async def order(connection: Connection, streams: Streams, wanted: Collection[Ent
     raise LedgerUnavailable(f"The exchange {stream} is not bound to a stream. Check its bindings.")
 
 
-async def cancel_asked(connection: Connection, stream: str, id: str, enqueued: int | None) -> int | None:  # noqa: A002
-    """Return the time of a job's last cancel request, or None if it has none or the stream is unreadable."""
-    asked: list[int] = []
+class CancelRequests:
+    """The cancel requests for the jobs that a process asks about. Reads no further back than those jobs need."""
 
-    def take(batch: Batch) -> None:
+    def __init__(self, stream: str) -> None:
+        self._stream = stream
+        self._reader: StreamReader | None = None
+        self._lock = asyncio.Lock()
+        #: The time of the last request by job id. It is complete for the jobs that were enqueued from `_since` on.
+        self._asked: dict[str, int] = {}
+        self._since = 0
+
+    async def find(self, connection: Connection, id: str, enqueued: int | None) -> int | None:  # noqa: A002
+        """Return the time of a job's last cancel request, or None if it has none or the stream is unreadable."""
+        async with self._lock:
+            try:
+                reader = self._reader
+                if reader is None or not reader.is_open or (enqueued or 0) < self._since:
+                    reader = await self._open(connection, enqueued)
+                await reader.reach(await reader.end())
+            except exceptions.ChannelClosedByBroker:
+                return None
+            at = self._asked.get(id)
+        return at if at is not None and _means(at, id, enqueued) else None
+
+    async def _open(self, connection: Connection, enqueued: int | None) -> StreamReader:
+        if self._reader is not None:
+            await self._reader.close()
+        now = now_ms()
+        # Twice the job's age, so that a walk through ever older jobs needs few readers.
+        self._since = 0 if enqueued is None else max(0, min(now, 2 * enqueued - now) - 1000 * _SLACK)
+        age: Start = f"{(now - self._since) // 1000 + _SLACK}s" if self._since else "first"
+        last = await end_of(connection, self._stream) - 1
+        first = await offset_at(connection, self._stream, age) if last > 0 else None
+        self._asked = {}
+        start: Start = max(0, last if first is None else first) or "first"
+        self._reader = reader = await StreamReader.open(connection, self._stream, start=start, on_batch=self._take)
+        reader.known_end = last + 1
+        await reader.reach(reader.known_end)
+        return reader
+
+    def _take(self, batch: Batch) -> None:
         for entry in (entry for _, body in batch for entry in entries.decode(body)):
-            if isinstance(entry, Cancel) and id in entry.ids and _means(entry.at, id, enqueued):
-                asked.append(entry.at)
-            elif isinstance(entry, Replayed) and id in entry.ids:
-                asked.clear()
-
-    start: Start = "first" if enqueued is None else f"{max(0, now_ms() - enqueued) // 1000 + _SLACK}s"
-    try:
-        first = await offset_at(connection, stream, start)
-        if first is None:
-            return None
-        reader = await StreamReader.open(connection, stream, start=first, on_batch=take)
-        try:
-            await reader.reach(await reader.end())
-        finally:
-            await reader.close()
-    except exceptions.ChannelClosedByBroker:
-        return None
-    return max(asked, default=None)
+            if isinstance(entry, Cancel):
+                self._asked.update((each, max(entry.at, self._asked.get(each, 0))) for each in entry.ids)
+            elif isinstance(entry, Replayed):
+                for each in entry.ids:
+                    self._asked.pop(each, None)
 
 
 def _means(at: int, id: str, enqueued: int | None) -> bool:  # noqa: A002

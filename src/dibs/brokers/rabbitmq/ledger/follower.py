@@ -23,9 +23,10 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.ledger.control import CancelRequests
 from dibs.brokers.rabbitmq.ledger.index import Index, Overtaken, digest_of
 from dibs.brokers.rabbitmq.ledger.indexfile import VERSION, IndexLock, identity_of, path_of, remove
-from dibs.brokers.rabbitmq.ledger.reader import OWN_ENTRIES, Batch, StreamReader, end_of
+from dibs.brokers.rabbitmq.ledger.reader import OWN_ENTRIES, Batch, StreamEnd, StreamReader
 from dibs.brokers.rabbitmq.ledger.streams import Streams, refusal
 from dibs.errors import BrokerUnavailable, LedgerUnavailable
 from dibs.model.url import Address
@@ -90,6 +91,9 @@ class Follower:
         self._is_checking = False
         self._trouble: LedgerUnavailable | None = None
         self._closing: asyncio.Task[None] | None = None
+        #: For as long as `_reader` cannot tell the stream's end.
+        self._end = StreamEnd(self._name)
+        self._cancels = CancelRequests(streams.names.control)
         #: How often the file was found damaged.
         self._damages = 0
         #: When the other one was seen to take a step, and how far it was.
@@ -138,9 +142,9 @@ class Follower:
             self.refresh()
         raise AssertionError  # the second time returns, or raises
 
-    def run(self, work: Callable[[Connection], Coroutine[Any, Any, T]]) -> T:
-        """Run `work` with its connection. See `Link.run`."""
-        return self._link.run(work, self._timeout, self._doing)
+    def cancel_asked(self, id: str, enqueued: int | None) -> int | None:  # noqa: A002
+        """Return the time of a job's last cancel request. See `CancelRequests.find`."""
+        return self._link.run(partial(self._cancels.find, id=id, enqueued=enqueued), self._timeout, self._doing)
 
     def close(self) -> None:
         """Let go of the connection, and of the index. Safe to call twice."""
@@ -181,7 +185,9 @@ class Follower:
     async def _find_end(self, connection: Connection) -> int:
         while True:
             try:
-                return await end_of(connection, self._name)
+                if self._reader is None or not self._reader.is_open:
+                    return await self._end.find(connection)
+                return await self._reader.end()
             except exceptions.ChannelClosedByBroker as error:
                 if errors.is_down(error):  # it comes up later than the server
                     await asyncio.sleep(_DOWN_PAUSE)
@@ -247,6 +253,7 @@ class Follower:
         reader = await StreamReader.open(connection, self._name, start=start, on_batch=partial(self._take, reading))
         if self._reading is reading:
             self._reader = reader
+            self._end.close()
         else:  # the index was made anew meanwhile
             await reader.close()
 

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar
 import msgspec
 
 from dibs.brokers.rabbitmq.ledger import merges
-from dibs.brokers.rabbitmq.ledger.control import cancel_asked
 from dibs.brokers.rabbitmq.ledger.replies import Replies, made_at
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.tables import history, queries, releases, task_sums
@@ -132,10 +131,8 @@ class RabbitLedger:
         if found is None or found.status in ENDED:
             return found
         told = self._replies().call_roll(self._timeout)
-        stream, job_id, enqueued = self._streams.names.control, found.id, found.enqueued
-        asked = follower.run(lambda connection: cancel_asked(connection, stream, job_id, enqueued))
-        found = msgspec.structs.replace(found, cancel_asked=asked)
-        running = _running(told)[0].get(job_id)
+        found = msgspec.structs.replace(found, cancel_asked=follower.cancel_asked(found.id, found.enqueued))
+        running = _running(told)[0].get(found.id)
         return found if running is None else _as_running(found, *running)
 
     def find(self, ids: Collection[str]) -> dict[str, JobInfo]:

@@ -1,6 +1,9 @@
 """Reads a RabbitMQ stream in batches from a given position. Runs on a connection's I/O thread.
 
 A reader sees each entry once and in order. To resume on a new connection, the caller must remember the offset.
+
+Early releases of RabbitMQ 3.10 keep about 5 kB for each reader of a stream until they restart. Code that reads again
+and again must therefore keep its `StreamReader` or `StreamEnd`. `end_of` and `offset_at` open new readers.
 """
 
 from __future__ import annotations
@@ -9,9 +12,9 @@ import asyncio
 import struct
 import time
 from collections.abc import AsyncGenerator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
-from pika.exceptions import AMQPError, ChannelClosedByClient
+from pika.exceptions import AMQPError, ChannelClosed, ChannelClosedByClient
 
 from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, Channel
 from dibs.brokers.rabbitmq.amqp.connection import Connection
@@ -27,6 +30,8 @@ Batch = list[tuple[int, bytes]]
 _WINDOW, _ACKNOWLEDGED = 2000, 500
 #: The longest delay of an acknowledgement, in seconds.
 _ACKNOWLEDGED_WITHIN = 1.0
+#: Seconds for which a reader that is no longer needed stays open for the next use.
+LINGER = 900.0
 #: The server writes one hidden entry per segment, so a gap of up to this many offsets is not a loss.
 OWN_ENTRIES = 16
 #: How long to wait for entries that the server counts, and the pause between counts, in seconds. It counts its
@@ -72,6 +77,8 @@ class StreamReader:
         self._assembler = StreamAssembler(self._take)
         self._acknowledged = 0
         self._is_cancelled = False
+        #: The stream's end when `end_of` was last asked for it. The opener may set it.
+        self.known_end: int | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._waiters: list[tuple[int, asyncio.Future[None]]] = []
 
@@ -101,8 +108,15 @@ class StreamReader:
         return reader
 
     async def end(self) -> int:
-        """Return the offset after the stream's last entry, or 0 if it is empty."""
-        return await end_of(self._channel.connection, self.name)
+        """Return the offset after the stream's last entry, or 0 if it is empty.
+
+        Once this reader has caught up, this opens no other.
+        """
+        has_caught_up = self.known_end is not None and (self.next or 0) >= self.known_end
+        if has_caught_up and await self._drain():
+            return self.next or 0
+        self.known_end = await end_of(self._channel.connection, self.name)
+        return self.known_end
 
     async def reach(self, offset: int) -> None:
         """Wait until all entries before `offset` are read. Raises AMQPError if the channel closes."""
@@ -125,6 +139,21 @@ class StreamReader:
             self._timer.cancel()
         self._fail(ChannelClosedByClient(0, "The reader was closed"))
         await _close(self._channel)
+
+    async def _drain(self) -> bool:
+        """Receive what the server has now. False if that exceeds the window, or if the reader has ended."""
+        arrived = 0
+        for _ in range(2):  # entries that were in transit say nothing about the present
+            if not self.is_open:
+                return False
+            self._acknowledge()  # the server then reads on, without waiting for a notice from the stream's writer
+            tag = self._assembler.tag
+            with suppress(ChannelClosed):
+                await self._channel.round_trip()
+            arrived = self._assembler.tag - tag
+            if not arrived:
+                break
+        return self.is_open and arrived < _WINDOW
 
     def _take(self, batch: Batch) -> None:
         first, newest = batch[0][0], batch[-1][0]
@@ -165,6 +194,41 @@ class StreamReader:
             if not waiter.done():
                 waiter.set_exception(error)
         self._waiters.clear()
+
+
+class StreamEnd:
+    """Finds the end of a stream again and again, with one reader that discards the entries."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._reader: StreamReader | None = None
+        self._was_asked = False
+        self._lock = asyncio.Lock()
+        self._idle: asyncio.TimerHandle | None = None
+        self._closing: asyncio.Task[None] | None = None
+
+    async def find(self, connection: Connection) -> int:
+        """Return what `end_of` returns."""
+        async with self._lock:
+            if self._idle is not None:
+                self._idle.cancel()
+            self._idle = asyncio.get_running_loop().call_later(LINGER, self.close)
+            if self._reader is not None and self._reader.is_open:
+                return await self._reader.end()
+            self.close()
+            end = await end_of(connection, self._name)
+            if self._was_asked:  # a command asks only once
+                start: Start = end - 1 if end else "first"  # see `end_of` for why not at the end
+                self._reader = await StreamReader.open(connection, self._name, start=start, on_batch=lambda _: None)
+                self._reader.known_end = end
+            self._was_asked = True
+            return end
+
+    def close(self) -> None:
+        """Stop reading until the next `find`."""
+        reader, self._reader = self._reader, None
+        if reader is not None:
+            self._closing = asyncio.get_running_loop().create_task(reader.close())
 
 
 async def end_of(connection: Connection, name: str) -> int:

@@ -1,13 +1,16 @@
 """Finds the outcomes of awaited jobs in the ledger stream, without an index. Runs on a connection's I/O thread.
 
 One reader follows the stream live. Earlier outcomes are searched in rounds, each for all newly awaited jobs. A round
-also keeps the results of later jobs, because a loop over jobs asks for those next.
+also keeps the results of later jobs, because a loop over jobs asks for those next. A round opens no reader
+if the live one has kept the entries in question.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
+from collections import deque
 from collections.abc import Callable, Collection
 
 from pika import exceptions
@@ -16,20 +19,49 @@ from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Ended, Enqueued, Merged, Replayed
-from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of, offset_at
+from dibs.brokers.rabbitmq.ledger.reader import LINGER, Batch, StreamReader, end_of, offset_at
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.model.message import now_ms
 
 #: Extra seconds to read, against rounding errors.
 _SLACK = 5
-#: Seconds to keep following an unneeded stream, and to collect jobs for a round.
-_IDLE, _GATHERED_WITHIN = 5.0, 0.01
+#: Seconds to collect jobs for a round.
+_GATHERED_WITHIN = 0.01
 #: Seconds before a failed round is retried.
 _PAUSE = 1.0
 #: The most bytes of results that a round keeps for jobs that are not awaited, and what each counts for besides.
 _PASSED_BYTES, _ENTRY_BYTES = 16 * 1024 * 1024, 1000
+#: The most bytes of the newest entries that are kept, and what each counts for besides.
+_RECENT_BYTES, _MESSAGE_BYTES = 4 * 1024 * 1024, 200
 #: A generated id begins with so many characters that sort by its time.
 _TIME_LENGTH = 13
+
+
+class _Recent:
+    """The newest entries of the live reader."""
+
+    def __init__(self, offset: int) -> None:
+        #: All entries from this offset and this local time on are here.
+        self._offset, self._since = offset, now_ms()
+        #: The time of its arrival, the offset and the body of each.
+        self._entries: deque[tuple[int, int, bytes]] = deque()
+        self._bytes = 0
+
+    def add(self, batch: Batch) -> None:
+        now = now_ms()
+        for offset, body in batch:
+            self._entries.append((now, offset, body))
+            self._bytes += len(body) + _MESSAGE_BYTES
+        while self._bytes > _RECENT_BYTES:
+            arrived, offset, body = self._entries.popleft()
+            self._offset, self._since = offset + 1, arrived + 1
+            self._bytes -= len(body) + _MESSAGE_BYTES
+
+    def read(self, offset: float, since: float) -> Batch | None:
+        """Return the entries from an offset or a time on, whichever is earlier. None if some are missing."""
+        if offset < self._offset or since < self._since:
+            return None
+        return [(place, body) for arrived, place, body in self._entries if place >= offset or arrived >= since]
 
 
 class ResultWatcher:
@@ -52,6 +84,7 @@ class ResultWatcher:
         self._fresh: set[str] = set()
         self._connection: Connection | None = None
         self._live: StreamReader | None = None
+        self._recent = _Recent(0)
         self._round: asyncio.Task[None] | None = None
         #: The outcomes found in this round. A later replay entry may still void them.
         self._found: dict[str, list[Ended]] = {}
@@ -116,29 +149,46 @@ class ResultWatcher:
         wanted = [self._wanted[job_id] for job_id in looked if job_id in self._wanted]
         if not wanted:
             return
-        end = await end_of(connection, self._stream)
-        offsets = [offset for _, offset in wanted if offset is not None]
-        start = min(offsets, default=end)
-        if len(offsets) < len(wanted):
-            # By age, as the server has a clock of its own.
-            age = _SLACK + (now_ms() - min(since for since, offset in wanted if offset is None)) // 1000
-            found = await offset_at(connection, self._stream, f"{max(_SLACK, age)}s")
-            start = start if found is None else min(start, found)
+        offset = min((offset for _, offset in wanted if offset is not None), default=math.inf)
+        since = min((since for since, offset in wanted if offset is None), default=math.inf) - 1000 * _SLACK
         self._found.clear()
         self.passed, self._first_time, self._room = {}, min(looked)[:_TIME_LENGTH], _PASSED_BYTES
+        if (recent := await self._read_recent(offset, since)) is not None:
+            self._take_old(recent)
+            self._tell_found()
+            return
+        start = end = await end_of(connection, self._stream)
+        if since < math.inf:
+            # By age, as the server has a clock of its own.
+            found = await offset_at(connection, self._stream, f"{max(_SLACK, int(now_ms() - since) // 1000)}s")
+            start = end if found is None else min(end, found)
         reader = await StreamReader.open(
-            connection, self._stream, start=start, on_batch=self._take_old, on_closed=self._on_closed
+            connection,
+            self._stream,
+            start=int(min(start, offset)),
+            on_batch=self._take_old,
+            on_closed=self._on_closed,
         )
         await reader.reach(end)
+        self._tell_found()
+        if self._live is None or not self._live.is_open:
+            self._live, self._recent = reader, _Recent(reader.next or 0)
+            reader.on_batch = self._take_live
+        else:
+            await reader.close()
+
+    async def _read_recent(self, offset: float, since: float) -> Batch | None:
+        live = self._live
+        if live is None or not live.is_open:
+            return None
+        await live.reach(await live.end())  # a replay may void an outcome
+        return self._recent.read(offset, since)
+
+    def _tell_found(self) -> None:
         for ends in tuple(self._found.values()):
             if ends:
                 self._tell(ends[0])
         self._found.clear()
-        if self._live is None or not self._live.is_open:
-            self._live = reader
-            reader.on_batch = self._take_live
-        else:
-            await reader.close()
 
     def _on_closed(self, error: BaseException) -> None:
         """Search for all jobs again. If the stream was deleted, its offsets are void."""
@@ -173,8 +223,9 @@ class ResultWatcher:
         self.passed.setdefault(entry.id, entry)
 
     def _take_live(self, batch: Batch) -> None:
+        self._recent.add(batch)
         wanted = self._wanted
-        for _, body in batch:
+        for _, body in batch if wanted else ():
             for entry in entries.decode(body):
                 if isinstance(entry, Ended) and entry.id in wanted and entry.is_final:
                     self._tell(entry)
@@ -189,14 +240,14 @@ class ResultWatcher:
     def _rest(self) -> None:
         """Stop following the stream after a while if no job is awaited."""
         if not self._wanted and self._idle is None and self._live is not None:
-            self._idle = asyncio.get_running_loop().call_later(_IDLE, self._stop)
+            self._idle = asyncio.get_running_loop().call_later(LINGER, self._stop)
 
     def _stop(self) -> None:
         self._idle = None
         self.passed = {}
         reader = self._live
         if not self._wanted and reader is not None and self._round is None:
-            self._live = None
+            self._live, self._recent = None, _Recent(0)
             self._round = asyncio.get_running_loop().create_task(self._close(reader))
 
     async def _close(self, reader: StreamReader) -> None:

@@ -16,7 +16,7 @@ from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.probe import exists
 from dibs.brokers.rabbitmq.ledger import control
 from dibs.brokers.rabbitmq.ledger.entries import InUse
-from dibs.brokers.rabbitmq.ledger.reader import end_of
+from dibs.brokers.rabbitmq.ledger.reader import StreamEnd, end_of
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.schedules import topology
@@ -47,6 +47,7 @@ class RabbitSchedules:
         self._is_announced = False
         #: The end of the control stream when the log was last found missing, and until when that counts.
         self._missing_at, self._missing_until = -1, 0.0
+        self._control_end = StreamEnd(self._names.control)
         self._has_existed = False
         self._opening = asyncio.Lock()
 
@@ -86,6 +87,7 @@ class RabbitSchedules:
             if self._log is None:
                 if not creates and not await self._has_log(connection):
                     return None
+                self._control_end.close()
                 self._log = await ScheduleLog.open(connection, self._names)
             if is_first and self._streams is not None and not self._log.state.members:
                 await control.order(connection, self._streams, [InUse(topology.FEATURE)])
@@ -97,7 +99,7 @@ class RabbitSchedules:
         end = -1
         if self._streams is not None and time.monotonic() < self._missing_until and not self._has_existed:
             with suppress(exceptions.ChannelClosedByBroker):
-                if (end := await end_of(connection, self._names.control)) == self._missing_at:
+                if (end := await self._control_end.find(connection)) == self._missing_at:
                     return False
         if await exists(connection, topology.log_name(self._names)):
             return True

@@ -18,7 +18,7 @@ from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.probe import ask_each
 from dibs.brokers.rabbitmq.gate.rpc_client import RpcClient
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of
+from dibs.brokers.rabbitmq.ledger.reader import LINGER, Batch, StreamReader, end_of
 from dibs.brokers.rabbitmq.ledger.replies import Replies
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues.receiver import Receiver
@@ -59,6 +59,8 @@ class Tracker:
         self._streams = receiver.streams
         self._events: list[Event] = []
         self._reader: StreamReader | None = None
+        #: The monotonic time until which the reader stays open for the next tick.
+        self._needed_until = 0.0
         #: The end of the ledger when the reader was opened, and whether events before it are still to be taken.
         self._backlog_end, self._has_backlog = 0, False
         self._replies: Replies | None = None
@@ -99,8 +101,10 @@ class Tracker:
 
     async def follow(self) -> None:
         """Start or stop reading the ledger."""
-        jobs = self._state.jobs
-        if self._reader is not None and not (jobs and self._reader.is_open):
+        jobs, now = self._state.jobs, time.monotonic()
+        if jobs:
+            self._needed_until = now + LINGER
+        if self._reader is not None and not (now < self._needed_until and self._reader.is_open):
             reader, self._reader = self._reader, None
             await reader.close()
         if jobs and self._reader is None and self._streams is not None:
@@ -119,7 +123,7 @@ class Tracker:
         events, self._events = self._events, []
         offset = self._reader and self._reader.next
         self._has_backlog = self._reader is not None and (offset or 0) < self._backlog_end
-        if offset and (events or offset - self._state.ledger_offset > _REREAD):
+        if offset and (events or (self._state.jobs and offset - self._state.ledger_offset > _REREAD)):
             events.append(LedgerRead(offset))
         return events
 
@@ -156,7 +160,7 @@ class Tracker:
 
     def _take(self, batch: Batch) -> None:
         jobs = self._state.jobs
-        for _, body in batch:
+        for _, body in batch if jobs else ():
             for entry in entries.decode(body):
                 if type(entry) is entries.Ended:
                     if entry.id in jobs or entry.id.endswith("Z"):
@@ -249,11 +253,10 @@ class Tracker:
 
     async def _count_misses(self, missing: Mapping[str, Stage]) -> None:
         """Take each job's stage from before the search. A job that was confirmed since may have just arrived."""
-        end = await end_of(self._log.connection, self._topology.names.ledger) if missing else 0
         is_ledger_read = False
         if (reader := self._reader) is not None:
-            with suppress(exceptions.ChannelClosedByClient):  # the last job has ended
-                await reader.reach(end)
+            with suppress(exceptions.ChannelClosedByClient):  # it was closed meanwhile
+                await reader.reach(await reader.end() if missing else 0)
                 is_ledger_read = True
         self._misses = {job_id: self._misses.get(job_id, 0) + is_ledger_read for job_id in missing}
         for job_id, count in self._misses.items():
