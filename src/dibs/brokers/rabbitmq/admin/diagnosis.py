@@ -260,7 +260,7 @@ async def _denial(connection: Connection, right: Right, name: str) -> Denial | N
             key = os.urandom(8).hex()
             ask = partial(_try, connection, "exchange_unbind", destination=name, source="amq.fanout", routing_key=key)
     reply = await ask()
-    is_denied = reply.code == errors.ACCESS_REFUSED and f"'{name}'" in reply.text
+    is_denied = reply.code == errors.ACCESS_REFUSED and errors.is_about(reply.text, name)
     return Denial(right=right, name=name) if is_denied else None
 
 
@@ -279,7 +279,7 @@ async def _denial_to_bind(connection: Connection, exchange: str, written: str) -
     """Test the read permission of an exchange by removing a binding that does not exist."""
     key = os.urandom(8).hex()
     reply = await _try(connection, "exchange_unbind", destination=written, source=exchange, routing_key=key)
-    is_denied = reply.code == errors.ACCESS_REFUSED and f"'{exchange}'" in reply.text
+    is_denied = reply.code == errors.ACCESS_REFUSED and errors.is_about(reply.text, exchange)
     return Denial(right="read", name=exchange) if is_denied else None
 
 

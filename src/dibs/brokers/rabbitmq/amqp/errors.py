@@ -1,4 +1,7 @@
-"""Classifies pika's errors and translates them into dibs' errors."""
+"""Classifies pika's errors and translates them into dibs' errors.
+
+The reply code decides. Where one code has several meanings, only the server's own words count, never a name.
+"""
 
 from __future__ import annotations
 
@@ -10,9 +13,12 @@ from pika import exceptions
 from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, QueueMismatch
 
 # AMQP reply codes, as the server closes channels and connections with them.
-ACCESS_REFUSED, NOT_FOUND, LOCKED, PRECONDITION_FAILED, NOT_IMPLEMENTED, INTERNAL_ERROR = 403, 404, 405, 406, 540, 541
+ACCESS_REFUSED, NOT_FOUND, LOCKED, PRECONDITION_FAILED = 403, 404, 405, 406
+NOT_ALLOWED, NOT_IMPLEMENTED, INTERNAL_ERROR = 530, 540, 541
 
 _NEEDS = 'The manual counts what dibs needs under "Hosted servers".'
+#: What follows the server's text within pika's.
+_END = r"(?=\\*['\"](,\)| \(host=))"
 #: pika takes its texts from the C library, which has none for these numbers on Windows.
 _CAUSES = {errno.ECONNREFUSED: "Connection refused", errno.ETIMEDOUT: "Connection timed out"}
 
@@ -31,21 +37,43 @@ def text_of(error: BaseException | None) -> str:
     return str(error) or type(error).__name__
 
 
+def words_of(error: BaseException | None) -> str:
+    """Return the server's text without the names in it."""
+    return _without_names(text_of(error))
+
+
+def _without_names(text: str) -> str:
+    """The server does not escape quotes in a name, and cuts a long text, so all between the outer quotes goes."""
+    return re.sub(r"(?s)'.*" if text.endswith("...") else r"(?s)'.*'", "''", text)
+
+
+def argument_of(error: BaseException) -> str | None:
+    """Return the argument that the server found invalid, or different from the existing queue's."""
+    found = re.match(r"[^']* arg '([^']*)'", text_of(error))
+    return found[1] if found and code_of(error) == PRECONDITION_FAILED else None
+
+
+def is_about(text: str, name: str) -> bool:
+    """Tell whether the server's text refuses this queue or exchange. A user or a virtual host may have its name."""
+    return f"'{name}' in vhost '" in text
+
+
 def size_limit_of(error: BaseException) -> int | None:
     """Return the server's size limit in bytes if a message that exceeds it caused the error."""
-    found = re.search(r"larger than configured max size (\d+)", text_of(error))
+    found = re.search(r"larger than configured max size (\d+)", words_of(error))
     return None if found is None else int(found[1])
 
 
 def consumer_limit_of(error: BaseException) -> int | None:
     """Return the server's limit on the consumers of a channel if exceeding it caused the error."""
-    found = re.search(r"reached maximum \((\d+)\) of consumers per channel", text_of(error))
+    found = re.search(r"reached maximum \((\d+)\) of consumers per channel", words_of(error))
     return None if found is None else int(found[1])
 
 
 def limit_advice(text: str) -> str | None:
     """Return the way out if this text of the server says that a limit on queues or channels is reached."""
-    if re.search(r"queue limit .*is reached", text):
+    text = _without_names(text)
+    if re.search(r"(cannot declare queue ''|queue limit ).*is reached", text):
         return f"Raise the server's queue limit, or delete unused queues. {_NEEDS}"
     if re.search(r"number of channels opened .*has reached the maximum", text):
         return f"Raise the server's channel limit, or close other connections. {_NEEDS}"
@@ -55,31 +83,34 @@ def limit_advice(text: str) -> str | None:
 def has_no_streams(error: BaseException) -> bool:
     """Tell whether the server closed a connection because it does not support streams."""
     return code_of(error) == NOT_IMPLEMENTED or (
-        code_of(error) == INTERNAL_ERROR and "feature flag" in text_of(error)
+        code_of(error) == INTERNAL_ERROR and "feature flag" in words_of(error)
     )
 
 
 def is_down(error: BaseException) -> bool:
     """Tell whether the queue or stream exists but is not running."""
-    text = text_of(error)
+    text = words_of(error)
     if code_of(error) == PRECONDITION_FAILED:  # a stream
         return re.search(r"does not have a (running )?replica on the local node", text) is not None
-    return code_of(error) == NOT_FOUND and "down or inaccessible" in text
+    return code_of(error) == NOT_FOUND and re.search("home node|down or inaccessible", text) is not None
 
 
 def from_login(error: BaseException, location: str) -> BrokerError:
     """Translate a failure to connect. pika nests the cause as text, so this parses the text."""
     text = repr(error)
-    if "is down" in text:  # a virtual host that is still starting is refused like one that does not exist
+    closed = re.search(r"ConnectionClosedByBroker: \((\d+)\)", text)
+    code = int(closed[1]) if closed else 0
+    if code == INTERNAL_ERROR and re.search("is down" + _END, text):
         return BrokerUnavailable(f"{location} is still starting its virtual host.")
-    if "ACCESS_REFUSED" in text:
+    if code == ACCESS_REFUSED:
         return AccessRefused(
             f"{location} refuses this user. Check the user name, the password and the allowed hosts."
         )
     # A connection limit is also NOT_ALLOWED, but is temporary.
-    if limit := re.search(r"(node |user )?connection limit \(\d+\) is reached", text):
+    limit = re.search(r"(node |user )?connection limit \(\d+\) is reached" + _END, text)
+    if code == NOT_ALLOWED and limit:
         return BrokerUnavailable(f"{location} refuses the connection: {limit[0]}. Raise it or close others. {_NEEDS}")
-    if "NOT_ALLOWED" in text:
+    if code == NOT_ALLOWED:
         return AccessRefused(f"{location} refuses the virtual host: it does not exist, or this user may not use it.")
     if advice := _tls_advice(text):
         return BrokerUnavailable(f"{location} {advice}")
@@ -87,7 +118,7 @@ def from_login(error: BaseException, location: str) -> BrokerError:
     said = inner[-1] if inner else text
     if system := re.search(r"\((-?\d+), ['\"](.*?)['\"]\)", said):  # an OSError: its own words are enough
         said = _CAUSES.get(int(system[1]), system[2])
-    elif "timeout" in said.lower():
+    elif re.search(r"Timeout(Error)?\(", said):
         said = "timed out"
     return BrokerUnavailable(f"{location} can't be reached: {said}. Check the URL and that the server is running.")
 

@@ -119,7 +119,7 @@ async def _declare(channel: Channel, name: str, options: dict[str, Any]) -> Any:
             raise BrokerUnavailable(
                 f"Queue {name!r} is exclusive to another connection. Close that connection, or use another name."
             ) from error
-        if error.reply_code == errors.NOT_FOUND and "no queue" not in error.reply_text:
+        if error.reply_code == errors.NOT_FOUND and "no queue" not in errors.words_of(error):
             raise BrokerUnavailable(f"Queue {name!r} is down: {error.reply_text}. Start its node.") from error
         raise
     await channel.close()

@@ -122,7 +122,7 @@ async def _declare(connection: Connection, name: str, arguments: Mapping[str, ob
     try:
         await channel.call(channel.raw.queue_declare, queue=name, durable=True, arguments=arguments)
     except exceptions.ChannelClosedByBroker as error:
-        if error.reply_code != errors.PRECONDITION_FAILED or "inequivalent" not in error.reply_text:
+        if error.reply_code != errors.PRECONDITION_FAILED or "inequivalent" not in errors.words_of(error):
             raise  # the server has no streams
         await _refuse_other_type(connection, name)
         _log.info("A stream exists with other limits, and is used as it is. difference=%s", error.reply_text)
@@ -140,7 +140,7 @@ async def _refuse_other_type(connection: Connection, name: str) -> None:
     try:
         await request(connection, "queue_declare", queue=name, durable=True, arguments=STREAM)
     except exceptions.ChannelClosedByBroker as error:
-        if "inequivalent arg 'x-queue-type'" in error.reply_text:
+        if errors.argument_of(error) == "x-queue-type":
             raise
 
 

@@ -98,7 +98,7 @@ class Renewal:
     def learn(self, reason: Exception, *, is_lease: bool) -> bool:
         """Tell whether a channel was closed by the timeout; then renew in time from now on."""
         self._most_queues = errors.consumer_limit_of(reason) or self._most_queues
-        found = re.search(r"Timeout value used: (\d+) ms", errors.text_of(reason))
+        found = re.search(r"Timeout value used: (\d+) ms", errors.words_of(reason))
         if found is None:
             return False
         self.interval = min(self.interval, int(found[1]) / 1000 * _FRACTION)

@@ -174,10 +174,10 @@ class Subscription:
                 if connection.is_closed or connection.is_closing:
                     self._needs_trial |= errors.code_of(error) >= errors.NOT_IMPLEMENTED
                     return
-                if not self._is_classic and "x-consumer-timeout" in errors.text_of(error):
+                if not self._is_classic and errors.argument_of(error) == "x-consumer-timeout":
                     self._is_classic = True
                     continue
-                if self._is_timed_out or "unknown delivery tag" in errors.text_of(error):
+                if self._is_timed_out or "unknown delivery tag" in errors.words_of(error):
                     _log.warning(_CLOSED, self.queue, error)  # a delivery caused it, not the pending request
                 else:
                     self.fail(error)

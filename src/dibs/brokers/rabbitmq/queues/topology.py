@@ -364,9 +364,9 @@ class Topology:
                 raise
             if advice := errors.limit_advice(error.reply_text):
                 raise BrokerUnavailable(f"Queue {name!r} cannot be declared: {error.reply_text}. {advice}") from error
-            if _DISCONNECTED in arguments and _DISCONNECTED in error.reply_text:
+            if _DISCONNECTED in arguments and errors.argument_of(error) == _DISCONNECTED:
                 return await self._declare_or_adopt(connection, name, QUORUM)
-            if re.search(r"current is (the value )?'stream'", error.reply_text):
+            if re.search(r"current is (the value )?'stream'( of type '\w+')?$", error.reply_text):
                 raise QueueMismatch(f"Queue {name!r} is a stream, not a work queue. Use another name.") from error
             _log.warning(
                 "A queue exists with different arguments and is used as it is. queue=%s difference=%s",
