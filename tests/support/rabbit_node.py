@@ -342,8 +342,7 @@ class Node:
         (self._directory / "rabbitmq.conf").write_text(lines + self._config)
         plugins = "rabbitmq_management" * self._has_management
         (self._directory / "enabled_plugins").write_text(f"[{plugins}].")
-        # What is due before its queue has a leader is sent on again after this time; by default three minutes, which
-        # tests of delays would have to wait after a kill on a busy machine.
+        # The manual tells users to set this. Without it, a restart can hold delayed jobs for three minutes.
         advanced = "{dead_letter_worker_publisher_confirm_timeout, 2000}"
         if not self._has_streams:
             advanced += ", {forced_feature_flags_on_init, [quorum_queue]}"

@@ -11,6 +11,12 @@ from dibs.tools.doctor.finding import Finding, count, list_names
 from dibs.tools.doctor.overdue import waits_since
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 
+_RESTART = " After a restart, RabbitMQ can also hold delayed jobs back for three minutes."
+_WAIT = (
+    "if the server has just restarted, wait three minutes, and lower dead_letter_worker_publisher_confirm_timeout in "
+    "its advanced.config; "
+)
+
 
 def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
@@ -111,14 +117,15 @@ def _overdue(scene: DoctorSnapshot) -> Iterator[Finding]:
     for found in scene.overdue:
         seconds = (scene.now - waits_since(found.oldest)) // 1000
         example = f" Job {found.oldest.id} was due {seconds:,} s ago." if found.is_queue_empty else ""
+        is_delayed = found.oldest.due is not None
         yield Finding(
             name="overdue",
             severity="problem" if found.has_worker else "warning",
             what=f"Queue {found.queue!r} lacks at least {count(found.count, 'job')} that should have been there for "
             f"over a minute.{example}",
             why="A policy (message-ttl, expires, max-length) or a deleted queue lost them, a cluster holds them back "
-            "since it lost its majority, or a consumer took them without reporting it.",
-            mend=f"{first}after a cluster's outage, restart the node that stayed up; otherwise exclude the queues of "
-            "dibs from such policies, and enqueue the lost jobs again: "
+            "since it lost its majority, or a consumer took them without reporting it." + _RESTART * is_delayed,
+            mend=f"{first}{_WAIT * is_delayed}after a cluster's outage, restart the node that stayed up; "
+            "otherwise exclude the queues of dibs from such policies, and enqueue the lost jobs again: "
             + scene.command("jobs", q=found.queue, state="ready"),
         )
