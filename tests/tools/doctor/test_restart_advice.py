@@ -12,9 +12,7 @@ from tests.tools.doctor.looking import found
 
 @pytest.mark.parametrize("due", [1, None])
 def test_the_doctor_tells_to_wait_only_for_delayed_jobs(due):
-    job = JobInfo(
-        id="one", task="t", queue="a", status="ready", priority=4, attempt=1, enqueued=1, due=due
-    )
+    job = JobInfo(id="one", task="t", queue="a", status="ready", priority=4, attempt=1, enqueued=1, due=due)
     missing = MissingJobs(queue="a", count=1, oldest=job, is_queue_empty=True, has_worker=True)
     scene = DoctorSnapshot(facts=Facts(location="amqp://host", server="RabbitMQ"), now=90_000, version="1")
 

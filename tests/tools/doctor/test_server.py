@@ -345,9 +345,7 @@ def test_a_limit_on_running_times_that_strikes_before_a_hold_is_renewed_is_told(
         consumer = broker.consume(["a"], limit=1)
         assert receive_nothing(consumer)
 
-        until(
-            lambda: "consumer-timeout" in findings(world, management=api), within=30
-        )  # what it tells is some seconds old
+        until(lambda: "consumer-timeout" in findings(world, management=api), within=30)  # its data is seconds old
         told = findings(world, management=api)["consumer-timeout"]
         if told.severity == "warning":
             run_rabbitmqctl(managed_node, told)

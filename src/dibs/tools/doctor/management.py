@@ -18,13 +18,13 @@ def add_management(scene: DoctorSnapshot, broker: Broker, url: str | None) -> Do
 
     `url` is the API's address, "off", or None for the standard address. Other brokers have no such API.
     """
-    facts = scene.facts
-    if facts.rabbitmq is None:
+    facts, server = scene.facts, scene.facts.rabbitmq
+    if server is None:
         return scene
     answer = cast("RabbitBroker", broker).ask_management(url, scene.named)
     if isinstance(answer, str):
         missing = f"the management API (policies, clock, consumer_timeout): {answer}"
         facts = msgspec.structs.replace(facts, not_asked=[missing, *facts.not_asked])
     else:
-        facts = msgspec.structs.replace(facts, rabbitmq=msgspec.structs.replace(facts.rabbitmq, management=answer))
+        facts = msgspec.structs.replace(facts, rabbitmq=msgspec.structs.replace(server, management=answer))
     return msgspec.structs.replace(scene, facts=facts)
