@@ -1,7 +1,7 @@
 """A connection's event loop and its thread, usable in every phase of a process.
 
-Python starts no thread while it finalizes, and 3.12 none in an `atexit` handler. Callers then run the loop themselves
-for as long as they wait for it.
+Python starts no thread while it finalizes, and 3.12 none in an `atexit` handler. uWSGI's master must have none
+either. Callers then run the loop themselves for as long as they wait for it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,9 @@ import time
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
+from dibs.brokers.rabbitmq.amqp.green_threads import hidden_from_other_greenlets
 from dibs.process.threads import Pool
+from dibs.process.uwsgi import is_uwsgi_master
 
 #: Seconds that a caller runs the loop before it checks again whether its wait is over.
 _TURN = 0.002
@@ -44,7 +46,7 @@ class Loop(asyncio.SelectorEventLoop):
             RuntimeError: the system has no more threads.
         """
         self._main = self.create_task(main)
-        if sys.is_finalizing():
+        if sys.is_finalizing() or is_uwsgi_master():
             return
         try:
             self._io_thread.start()
@@ -98,7 +100,12 @@ class Loop(asyncio.SelectorEventLoop):
                 self._run_to_end()
 
     def _run_to_end(self) -> None:
-        with self.resources, asyncio.Runner(loop_factory=lambda: self), contextlib.suppress(asyncio.CancelledError):
+        with (
+            hidden_from_other_greenlets(),
+            self.resources,
+            asyncio.Runner(loop_factory=lambda: self),
+            contextlib.suppress(asyncio.CancelledError),
+        ):
             self.run_until_complete(self._main)
 
     @contextlib.contextmanager
