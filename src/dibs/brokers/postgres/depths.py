@@ -1,7 +1,7 @@
 """Counts the waiting jobs for the statistics, once per minute and queue.
 
 The count shares the worker's only connection. Long queues, and many queues, are therefore counted in slices, between
-which jobs and heartbeats go on.
+which jobs and heartbeats go on. Each count first updates the lists of queues.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Generator, Iterator
 
+from dibs.brokers.postgres import gate_table
 from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.tables import history
@@ -61,6 +62,7 @@ class Depths:
     def _count(self, begun: set[Begun]) -> Iterator[bool]:
         minute = max(each.minute for each in begun)
         queue_list.complete(self._session)  # for readers that may not write
+        gate_table.forget_empty_queues(self._connection)
         ended = {each.queue for each in begun if each.minute == minute}
         ended -= {queue for (queue,) in self._connection.execute(_COUNTED, (minute, list(ended)))}
         # Concurrent writers must agree on an order.

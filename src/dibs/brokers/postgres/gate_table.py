@@ -39,6 +39,17 @@ _TAKE_CONTENT = "SELECT dibs_take_content_1(?, ?, ?, ?)"
 _SET_HEADERS = "UPDATE dibs_calls SET headers = ? WHERE seq = ?"
 _PARK = "SELECT dibs_park_1(?, ?)"
 _BLOCKED_QUEUES = "SELECT name FROM dibs_blocked_queues"
+# Served by dibs_waiting_news. A transaction that parks a job relies on its queue's row, and the lock excludes those.
+_FORGET_EMPTY_QUEUES = """
+DO $$ BEGIN
+    IF (SELECT true FROM dibs_blocked_queues ORDER BY name OFFSET 16 LIMIT 1) THEN
+        LOCK dibs_blocked_queues IN SHARE ROW EXCLUSIVE MODE NOWAIT;
+        DELETE FROM dibs_blocked_queues
+        WHERE (SELECT xid FROM dibs_waiting WHERE of_queue = name ORDER BY xid DESC LIMIT 1) IS NULL;
+    END IF;
+EXCEPTION WHEN lock_not_available THEN NULL;
+END $$
+"""
 _PROMOTE = """
 SELECT place, of_queue, rank, fair FROM dibs_promote_parked_1(?, ?, ?, ?)
 WHERE fair IS NOT NULL ORDER BY not_before, place
@@ -50,6 +61,11 @@ _HOLD_BACK = "SELECT dibs_hold_back_1(?, ?)"
 _REMOVE_STALE = "SELECT dibs_remove_stale_1(?)"
 _HOLD = f"SELECT {rows.columns(rows.ClaimedRow)} FROM dibs_hold_parked_1(?, ?, ?, ?, ?)"  # noqa: S608 -- of constants
 _MAKE_DURABLE = "SELECT set_config('synchronous_commit', 'on', true)"
+
+
+def forget_empty_queues(connection: Connection) -> None:
+    """Shorten a long list of blocked queues, which a freed key wakes. Call it outside a transaction."""
+    connection.execute(_FORGET_EMPTY_QUEUES).fetchall()
 
 
 class PostgresGateTable(GateTable):

@@ -31,7 +31,7 @@ CREATE INDEX dibs_holders ON dibs_states (xid) WHERE state = 2 AND keys IS NOT N
 -- Not a unique index: a retry, a recovery or a replay must never fail because its key has a waiting job.
 CREATE INDEX dibs_by_unique_key ON dibs_states (unique_key, state) WHERE unique_key IS NOT NULL;
 
--- The queues in which a job has ever waited for a key.
+-- The queues in which a job has waited for a key. Workers remove the empty ones from a long list.
 CREATE TABLE dibs_blocked_queues (name text COLLATE "C" PRIMARY KEY);
 
 -- Leads from the id of a merged call to its job.
