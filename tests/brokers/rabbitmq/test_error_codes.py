@@ -10,8 +10,9 @@ from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import request
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.url import parse
-from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable
-from tests.support.waiting import TIMEOUT, until
+from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, QueueMismatch
+from tests.support.waiting import TIMEOUT, job, receive, until
+from tests.support.worlds_rabbitmq import RabbitWorld
 
 pytestmark = pytest.mark.releases
 
@@ -71,3 +72,17 @@ def test_a_host_that_closes_the_connection_is_unavailable(host):
 
     assert type(error) is BrokerUnavailable
     assert "timed out" not in str(error)
+
+
+def test_a_classic_queue_is_consumed_and_a_stream_is_refused(rabbit_node):
+    """Both depend on the argument that the server names. RabbitMQ 4.3 refuses a timeout for a classic queue."""
+    with closing(RabbitWorld(rabbit_node)) as world:
+        with world.channel() as channel:
+            channel.queue_declare(world.stored("a"), durable=True)
+            channel.queue_declare(world.stored("b"), durable=True, arguments={"x-queue-type": "stream"})
+        broker = world.open()
+        broker.send([job("a")])
+
+        assert len(receive(broker.consume(["a"], limit=1), 1)) == 1
+        with pytest.raises(QueueMismatch, match="is a stream"):
+            broker.send([job("b")])
