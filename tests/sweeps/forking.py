@@ -18,7 +18,10 @@ from pathlib import Path
 from dibs import StoreUnusable
 from dibs.model.message import new_id
 from tests.support.waiting import TIMEOUT, until
-from tests.sweeps.calls import Shop, calls_of, points_of, run_until
+from tests.sweeps.calls import IS_THOROUGH, Shop, calls_of, points_of, run_until
+
+#: Together they open every connection and start every thread.
+_FEW = ("enqueue", "enqueue_unique", "result", "watch", "first_use")
 
 
 def fork_in_c() -> int:
@@ -112,7 +115,7 @@ def main(url: str, kind: str, sample: str) -> None:
     fork = fork_in_c if kind == "c" else os.fork
     shop = Shop(url)
     failures = ["" if survives(shop, fork) else "before the first use"]
-    for name in calls_of(url):
+    for name in calls_of(url) if IS_THOROUGH else _FEW:
         points = points_of(getattr(shop, name), int(sample))
         failures.append("" if survives(shop, fork) else f"after {name}")
         failures += [survives_inside(shop, fork, name, point) for point in points]

@@ -31,6 +31,7 @@ from dibs.django.options import options_of
 from dibs.django.results import BadReturnValue, new_result, read_result, task_error, update
 from dibs.django.runs import CURRENT_RUN, IMPORT_NOTE, TaskRun, is_reported
 from dibs.model.names import family_of
+from dibs.system.forks import PerProcess
 
 #: The options for which dibs must know the function's parameters.
 _NEED_SIGNATURE = {"tags", "unique", "limit", "fair"}
@@ -43,7 +44,7 @@ class TasksApp(DjangoApp):
         super().__init__(alias)
         #: Django's tasks as `@task` declared them, by name.
         self.django_tasks: dict[str, Task] = {}
-        self._registering = threading.Lock()
+        self._registering = PerProcess(threading.Lock)
         self._sender: type | None = None
         self.around(self._run)
         self.on_dead(
@@ -69,7 +70,7 @@ class TasksApp(DjangoApp):
             declared = getattr(sys.modules.get(task.func.__module__), task.func.__qualname__, None)
             if getattr(declared, "func", None) is not task.func:  # `@task` has not returned yet
                 declared = copy_task(task, run_after=None)
-            with self._registering:
+            with self._registering.get():
                 if name not in self.tasks:
                     self._add(declared)
                 self.django_tasks[name] = declared

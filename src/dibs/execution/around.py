@@ -12,7 +12,7 @@ from typing import Any
 
 from dibs.current import CurrentJob, keep_result
 from dibs.errors import BadTask
-from dibs.execution.exits import FORKS, exit_child, is_success
+from dibs.execution.exits import PID, exit_child, is_success
 from dibs.execution.hooks import Around, blame, name_of
 
 _SKIPPED = nullcontext()
@@ -47,7 +47,7 @@ def call_inside(
     """Call a plain function, and `finish` with its result, inside these hooks, of which there is at least one."""
     __tracebackhide__ = True
     (hook, is_for_coroutines), *rest = arounds
-    result, inner, depth = None, None, FORKS.depth
+    result, inner, pid = None, None, PID.get()
     try:
         manager = _SKIPPED if is_for_coroutines else hook(job)
         if not hasattr(manager, "__enter__"):
@@ -61,9 +61,9 @@ def call_inside(
                 )
             except BaseException as error:
                 inner = error
-                if _is_failure(error, depth):
+                if _is_failure(error, pid):
                     raise
-            if FORKS.depth != depth:
+            if PID.get() != pid:
                 exit_child(None)
     except (Exception, SystemExit) as error:
         if error is not inner:
@@ -85,7 +85,7 @@ async def await_inside(
     """Await a coroutine function inside these hooks. See `call_inside`."""
     __tracebackhide__ = True
     (hook, _), *rest = arounds
-    result, inner, depth = None, None, FORKS.depth
+    result, inner, pid = None, None, PID.get()
     try:
         manager = hook(job)
         if not hasattr(manager, "__aenter__"):
@@ -100,9 +100,9 @@ async def await_inside(
                     result = finish(keep_result(job, await function(*args, **kwargs)))
             except BaseException as error:
                 inner = error
-                if _is_failure(error, depth):
+                if _is_failure(error, pid):
                     raise
-            if FORKS.depth != depth:
+            if PID.get() != pid:
                 exit_child(None)
     except (Exception, SystemExit) as error:
         if error is not inner:
@@ -128,9 +128,9 @@ class _AsAsync:
         return self._manager.__exit__(*raised)
 
 
-def _is_failure(error: BaseException, depth: int) -> bool:
+def _is_failure(error: BaseException, pid: int) -> bool:
     """Tell whether the managers must see an exception. `sys.exit(0)` must not cause a rollback."""
-    if FORKS.depth != depth:
+    if PID.get() != pid:
         exit_child(error)  # a forked child must not end its parent's transaction
     return not is_success(error)
 

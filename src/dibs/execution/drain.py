@@ -14,7 +14,7 @@ import msgspec
 
 from dibs.brokers.contract import Broker, Consumer, DrainCheck
 from dibs.client.gating import Gating
-from dibs.execution.exits import FORKS, exit_child, is_from_signal
+from dibs.execution.exits import PID, exit_child, is_from_signal
 from dibs.execution.hooks import Hooks
 from dibs.execution.lifespan import Lifespan
 from dibs.execution.outcome_log import describe_failure, write
@@ -148,7 +148,7 @@ def _run(
 
 
 def _run_async(loop: asyncio.Runner, call: Call, context: Context) -> Outcome:
-    depth = FORKS.depth
+    pid = PID.get()
     running: asyncio.Task[Outcome] | None = None
 
     async def run_or_resume() -> Outcome:
@@ -162,7 +162,7 @@ def _run_async(loop: asyncio.Runner, call: Call, context: Context) -> Outcome:
         try:
             return loop.run(run_or_resume(), context=context)
         except SystemExit as error:  # of a task that the job started; the job gets it when the loop continues
-            if FORKS.depth != depth:
+            if PID.get() != pid:
                 exit_child(error)
             if is_from_signal(error):
                 raise

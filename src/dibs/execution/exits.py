@@ -9,22 +9,10 @@ import traceback
 from contextlib import suppress
 from typing import NoReturn
 
-from dibs.system.forks import at_fork
+from dibs.system.forks import PerProcess
 
-
-class _Forks:
-    """Tells a forked child from its parent without the system call of `os.getpid()`."""
-
-    def __init__(self) -> None:
-        #: One higher in a child than in its parent.
-        self.depth = 0
-        at_fork(after_in_child=self._count)
-
-    def _count(self) -> None:
-        self.depth += 1
-
-
-FORKS = _Forks()
+#: Tells a forked child from its parent, on Linux without the system call of `os.getpid()`.
+PID = PerProcess(os.getpid)
 
 
 def is_success(error: BaseException) -> bool:

@@ -14,7 +14,7 @@ import msgspec
 from dibs.current import RUNNING, CurrentJob, Watch
 from dibs.errors import BadArguments, BadTask, ResultPending
 from dibs.execution.around import await_inside, call_inside
-from dibs.execution.exits import FORKS, exit_child, is_success
+from dibs.execution.exits import PID, exit_child, is_success
 from dibs.execution.hooks import Hooks
 from dibs.execution.lazy import DecoratedBody, is_unevaluated
 from dibs.job import Prepared
@@ -147,7 +147,7 @@ class Call(msgspec.Struct, frozen=True):
         __tracebackhide__ = True
         job = CurrentJob(self.message, watch, self.policy, self.signature)
         token = RUNNING.set(job)
-        started, depth = now_ms(), FORKS.depth
+        started, pid = now_ms(), PID.get()
         if self.body is not None:
             self.body.begin()
         try:
@@ -158,14 +158,14 @@ class Call(msgspec.Struct, frozen=True):
                     call_inside, (self.hooks.arounds, job, self.function, self.args, self.kwargs, self.finish), {}
                 )
         except BaseException as error:
-            if FORKS.depth != depth:
+            if PID.get() != pid:
                 exit_child(error)
             if isinstance(error, passing):
                 raise
             return self._raised(watch, error, started)
         finally:
             RUNNING.reset(token)
-        if FORKS.depth != depth:
+        if PID.get() != pid:
             exit_child(None)
         run = Run(started, now_ms(), watch.lines())
         if result is None and self.body is None:  # most jobs
@@ -186,7 +186,7 @@ class Call(msgspec.Struct, frozen=True):
         __tracebackhide__ = True
         job = CurrentJob(self.message, watch, self.policy, self.signature)
         token = RUNNING.set(job)
-        started, depth = now_ms(), FORKS.depth
+        started, pid = now_ms(), PID.get()
         if self.body is not None:
             self.body.begin()
         try:
@@ -197,7 +197,7 @@ class Call(msgspec.Struct, frozen=True):
                     self.hooks.arounds, job, self.function, self.args, self.kwargs, self.finish
                 )
         except BaseException as error:
-            if FORKS.depth != depth:
+            if PID.get() != pid:
                 exit_child(error)
             if isinstance(error, passing):
                 raise
@@ -209,7 +209,7 @@ class Call(msgspec.Struct, frozen=True):
             return self._raised(watch, cause or error, started)
         finally:
             RUNNING.reset(token)
-        if FORKS.depth != depth:
+        if PID.get() != pid:
             exit_child(None)
         run = _over(watch, started)
         if inspect.iscoroutine(result):

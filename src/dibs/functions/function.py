@@ -22,6 +22,7 @@ from dibs.model import codec, textual
 from dibs.model.codec import ENCODER, SCALARS, HasPlaceholder, contains_nan, no_json_form, one_line
 from dibs.model.numpy_scalars import is_numpy_scalar, to_numpy
 from dibs.model.paths import find_unwritable, format_path
+from dibs.process.lazy import LazyProperty
 from dibs.text import migration_hints, notices
 
 if TYPE_CHECKING:
@@ -248,11 +249,11 @@ class Signature:
             )
         self._is_result_checked = True
 
-    @functools.cached_property
+    @LazyProperty
     def _is_untyped(self) -> bool:
         return all(decoder.type is Any for decoder in self._decoders.values())
 
-    @functools.cached_property
+    @LazyProperty
     def _takes_bytes(self) -> bool:
         """Whether a str may be read as base64, which is the only way in which a scalar changes."""
         hints = [decoder.type for decoder in self._decoders.values()]
@@ -260,7 +261,7 @@ class Signature:
             hints += typing.get_args(hint)
         return bytes in hints or bytearray in hints
 
-    @functools.cached_property
+    @LazyProperty
     def _changes(self) -> ChangeReporter:
         from dibs.functions.changes import ChangeReporter  # noqa: PLC0415 -- simple calls need no `msgspec.inspect`
 
@@ -347,7 +348,7 @@ class Signature:
         """
         _ = self._decoder_at_once
 
-    @functools.cached_property
+    @LazyProperty
     def _decoders(self) -> dict[str, msgspec.json.Decoder[Any]]:
         """A decoder per parameter; made at the first call, when names used in annotations exist."""
         hints = self._hints
@@ -355,12 +356,12 @@ class Signature:
             name: self._decoder(f"Parameter {name!r}", hints.get(name, Any)) for name in self._signature.parameters
         }
 
-    @functools.cached_property
+    @LazyProperty
     def _result_decoder(self) -> msgspec.json.Decoder[Any]:
         """The decoder of the result, which a worker never needs."""
         return self._decoder("The result", self._hints.get("return", Any))
 
-    @functools.cached_property
+    @LazyProperty
     def _hints(self) -> dict[str, Any]:
         try:
             return typing.get_type_hints(_annotated(self._function), include_extras=True)
@@ -370,13 +371,13 @@ class Signature:
                 "time, not under TYPE_CHECKING."
             ) from error
 
-    @functools.cached_property
+    @LazyProperty
     def _sure_types(self) -> tuple[Any, ...] | None:
         """The types of the positional parameters; None unless all of them survive JSON unchanged."""
         types = tuple(self._decoders[name].type for name in self._positional)
         return types if _SURE.issuperset(types) else None
 
-    @functools.cached_property
+    @LazyProperty
     def _decoder_at_once(self) -> msgspec.json.Decoder[Any] | None:
         """A decoder of whole bodies, four times as fast as one per value; None if the types cannot be combined."""
         decoders = self._decoders

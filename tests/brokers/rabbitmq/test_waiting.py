@@ -74,7 +74,7 @@ def result(future: Future[Ending | None]) -> bytes | None:
 
 def has_index(broker: Broker) -> bool:
     """Tell whether an index was made for this broker."""
-    return ledger_of(broker)._open_follower is not None
+    return ledger_of(broker)._opened.get().follower is not None
 
 
 def test_a_thousand_who_wait_cost_one_queue_and_one_connection(world: RabbitWorld, rabbit_node: Node) -> None:

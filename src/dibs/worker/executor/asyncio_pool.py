@@ -10,7 +10,7 @@ from contextvars import copy_context
 from types import FrameType
 from typing import Any, TypeVar
 
-from dibs.execution.exits import FORKS, exit_child, is_from_signal
+from dibs.execution.exits import PID, exit_child, is_from_signal
 from dibs.execution.run import Call, overtime_text
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, JobTimeout, Outcome
 from dibs.system.forks import at_fork
@@ -58,13 +58,13 @@ class _ForkGuard:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._depth = FORKS.depth
+        self._pid = PID.get()
         self._task: asyncio.Task[object] | None = None
         at_fork(before=self._note_task, after_in_child=self._stop_loop)
 
     def exit_if_child(self, error: BaseException | None) -> None:
         """In a forked child, exit with the result of the task that forked it."""
-        if FORKS.depth == self._depth:
+        if PID.get() == self._pid:
             return
         if self._task is not None and self._task.done() and not self._task.cancelled():
             exit_child(self._task.exception())

@@ -22,7 +22,7 @@ from types import ModuleType
 from typing import Any
 
 from dibs.current import watch_here
-from dibs.execution.exits import FORKS
+from dibs.execution.exits import PID
 from dibs.system.signals import WAKING
 from dibs.system.state import DIRECTORY_SETTERS, MASK_SETTERS, TIMER_SETTERS, SavedDirectory, SavedMask, SavedTimers
 from dibs.worker.executor.greenlets import find_gevent
@@ -66,7 +66,7 @@ class Isolation:
 
     def save(self) -> None:
         """Save the current state as the one in which every job starts."""
-        self._depth = FORKS.depth
+        self._pid = PID.get()
         self._directory = SavedDirectory()
         self._umask = os.umask(0o077)
         os.umask(self._umask)
@@ -138,7 +138,7 @@ class Isolation:
         """Schedule `restore` when a job calls one of these functions. `describe` gets the call's first argument."""
 
         def note(argument: Any) -> None:
-            if not self.running or FORKS.depth != self._depth:
+            if not self.running or PID.get() != self._pid:
                 return
             with self._lock:
                 if self._is_restoring:

@@ -11,9 +11,10 @@ from _thread import allocate_lock  # bound before gevent can patch it
 from collections import deque
 from collections.abc import Sequence
 
+from dibs.execution.exits import PID
 from dibs.ledger.job_info import Note, Progress
 from dibs.outcome import LOG_LINES
-from dibs.system.forks import at_fork
+from dibs.system.forks import PerProcess
 from dibs.text.logformat import one_line
 from dibs.worker.executor.alarms import Alarms
 from dibs.worker.executor.ipc import SupervisorLine
@@ -83,26 +84,25 @@ class ProgressSender:
         self._is_planned = False
         self._told = 0.0
         #: Held while a thread creates a run's `Notes`.
-        self.opening = allocate_lock()
+        self.opening = PerProcess(allocate_lock)
         #: The tasks for which the warning about waiting for other jobs has been logged.
         self.waiting: set[str] = set()
-        self._is_deaf = False
-        at_fork(after_in_child=self._go_deaf)
-
-    def _go_deaf(self) -> None:
-        """Disable sending in a forked child, and replace the lock, whose holder does not exist in the child."""
-        self._is_deaf, self.opening = True, allocate_lock()
+        self._pid = PID.get()
 
     def hears(self, notes: Notes) -> bool:
-        """Return whether `hear` is unnecessary: the run is already in the next batch, or sending is disabled."""
-        return self._is_deaf or notes in self._speaking
+        """Return whether `hear` is unnecessary: the run is already in the next batch, or this is a forked child."""
+        return notes in self._speaking or PID.get() != self._pid
 
     def hear(self, notes: Notes) -> None:
         """Add a run's updates to the next batch."""
         self._speaking.add(notes)
         if not self._is_planned:
-            self._is_planned = True
-            self._alarms.set(max(0.0, self._told + _INTERVAL - time.monotonic()), self._tell)
+            try:
+                self._is_planned = True
+                self._alarms.set(max(0.0, self._told + _INTERVAL - time.monotonic()), self._tell)
+            except BaseException:  # the other runs would wait for this batch for ever
+                self._is_planned = False
+                raise
 
     def end(self, notes: Notes) -> Progress | None:
         """Remove a finished run, and return its latest progress if that is unsent."""

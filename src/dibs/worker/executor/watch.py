@@ -116,7 +116,7 @@ class ExecutorWatch:
         return notes.lines
 
     def _open_notes(self) -> Notes:
-        with self._masked(), self._sender.opening:  # several threads of a job may report for the first time at once
+        with self._masked(), self._sender.opening.get():  # threads of a job may report for the first time at once
             if self._notes is None:
                 self._notes = Notes(self._number)
             return self._notes

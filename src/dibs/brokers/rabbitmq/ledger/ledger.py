@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import sqlite3
 import threading
 import time
@@ -26,6 +25,7 @@ from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.model.message import now_ms
 from dibs.model.url import Address
 from dibs.process.closing import close_with
+from dibs.system.forks import PerProcess
 
 # Who asks the workers alone does without.
 if TYPE_CHECKING:
@@ -76,6 +76,18 @@ class _Question(NamedTuple):
     is_ours: bool
 
 
+class _Opened:
+    """The connections and questions of one process."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.follower: Follower | None = None
+        self.replies: Replies | None = None
+        #: The jobs that `asker` must still look up.
+        self.asked: list[_Question] = []
+        self.asker: threading.Thread | None = None
+
+
 class RabbitLedger:
     """See `Ledger`. Connects when it is first asked; a forked child gets connections of its own."""
 
@@ -103,15 +115,7 @@ class RabbitLedger:
         self._on_queue = on_queue
         self._on_ask = on_ask
         self.on_progress: Callable[[int, int], None] | None = None
-        self._pid = os.getpid()
-        self._lock = threading.Lock()
-        self._open_follower: Follower | None = None
-        self._open_replies: Replies | None = None
-        #: A parent's, kept so that nothing of it is closed.
-        self._inherited: list[Follower | Replies | None] = []
-        #: Jobs of which is yet to be found out whether they are over.
-        self._asked: list[_Question] = []
-        self._rpc_client: threading.Thread | None = None
+        self._opened = PerProcess(_Opened)
 
     @property
     def missed(self) -> int:
@@ -223,13 +227,13 @@ class RabbitLedger:
             return future
         if is_ours:
             self._replies()  # the next one need not be asked for
-        self._check_process()
-        with self._lock:
-            if self._rpc_client is None:
-                rpc_client = threading.Thread(target=self._ask, name="dibs-rabbitmq-asker", daemon=True)
-                rpc_client.start()  # which may fail
-                self._rpc_client = rpc_client
-            self._asked.append(_Question(id, future, is_ours))
+        opened = self._opened.get()
+        with opened.lock:
+            if opened.asker is None:
+                asker = threading.Thread(target=self._ask, name="dibs-rabbitmq-asker", daemon=True)
+                asker.start()  # which may fail
+                opened.asker = asker
+            opened.asked.append(_Question(id, future, is_ours))
         return future
 
     def audit(self, since: int, until: int | None, *, limit: int) -> list[AuditRecord]:
@@ -296,48 +300,41 @@ class RabbitLedger:
 
     def close(self) -> None:
         """Close what was opened here. Safe to call twice."""
-        if os.getpid() != self._pid:
-            return
-        with self._lock:
-            follower, self._open_follower = self._open_follower, None
-            replies, self._open_replies = self._open_replies, None
+        opened = self._opened.get()
+        with opened.lock:
+            follower, opened.follower = opened.follower, None
+            replies, opened.replies = opened.replies, None
         if follower is not None:
             follower.close()
         if replies is not None:
             replies.close()
 
     def _follower(self) -> Follower:
-        self._check_process()
-        with self._lock:
-            if self._open_follower is None:
+        opened = self._opened.get()
+        with opened.lock:
+            if opened.follower is None:
                 from dibs.brokers.rabbitmq.ledger.follower import Follower  # noqa: PLC0415
 
-                self._open_follower = Follower(self._address, self._streams, timeout=self._timeout)
-                close_with(self, self._open_follower)
-            return self._open_follower
+                opened.follower = Follower(self._address, self._streams, timeout=self._timeout)
+                close_with(self, opened.follower)
+            return opened.follower
 
     def _replies(self) -> Replies:
-        self._check_process()
-        with self._lock:
-            if self._open_replies is None:
-                self._open_replies = Replies(self._address, self._streams, _weakly(self._on_queue))
-                close_with(self, self._open_replies)
-            return self._open_replies
-
-    def _check_process(self) -> None:
-        if os.getpid() != self._pid:
-            self._pid, self._lock = os.getpid(), threading.Lock()
-            self._inherited += (self._open_follower, self._open_replies)
-            self._open_follower = self._open_replies = self._rpc_client = None
-            self._asked = []
+        opened = self._opened.get()
+        with opened.lock:
+            if opened.replies is None:
+                opened.replies = Replies(self._address, self._streams, _weakly(self._on_queue))
+                close_with(self, opened.replies)
+            return opened.replies
 
     def _ask(self) -> None:
         """Find out of jobs whether they are over, all that were asked for together; have what goes on looked for."""
+        opened = self._opened.get()
         while True:
-            with self._lock:
-                asked, self._asked = self._asked, []
+            with opened.lock:
+                asked, opened.asked = opened.asked, []
                 if not asked:
-                    self._rpc_client = None
+                    opened.asker = None
                     return
             try:
                 later = self._tell(asked)
@@ -348,8 +345,8 @@ class RabbitLedger:
                 continue
             if later:
                 time.sleep(_PAUSE)
-                with self._lock:
-                    self._asked += later
+                with opened.lock:
+                    opened.asked += later
 
     def _tell(self, asked: list[_Question]) -> list[_Question]:
         """Tell what is known. Returns those of which nothing is known yet."""

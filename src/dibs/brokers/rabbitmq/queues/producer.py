@@ -421,7 +421,9 @@ class Producer:
         hit: set[PublishBatch] = set()
         for batch, index in publisher.abandon():
             envelope = batch.envelopes[index]
-            is_refused = code in {errors.ACCESS_REFUSED, errors.NOT_FOUND} and f"'{envelope.exchange}'" in text
+            is_refused = code in {errors.ACCESS_REFUSED, errors.NOT_FOUND} and errors.is_about(
+                text, envelope.exchange
+            )
             if is_refused or (limit is not None and len(envelope.body) > limit):
                 hit.add(batch)  # not stored, and in no doubt: the server refused this very publish
             else:

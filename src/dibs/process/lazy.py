@@ -1,0 +1,23 @@
+"""A property that is computed at first use."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Generic, TypeVar
+
+T = TypeVar("T")
+
+
+class LazyProperty(Generic[T]):
+    """As `functools.cached_property`, whose lock in Python 3.11 can stay held in a forked child.
+
+    Threads may compute the value at once. They all get the same result.
+    """
+
+    def __init__(self, compute: Callable[[Any], T]) -> None:
+        self._compute = compute
+
+    def __get__(self, instance: object, owner: type | None = None) -> T:
+        """Compute the value, and store it in the instance, where later reads find it."""
+        value: T = vars(instance).setdefault(self._compute.__name__, self._compute(instance))
+        return value
