@@ -17,7 +17,7 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.election import subscribe
+from dibs.brokers.rabbitmq.amqp.election import Candidate, subscribe
 from dibs.brokers.rabbitmq.amqp.trial import try_size
 from dibs.brokers.rabbitmq.gate import protocol
 from dibs.brokers.rabbitmq.gate.context import GateContext
@@ -27,7 +27,7 @@ from dibs.brokers.rabbitmq.gate.protocol import OWNER_KIND, Logged
 from dibs.brokers.rabbitmq.gate.recorder import Recorder
 from dibs.brokers.rabbitmq.ledger.entries import Cancel
 from dibs.brokers.rabbitmq.queues.topology import FLOWS
-from dibs.errors import BrokerError, LedgerUnavailable
+from dibs.errors import BrokerError, BrokerUnavailable, LedgerUnavailable
 from dibs.model.backoff import Backoff
 from dibs.model.message import now_ms
 
@@ -45,6 +45,7 @@ class Term(Protocol):
     """The owner's term, which publishes on its connection. A refused message ends the term."""
 
     news: asyncio.Event
+    link: Candidate
 
     def publish(self, envelopes: list[Envelope]) -> None:
         """Publish messages to the gate's queues."""
@@ -70,6 +71,7 @@ class FlowLink:
         self._topology = context.topology()
         self._channel: Channel | None = None
         self._opening: asyncio.Task[None] | None = None
+        self._is_declared = False
         state.log.is_expected = True
 
     async def carry_out(self, step: FlowStep, *, may_open: bool) -> None:
@@ -101,6 +103,7 @@ class FlowLink:
 
     def close(self) -> None:
         """Stop opening the log."""
+        self._term.link.report_fault(self, None)
         if self._opening is not None:
             self._opening.cancel()
 
@@ -111,21 +114,28 @@ class FlowLink:
             except (exceptions.AMQPError, BrokerError) as error:
                 if not self._connection.is_open:
                     return
-                if attempt == 1 and errors.code_of(error) != errors.NOT_FOUND:  # without a log, there is no flow
-                    text = "Flows stand still, because this worker cannot read their log. queue=%s error=%s"
-                    _log.warning(text, self._names.flow_log, errors.text_of(error))
+                if self._is_declared or errors.code_of(error) != errors.NOT_FOUND:  # without a log, there is no flow
+                    self._report(errors.text_of(error), is_first=attempt == 1)
             self._state.log.is_expected = self._channel is not None
             self._term.news.set()
             if self._channel is not None:
                 return
             await asyncio.sleep(_REOPEN.delay_after(attempt))
 
+    def _report(self, cause: str, *, is_first: bool) -> None:
+        text = "Flows stand still, because this worker cannot read their log."
+        self._term.link.report_fault(self, BrokerUnavailable(f"{text} {cause}"))
+        if is_first:
+            _log.warning("%s queue=%s error=%s", text, self._names.flow_log, cause)
+
     async def _subscribe(self) -> None:
         with contextlib.suppress(exceptions.ChannelClosedByBroker):  # another user may have declared it
             await self._topology.ensure(self._connection, [FLOWS])
+            self._is_declared = self._topology.may_declare
         channel = await Channel.open(self._connection)
         await subscribe(channel, self._names.flow_log, self._on_message)
         self._channel = channel
+        self._term.link.report_fault(self, None)
         self._state.log.request_marker()
 
     def _on_message(self, tag: int, header: bytes, body: bytes) -> None:

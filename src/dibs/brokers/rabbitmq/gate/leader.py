@@ -79,7 +79,7 @@ class GateLeader:
             self._announcing = asyncio.create_task(self._announce(connection))
             await asyncio.wait([self._announcing], timeout=TICK)  # jobs must run while that stream is down
         with contextlib.closing(GatedJobs()) as backlog:
-            self._term = _Term(self._context, connection, backlog, self._warnings)
+            self._term = _Term(self._context, connection, backlog, self._warnings, self.link)
             try:
                 await self._term.run()
             finally:
@@ -98,10 +98,16 @@ class _Term:
     _publisher: Publisher[str]
 
     def __init__(
-        self, context: GateContext, connection: Connection, backlog: GatedJobs, warnings: HeaderWarnings
+        self,
+        context: GateContext,
+        connection: Connection,
+        backlog: GatedJobs,
+        warnings: HeaderWarnings,
+        link: Candidate,
     ) -> None:
         self._names = context.names
         self._warnings = warnings
+        self.link = link
         self._connection = connection
         self._recorder = Recorder(context.producer) if context.has_ledger else None
         silence = max(RESIGN_AFTER, _SILENT_BEATS * heartbeat(context.address))

@@ -318,7 +318,7 @@ class Receiver:
     def _refusal(self, subscription: Subscription) -> DibsError | None:
         """Return the subscription's error unless it is temporary, like a dead node or an exclusive consumer."""
         error = subscription.error
-        if error is None or errors.code_of(error) == errors.LOCKED or "in exclusive use" in errors.text_of(error):
+        if error is None or errors.code_of(error) == errors.LOCKED or "in exclusive use" in errors.words_of(error):
             return None
         if not isinstance(error, DibsError):
             error = errors.from_channel(error, self._location, f"consuming from {subscription.queue}")
