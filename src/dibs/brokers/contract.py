@@ -159,7 +159,7 @@ class DrainCheck:
     def poll(self) -> bool:
         """Return True if the broker has answered that the queues are drained. Raises what `Broker.queues` raises."""
         if not self._broker.capabilities.pushes_deliveries:
-            return are_drained(self._broker.queues(self._names), self._names)
+            return are_drained(self._broker.queues(self._names, only=True), self._names)
         if self._thread is None:
             self._is_outdated = False
             self._thread = threading.Thread(target=self._count, name="dibs-drain-check", daemon=True)
@@ -174,7 +174,7 @@ class DrainCheck:
 
     def _count(self) -> None:
         try:
-            self._answer = are_drained(self._broker.queues(self._names), self._names)
+            self._answer = are_drained(self._broker.queues(self._names, only=True), self._names)
         except Exception as error:  # noqa: BLE001 -- `poll` raises it
             self._answer = error
 
@@ -242,11 +242,12 @@ class Broker(Protocol):
         """
         ...
 
-    def queues(self, names: Collection[str] = ()) -> list[QueueInfo]:
+    def queues(self, names: Collection[str] = (), *, only: bool = False) -> list[QueueInfo]:
         """Return all queues that this broker knows, sorted by name.
 
         Args:
             names: further queues to look for, if the broker cannot list its queues (`Capabilities.lists_queues`).
+            only: count no queue but those in `names`.
         """
         ...
 

@@ -167,13 +167,13 @@ class RabbitBroker:
         self._consumers = [*(known for known in self._consumers if not known.is_closed), consumer]
         return consumer
 
-    def queues(self, names: Collection[str] = ()) -> list[QueueInfo]:
+    def queues(self, names: Collection[str] = (), *, only: bool = False) -> list[QueueInfo]:
         """Return the named queues and those that this broker has used. AMQP cannot list others.
 
         An unavailable queue is logged and left out, unless all are unavailable: then its error is raised.
         While this broker consumes, such a queue is listed without consumers, so that it does not look drained.
         """
-        wanted = sorted(self._known.union(names, [LOST]))
+        wanted = sorted({*names, LOST} if only else self._known.union(names, [LOST]))
         producer = self._producer()
         count = partial(self._count, producer.topology.probe, wanted)
         counts = producer.link.run(count, self._timeout, "counting messages")
@@ -190,6 +190,7 @@ class RabbitBroker:
                 is_paused=queue in paused,
             )
             for queue, (ready, consumers, dead) in counts.items()
+            if not only or queue in names
         ]
 
     def dead(

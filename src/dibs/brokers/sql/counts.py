@@ -11,7 +11,6 @@ from dibs.brokers.sql import workers
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.job_table import WAITING
 
-NAMES = "SELECT name, paused FROM dibs_queues ORDER BY name"
 # Each is served by its state's index alone, except for the few running jobs. They count queue by queue, because
 # grouping takes nearly twice as long.
 _COUNT = "(SELECT count(*) FROM dibs_jobs WHERE {} AND queue = name)"

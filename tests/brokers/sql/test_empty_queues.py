@@ -1,0 +1,120 @@
+"""Queues without jobs add no work: as many statements, and as many steps of SQLite or rows of PostgreSQL."""
+
+import sqlite3
+from contextlib import nullcontext
+from itertools import count
+
+import pytest
+
+from dibs.brokers.contract import DrainCheck, Queue
+from dibs.brokers.postgres import depths
+from dibs.brokers.sql import pruner
+from dibs.brokers.sql.broker import SqlBroker
+from dibs.brokers.sqlite.depths import Depths
+from dibs.brokers.tables import errors, history
+from dibs.brokers.tables.history import Begun
+from dibs.cli.main import main
+from dibs.ledger.periods import window
+from dibs.model.message import now_ms
+from dibs.outcome import Dead
+from tests.support.waiting import job, receive
+
+EMPTY = 1000
+MINUTES = count(60_000, 60_000)
+ROWS_READ = """
+SELECT sum(pg_stat_get_xact_tuples_returned(oid) + pg_stat_get_xact_numscans(oid)) FROM pg_class
+WHERE relname >= 'dibs_' AND relname < 'dibs`'
+"""
+
+pytestmark = pytest.mark.parametrize("world", ["sqlite", "postgres"], indirect=True)
+
+
+@pytest.fixture
+def broker(world):
+    """The queue "a" has a dead letter, "b" a ready job and "c" a delayed one. "a" has a worker."""
+    broker = world.open()
+    broker.send([job("a"), job("b"), job("c", delay=3600.0)])
+    consumer = broker.consume(["a"], limit=1)
+    consumer.settle([(receive(consumer, 1)[0], Dead(reason="failed", error="ValueError: no"))])
+    return broker
+
+
+def add_empty_queues(broker):
+    broker.declare([Queue(name=f"export-{number}") for number in range(EMPTY)])
+
+
+def work_of(broker, act, monkeypatch):
+    """Run `act` with one session for the whole broker, and return a measure of the database's work."""
+    with broker._engine.session() as session, monkeypatch.context() as patch:
+        connection = session.connection
+        patch.setattr(type(broker._engine), "session", lambda *_, **__: nullcontext(session))
+        if isinstance(connection, sqlite3.Connection):
+            steps = []
+            connection.set_progress_handler(lambda: steps.append(1), 1)
+            act(broker, session)
+            connection.set_progress_handler(None, 1)
+            return len(steps)
+        with connection.transaction():
+            (before,) = connection.execute_verbatim(ROWS_READ).fetchone()
+            act(broker, session)
+            return connection.execute_verbatim(ROWS_READ).fetchone()[0] - before
+
+
+def count_depths(broker, session):
+    begun = {Begun(now_ms() // 60_000 * 60_000 + next(MINUTES), "a")}
+    if isinstance(session.connection, sqlite3.Connection):
+        assert sorted(Depths(None)._neglected(session.connection, begun).values()) == [1, 1]
+    else:
+        assert list(depths.Depths(session)._count(begun)) == []
+
+
+def use_the_gate(_, session):
+    gate, connection = session.jobs.gate, session.connection
+    connection.execute(pruner.LEFTOVERS, (0, 0)).fetchall()
+    gate.blocked_queues(connection)
+    with session.write():
+        gate.paces.set_timers(connection, {"line": 1}, 0)
+
+
+def read_failures(_, session):
+    connection, now = session.connection, now_ms()
+    assert len(history.failures(connection, limit=5)) == 1
+    history.runs(connection, 0, now=now, limit=5)
+    assert (
+        len(
+            errors.report(connection, window(now - 60_000, None, now), task=None, error=None, limit=5, now=now).groups
+        )
+        == 1
+    )
+
+
+def check_drained(broker, _):
+    assert DrainCheck(broker, ["a"]).poll()
+
+
+def declare(broker, _):
+    broker.declare([Queue(name="a")])
+
+
+@pytest.mark.parametrize("act", [count_depths, use_the_gate, read_failures, check_drained, declare])
+def test_empty_queues_add_no_work(broker, act, monkeypatch):
+    without = work_of(broker, act, monkeypatch)
+
+    add_empty_queues(broker)
+
+    assert work_of(broker, act, monkeypatch) < without + EMPTY / 2
+
+
+@pytest.mark.parametrize("words", ["list", "list --reason crashed", "replay --all --yes"])
+def test_commands_on_dead_letters_open_only_the_queues_that_have_any(world, broker, words, monkeypatch):
+    add_empty_queues(broker)
+    opened, check = set(), SqlBroker._check
+    letter_groups = type(broker.ledger).letter_groups
+    monkeypatch.setattr(SqlBroker, "_check", lambda *given: opened.add(given[2]) or check(*given))
+    monkeypatch.setattr(
+        type(broker.ledger), "letter_groups", lambda *given: opened.add(given[1]) or letter_groups(*given)
+    )
+
+    assert main(["dead", *words.split(), "--url", world.url]) == 0
+
+    assert opened == {"a"}
