@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import subprocess
 import sys
 
 import pytest
 
+from dibs.worker.executor.alarms import Alarms
+from dibs.worker.executor.notes import ProgressSender
+from dibs.worker.executor.watch import ExecutorWatch
+from tests.support.waiting import TIMEOUT, job, until
 from tests.support.workers import ROOT
-from tests.sweeps.calls import IS_THOROUGH
+from tests.sweeps.calls import IS_THOROUGH, points_of, run_until
+from tests.sweeps.interrupting import Interruption
 
 
 @pytest.mark.slow
@@ -19,3 +26,36 @@ def test_other_calls_go_on_after_an_interruption_at_any_line(world):
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
     assert (ran.returncode, ran.stdout) == (0, ""), ran.stderr
+
+
+class Line:
+    """Stands for the socket to the supervisor."""
+
+    def __init__(self):
+        self.numbers = []
+
+    def send(self, *frames):
+        self.numbers += [frame.number for frame in frames]
+
+
+def test_other_jobs_report_progress_after_an_interruption_at_any_line_of_a_report():
+    alarms, message = Alarms(), job("default")
+
+    def prepare():
+        line = Line()
+        sender = ProgressSender(line, alarms)
+        first, other = (ExecutorWatch(line, sender, number, message) for number in (1, 2))
+        return functools.partial(first.progress, 1, 2, ""), other, line
+
+    def interrupt(_):
+        raise Interruption
+
+    for point in points_of(prepare, 1000):
+        call, other, line = prepare()
+        with contextlib.suppress(Interruption):
+            run_until(call, point, interrupt)
+
+        other.progress(1, 2, "")
+
+        until(lambda line=line: 2 in line.numbers, within=TIMEOUT / 4)
+        assert line.numbers.count(2) == 1

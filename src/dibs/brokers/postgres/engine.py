@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, closing, contextmanager
-from functools import cached_property
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -24,6 +23,7 @@ from dibs.errors import AccessRefused, BrokerBusy, StoreUnusable
 from dibs.ledger.job_info import Ending
 from dibs.model.facts import Facts
 from dibs.model.url import Address
+from dibs.process.lazy import LazyProperty
 
 if TYPE_CHECKING:
     from dibs.brokers.postgres.caller_transaction import CallerTransactions
@@ -150,13 +150,13 @@ class PostgresEngine(Engine):
                 )
             yield
 
-    @cached_property
+    @LazyProperty
     def _callers(self) -> CallerTransactions:
         from dibs.brokers.postgres.caller_transaction import CallerTransactions  # noqa: PLC0415
 
         return CallerTransactions(self._database, self._shared.lend)
 
-    @cached_property
+    @LazyProperty
     def _results(self) -> Results:
         from dibs.brokers.postgres.results import Results  # noqa: PLC0415
 

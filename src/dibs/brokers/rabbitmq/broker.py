@@ -38,6 +38,7 @@ from dibs.model.selection import EVERY, Selection
 from dibs.model.url import Address
 from dibs.outcome import Cause, DeadLetter, cause_of
 from dibs.process.closing import close_with
+from dibs.system.forks import PerProcess
 
 # These are imported on first use: importing all of them takes longer than a query of the ledger.
 if TYPE_CHECKING:
@@ -85,9 +86,10 @@ class RabbitBroker:
         self._unavailable: set[str] = set()
         self._capabilities: Capabilities | None = None
         self._pid = os.getpid()
-        self._lock = threading.RLock()
+        self._lock = PerProcess(threading.RLock)
         self._open_producer: Producer | None = None
-        self._inherited: Producer | None = None
+        #: A parent's, kept so that nothing of it is closed.
+        self._inherited: list[Producer | RabbitGate | None] = []
         self._consumers: list[GatedConsumer] = []
         self._open_gate: RabbitGate | None = None
         self._has_sent_gated = False
@@ -461,13 +463,16 @@ class RabbitBroker:
 
         A forked child has the parent's sockets too, and its lock in whatever state: it leaves all of that alone.
         """
-        if os.getpid() != self._pid:
-            self._pid, self._lock = os.getpid(), threading.RLock()
-            self._inherited, self._open_producer = self._open_producer, None  # kept: nothing of it is closed
-            self._inherited_gate, self._open_gate = self._open_gate, None
-            self._control = ControlState(self._streams, lambda: None)
-            self.reply_queue = self.reply_queue if self._reply_pid == self._pid else None
-        return self._lock
+        lock, pid = self._lock.get(), os.getpid()
+        if pid != self._pid:
+            with lock:
+                if pid != self._pid:
+                    self._inherited += (self._open_producer, self._open_gate)
+                    self._open_producer = self._open_gate = None
+                    self._control = ControlState(self._streams, lambda: None)
+                    self.reply_queue = self.reply_queue if self._reply_pid == pid else None
+                    self._pid = pid  # last, because other threads test it without the lock
+        return lock
 
     def _use_reply_queue(self, name: str) -> None:
         self.reply_queue, self._reply_pid = name, os.getpid()

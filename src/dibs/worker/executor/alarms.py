@@ -55,9 +55,9 @@ class Alarms:
                 heapq.heapify(self._due)
                 self._most = max(_FEW, 2 * len(self._due))
             entry = (time.monotonic() + delay, next(self._numbers), alarm)
+            if not self._due or entry < self._due[0]:
+                self._changed.put(None)  # first, in case of an interruption; the thread needs the lock to look
             heapq.heappush(self._due, entry)
-            if self._due[0] is entry:
-                self._changed.put(None)
         return alarm
 
     def _start_thread(self) -> None:
