@@ -30,13 +30,13 @@ def locator(own_url: str | None, password: Callable[[], str] | None) -> Locator:
         has_password = bool(address.password or address.options.get("password"))
         if password is None or not address.default_port or (has_password and not is_own):
             return replace(address, setting=setting)
-        login = guarded(lambda: {"password": _checked(password())}, "The app's password function")
+        login = refusing_on_error(lambda: {"password": _checked(password())}, "The app's password function")
         return replace(address, login=login, setting=f"{setting} and the app's password function")
 
     return locate
 
 
-def guarded(login: Login, name: str) -> Login:
+def refusing_on_error(login: Login, name: str) -> Login:
     """Return a login whose failure is an `AccessRefused` that begins with `name`."""
 
     def call() -> Mapping[str, str]:

@@ -17,7 +17,7 @@ from msgspec.structs import force_setattr, replace
 
 from dibs import BrokerError, Dibs, Job, Prepared, Task
 from dibs.brokers.url import scheme_of
-from dibs.client.logins import Locator, guarded
+from dibs.client.logins import Locator, refusing_on_error
 from dibs.django.config import (
     MEMORY,
     Config,
@@ -92,7 +92,7 @@ class DjangoApp(Dibs):
             return address
         if url != config.url and url != url_of(database, connections[database].settings_dict):
             return address
-        login = guarded(lambda: login_of(database), f"The backend of DATABASES[{database!r}]")
+        login = refusing_on_error(lambda: login_of(database), f"The backend of DATABASES[{database!r}]")
         return replace(address, login=login)
 
     def reconfigure(self) -> None:
