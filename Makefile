@@ -23,10 +23,12 @@ UV := uv-0.13.15
 CLUSTER := tests/crash/test_rabbit_cluster.py
 MODELS := $(addprefix tests/conformance/test_,model.py gate_model.py pacing_model.py)
 RANDOM_KILLS := tests/crash/test_chaos.py tests/crash/test_flow_chaos.py
+# These try a sample of their cases, and all of them with DIBS_TEST_THOROUGH=1.
+SWEEPS := tests/sweeps tests/brokers/postgres/test_lock_table.py
 CHAOS := $(MODELS) $(RANDOM_KILLS) $(addprefix tests/crash/test_,moving_killed.py schedules.py bad_messages.py \
-	broken_rabbitmq.py broker_deaths.py)
+	broken_rabbitmq.py broker_deaths.py) $(SWEEPS)
 # These take minutes each. They run with the chaos tests, so that `make test` stays within 20 minutes.
-LONG := tests/test_bench.py tests/night tests/brokers/rabbitmq/test_dead.py \
+LONG := tests/test_bench.py tests/night tests/cli/test_lasting_errors.py tests/brokers/rabbitmq/test_dead.py \
 	$(addprefix tests/crash/test_,moving.py cancelling.py) $(addprefix tests/tools/doctor/test_,server.py advice.py)
 # These ask nothing of a server that the other conformance tests do not, so they run on the system's releases only.
 RULES := $(MODELS) $(addprefix tests/conformance/test_,combining_tags.py gate_deployments.py hooks.py numpy.py \
@@ -70,7 +72,7 @@ test: system $(VENV)/.installed-dev ## Run the tests on memory, SQLite, PostgreS
 	$(PYTEST) $(MANY) --ignore tests/compat --ignore tests/types --ignore tests/django/newest --ignore $(CLUSTER) \
 		--ignore $(PROOF) --ignore tests/platforms --ignore tests/package $(addprefix --ignore ,$(CHAOS) $(LONG)) $(ARGS)
 
-test-chaos: system $(VENV)/.installed-dev ## Run the long tests: random calls, killed or broken servers, moves and bench/
+test-chaos: system $(VENV)/.installed-dev ## Run the long tests: sweeps, random calls, killed or broken servers, moves and bench/
 	$(PYTEST) $(MANY) $(CHAOS) $(LONG) $(ARGS)
 
 test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with each released version
@@ -105,7 +107,7 @@ test-failover: system $(VENV)/.installed-dev ## Kill the nodes of a cluster, and
 	$(NEWEST_POSTGRES_PYTEST) $(PROOF) -k pgbouncer $(ARGS)
 	$(PYTEST) $(CLUSTER) $(ARGS)
 
-test-thorough: system $(VENV)/.installed-newest ## Before a release: run the tests on other versions that do not fit into .ci/run
+test-thorough: system $(VENV)/.installed-newest ## Before a release: run the full sweeps, and the other tests that do not fit into .ci/run
 	@tools/releases postgresql-$(NEWEST_POSTGRES)
 	@: >$(MISSING)
 	$(NEWEST_PYTEST) $(QUICK) $(addprefix --ignore ,$(CORE) $(MODELS) tests/test_bench.py) $(ARGS)
@@ -113,6 +115,7 @@ test-thorough: system $(VENV)/.installed-newest ## Before a release: run the tes
 	$(NEWEST_POSTGRES_PYTEST) -n 2 $(PROOF) -k "not pgbouncer" $(ARGS)
 	$(call on_release,newest,-m "rabbitmq and not releases" tests/conformance $(addprefix --ignore ,$(RULES)))
 	$(call on_release,newest,-n 2 -m releases $(RANDOM_KILLS))
+	DIBS_TEST_THOROUGH=1 $(PYTEST) -n 2 --durations=10 $(SWEEPS) $(ARGS)
 	@sort -u $(MISSING) | sed 's/^/NOT TESTED: /'
 
 test-macos: system $(VENV)/.installed-dev ## Run the platform tests under an imitation of macOS
