@@ -20,16 +20,17 @@ from tests.support.waiting import TIMEOUT, until
 
 pytestmark = pytest.mark.slow
 
-SEED = 0
+SEED = 3
 CLIENTS, REQUESTS = 16, 48
 GUNICORN = "-m gunicorn --bind fd://{fd} --timeout 120"
+UWSGI = "-m mysite.uwsgi --http-socket fd://{fd} --die-on-term --worker-reload-mercy 20"
 #: uWSGI and `--preload` import the project and then fork. uWSGI runs none of Python's fork hooks.
 SERVERS = {
     "sync": f"{GUNICORN} --workers 4 mysite.hosted:wsgi",
     "threads": f"{GUNICORN} --threads 16 mysite.hosted:wsgi",
     "gevent": f"{GUNICORN} --worker-class gevent mysite.hosted:wsgi",
     "preload": f"{GUNICORN} --workers 4 --preload mysite.early:wsgi",
-    "uwsgi": "-m mysite.uwsgi --http-socket fd://{fd} --master --processes 4 --die-on-term -w mysite.early:wsgi",
+    "uwsgi": f"{UWSGI} --master --processes 4 --module mysite.early:wsgi",
     "uvicorn": "-m uvicorn --fd {fd} --lifespan off mysite.hosted:asgi",
 }
 BROKERS = ["pgbouncer", "postgres", "sqlite", "rabbitmq"]
@@ -51,12 +52,14 @@ FILES = {
         Database.connect = connect_outside_transactions
     """,
     "mysite/early.py": """
+        import sys, threading
         from dibs import Every
         from mysite.hosted import wsgi
         from shop.tasks import app, double
 
         app.schedules.put("daily", Every(days=1), double.prepare(1))
         double.enqueue(1)
+        assert "uwsgi" not in sys.modules or threading.active_count() == 1, "a worker can inherit a locked GIL"
     """,
     "shop/tasks.py": """
         @app.task
@@ -92,7 +95,7 @@ def choose_cases():
         return list(itertools.product(SERVERS, BROKERS))
     brokers = [*BROKERS, "pgbouncer", "pgbouncer"]
     random.Random(SEED).shuffle(brokers)
-    return list(zip(SERVERS, brokers, strict=True))
+    return sorted({*zip(SERVERS, brokers, strict=True), ("uwsgi", "rabbitmq")})  # that broker has threads
 
 
 @pytest.fixture
@@ -110,7 +113,7 @@ def site(request, broker, tmp_path):
             database = {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": port}
             database |= {"NAME": world.database, "USER": "app"}
         site = stack.enter_context(Project(tmp_path))
-        site.env = {"DJANGO_SETTINGS_MODULE": "mysite.settings", "PYTHONPATH": str(site.directory)}
+        site.env = {"DJANGO_SETTINGS_MODULE": "mysite.settings"}
         site.configure(f"database.update({database})\nbackend['OPTIONS'] = {options}\nALLOWED_HOSTS = ['*']")
         site.configure("import logging\nlogging.basicConfig()")
         for name, code in FILES.items():
@@ -137,7 +140,9 @@ def test_no_request_fails_and_each_committed_job_runs_once(site, server, tmp_pat
     worker = site.worker()
 
     with socket.create_server(("127.0.0.1", 0)) as listener:  # if the server exits, no client is left waiting
-        site.start(*SERVERS[server].format(fd=listener.fileno()).split(), pass_fds=[listener.fileno()])
+        site.start(
+            *SERVERS[server].format(fd=listener.fileno()).split(), cwd=site.directory, pass_fds=[listener.fileno()]
+        )
         port = listener.getsockname()[1]
     with ThreadPoolExecutor(CLIENTS) as clients:
         answers = list(clients.map(get, itertools.repeat(port), numbers))
