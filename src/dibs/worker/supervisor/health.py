@@ -220,7 +220,7 @@ class QueueCounts:
             if self._broker.capabilities.is_ledger_exact:  # otherwise each worker would have to index every job
                 self.ready_since = self._broker.ledger.ready_since(self._queues)
             self.counted = now_ms()
-            return [info for info in self._broker.queues(self._queues) if info.name in self._queues]
+            return self._broker.queues(self._queues, only=True)
         except BrokerError:
             return []  # the worker itself logs the broker's errors
 
