@@ -98,8 +98,8 @@ class SqliteEngine(Engine):
         """Insert jobs in the caller's own transaction on the same file. They exist once the caller commits.
 
         If no transaction is open, one is begun, as the `sqlite3` module does before an INSERT. Idle workers notice
-        the jobs within a second of the commit. Automatic checkpoints are switched off on the connection, because the
-        workers make them; see `open_connection`. See `caller_transaction.unwrap` for the kinds of connections.
+        the jobs within a second of the commit. Before SQLite 3.51.3, the connection's automatic checkpoints are
+        switched off; see `checkpoints.py`. See `caller_transaction.unwrap` for the kinds of connections.
 
         Raises:
             UsageError: the connection is to another file, or is in autocommit mode without a transaction.
