@@ -12,8 +12,9 @@ from typing import Any
 
 from dibs.current import CurrentJob, keep_result
 from dibs.errors import BadTask
-from dibs.execution.exits import PID, exit_child, is_success
+from dibs.execution.exits import exit_child, is_success
 from dibs.execution.hooks import Around, blame, name_of
+from dibs.system.forks import PID
 
 _SKIPPED = nullcontext()
 _ASYNC = (

@@ -14,7 +14,7 @@ import msgspec
 
 from dibs.brokers.contract import Broker, Consumer, DrainCheck
 from dibs.client.gating import Gating
-from dibs.execution.exits import PID, exit_child, is_from_signal
+from dibs.execution.exits import exit_child, is_from_signal
 from dibs.execution.hooks import Hooks
 from dibs.execution.lifespan import Lifespan
 from dibs.execution.outcome_log import describe_failure, write
@@ -25,6 +25,7 @@ from dibs.model.deaths import with_follow_ups
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import Cancelled, Dead, FannedOut, Outcome, Released, RetryIn, Run
 from dibs.process.readable import is_readable
+from dibs.system.forks import PID
 
 #: For a broker that pushes: seconds of silence before its queues are counted, and the longest wait for a counted job.
 _SILENCE, _TIMEOUT = 0.1, 10.0

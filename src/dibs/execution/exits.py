@@ -9,11 +9,6 @@ import traceback
 from contextlib import suppress
 from typing import NoReturn
 
-from dibs.system.forks import PerProcess
-
-#: Tells a forked child from its parent, on Linux without the system call of `os.getpid()`.
-PID = PerProcess(os.getpid)
-
 
 def is_success(error: BaseException) -> bool:
     """Tell whether the task itself called `sys.exit()` with status 0."""

@@ -14,7 +14,7 @@ import msgspec
 from dibs.current import RUNNING, CurrentJob, Watch
 from dibs.errors import BadArguments, BadTask, ResultPending
 from dibs.execution.around import await_inside, call_inside
-from dibs.execution.exits import PID, exit_child, is_success
+from dibs.execution.exits import exit_child, is_success
 from dibs.execution.hooks import Hooks
 from dibs.execution.lazy import DecoratedBody, is_unevaluated
 from dibs.job import Prepared
@@ -38,6 +38,7 @@ from dibs.outcome import (
     Run,
     clip_error,
 )
+from dibs.system.forks import PID
 from dibs.system.identity import host_name
 from dibs.text.escaping import visible
 from dibs.text.logformat import FORMAT, one_line

@@ -62,6 +62,10 @@ class PerProcess(Generic[T]):
         return self._values[pid] if pid in self._values else self._values.setdefault(pid, self._make())
 
 
+#: Tells a forked child from its parent, on Linux without the system call of `os.getpid`.
+PID = PerProcess(os.getpid)
+
+
 def at_fork(**handlers: Callable[[], object]) -> None:
     """Register handlers for Python's later forks: `before`, `after_in_parent` or `after_in_child`.
 

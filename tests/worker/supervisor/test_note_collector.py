@@ -126,7 +126,7 @@ def test_in_a_process_that_a_task_forks_nothing_is_told_and_nobody_waits(line: F
     sender = ProgressSender(cast("SupervisorLine", line), Alarms())
     watch, job = surround(line, sender=sender)
 
-    with sender.opening:  # as another thread may hold it at that moment
+    with sender.opening.get():  # as another thread may hold it at that moment
         pid = os.fork()
     if pid == 0:
         job.progress(1)

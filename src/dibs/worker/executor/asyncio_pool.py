@@ -10,10 +10,10 @@ from contextvars import copy_context
 from types import FrameType
 from typing import Any, TypeVar
 
-from dibs.execution.exits import PID, exit_child, is_from_signal
+from dibs.execution.exits import exit_child, is_from_signal
 from dibs.execution.run import Call, overtime_text
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, JobTimeout, Outcome
-from dibs.system.forks import at_fork
+from dibs.system.forks import PID, at_fork
 from dibs.system.loops import watching
 from dibs.worker.executor.executor import Executor, end_with
 from dibs.worker.executor.greenlets import SimpleQueue, find_gevent, start_new_thread

@@ -22,7 +22,7 @@ from types import ModuleType
 from typing import Any
 
 from dibs.current import watch_here
-from dibs.execution.exits import PID
+from dibs.system.forks import PID
 from dibs.system.signals import WAKING
 from dibs.system.state import DIRECTORY_SETTERS, MASK_SETTERS, TIMER_SETTERS, SavedDirectory, SavedMask, SavedTimers
 from dibs.worker.executor.greenlets import find_gevent

@@ -11,10 +11,9 @@ from _thread import allocate_lock  # bound before gevent can patch it
 from collections import deque
 from collections.abc import Sequence
 
-from dibs.execution.exits import PID
 from dibs.ledger.job_info import Note, Progress
 from dibs.outcome import LOG_LINES
-from dibs.system.forks import PerProcess
+from dibs.system.forks import PID, PerProcess
 from dibs.text.logformat import one_line
 from dibs.worker.executor.alarms import Alarms
 from dibs.worker.executor.ipc import SupervisorLine

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import os
 import socket
 import sys
 import threading
@@ -20,6 +19,7 @@ from typing import Any
 from dibs.brokers.rabbitmq.amqp.green_threads import hidden_from_other_greenlets
 from dibs.process.threads import Pool
 from dibs.process.uwsgi import is_uwsgi_master
+from dibs.system.forks import PID
 
 #: Seconds that a caller runs the loop before it checks again whether its wait is over.
 _TURN = 0.002
@@ -35,7 +35,7 @@ class Loop(asyncio.SelectorEventLoop):
         #: False if the loop runs only inside `block`.
         self.has_thread = False
         self._io_thread = threading.Thread(target=self._run_to_end, name=name, daemon=True)
-        self._pid = os.getpid()
+        self._pid = PID.get()
         self._turn = threading.Lock()
         self._lookups = Pool("dibs-lookup", is_daemon=True)
 
@@ -60,7 +60,7 @@ class Loop(asyncio.SelectorEventLoop):
     @property
     def is_alive(self) -> bool:
         """Whether it still takes work. In a forked child it does not."""
-        if self._pid != os.getpid():  # after a fork from C, Python takes the parent's threads for alive
+        if self._pid != PID.get():  # after a fork from C, Python takes the parent's threads for alive
             return False
         return self._io_thread.is_alive() if self.has_thread else not self.is_closed()
 
