@@ -17,10 +17,16 @@ def test_the_package_uses_only_the_public_api_with_named_exceptions():
 
     ours = {name for name in imported - files.keys() if belongs_to(name, "dibs")}
     for_flows = {"dibs.client.flows", "dibs.job", "dibs.model.codec"}  # a flow's members, and placeholders
-    for_systems = {"dibs.system.children", "dibs.text.commands"}
+    for_systems = {"dibs.system.children", "dibs.system.forks", "dibs.text.commands"}
     for_names = {"dibs.brokers.url", "dibs.model.names"}  # of brokers, and of queue families
-    assert ours == {"dibs", "dibs.dashboard", "dibs.current", *for_names, *for_flows, *for_systems}
-    assert private.intersection(re.findall(r"(?:\.|def )(_\w+)", source)) == {"_transactions"}
+    for_logins = {"dibs.brokers", "dibs.brokers.postgres_options", "dibs.client.logins", "dibs.model.url"}
+    others = {"dibs", "dibs.dashboard", "dibs.current", "dibs.text.spelling"}
+    assert ours == {*others, *for_names, *for_flows, *for_systems, *for_logins}
+    assert private.intersection(re.findall(r"(?:\.|def )(_\w+)", source)) == {
+        "_transactions",
+        "_connection",
+        "_locator",
+    }
     assert "SLF001" not in source  # so ruff refuses the private members of other objects
 
 
