@@ -474,11 +474,28 @@ def test_an_error_of_the_system_is_told_to_those_who_have_no_answer_yet(
     made, answered, unanswered = ledger_of(broker), Future[Ending | None](), Future[Ending | None]()
     monkeypatch.setattr(made, "_replies", fail)
 
-    made._asked = [_Question("order-1", answered, False), _Question("order-2", unanswered, False)]
+    made._opened.get().asked = [_Question("order-1", answered, False), _Question("order-2", unanswered, False)]
     made._ask()
 
     assert result(answered) == b"1"
     assert isinstance(unanswered.exception(0), OSError)
+
+
+def test_the_master_of_uwsgi_has_no_thread_until_it_waits_for_a_result(world: RabbitWorld) -> None:
+    script = (
+        "import threading, types\n"
+        "sys.modules['uwsgi'] = types.SimpleNamespace(opt={}, masterpid=os.getpid)\n"
+        f"b = connect({world.url!r}, namespace={world.namespace!r})\n"
+        "b.send([message := job('a')])\n"
+        "say(threading.active_count())\n"
+        "sys.stdin.readline()\n"
+        "say(b.ledger.watch(message.id, is_ours=True).result(30).result)\n"
+    )
+    with Process(world.url, script) as process:
+        assert process.heard() == "1"
+        process.tell("\n")
+        finish(world, outcome=Done(b"7", run=a_run()))
+        assert process.heard() == "b'7'"
 
 
 def test_who_still_waits_when_the_broker_is_closed_is_told_so(world: RabbitWorld) -> None:

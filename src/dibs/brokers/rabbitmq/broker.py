@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import threading
 from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import closing
@@ -38,7 +37,7 @@ from dibs.model.selection import EVERY, Selection
 from dibs.model.url import Address
 from dibs.outcome import Cause, DeadLetter, cause_of
 from dibs.process.closing import close_with
-from dibs.system.forks import PerProcess
+from dibs.system.forks import PID, PerProcess
 
 # These are imported on first use: importing all of them takes longer than a query of the ledger.
 if TYPE_CHECKING:
@@ -85,7 +84,7 @@ class RabbitBroker:
         #: Queues that were logged as unavailable and have not answered since.
         self._unavailable: set[str] = set()
         self._capabilities: Capabilities | None = None
-        self._pid = os.getpid()
+        self._pid = PID.get()
         self._lock = PerProcess(threading.RLock)
         self._open_producer: Producer | None = None
         #: A parent's, kept so that nothing of it is closed.
@@ -397,7 +396,7 @@ class RabbitBroker:
 
     def close(self) -> None:
         """Close what was opened here, consumers first: they may still have outcomes to publish."""
-        if os.getpid() != self._pid:
+        if PID.get() != self._pid:
             return
         for consumer in self._consumers:
             consumer.close()
@@ -463,7 +462,7 @@ class RabbitBroker:
 
         A forked child has the parent's sockets too, and its lock in whatever state: it leaves all of that alone.
         """
-        lock, pid = self._lock.get(), os.getpid()
+        lock, pid = self._lock.get(), PID.get()
         if pid != self._pid:
             with lock:
                 if pid != self._pid:
@@ -475,11 +474,11 @@ class RabbitBroker:
         return lock
 
     def _use_reply_queue(self, name: str) -> None:
-        self.reply_queue, self._reply_pid = name, os.getpid()
+        self.reply_queue, self._reply_pid = name, PID.get()
 
     def _flush_ledger(self) -> None:
         producer = self._open_producer
-        if producer is not None and os.getpid() == self._pid:
+        if producer is not None and PID.get() == self._pid:
             producer.flush_ledger()
 
     def _dead_letters(self, queue: str) -> DeadQueue:

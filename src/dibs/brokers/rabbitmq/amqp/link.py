@@ -91,10 +91,9 @@ class Link:
         """Whether its thread runs. In a forked child it does not."""
         return self._loop.is_alive
 
-    @property
-    def has_thread(self) -> bool:
-        """Whether it also works between calls of `block` and `wait`."""
-        return self._loop.has_thread
+    def start_thread(self) -> bool:
+        """Make it work between calls of `block` and `wait` too. Return False if Python is exiting."""
+        return self._loop.has_thread or self._loop.start_thread()
 
     def check_thread(self) -> None:
         """Raise BrokerBusy on the I/O thread, which cannot wait for itself."""

@@ -1,7 +1,7 @@
 """A connection's event loop and its thread, usable in every phase of a process.
 
-Python starts no thread while it finalizes, and 3.12 none in an `atexit` handler. uWSGI's master must have none
-either. Callers then run the loop themselves for as long as they wait for it.
+Python starts no thread while it finalizes, and 3.12 none in an `atexit` handler. uWSGI's master gets one only
+when it waits for a result. Callers then run the loop themselves for as long as they wait for it.
 """
 
 from __future__ import annotations
@@ -46,16 +46,25 @@ class Loop(asyncio.SelectorEventLoop):
             RuntimeError: the system has no more threads.
         """
         self._main = self.create_task(main)
-        if sys.is_finalizing() or is_uwsgi_master():
-            return
         try:
-            self._io_thread.start()
-        except RuntimeError as error:
-            if "interpreter shutdown" not in str(error):
-                self._abort()
-                raise
-        else:
-            self.has_thread = True
+            if not is_uwsgi_master():
+                self.start_thread()
+        except RuntimeError:
+            self._abort()
+            raise
+
+    def start_thread(self) -> bool:
+        """Give the loop its thread, unless Python is exiting. Return whether it has one. Raises as `start` does."""
+        with self._turn:
+            if not (self.has_thread or sys.is_finalizing()):
+                try:
+                    self._io_thread.start()
+                except RuntimeError as error:
+                    if "interpreter shutdown" not in str(error):
+                        raise
+                else:
+                    self.has_thread = True
+        return self.has_thread
 
     @property
     def is_alive(self) -> bool:
@@ -78,8 +87,14 @@ class Loop(asyncio.SelectorEventLoop):
             with self._on_this_thread():
                 if self.is_closed() or time.monotonic() >= deadline:
                     return False
-                self.run_until_complete(asyncio.sleep(_TURN))
+                if not self.has_thread:  # another thread may have started it
+                    self.run_until_complete(asyncio.sleep(_TURN))
         return True
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        """Log an error, except in a forked child, which at its exit would report the parent's tasks as pending."""
+        if self._pid == PID.get():
+            super().call_exception_handler(context)
 
     def join(self, timeout: float) -> None:
         """Wait until the coroutine has ended and the loop is closed."""

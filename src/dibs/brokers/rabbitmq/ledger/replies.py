@@ -108,12 +108,12 @@ class Replies:
 
     def watch(self, id: str, future: Future[Ending | None]) -> None:  # noqa: A002 -- the API's word
         """Resolve a future with the outcome of a job that this process enqueued under a generated id."""
-        if not self._link.has_thread:
-            raise UsageError("Cannot wait for a result: Python is exiting and starts no more threads.")
+        self._need_thread()
         self._link.post(self._watch, id, future, made_at(id))
 
     def watch_from(self, offset: int, id: str, future: Future[Ending | None]) -> None:  # noqa: A002
         """Resolve a future with the outcome of a job that had not ended before this ledger offset."""
+        self._need_thread()
         self._link.post(self._watch, id, future, None, offset)
 
     def call_roll(self, timeout: float, *, stack_of: str = "") -> Callable[[], list[WorkerInfo]]:
@@ -131,6 +131,10 @@ class Replies:
         self._link.close(is_heard=not self._is_blocked.is_set())
         closed = DibsError("The broker was closed while waiting for a job's result.")
         self._fail(self._waiting, closed)  # the I/O thread has ended
+
+    def _need_thread(self) -> None:
+        if not self._link.start_thread():
+            raise UsageError("Cannot wait for a result: Python is exiting and starts no more threads.")
 
     # The methods below run on the I/O thread.
 
