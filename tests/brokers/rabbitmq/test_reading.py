@@ -312,6 +312,25 @@ def test_a_forked_child_reads_by_a_connection_of_its_own(world: RabbitWorld) -> 
         assert process.heard() == "2"
 
 
+def test_a_fork_waits_for_a_thread_that_reads_the_index(world: RabbitWorld) -> None:
+    script = (
+        "import threading\n"
+        f"b = connect({world.url!r}, namespace={world.namespace!r})\n"
+        "follower = b.ledger._follower()\n"
+        "follower.refresh()\n"
+        "began, ended = threading.Event(), threading.Event()\n"
+        "question = lambda _: (began.set(), time.sleep(0.5), ended.set())\n"
+        "threading.Thread(target=follower.ask, args=[question]).start()\n"
+        "began.wait()\n"
+        "if os.fork() == 0:\n"
+        "    say(ended.is_set())\n"
+        "    os._exit(0)\n"
+        "os.wait()\n"
+    )
+    with Process(world.url, script) as process:
+        assert process.heard() == "True"
+
+
 def test_progress_is_told_up_to_the_end(world: RabbitWorld) -> None:
     broker = world.open()
     broker.ledger.refresh()

@@ -444,6 +444,20 @@ def test_a_fork_waits_for_a_thread_that_reads(world: SqliteWorld) -> None:
     assert code == 0
 
 
+def test_the_end_of_a_fork_releases_no_lock_of_the_next_fork(monkeypatch):
+    next_forks = threading.RLock()
+
+    class FirstLock:
+        def release(self):
+            forking._halted.append(next_forks)
+
+    monkeypatch.setattr(forking, "_halted", [FirstLock()])
+
+    forking._go_on()
+
+    assert forking._halted == [next_forks]
+
+
 def test_a_fork_does_not_wait_for_a_thread_that_waits_for_another_program(world, monkeypatch):
     monkeypatch.setattr(forking, "_SOME_TIMEOUT", 0.0)
     monkeypatch.setattr(forking, "_LONG_TIMEOUT", 3600.0)

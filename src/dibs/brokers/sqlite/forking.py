@@ -111,8 +111,10 @@ def _timeout_for(owner: _Owner, database: _Database) -> float:
 
 
 def _go_on() -> None:
-    while _halted:
-        _halted.pop().release()
+    halted = _halted[::-1]
+    _halted.clear()  # first: another thread's fork fills it as soon as `NO_FORK` is free
+    for mutex in halted:
+        mutex.release()
 
 
 def _take_over() -> set[Path]:

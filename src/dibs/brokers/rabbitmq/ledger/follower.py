@@ -30,6 +30,7 @@ from dibs.brokers.rabbitmq.ledger.reader import OWN_ENTRIES, Batch, StreamEnd, S
 from dibs.brokers.rabbitmq.ledger.streams import Streams, refusal
 from dibs.errors import BrokerUnavailable, LedgerUnavailable
 from dibs.model.url import Address
+from dibs.system.fork_guard import delaying_forks
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -133,7 +134,7 @@ class Follower:
         """
         for is_again in (False, True):
             try:
-                with contextlib.closing(_look(self.path)) as connection:
+                with _look(self.path) as connection:
                     return question(connection)
             except sqlite3.Error as error:
                 if is_again or not _is_damage(error):
@@ -210,7 +211,7 @@ class Follower:
         if self._index is not None:
             return self._index.next
         try:
-            with contextlib.closing(_look(self.path)) as connection:
+            with _look(self.path) as connection:
                 version, place = connection.execute("SELECT version, next FROM dibs_index").fetchone()
                 return int(place) if version == VERSION else 0  # another version's index is taken over
         except (sqlite3.Error, TypeError):
@@ -315,7 +316,8 @@ class Follower:
     def _writing(self) -> Iterator[None]:
         """Do without the index where it is another's by now, make it anew where it is damaged."""
         try:
-            yield
+            with delaying_forks():
+                yield
         except Overtaken:
             self._step_down()
         except _Changed:
@@ -347,7 +349,8 @@ class Follower:
         self._stop_reading()
         try:
             if self._index is not None:
-                self._index.make_anew()
+                with delaying_forks():
+                    self._index.make_anew()
         except (OSError, sqlite3.Error) as error:
             self._fail(error)
 
@@ -363,7 +366,8 @@ class Follower:
         with contextlib.suppress(RuntimeError):  # there is no loop any more
             self._stop_reading()
         if self._index is not None:
-            self._index.close()
+            with delaying_forks():
+                self._index.close()
             self._index = None
         self._claim.release()
 
@@ -388,10 +392,11 @@ def _is_damage(error: sqlite3.Error) -> bool:
     return is_of_older_version or code & 0xFF in {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
 
 
-def _look(path: Path) -> sqlite3.Connection:
+@contextlib.contextmanager
+def _look(path: Path) -> Iterator[sqlite3.Connection]:
     if not path.exists():
         raise sqlite3.OperationalError(f"there is no {path}")
-    connection = sqlite3.connect(path, timeout=2.0, isolation_level=None)
-    connection.execute("PRAGMA query_only = 1")
-    connection.execute("PRAGMA wal_autocheckpoint = 0")
-    return connection
+    with delaying_forks(), contextlib.closing(sqlite3.connect(path, timeout=2.0, isolation_level=None)) as connection:
+        connection.execute("PRAGMA query_only = 1")
+        connection.execute("PRAGMA wal_autocheckpoint = 0")
+        yield connection
