@@ -22,6 +22,7 @@ from __future__ import annotations
 import threading
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Literal, Protocol
 
 import msgspec
@@ -48,6 +49,10 @@ if TYPE_CHECKING:
 
 #: Seconds that `DrainCheck` may block: less than a delivery may wait to be received.
 _QUICK_ANSWER = 0.02
+
+#: Django's connection to the broker's database, while the caller reads inside a transaction on it. A read must not
+#: wait for anything that this transaction holds.
+READ_ON: ContextVar[object | None] = ContextVar("dibs_read_on", default=None)
 
 #: The states that can be purged.
 PurgeState = Literal["ready", "delayed"]

@@ -1,7 +1,8 @@
 """A broker as code inside a framework's transaction sees it: writes wait for the commit, in their order.
 
 A write is checked at the call where that is possible, and returns the answer that it would have now. Reads see the
-waiting changes of schedules, but no other waiting write.
+waiting changes of schedules, but no other waiting write. A job or a schedule is read on the transaction's own
+connection if the broker can, because other transactions may hold all other connections of a pool.
 """
 
 from __future__ import annotations
@@ -9,9 +10,10 @@ from __future__ import annotations
 import functools
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
+from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from dibs.brokers.contract import Broker, CancelAnswer, Merged, PurgeState
+from dibs.brokers.contract import READ_ON, Broker, CancelAnswer, Merged, PurgeState
 from dibs.errors import BrokerBusy, UnknownQueue, UsageError
 from dibs.model.message import Message
 from dibs.model.selection import EVERY, Selection
@@ -20,6 +22,7 @@ from dibs.schedules.records import Record
 
 if TYPE_CHECKING:
     from dibs.ledger.audit import AuditRecord
+    from dibs.ledger.job_info import JobInfo
     from dibs.model.pauses import PausedTask
 
 T = TypeVar("T")
@@ -36,6 +39,10 @@ class FrameworkTransaction(Protocol):
 
     def join(self, ids: Collection[str]) -> object | None:
         """Return the connection on which to store these jobs, or None if they must wait for the commit."""
+        ...
+
+    def lend(self) -> object | None:
+        """Return the connection, if the jobs are in its database and the calling thread may use it."""
         ...
 
     def has_job(self, job_id: str, /) -> bool:
@@ -89,7 +96,7 @@ class DeferredBroker:
         stored = [job_id for job_id in answers if not self._transaction.has_job(job_id)]
         with suppress(BrokerBusy):
             for job_id in stored if self._broker.capabilities.is_ledger_exact else ():
-                if (job := self._reader().ledger.job(job_id)) is None:
+                if (job := self.ledger.job(job_id)) is None:
                     answers[job_id] = "unknown"
                 elif job.status in {"done", "dead", "cancelled"}:
                     answers[job_id] = "over"
@@ -149,6 +156,11 @@ class DeferredBroker:
         self._transaction.defer(lambda: audit.store(self._broker, record), f"audit {record.action}")
 
     @property
+    def ledger(self) -> _Ledger:
+        """The record of the jobs."""
+        return _Ledger(self._reader, self._transaction)
+
+    @property
     def gate(self) -> _Gate:
         """The unique and limited jobs."""
         return _Gate(self._reader, self._transaction)
@@ -160,8 +172,34 @@ class DeferredBroker:
 
     def _reader(self) -> Broker:
         with suppress(BrokerBusy):  # declaring a new queue needs the lock that the transaction may hold
-            return self._declared()
+            return _read_in(self._transaction, self._declared)
         return self._broker
+
+
+def _read_in(transaction: FrameworkTransaction, read: Callable[[], T]) -> T:
+    context = copy_context()
+    context.run(READ_ON.set, transaction.lend())
+    return context.run(read)
+
+
+class _Ledger:
+    _broker: Callable[[], Broker]
+    _transaction: FrameworkTransaction
+
+    def __init__(self, broker: Callable[[], Broker], transaction: FrameworkTransaction) -> None:
+        vars(self).update(_broker=broker, _transaction=transaction)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._broker().ledger, name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        setattr(self._broker().ledger, name, value)
+
+    def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
+        return _read_in(self._transaction, functools.partial(self._broker().ledger.job, id))
+
+    def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
+        return _read_in(self._transaction, functools.partial(self._broker().ledger.find, ids))
 
 
 class _Gate:
@@ -201,7 +239,8 @@ class _Schedules:
         self._broker().schedules.change(changes)
 
     def _table(self, name: str | None) -> dict[str, Record]:
-        table = {record.name: record for record in self._broker().schedules.read(name)}
+        stored = _read_in(self._transaction, functools.partial(self._broker().schedules.read, name))
+        table = {record.name: record for record in stored}
         for change in self._transaction.changes():
             if name in {None, change.name}:
                 with suppress(UsageError):  # the commit reports it

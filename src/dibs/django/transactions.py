@@ -112,6 +112,11 @@ class AtomicBlock:
         connection: object = self.connection
         return connection
 
+    def lend(self) -> object | None:
+        """Return the connection, if the jobs are in its database and it is the calling thread's."""
+        connection: object = self.connection
+        return connection if self._is_shared() and connections[self.connection.alias] is connection else None
+
     def has_job(self, job_id: str) -> bool:
         """Tell whether this transaction enqueues the job."""
         return job_id in self._jobs

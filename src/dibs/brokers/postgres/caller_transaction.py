@@ -13,12 +13,13 @@ import json
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from dibs.brokers.postgres import enqueueing, installer, rights
+from dibs.brokers.postgres import caller_session, enqueueing, installer, rights
 from dibs.brokers.postgres.caller_address import is_same_database
 from dibs.brokers.postgres.caller_connection import CallerConnection, adopt
 from dibs.brokers.postgres.database import Database
+from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.rows import NewJobs
 from dibs.errors import AccessRefused, JobExists, StoreGone, UsageError
@@ -36,6 +37,7 @@ AND pronamespace = (SELECT oid FROM pg_namespace WHERE nspname::text = $1)
 _LACKING = rights.LACKING.replace("?", "$1")
 #: After `SET ROLE`, it differs from the login. Every statement has a parameter.
 _ROLE = "SELECT current_user::text || $1"
+_ISOLATION = "SELECT current_setting('transaction_isolation') || $1"
 #: Puts the server's time before a text.
 _TIMED = "SELECT floor(date_part('epoch', clock_timestamp()) * 1000)::bigint::text || ' ' || coalesce(({}), '')"
 #: The schema's id, or nothing if it has another version.
@@ -76,8 +78,7 @@ class CallerTransactions:
             return
         if caller.inlines_parameters:
             self._warn_if_private(jobs)
-        login = caller.login
-        key = login["host"], login["port"], login["dbname"], login["user"]
+        key = _key_of(caller)
         try:
             if target := self._logins.get(key):
                 with suppress(UsageError):  # the schema may have been created again, as between tests
@@ -90,6 +91,20 @@ class CallerTransactions:
         except Exception:
             self._logins.pop(key, None)
             raise
+
+    def lend(self, connection: Any) -> AbstractContextManager[PostgresSession] | None:
+        """Return a session that reads on Django's connection, or None if dibs must use its own.
+
+        A stricter isolation level would hide the later changes of a job, and add conflicts.
+        """
+        if (libpq := caller_session.find_libpq(connection.connection)) is None:
+            return None
+        caller = adopt(connection)
+        if caller.fetch(_ISOLATION, "") != "read committed":
+            return None
+        if (key := _key_of(caller)) not in self._logins:
+            self._logins[key] = self._check(caller)
+        return caller_session.borrow(self._database, libpq)
 
     def _store(self, caller: CallerConnection, jobs: NewJobs, target: _Target) -> None:
         database, (installation, statement) = self._database, target
@@ -156,3 +171,8 @@ class CallerTransactions:
                 "private jobs are therefore visible in pg_stat_activity, and in the server's log after an error. To "
                 "avoid that, use psycopg 3 or asyncpg, or enqueue private jobs after the commit."
             )
+
+
+def _key_of(caller: CallerConnection) -> tuple[object, ...]:
+    login = caller.login
+    return login["host"], login["port"], login["dbname"], login["user"]

@@ -89,7 +89,8 @@ class Database:
         self.options = postgres_options.for_libpq(address)
         self._address = address
         schema = self.schema
-        self._bind = functools.lru_cache(1024)(lambda text: binding.bind(REPLACED.get(text, text), schema))
+        #: Returns the server's form of a statement.
+        self.bind = functools.lru_cache(1024)(lambda text: binding.bind(REPLACED.get(text, text), schema))
 
     def qualify(self, statement: str) -> str:
         """Put the schema before dibs' names in a statement for another driver."""
@@ -122,7 +123,7 @@ class Database:
         if role := options.pop("role", None):  # not a parameter of the login, which a pooler would refuse
             settings["role"] = role
         libpq = login.log_in(options, location=self.location, setting=self._address.setting)
-        connection = PostgresConnection(libpq, self._bind, self.location, self.patience(timeout))
+        connection = PostgresConnection(libpq, self.bind, self.location, self.patience(timeout))
         connection.login_seconds = time.monotonic() - began
         try:
             if first is not None:

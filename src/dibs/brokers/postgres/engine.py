@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from dibs.brokers.contract import Capabilities, Consumer
+from dibs.brokers.contract import READ_ON, Capabilities, Consumer
 from dibs.brokers.postgres import installer
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.database import Database
@@ -66,13 +66,14 @@ class PostgresEngine(Engine):
         return replace(CAPABILITIES, server=self._database.server, merges_in_transaction=False, body_bytes=BODY_BYTES)
 
     def session(self, *, checks_deadlock: bool = False) -> AbstractContextManager[PostgresSession]:  # noqa: ARG002
-        """Lend the process's shared session. See `Engine.session`."""
-        return self._shared.lend()
+        """Lend the process's shared session, or the connection in `READ_ON`. See `Engine.session`."""
+        borrowed = None if (connection := READ_ON.get()) is None else self._callers.lend(connection)
+        return borrowed or self._shared.lend()
 
     @contextmanager
     def snapshot(self) -> Iterator[PostgresConnection]:
         """See `Engine.snapshot`."""
-        with self._shared.lend() as session, session.connection.transaction(is_snapshot=True):
+        with self.session() as session, session.connection.transaction(is_snapshot=True):
             yield session.connection
 
     def now(self) -> int:

@@ -19,8 +19,8 @@ class SqlSchedules:
 
     def read(self, name: str | None = None) -> list[Record]:
         """Return all schedules, or the one with this name."""
-        with self._engine.session() as session, session.read():
-            table = ScheduleTable(session.connection, self._prefix)
+        with self._engine.snapshot() as connection:
+            table = ScheduleTable(connection, self._prefix)
             return table.all() if name is None else list(filter(None, [table.get(name)]))
 
     def change(self, changes: Sequence[Change]) -> None:

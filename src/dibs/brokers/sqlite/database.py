@@ -17,7 +17,7 @@ from dibs.brokers.sqlite.worker_session import SqliteWorkerSession
 from dibs.errors import BrokerError, BrokerUnavailable
 from dibs.process.closing import close_with
 from dibs.process.interruptions import ensuring
-from dibs.system.locks import is_held
+from dibs.system.locks import is_held, release_if_held
 
 
 class OpenDatabase:
@@ -36,6 +36,7 @@ class OpenDatabase:
             raise
         #: For everything but sending. Use it only while `store.lending` is held.
         self.session = SqliteSession(store, self._connection, self.board, self.waiters)
+        self._second: sqlite3.Connection | None = None
         #: Kept, so that a consumer that was never closed still returns its jobs at the end.
         self._workers: list[SqliteWorkerSession] = []
         self._waiting: ResultWaiter | None = None
@@ -62,10 +63,29 @@ class OpenDatabase:
     def snapshot(self) -> Iterator[sqlite3.Connection]:
         """Lend a connection whose reads all see the file as it is at the first of them."""
         store = self.store
-        with self.connection() as connection, store.read(), ensuring(lambda: store.end_transaction(connection)):
+        with store.read(), self._reader() as connection, ensuring(lambda: store.end_transaction(connection)):
             connection.execute("BEGIN")
             store.in_transaction.add(connection)
             yield connection
+
+    @contextmanager
+    def _reader(self) -> Iterator[sqlite3.Connection]:
+        """Lend the shared connection, or else a second one.
+
+        The thread that has the shared one may be waiting for the write lock of the calling thread's transaction.
+        """
+        store = self.store
+        refuse_reentry(store.lending)
+        refuse_reentry(store.reading)
+        with ensuring(lambda: release_if_held(store.lending)):
+            if store.lending.acquire(blocking=False):
+                yield self._connection
+                return
+        with store.reading:
+            if self._is_closing:
+                raise BrokerUnavailable(f"The broker of {store.path} is closed.")
+            self._second = self._second or store.connect(synchronous="FULL")
+            yield self._second
 
     def join(self, queues: Sequence[str]) -> SqliteWorkerSession:
         """See `Engine.join`."""
@@ -92,7 +112,7 @@ class OpenDatabase:
 
     def _close_store(self) -> None:
         """Close the store while no other thread enqueues or reads."""
-        with self.commits.turn, self.store.lending:
+        with self.commits.turn, self.store.reading, self.store.lending:
             self.store.close()
 
     def close(self) -> None:

@@ -19,6 +19,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
+from dibs.brokers.contract import READ_ON
 from dibs.brokers.sqlite.job_table import JobConnection
 from dibs.errors import BrokerBusy
 from dibs.system.locks import is_held
@@ -64,8 +65,9 @@ def refuse_deadlock(path: Path) -> None:
         if (connection := own()) and connection.writer == threading.get_ident() and _is_writing(connection, path):
             raise Deadlock(_INTERRUPTED)
     kinds = set(_with_subclasses(sqlite3.Connection)) - {OwnConnection}
+    announced = getattr(READ_ON.get(), "connection", None)
     for found in gc.get_referrers(*kinds):
-        if type(found) not in kinds or not _is_ours(found):
+        if type(found) not in kinds or not (found is announced or _is_ours(found)):
             continue
         if _is_writing(found, path):
             raise Deadlock(

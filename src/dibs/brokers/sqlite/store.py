@@ -94,7 +94,8 @@ class Store:
             self._files = Files(self.path)
             self._checkpoints = Checkpoints(self._gate, self._files, self.path)
         self.lending = threading.RLock()  # held by the thread that has the connection which all share
-        forking.register(self, self.path, (self.lending, self.fair_lock.mutex))
+        self.reading = threading.RLock()  # held by the thread that reads on the second one
+        forking.register(self, self.path, (self.reading, self.lending, self.fair_lock.mutex))
         weakref.finalize(self, _spare, self._connections, self._files)
         # Not when Python ends: exit handlers may still enqueue jobs.
         weakref.finalize(self, _let_go, self._connections, self._files, self.fair_lock, self.pid).atexit = False
