@@ -229,10 +229,9 @@ def test_a_retry_that_a_queue_limit_holds_back_is_logged(rabbit_node, caplog, mo
         consumer = broker.consume(["a"], limit=1)
 
         consumer.settle([(delivery, RetryIn(1.0, delivery.message)) for delivery in receive(consumer, 1)])
-        until(lambda: "cannot be stored" in caplog.text)
+        until(lambda: "Raise the server's queue limit" in caplog.text)
 
-        assert f"jobs=1 job={sent.id}" in caplog.text
-        assert "Raise the server's queue limit" in caplog.text
+        assert f"cannot be stored; trying again. jobs=1 job={sent.id}" in caplog.text
         rabbit_node.ctl("clear_vhost_limits", "-p", url.rpartition("/")[2])
         assert [delivery.message.id for delivery in receive(consumer, 1)] == [sent.id]
 

@@ -2,7 +2,8 @@
 
 A record costs the server as much as a job, so the entries of rapid enqueues are batched for a few milliseconds. The
 journal has its own channel on the producer's connection, so its errors do not affect jobs. It never raises. During an
-alarm it releases waiting callers and buffers the records. Runs on the producer's I/O thread.
+alarm, or after the ledger has stopped accepting records, it releases waiting callers and buffers the records. Runs on
+the producer's I/O thread.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Dropped
 from dibs.brokers.rabbitmq.ledger.fitting import fit_entries
 from dibs.brokers.rabbitmq.ledger.notifications import Notification, Notifier
-from dibs.brokers.rabbitmq.ledger.streams import CRASHES, Streams
+from dibs.brokers.rabbitmq.ledger.streams import AFTER_REFUSAL, CRASHES, Streams
 from dibs.model.backoff import Backoff
 from dibs.model.message import now_ms
 
@@ -82,10 +83,15 @@ class Journal:
         self._background = BackgroundTasks()
         self._is_opening = False
         self._is_blocked = False
-        #: There is no ledger to be reached by this connection.
+        #: The last attempt to reach the ledger on this connection failed.
         self._is_missing = False
         #: Nor by any other one, for now or for ever: trying costs the connection.
         self._is_hopeless = False
+        #: A record was stored once, so records are kept while the ledger is missing.
+        self._has_worked = False
+        #: How often it was missing since something was stored.
+        self._misses = 0
+        self._next_try: asyncio.TimerHandle | None = None
         #: How often the streams were made since something was stored.
         self._declares = 0
         #: How many connections the server ended since then.
@@ -205,7 +211,7 @@ class Journal:
         return [*parts, record]
 
     def _take(self, record: JournalMessage) -> None:
-        if self._is_missing:
+        if self._is_missing and not self._has_worked:
             self._pass(record)
             return
         most_bytes = MOST_BYTES + self._extra_bytes
@@ -217,7 +223,9 @@ class Journal:
         self._bytes += len(record.body)
         record.number = next(self._numbers)
         self._waiting.append(record)
-        if self._is_blocked:
+        if self._is_missing:
+            self._pass(record)
+        elif self._is_blocked:
             record.release()
 
     def _lose(self, record: JournalMessage) -> None:
@@ -231,7 +239,8 @@ class Journal:
     def _pass(self, record: JournalMessage) -> None:
         """Release a record's caller and send its notifications."""
         record.release()
-        self._answers.send(record.answers)
+        answers, record.answers = record.answers, ()
+        self._answers.send(answers)
 
     def _open_soon(self, pause: float = 0.0, *, declares: bool = False) -> None:
         connection = self._connection
@@ -279,17 +288,27 @@ class Journal:
     def _hope(self) -> None:
         """Resume writing. The stream may have recovered."""
         self._is_hopeless = self._is_missing = False
+        self._flush()
 
     def _miss(self, reason: str) -> None:
-        """Do without a ledger, until the next connection."""
+        """Do without a ledger, and try it again later."""
         self._is_missing = True
         self._streams.tell("Job status and results are not recorded by this process", reason)
         self._take_back()
-        missed, self._waiting = self._waiting, deque()
-        self._bytes = 0
-        for record in missed:
+        for record in list(self._waiting):
             self._pass(record)
+        if not self._has_worked:
+            self._waiting.clear()
+            self._bytes = 0
         self._tell_who_asked()
+        if self._next_try is None:
+            self._misses += 1
+            pause = AFTER_REFUSAL.delay_after(self._misses)
+            self._next_try = asyncio.get_running_loop().call_later(pause, self._try_again)
+
+    def _try_again(self) -> None:
+        self._next_try, self._is_missing = None, self._is_hopeless
+        self._flush()
 
     def _answer(self, record: JournalMessage, state: PublishState) -> None:
         if state == PublishState.RETURNED:
@@ -299,7 +318,10 @@ class Journal:
             self._waiting.append(record)
             asyncio.get_running_loop().call_later(_PAUSE, self._flush)
         else:
-            self._declares = self._crashes = 0
+            if self._misses:
+                _log.info("Job status and results are recorded again.")
+            self._declares = self._crashes = self._misses = 0
+            self._has_worked = True
             self._bytes -= len(record.body)
             if not self._bytes:
                 self._extra_bytes = 0
@@ -359,7 +381,7 @@ class Journal:
     def _tell_who_asked(self) -> None:
         while self._asked:
             number, on_told = self._asked[0]
-            if any(record.number < number for record in self._unstored()):
+            if not self._is_missing and any(record.number < number for record in self._unstored()):
                 return
             self._asked.popleft()
             on_told()

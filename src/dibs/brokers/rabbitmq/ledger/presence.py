@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import os
 from collections import deque
 from collections.abc import Callable
@@ -17,11 +18,12 @@ import msgspec
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import codec, errors
+from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, Channel, request
 from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded, resolve
 from dibs.brokers.rabbitmq.ledger.fitting import fit_snapshot
 from dibs.brokers.rabbitmq.ledger.notifications import Notification
-from dibs.brokers.rabbitmq.ledger.streams import Streams
+from dibs.brokers.rabbitmq.ledger.streams import AFTER_REFUSAL, Streams
 from dibs.ledger.snapshot import WorkerInfo
 
 #: Seconds between attempts to consume the shared queue while its node is down.
@@ -46,6 +48,7 @@ class Presence:
         self.errors: dict[str, str] = {}
         self._snapshot: WorkerInfo | None = None
         self._connection: Connection | None = None
+        self._background = BackgroundTasks()
         #: Keeps the worker counted while the connection lasts.
         self._counting: asyncio.Task[None] | None = None
 
@@ -59,11 +62,23 @@ class Presence:
         return [requests.popleft() for _ in range(len(requests))] if requests else []
 
     async def join(self, connection: Connection) -> None:
-        """Answer roll calls on this connection. A failure is logged once."""
+        """Answer roll calls on this connection. A failure is logged once, and a refusal is tried again."""
         if connection is self._connection:
             return
-        self._connection = connection
+        self._connection, self._counting = connection, None
         queue = f"{self._names.roll}.{os.urandom(6).hex()}"
+        if await self._is_refused(connection, queue):
+            self._background.begin(self._join_later(connection, queue))
+
+    async def _join_later(self, connection: Connection, queue: str) -> None:
+        for tries in itertools.count(1):
+            await asyncio.sleep(AFTER_REFUSAL.delay_after(tries))
+            if not (connection.is_open and await self._is_refused(connection, queue)):
+                return
+
+    async def _is_refused(self, connection: Connection, queue: str) -> bool:
+        """Try to receive roll calls in this queue, and tell whether a permission was missing."""
+        channel = None
         try:
             channel = await Channel.open(connection)
             raw = channel.raw
@@ -73,13 +88,19 @@ class Presence:
                 )
             await channel.call(raw.queue_declare, queue=queue, exclusive=True, arguments=CLASSIC)
             await channel.call(raw.basic_consume, queue=queue, on_message_callback=self._on_call, auto_ack=True)
-            await self._be_counted(connection)
+            if self._counting is None or self._counting.done():
+                await self._be_counted(connection)
             await channel.call(raw.queue_bind, queue=queue, exchange=self._names.roll, routing_key="")
             if self._streams.may_declare:
                 await self._make_way_back(connection)
         except exceptions.AMQPError as error:
             if connection.is_open:
                 self._streams.tell("This worker cannot report its status", errors.text_of(error))
+                if channel is not None and channel.is_open:
+                    with contextlib.suppress(exceptions.AMQPError):
+                        await channel.close()
+            return errors.code_of(error) == errors.ACCESS_REFUSED
+        return False
 
     async def _be_counted(self, connection: Connection) -> None:
         """Start consuming the shared queue. Raises AMQPError if that is refused or the connection is lost."""

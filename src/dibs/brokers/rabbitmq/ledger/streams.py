@@ -20,6 +20,7 @@ from dibs.brokers.rabbitmq.amqp.channel import Channel, request
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq_options import Retention
 from dibs.errors import LedgerUnavailable
+from dibs.model.backoff import Backoff
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -53,6 +54,10 @@ class LedgerNames:
     def reply_queue(self, reply_to: object) -> str | None:
         """Return a message's `reply_to` if it names a reply queue of this namespace. Any program can set it."""
         return reply_to if isinstance(reply_to, str) and reply_to.startswith(f"{self.reply}.") else None
+
+
+#: The pauses before something that the server refused is tried again. A permission may have been granted.
+AFTER_REFUSAL = Backoff(first=2.0, limit=60.0, jitter=False)
 
 
 class Streams:
