@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import logging
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from asgiref.sync import AsyncToSync, ThreadSensitiveContext, sync_to_async
@@ -18,6 +20,10 @@ from dibs import CurrentJob, Dibs, JobCancelled, JobTimeout
 from dibs.django.caches import borrow_caches, return_caches
 from dibs.django.config import is_test_run
 
+log = logging.getLogger("dibs.worker")
+
+#: libpq's PQTRANS_INTRANS and PQTRANS_INERROR, in psycopg 2 and 3.
+_IN_TRANSACTION = {2, 3}
 #: The main thread's connections in a test run, by alias.
 _test_connections: dict[str, Any] = {}
 
@@ -42,7 +48,7 @@ class ConnectionScope:
                 connection.inc_thread_sharing()
                 connections[connection.alias] = connection
         for connection in connections.all(initialized_only=True):
-            if connection.in_atomic_block or connection in _test_connections.values():
+            if _has_transaction(connection) or connection in _test_connections.values():
                 self._spared.append(connection)
             else:
                 connection.queries_log.clear()
@@ -76,8 +82,10 @@ class ConnectionScope:
         for connection in connections.all(initialized_only=True):
             if connection in self._spared:
                 continue
-            if connection.in_atomic_block:  # the job never left it, and Django would not reconnect
-                del connections[connection.alias]
+            if _has_transaction(connection):  # the next job's writes would be part of it
+                if not must_close:
+                    log.warning("A job left a transaction open; rolling it back. database=%s", connection.alias)
+                del connections[connection.alias]  # inside `atomic()`, Django would not reconnect
                 connection.close()
             elif must_close:
                 connection.close()
@@ -87,6 +95,18 @@ class ConnectionScope:
             del connections[connection.alias]
             connection.dec_thread_sharing()
         caches.close_all()
+
+
+def _has_transaction(connection: Any) -> bool:
+    """Tell whether a transaction is open. Django does not know about one that a raw BEGIN started."""
+    driver = connection.connection
+    if connection.in_atomic_block or driver is None:
+        return bool(connection.in_atomic_block)
+    if connection.vendor == "postgresql":
+        return driver.info.transaction_status in _IN_TRANSACTION
+    with suppress(connection.Database.Error):  # it is closed
+        return connection.vendor == "sqlite" and bool(driver.in_transaction)
+    return False
 
 
 @functools.cache

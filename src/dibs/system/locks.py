@@ -4,7 +4,7 @@
 `take_presence` opens an existing file with an exclusive lock that processes can share, or returns None if that is
 taken. It lasts until the last copy of the descriptor is closed, in any process that inherited or received one.
 `hold_read_lock` and `lock_holders` concern locks on byte ranges, which SQLite uses. Those belong to a process.
-`is_held` and `release_if_held` are for the locks of threads.
+`is_held` is for the locks of threads.
 """
 
 from __future__ import annotations
@@ -20,16 +20,7 @@ if sys.platform == "win32":
 else:
     from dibs.system.posix.locks import hold_read_lock, lock, take_presence, try_lock, unlock
 
-__all__ = [
-    "hold_read_lock",
-    "is_held",
-    "lock",
-    "lock_holders",
-    "release_if_held",
-    "take_presence",
-    "try_lock",
-    "unlock",
-]
+__all__ = ["hold_read_lock", "is_held", "lock", "lock_holders", "take_presence", "try_lock", "unlock"]
 
 _LOCKS = Path("/proc/locks")
 
@@ -60,9 +51,3 @@ def lock_holders(path: Path, kind: Literal["READ", "WRITE"], wanted: range) -> l
 def is_held(lock: threading.RLock) -> bool:
     """Tell whether the calling thread holds `lock`."""
     return bool(lock._is_owned())  # type: ignore[attr-defined]  # noqa: SLF001 -- as threading.Condition does
-
-
-def release_if_held(lock: threading.RLock) -> None:
-    """Release a lock if the calling thread holds it. After an interruption, only the lock itself knows that."""
-    if is_held(lock):
-        lock.release()
