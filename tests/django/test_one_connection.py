@@ -1,16 +1,24 @@
 """With the option `database`, a request inside `atomic()` waits for no other connection."""
 
+import pytest
+
+from dibs.brokers.contract import Queue
+from tests.support.pgbouncer import PgBouncer
 from tests.support.proxy import Proxy
+
+
+def use_postgres(project, world, port):
+    project.configure(f"""
+        database.update(ENGINE="django.db.backends.postgresql", HOST="127.0.0.1", PORT={port})
+        database.update(NAME="{world.database}", USER="app")
+        backend["OPTIONS"] = {{"database": "default"}}
+    """)
 
 
 def test_a_request_opens_no_connection_of_dibs_even_after_its_commit(project, postgres_world):
     postgres_world.open().queues()
     with Proxy(postgres_world.node.port) as proxy:
-        project.configure(f"""
-            database.update(ENGINE="django.db.backends.postgresql", HOST="127.0.0.1", PORT={proxy.port})
-            database.update(NAME="{postgres_world.database}", USER="app")
-            backend["OPTIONS"] = {{"database": "default"}}
-        """)
+        use_postgres(project, postgres_world, proxy.port)
 
         project.shell("""
             from asgiref.sync import async_to_sync
@@ -26,13 +34,9 @@ def test_a_request_opens_no_connection_of_dibs_even_after_its_commit(project, po
 
 
 def test_a_request_reads_jobs_and_schedules_on_its_own_connection(project, postgres_world):
-    postgres_world.open().queues()
+    postgres_world.open().declare([Queue(name="default")])
     with Proxy(postgres_world.node.port) as proxy:
-        project.configure(f"""
-            database.update(ENGINE="django.db.backends.postgresql", HOST="127.0.0.1", PORT={proxy.port})
-            database.update(NAME="{postgres_world.database}", USER="app")
-            backend["OPTIONS"] = {{"database": "default"}}
-        """)
+        use_postgres(project, postgres_world, proxy.port)
 
         seen = project.shell("""
             from django.db import connection
@@ -41,13 +45,52 @@ def test_a_request_reads_jobs_and_schedules_on_its_own_connection(project, postg
             with transaction.atomic():
                 second = double.enqueue(2)
                 seen = [first.status(), second.status(), list(app.schedules), first.cancel()]
+                seen += [app.control.purge("default"), app.control.replay(first.id), app.control.drop(all=True)]
                 connection.cursor().execute("SELECT %s", [1])
                 transaction.set_rollback(True)
             print(seen)
         """)
 
-        assert (seen, proxy.accepted) == ("['ready', 'ready', [], 'requested']", 1)
+        assert (seen, proxy.accepted) == ("['ready', 'ready', [], 'requested', 2, 0, 0]", 1)
     assert [queue.ready for queue in postgres_world.open().queues()] == [1]
+
+
+@pytest.mark.postgres
+def test_a_cancel_at_a_stricter_level_does_not_wait_for_the_full_pool(project, postgres_world):
+    with PgBouncer(postgres_world.node.port, default_pool_size=1) as pooler:
+        use_postgres(project, postgres_world, pooler.port)
+
+        seen = project.shell("""
+            from django.db import connection
+            from dibs.brokers.postgres.shared_session import SharedSession
+            job, lend = double.enqueue(1), SharedSession.lend
+            with transaction.atomic():
+                connection.cursor().execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+                SharedSession.lend = None
+                answer = job.cancel()
+                SharedSession.lend = lend
+            print(answer, job.status())
+        """)
+
+    assert seen == "requested cancelled"
+
+
+def test_nothing_is_written_after_a_failed_statement_has_undone_the_transaction(project, postgres_world):
+    use_postgres(project, postgres_world, postgres_world.node.port)
+
+    seen = project.shell("""
+        from contextlib import suppress
+        from django.db import DataError, connection
+        first, second = double.enqueue(1), double.enqueue(2)
+        with transaction.atomic():
+            first.cancel()
+            with suppress(DataError):
+                connection.cursor().execute("SELECT 1 / 0")
+            second.cancel()
+        print(first.status(), second.status())
+    """)
+
+    assert seen == "ready ready"
 
 
 def test_a_request_reads_while_another_thread_waits_for_its_write_lock(project):

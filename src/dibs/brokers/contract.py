@@ -23,7 +23,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Literal, Protocol
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
 
 import msgspec
 
@@ -50,9 +50,18 @@ if TYPE_CHECKING:
 #: Seconds that `DrainCheck` may block: less than a delivery may wait to be received.
 _QUICK_ANSWER = 0.02
 
-#: Django's connection to the broker's database, while the caller reads inside a transaction on it. A read must not
-#: wait for anything that this transaction holds.
-READ_ON: ContextVar[object | None] = ContextVar("dibs_read_on", default=None)
+
+class Reading(NamedTuple):
+    """A read inside the application's transaction. It must not wait for anything that this transaction holds."""
+
+    #: Django's connection to the broker's database.
+    connection: Any
+    #: The caller can do without the answer, and prefers `BrokerBusy` to a wait that may not end.
+    is_optional: bool
+
+
+#: Set for the duration of such a read.
+READ_ON: ContextVar[Reading | None] = ContextVar("dibs_read_on", default=None)
 
 #: The states that can be purged.
 PurgeState = Literal["ready", "delayed"]

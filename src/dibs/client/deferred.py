@@ -1,7 +1,7 @@
 """A broker as code inside a framework's transaction sees it: writes wait for the commit, in their order.
 
 A write is checked at the call where that is possible, and returns the answer that it would have now. Reads see the
-waiting changes of schedules, but no other waiting write. A job or a schedule is read on the transaction's own
+waiting changes of schedules, but no other waiting write. What a request usually reads is read on the transaction's
 connection if the broker can, because other transactions may hold all other connections of a pool.
 """
 
@@ -13,7 +13,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from dibs.brokers.contract import READ_ON, Broker, CancelAnswer, Merged, PurgeState
+from dibs.brokers.contract import READ_ON, Broker, CancelAnswer, Merged, PurgeState, QueueInfo, Reading
 from dibs.errors import BrokerBusy, UnknownQueue, UsageError
 from dibs.model.message import Message
 from dibs.model.selection import EVERY, Selection
@@ -22,7 +22,6 @@ from dibs.schedules.records import Record
 
 if TYPE_CHECKING:
     from dibs.ledger.audit import AuditRecord
-    from dibs.ledger.job_info import JobInfo
     from dibs.model.pauses import PausedTask
 
 T = TypeVar("T")
@@ -96,7 +95,8 @@ class DeferredBroker:
         stored = [job_id for job_id in answers if not self._transaction.has_job(job_id)]
         with suppress(BrokerBusy):
             for job_id in stored if self._broker.capabilities.is_ledger_exact else ():
-                if (job := self.ledger.job(job_id)) is None:
+                read = functools.partial(self._reader().ledger.job, job_id)
+                if (job := _read_in(self._transaction, read, is_optional=True)) is None:
                     answers[job_id] = "unknown"
                 elif job.status in {"done", "dead", "cancelled"}:
                     answers[job_id] = "over"
@@ -106,19 +106,19 @@ class DeferredBroker:
 
     def replay(self, queue: str, selection: Selection = EVERY, *, starts: Iterator[int] | None = None) -> int:
         """Requeue dead letters after the commit, and return the number that match now."""
-        count = sum(1 for _ in self._reader().dead_causes(queue, selection))
+        count = self._count_dead(queue, selection)
         self._transaction.defer(lambda: self._declared().replay(queue, selection, starts=starts), f"replay {queue}")
         return count
 
     def drop(self, queue: str, selection: Selection) -> int:
         """Delete dead letters after the commit, and return the number that match now."""
-        count = sum(1 for _ in self._reader().dead_causes(queue, selection))
+        count = self._count_dead(queue, selection)
         self._transaction.defer(lambda: self._declared().drop(queue, selection), f"drop {queue}")
         return count
 
     def purge(self, queue: str, *, state: PurgeState) -> int:
         """Delete jobs after the commit, and return the number that are in this state now."""
-        info = next((info for info in self._reader().queues([queue]) if info.name == queue), None)
+        info = next((info for info in self.queues([queue]) if info.name == queue), None)
         if info is None:
             raise UnknownQueue(f"There is no queue {queue!r} in {self._broker.location}.")
         if (count := info.ready if state == "ready" else info.delayed) is None:
@@ -155,6 +155,13 @@ class DeferredBroker:
 
         self._transaction.defer(lambda: audit.store(self._broker, record), f"audit {record.action}")
 
+    def queues(self, names: Collection[str] = (), *, only: bool = False) -> list[QueueInfo]:
+        """See `Broker.queues`."""
+        read = functools.partial(self._reader().queues, names, only=only)
+        with suppress(BrokerBusy):  # a new queue must first be added to the list
+            return _read_in(self._transaction, read)
+        return read()
+
     @property
     def ledger(self) -> _Ledger:
         """The record of the jobs."""
@@ -175,10 +182,16 @@ class DeferredBroker:
             return _read_in(self._transaction, self._declared)
         return self._broker
 
+    def _count_dead(self, queue: str, selection: Selection) -> int:
+        causes = self._reader().dead_causes(queue, selection)
+        return _read_in(self._transaction, lambda: sum(1 for _ in causes))
 
-def _read_in(transaction: FrameworkTransaction, read: Callable[[], T]) -> T:
+
+def _read_in(transaction: FrameworkTransaction, read: Callable[[], T], *, is_optional: bool = False) -> T:
+    if (connection := transaction.lend()) is None:
+        return read()
     context = copy_context()
-    context.run(READ_ON.set, transaction.lend())
+    context.run(READ_ON.set, Reading(connection, is_optional))
     return context.run(read)
 
 
@@ -190,16 +203,13 @@ class _Ledger:
         vars(self).update(_broker=broker, _transaction=transaction)
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._broker().ledger, name)
+        member = getattr(self._broker().ledger, name)
+        if name in {"job", "find"}:
+            return lambda *values: _read_in(self._transaction, functools.partial(member, *values))
+        return member
 
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._broker().ledger, name, value)
-
-    def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
-        return _read_in(self._transaction, functools.partial(self._broker().ledger.job, id))
-
-    def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
-        return _read_in(self._transaction, functools.partial(self._broker().ledger.find, ids))
 
 
 class _Gate:

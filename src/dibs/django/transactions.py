@@ -22,6 +22,8 @@ log = logging.getLogger("dibs.producer")
 
 #: The errors that come after a whole `handover_timeout`. Each further write would wait as long again.
 _OUTAGES = (BrokerUnavailable, BrokerBusy, HandoverUncertain)
+#: libpq's PQTRANS_INERROR, in psycopg 2 and 3.
+_IN_ERROR = 3
 
 
 class AtomicBlocks:
@@ -38,6 +40,8 @@ class AtomicBlocks:
         if not hasattr(connection, "dibs_transactions"):
             connection.dibs_transactions = {}
             _rescue_callbacks(connection)
+            if connection.vendor == "postgresql":
+                _forget_after_failures(connection)
         if self not in connection.dibs_transactions:
             connection.dibs_transactions[self] = AtomicBlock(connection, self._is_shared)
         transaction: AtomicBlock = connection.dibs_transactions[self]
@@ -175,6 +179,19 @@ def _rescue_callbacks(connection: Any) -> None:
             raise
 
     connection.run_and_clear_commit_hooks = run_all
+
+
+def _forget_after_failures(connection: Any) -> None:
+    """Discard dibs' callbacks if a statement has failed. PostgreSQL then answers COMMIT with a silent rollback."""
+    commit = connection.commit
+
+    def commit_or_forget() -> None:
+        if connection.connection is not None and connection.connection.info.transaction_status == _IN_ERROR:
+            callbacks = connection.run_on_commit
+            connection.run_on_commit = [entry for entry in callbacks if not isinstance(entry[1], _Callback)]
+        commit()
+
+    connection.commit = commit_or_forget
 
 
 def _run_skipped(callbacks: list[_Callback]) -> None:

@@ -21,12 +21,8 @@ from dibs.process.interruptions import ensuring
 
 
 def find_libpq(driver: object) -> PGconn | None:
-    """Return the libpq of a psycopg connection that is idle in a transaction, and so holds a session."""
-    if not isinstance(driver, psycopg.Connection):
-        return None
-    libpq = driver.pgconn
-    is_idle = libpq.transaction_status == pq.TransactionStatus.INTRANS and not libpq.pipeline_status
-    return libpq if is_idle else None
+    """Return the libpq of a psycopg connection that is not in a pipeline."""
+    return driver.pgconn if isinstance(driver, psycopg.Connection) and not driver.pgconn.pipeline_status else None
 
 
 @contextmanager

@@ -13,8 +13,11 @@ import json
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from psycopg.pq import TransactionStatus
+
+from dibs.brokers.contract import Reading
 from dibs.brokers.postgres import caller_session, enqueueing, installer, rights
 from dibs.brokers.postgres.caller_address import is_same_database
 from dibs.brokers.postgres.caller_connection import CallerConnection, adopt
@@ -22,7 +25,7 @@ from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.rows import NewJobs
-from dibs.errors import AccessRefused, JobExists, StoreGone, UsageError
+from dibs.errors import AccessRefused, BrokerBusy, JobExists, StoreGone, UsageError
 from dibs.text import notices
 from dibs.text.commands import command
 
@@ -38,6 +41,8 @@ _LACKING = rights.LACKING.replace("?", "$1")
 #: After `SET ROLE`, it differs from the login. Every statement has a parameter.
 _ROLE = "SELECT current_user::text || $1"
 _ISOLATION = "SELECT current_setting('transaction_isolation') || $1"
+#: A pooler tells its clients another process id.
+_PROCESS = "SELECT pg_backend_pid()::text || $1"
 #: Puts the server's time before a text.
 _TIMED = "SELECT floor(date_part('epoch', clock_timestamp()) * 1000)::bigint::text || ' ' || coalesce(({}), '')"
 #: The schema's id, or nothing if it has another version.
@@ -92,15 +97,21 @@ class CallerTransactions:
             self._logins.pop(key, None)
             raise
 
-    def lend(self, connection: Any) -> AbstractContextManager[PostgresSession] | None:
+    def lend(self, reading: Reading) -> AbstractContextManager[PostgresSession] | None:
         """Return a session that reads on Django's connection, or None if dibs must use its own.
 
         A stricter isolation level would hide the later changes of a job, and add conflicts.
+
+        Raises:
+            BrokerBusy: the read is optional, and would wait for a second connection of a pooler.
         """
-        if (libpq := caller_session.find_libpq(connection.connection)) is None:
+        driver = reading.connection.connection
+        if driver.info.transaction_status != TransactionStatus.INTRANS:  # it holds no session, or has failed
             return None
-        caller = adopt(connection)
-        if caller.fetch(_ISOLATION, "") != "read committed":
+        caller = adopt(reading.connection)
+        if (libpq := caller_session.find_libpq(driver)) is None or caller.fetch(_ISOLATION, "") != "read committed":
+            if reading.is_optional and caller.fetch(_PROCESS, "") != str(driver.info.backend_pid):
+                raise BrokerBusy(f"Other transactions may hold all connections to {self._database.location}.")
             return None
         if (key := _key_of(caller)) not in self._logins:
             self._logins[key] = self._check(caller)

@@ -67,7 +67,7 @@ class PostgresEngine(Engine):
 
     def session(self, *, checks_deadlock: bool = False) -> AbstractContextManager[PostgresSession]:  # noqa: ARG002
         """Lend the process's shared session, or the connection in `READ_ON`. See `Engine.session`."""
-        borrowed = None if (connection := READ_ON.get()) is None else self._callers.lend(connection)
+        borrowed = None if (reading := READ_ON.get()) is None else self._callers.lend(reading)
         return borrowed or self._shared.lend()
 
     @contextmanager

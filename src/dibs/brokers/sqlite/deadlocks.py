@@ -22,7 +22,7 @@ from typing import Any
 from dibs.brokers.contract import READ_ON
 from dibs.brokers.sqlite.job_table import JobConnection
 from dibs.errors import BrokerBusy
-from dibs.system.locks import is_held
+from dibs.system.thread_locks import is_held
 
 #: Seconds that a send waits before it checks for a deadlock. The check walks the heap; most waits are far shorter.
 TIMEOUT = 0.25
@@ -65,7 +65,7 @@ def refuse_deadlock(path: Path) -> None:
         if (connection := own()) and connection.writer == threading.get_ident() and _is_writing(connection, path):
             raise Deadlock(_INTERRUPTED)
     kinds = set(_with_subclasses(sqlite3.Connection)) - {OwnConnection}
-    announced = getattr(READ_ON.get(), "connection", None)
+    announced = None if (reading := READ_ON.get()) is None else reading.connection.connection
     for found in gc.get_referrers(*kinds):
         if type(found) not in kinds or not (found is announced or _is_ours(found)):
             continue
