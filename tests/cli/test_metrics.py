@@ -282,7 +282,7 @@ def test_queues_are_counted_though_the_broker_was_away_when_they_were_asked_for_
 ) -> None:
     broker = Mock()
     broker.declare.side_effect = BrokerBusy("away")
-    broker.queues.side_effect = lambda names=(): [
+    broker.queues.side_effect = lambda names, **_: [
         QueueInfo(name=name, ready=0, running=0, delayed=0, dead=0, consumers=1) for name in names
     ]
     monkeypatch.setattr(health, "connect", lambda *_, **__: broker)
@@ -294,7 +294,7 @@ def test_queues_are_counted_though_the_broker_was_away_when_they_were_asked_for_
 
 
 def test_a_fault_in_an_answer_is_logged_and_the_next_one_is_given(caplog: pytest.LogCaptureFixture) -> None:
-    health = Mock(is_well=True)
+    health = Mock(find_illness=lambda: None)
     health.page.side_effect = ValueError("a fault")
     caplog.set_level("INFO")
 

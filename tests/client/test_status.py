@@ -34,7 +34,7 @@ def send():
 
 
 def ask_status(app):
-    status = status_command._look(app, [])
+    status = status_command._summarize(app, gather_app_status(app, []), [], set(app.queue_names))
     return {"workers": status["workers"], "ready": status["ready"], "running": status["running"]}
 
 

@@ -149,6 +149,9 @@ def test_what_can_not_be_asked_for_is_told_and_the_rest_looked_at() -> None:
         def queues(self, *_: object) -> list[QueueInfo]:
             raise BrokerBusy("others have it")
 
+        def check_storage(self) -> None:
+            raise BrokerBusy("others have it")
+
         @property
         def ledger(self) -> object:
             raise BrokerBusy("still")

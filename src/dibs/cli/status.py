@@ -11,7 +11,6 @@ from dibs.cli.arguments import add_broker, add_json, open_app, print_json, read_
 from dibs.cli.formatting import count
 from dibs.errors import AccessRefused, BrokerError
 from dibs.model.names import check_queue_name
-from dibs.system import sockets
 from dibs.text.escaping import visible
 from dibs.text.spelling import did_you_mean
 
@@ -66,6 +65,7 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 def run(options: argparse.Namespace) -> int:
     """Print it, and tell by the exit code what is asked for."""
     from dibs.client.status import gather_app_status  # noqa: PLC0415
+    from dibs.system import sockets  # noqa: PLC0415
 
     for name in options.names:
         check_queue_name(name)

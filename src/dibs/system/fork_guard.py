@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from dibs.system.forks import PerProcess, at_fork
-from dibs.system.locks import release_if_held
+from dibs.system.thread_locks import release_if_held
 
 #: The most seconds that a fork waits.
 _TIMEOUT = 10.0

@@ -4,14 +4,12 @@
 `take_presence` opens an existing file with an exclusive lock that processes can share, or returns None if that is
 taken. It lasts until the last copy of the descriptor is closed, in any process that inherited or received one.
 `hold_read_lock` and `lock_holders` concern locks on byte ranges, which SQLite uses. Those belong to a process.
-`is_held` is for the locks of threads.
 """
 
 from __future__ import annotations
 
 import os
 import sys
-import threading
 from pathlib import Path
 from typing import Literal
 
@@ -20,7 +18,7 @@ if sys.platform == "win32":
 else:
     from dibs.system.posix.locks import hold_read_lock, lock, take_presence, try_lock, unlock
 
-__all__ = ["hold_read_lock", "is_held", "lock", "lock_holders", "take_presence", "try_lock", "unlock"]
+__all__ = ["hold_read_lock", "lock", "lock_holders", "take_presence", "try_lock", "unlock"]
 
 _LOCKS = Path("/proc/locks")
 
@@ -46,8 +44,3 @@ def lock_holders(path: Path, kind: Literal["READ", "WRITE"], wanted: range) -> l
         return pids
     else:  # noqa: RET505
         return []
-
-
-def is_held(lock: threading.RLock) -> bool:
-    """Tell whether the calling thread holds `lock`."""
-    return bool(lock._is_owned())  # type: ignore[attr-defined]  # noqa: SLF001 -- as threading.Condition does

@@ -621,12 +621,13 @@ def test_who_waits_while_the_broker_is_closed_writes_into_nobody_elses_file(
     number = waits._waker.fileno()
     reading, writing = os.pipe2(os.O_NONBLOCK)
 
-    def close(*_: object, **__: object) -> int:
-        broker.close()
-        os.dup2(writing, number)
-        return 0
+    def close(*_: object, **__: object) -> dict:
+        if threading.current_thread() is threading.main_thread():
+            broker.close()
+            os.dup2(writing, number)
+        return {}
 
-    monkeypatch.setattr(waits, "_look", close)
+    monkeypatch.setattr(waits, "_read", close)
     future = waits.watch(message.id, is_ours=True)
 
     with pytest.raises(BrokerUnavailable):

@@ -20,7 +20,7 @@ from dibs.brokers.tables import schema
 from dibs.errors import StoreUnusable
 from dibs.process.interruptions import ensuring
 from dibs.system.forks import PerProcess, at_fork
-from dibs.system.locks import is_held
+from dibs.system.thread_locks import is_held
 
 #: Seconds that a fork waits for a thread that uses a database.
 _FORK_TIMEOUT = 10.0

@@ -17,7 +17,7 @@ from dibs.brokers.sqlite.worker_session import SqliteWorkerSession
 from dibs.errors import BrokerError, BrokerUnavailable
 from dibs.process.closing import close_with
 from dibs.process.interruptions import ensuring
-from dibs.system.locks import is_held, release_if_held
+from dibs.system.thread_locks import is_held, release_if_held
 
 
 class OpenDatabase:

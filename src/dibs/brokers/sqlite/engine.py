@@ -32,7 +32,8 @@ from dibs.model.facts import Facts
 from dibs.model.url import Address
 from dibs.process.interruptions import ensuring
 from dibs.system.forks import PerProcess
-from dibs.system.locks import is_held, release_if_held, try_lock
+from dibs.system.locks import try_lock
+from dibs.system.thread_locks import is_held, release_if_held
 
 #: Seconds that a health check waits for other writers at most.
 _CHECK_TIMEOUT = 3.0

@@ -21,7 +21,8 @@ from dibs.brokers.sqlite.deadlocks import TIMEOUT, refuse_deadlock, refuse_reent
 from dibs.brokers.sqlite.errors import Busy
 from dibs.brokers.sqlite.permissions import open_file
 from dibs.process.interruptions import ensuring
-from dibs.system.locks import is_held, lock, try_lock, unlock
+from dibs.system.locks import lock, try_lock, unlock
+from dibs.system.thread_locks import is_held
 
 #: Seconds until the lock is bypassed. A holder normally needs milliseconds.
 _TIMEOUT = 1.0
