@@ -24,6 +24,7 @@ from dibs.errors import ResultPending
 from dibs.ledger.job_info import Ending
 from dibs.model.merging import is_debounced
 from dibs.model.message import Message, now_ms
+from dibs.system.thread_locks import is_held
 from dibs.testing.awaiting import AwaitingConsumer
 from dibs.testing.history import History, RecordedJob
 from dibs.testing.transactions import WatchedConnections
@@ -68,9 +69,16 @@ class SandboxBroker(SqlBroker):
         """
         merged = self._store(messages)
         ids = [message.id for message in messages if message.id not in (merged or ())]
-        database, jobs = self.engine.database, self._history.jobs
-        with database.read():
-            database.call_unlocked(lambda: self._observer.on_send([jobs[each] for each in ids if each in jobs]))
+        database, jobs, once = self.engine.database, self._history.jobs, threading.Lock()
+
+        def announce() -> None:
+            if once.acquire(blocking=False):  # the jobs use the database, which calls this again
+                self._observer.on_send([jobs[each] for each in ids if each in jobs])
+
+        if is_held(database.lock):
+            database.call_unlocked(announce)
+        else:
+            announce()
         return merged
 
     def send_in(self, connection: object, messages: Sequence[Message]) -> None:
