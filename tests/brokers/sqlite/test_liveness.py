@@ -498,3 +498,13 @@ def test_an_idle_worker_is_told_of_a_migration(world: SqliteWorld) -> None:
 
     with pytest.raises(StoreGone, match=f"changed to schema version {SCHEMA_VERSION + 1}"):
         consumer.receive(1)
+
+
+def test_a_worker_that_stops_while_it_is_examined_causes_no_warning(world, caplog):
+    leaving, staying = (world.open().consume(["a"], limit=1) for _ in range(2))
+    membership = staying._session._membership
+    (seen,) = membership._others()
+    leaving.close()
+
+    assert not membership._examine(seen)
+    assert caplog.text == ""

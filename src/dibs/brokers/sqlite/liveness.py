@@ -228,7 +228,8 @@ class Membership:
         with examine(self._store.directory, worker) as standing:
             if standing is Liveness.DEAD:
                 return self._take_over(worker)
-        if standing is Liveness.UNKNOWN and worker.id not in self._reported:
+        is_new = standing is Liveness.UNKNOWN and worker.id not in self._reported
+        if is_new and any(other.id == worker.id for other in self._others()):  # else it has just stopped
             self._reported.add(worker.id)
             _LOG.warning(
                 "Nobody can tell whether a worker lives: its lock file is missing, replaced or unreadable. It "
