@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dibs.job import _is_done
+from dibs.client.guard import wait_until_done
 from dibs.system.waits import slices
 from tests.support.waiting import until
 
@@ -36,7 +36,7 @@ if sys.platform == "win32":
 
         with pytest.raises(KeyboardInterrupt):
             threading.Timer(0.2, signal.raise_signal, [signal.SIGINT]).start()
-            _is_done(result, None)
+            wait_until_done(result, None)
 
         rescue.cancel()
         assert not result.done()

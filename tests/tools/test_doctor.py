@@ -150,7 +150,7 @@ def test_what_can_not_be_asked_for_is_told_and_the_rest_looked_at() -> None:
             raise BrokerBusy("others have it")
 
         def check_storage(self) -> None:
-            raise BrokerBusy("others have it")
+            pass
 
         @property
         def ledger(self) -> object:

@@ -36,6 +36,8 @@ class LazyBroker:
     def __init__(
         self, url: str | None, *, namespace: str, handover_timeout: float, may_declare: bool, locator: Locator
     ) -> None:
+        from dibs.system import fork_guard  # noqa: F401, PLC0415 -- registers its handler before the first call
+
         seconds = check_seconds(
             "handover_timeout", handover_timeout, ABOVE_ZERO, FINITE, "above 0 seconds and finite"
         )

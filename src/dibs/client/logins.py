@@ -30,7 +30,8 @@ def locator(own_url: str | None, password: Callable[[], str] | None) -> Locator:
         has_password = bool(address.password or address.options.get("password"))
         if password is None or not address.default_port or (has_password and not is_own):
             return replace(address, setting=setting)
-        login = refusing_on_error(lambda: {"password": _checked(password())}, "The app's password function")
+        ask = password
+        login = refusing_on_error(lambda: {"password": _checked(ask())}, "The app's password function")
         return replace(address, login=login, setting=f"{setting} and the app's password function")
 
     return locate

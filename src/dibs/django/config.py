@@ -131,7 +131,7 @@ def _shared_url(options: Mapping[str, Any]) -> str:
     if is_test_run():
         return MEMORY
     own = {name: options[name] for name in _URL_OPTIONS if name in options}
-    written = {name: {True: "on", False: "off"}.get(value, value) for name, value in own.items()}
+    written = {name: str({True: "on", False: "off"}.get(value, value)) for name, value in own.items()}
     return url_of(options["database"], settings.DATABASES[options["database"]], written)
 
 

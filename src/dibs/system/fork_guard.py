@@ -3,15 +3,19 @@
     with delaying_forks():
         connection.execute(query)
 
-A mutex that a thread holds in a C library during a fork, as in SQLite, stays locked in the child for ever.
+A mutex that a thread holds in a C library during a fork, as in SQLite, stays locked in the child for ever. So
+does the lock of a module that is being imported, so a fork also waits for dibs' own late imports.
 """
 
 from __future__ import annotations
 
+import logging  # noqa: F401 -- so its handler runs later. It takes a lock that the awaited threads need.
+import sys
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from types import FrameType
 
 from dibs.system.forks import PerProcess, at_fork
 from dibs.system.thread_locks import release_if_held
@@ -19,6 +23,8 @@ from dibs.system.thread_locks import release_if_held
 #: The most seconds that a fork waits.
 _TIMEOUT = 10.0
 _POLL = 0.001
+#: The functions of importlib that an import statement calls.
+_IMPORTS = {"_find_and_load", "_handle_fromlist"}
 
 #: Held during a fork, so that no thread enters.
 _entry = PerProcess(threading.RLock)
@@ -44,8 +50,22 @@ def delaying_forks() -> Iterator[None]:
 def _wait_for_others() -> None:
     _entry.get().acquire()
     deadline = time.monotonic() + _TIMEOUT
-    while _inside.get() - {threading.get_ident()} and time.monotonic() < deadline:
+    while _must_wait() and time.monotonic() < deadline:
         time.sleep(_POLL)
+
+
+def _must_wait() -> bool:
+    frames = sys._current_frames()  # noqa: SLF001 -- documented
+    frames.pop(threading.get_ident(), None)
+    return bool(_inside.get() - {threading.get_ident()}) or any(map(_is_importing, frames.values()))
+
+
+def _is_importing(frame: FrameType) -> bool:
+    while (caller := frame.f_back) is not None:
+        if frame.f_code.co_name in _IMPORTS and caller.f_globals.get("__name__", "").startswith("dibs."):
+            return True
+        frame = caller
+    return False
 
 
 at_fork(before=_wait_for_others, after_in_parent=lambda: release_if_held(_entry.get()))
