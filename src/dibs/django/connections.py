@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import logging
+import sqlite3
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -19,11 +20,10 @@ from django.dispatch import receiver
 from dibs import CurrentJob, Dibs, JobCancelled, JobTimeout
 from dibs.django.caches import borrow_caches, return_caches
 from dibs.django.config import is_test_run
+from dibs.django.transactions import IN_ERROR, IN_TRANSACTION, read_status
 
 log = logging.getLogger("dibs.worker")
 
-#: libpq's PQTRANS_INTRANS and PQTRANS_INERROR, in psycopg 2 and 3.
-_IN_TRANSACTION = {2, 3}
 #: The main thread's connections in a test run, by alias.
 _test_connections: dict[str, Any] = {}
 
@@ -99,13 +99,10 @@ class ConnectionScope:
 
 def _has_transaction(connection: Any) -> bool:
     """Tell whether a transaction is open. Django does not know about one that a raw BEGIN started."""
-    driver = connection.connection
-    if connection.in_atomic_block or driver is None:
-        return bool(connection.in_atomic_block)
-    if connection.vendor == "postgresql":
-        return driver.info.transaction_status in _IN_TRANSACTION
-    with suppress(connection.Database.Error):  # it is closed
-        return connection.vendor == "sqlite" and bool(driver.in_transaction)
+    if connection.in_atomic_block or read_status(connection) in {IN_TRANSACTION, IN_ERROR}:
+        return True
+    with suppress(sqlite3.Error):  # it is closed
+        return bool(getattr(connection.connection, "in_transaction", False))
     return False
 
 

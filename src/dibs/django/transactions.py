@@ -22,8 +22,8 @@ log = logging.getLogger("dibs.producer")
 
 #: The errors that come after a whole `handover_timeout`. Each further write would wait as long again.
 _OUTAGES = (BrokerUnavailable, BrokerBusy, HandoverUncertain)
-#: libpq's PQTRANS_INERROR, in psycopg 2 and 3.
-_IN_ERROR = 3
+#: libpq's PQTRANS_INTRANS and PQTRANS_INERROR.
+IN_TRANSACTION, IN_ERROR = 2, 3
 
 
 class AtomicBlocks:
@@ -40,8 +40,7 @@ class AtomicBlocks:
         if not hasattr(connection, "dibs_transactions"):
             connection.dibs_transactions = {}
             _rescue_callbacks(connection)
-            if connection.vendor == "postgresql":
-                _forget_after_failures(connection)
+            _forget_after_failures(connection)
         if self not in connection.dibs_transactions:
             connection.dibs_transactions[self] = AtomicBlock(connection, self._is_shared)
         transaction: AtomicBlock = connection.dibs_transactions[self]
@@ -166,6 +165,11 @@ class _Callback:
             raise
 
 
+def read_status(connection: Any) -> int | None:
+    """Return libpq's status of the transaction, or None if the driver is not psycopg 2 or 3."""
+    return getattr(getattr(connection.connection, "info", None), "transaction_status", None)
+
+
 def _rescue_callbacks(connection: Any) -> None:
     """Make this connection's commits call all callbacks of dibs. The first error is still the one that is raised."""
     run = connection.run_and_clear_commit_hooks
@@ -186,7 +190,7 @@ def _forget_after_failures(connection: Any) -> None:
     commit = connection.commit
 
     def commit_or_forget() -> None:
-        if connection.connection is not None and connection.connection.info.transaction_status == _IN_ERROR:
+        if read_status(connection) == IN_ERROR:
             callbacks = connection.run_on_commit
             connection.run_on_commit = [entry for entry in callbacks if not isinstance(entry[1], _Callback)]
         commit()
