@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import errno
+import os
 import sqlite3
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from dibs.brokers.faults import BadWrite, OutOfSpace
@@ -121,8 +122,8 @@ def translate(error: sqlite3.Error | OSError, path: Path) -> BrokerError:
         return DiskFull(cause)
     if code == sqlite3.SQLITE_FULL or number in {errno.ENOSPC, errno.EDQUOT}:
         return full(path)
-    if isinstance(error, OSError):
-        return StoreUnusable(_system_text(error, path))
+    if cause_of_system := error if isinstance(error, OSError) else _find_descriptor_error(code):
+        return StoreUnusable(_system_text(cause_of_system, path))
     name = getattr(error, "sqlite_errorname", "no code")
     if code in {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED}:
         return BrokerBusy(f"{path} is locked by another program ({error}): nothing was stored. Try again later.")
@@ -136,7 +137,20 @@ def translate(error: sqlite3.Error | OSError, path: Path) -> BrokerError:
     return StoreUnusable(f"{path} could not be used: {error} ({name}). It may have been changed by another program.")
 
 
+def _find_descriptor_error(code: int) -> OSError | None:
+    """Return the error if this process cannot open five more files. SQLite does not give that reason."""
+    try:
+        with ExitStack() as stack:
+            for _ in range(5 if code == sqlite3.SQLITE_CANTOPEN else 0):
+                stack.callback(os.close, os.open(os.devnull, os.O_RDONLY))
+    except OSError as error:
+        return error if error.errno == errno.EMFILE else None
+    return None
+
+
 def _system_text(error: OSError, path: Path) -> str:
+    if error.errno == errno.EMFILE:
+        return f"{path} can't be opened: {error.strerror}. Close some, or raise `ulimit -n`."
     if error.filename and str(error.filename) != str(path):
         return f"{error.filename}: {error.strerror}. dibs needs it to use {path}."
     if isinstance(error, PermissionError):

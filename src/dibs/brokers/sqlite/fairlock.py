@@ -35,7 +35,7 @@ class FairLock:
 
     def __init__(self, directory: Path) -> None:
         self._files = (directory / "door", directory / "line")
-        self._door, self._line = (open_file(path) for path in self._files)
+        self._door, self._line = _open_both(*self._files)
         #: Held by the thread whose turn it is, or that waits for it.
         self.mutex = threading.RLock()
         self._timeout = _TIMEOUT
@@ -129,7 +129,7 @@ class _Waiter(threading.Thread):
 
     def __init__(self, door: Path, line: Path) -> None:
         super().__init__(name="dibs-lock-waiter", daemon=True)
-        self._door, self._line = open_file(door), open_file(line)
+        self._door, self._line = _open_both(door, line)
         self._guard = threading.Lock()
         #: Released when the thread has got the lock.
         self._bell = threading.Lock()
@@ -178,3 +178,12 @@ class _Waiter(threading.Thread):
         unlock(self._line)
         self.is_over, self._is_reached = True, False
         os.close(self._line)
+
+
+def _open_both(door: Path, line: Path) -> tuple[int, int]:
+    first = open_file(door)
+    try:
+        return first, open_file(line)
+    except OSError:
+        os.close(first)
+        raise

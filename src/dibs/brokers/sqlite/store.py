@@ -85,13 +85,13 @@ class Store:
                 #: Open as long as the store is, so that its WAL stays; takes the write lock while a checkpoint runs.
                 self._gate = self.connect(synchronous="FULL")
                 self._prepare(self._gate, may_share=may_share)
+                self._files = Files(self.path)
             except BaseException:
                 for connection in self._connections:
                     connection.close()
                 self.fair_lock.close()
                 raise
             self._gate.execute("PRAGMA busy_timeout = 0")
-            self._files = Files(self.path)
             self._checkpoints = Checkpoints(self._gate, self._files, self.path)
         self.lending = threading.RLock()  # held by the thread that has the connection which all share
         self.reading = threading.RLock()  # held by the thread that reads on the second one
