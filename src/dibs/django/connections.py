@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import functools
 import logging
-import sqlite3
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -101,7 +100,7 @@ def _has_transaction(connection: Any) -> bool:
     """Tell whether a transaction is open. Django does not know about one that a raw BEGIN started."""
     if connection.in_atomic_block or read_status(connection) in {IN_TRANSACTION, IN_ERROR}:
         return True
-    with suppress(sqlite3.Error):  # it is closed
+    with suppress(Exception):  # the driver's error for a closed connection
         return bool(getattr(connection.connection, "in_transaction", False))
     return False
 

@@ -7,7 +7,6 @@ template stops after the import, and each executor that it forks continues from 
 
 from __future__ import annotations
 
-import signal
 import sys
 import traceback
 from typing import TYPE_CHECKING
@@ -15,7 +14,6 @@ from typing import TYPE_CHECKING
 from dibs.errors import DibsError
 from dibs.model.url import mask
 from dibs.outcome import clip_error
-from dibs.system.forks import at_fork
 from dibs.system.parent import claim_socket, die_with_parent
 from dibs.system.signals import WAKING, accept
 from dibs.worker.executor.executor import Executor
@@ -23,6 +21,7 @@ from dibs.worker.executor.importing import import_app
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.isolation import Isolation
 from dibs.worker.executor.leftovers import Leftovers
+from dibs.worker.executor.stop_signals import outlast_stop_signals
 from dibs.worker.executor.streams import escape_unprintable, flush_each_line
 from dibs.worker.executor.thread_pool import serve
 from dibs.worker.frames import StartFailed
@@ -37,10 +36,7 @@ def main(descriptor: int, permits: int, *, is_template: bool) -> None:
     accept(WAKING)
     flush_each_line()
     escape_unprintable()
-    # Service managers send SIGTERM to all processes of a worker, but the supervisor controls the shutdown. Unlike
-    # SIG_IGN, a handler is not inherited by programs that a task starts. Forked children reset it below.
-    signal.signal(signal.SIGTERM, lambda number, frame: None)  # noqa: ARG005
-    at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
+    outlast_stop_signals()
     line = SupervisorLine(claim_socket(descriptor), permits)
     template = None
     if is_template:

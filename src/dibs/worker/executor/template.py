@@ -12,7 +12,6 @@ import gc
 import io
 import os
 import select
-import signal
 import sys
 import threading
 from contextlib import suppress
@@ -21,10 +20,10 @@ from typing import Any, NoReturn
 
 from dibs.system.forking import NO_FORK, PID, fork_sibling, rename_process
 from dibs.system.inheritance import NewDescriptors
-from dibs.system.signals import blocked
 from dibs.worker.executor import sharing
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.seeds import Seeds
+from dibs.worker.executor.stop_signals import keeping_stop_handlers
 
 _NAME = "dibs-template"
 _THREADS = "the import left threads running, which executors lack with --preload; start them in on_start threads=%s"
@@ -135,16 +134,12 @@ class Template:
     def _fork(self) -> bool:
         """Fork an executor, and return whether this is it."""
         _flush(self._files)  # or each executor would write the rest again
-        handler = signal.getsignal(signal.SIGTERM)
-        with blocked(signal.SIGTERM):  # a fork resets its handler, see `worker/main.py`
+        with keeping_stop_handlers():
             try:
-                is_executor = fork_sibling(self._executor_name)
+                return fork_sibling(self._executor_name)
             except OSError as error:
                 self._line.warn(_NOT_FORKED, str(error))
                 return False
-            if is_executor and handler is not None:
-                signal.signal(signal.SIGTERM, handler)
-        return is_executor
 
 
 def _answer(descriptor: int, answer: bytes) -> None:
