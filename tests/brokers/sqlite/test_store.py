@@ -458,6 +458,7 @@ def test_the_wal_does_not_grow_with_what_an_app_writes_on_the_connection_that_it
     consumer = broker.consume(["b"], limit=1)
     wal = world.path.with_name("dibs.db-wal")
     with closing(sqlite3.connect(world.path)) as connection:
+        connection.execute("PRAGMA wal_autocheckpoint = 0")  # as `send_in` does before SQLite 3.51.3
         broker.send_in(connection, [job("a")])
         connection.execute("CREATE TABLE orders (text)")
         for _ in range(20):
