@@ -486,13 +486,15 @@ def test_the_master_of_uwsgi_has_no_thread_until_it_waits_for_a_result(world: Ra
         "import threading, types\n"
         "sys.modules['uwsgi'] = types.SimpleNamespace(opt={}, masterpid=os.getpid)\n"
         f"b = connect({world.url!r}, namespace={world.namespace!r})\n"
+        "seen = set()\n"
+        "threading.setprofile(lambda *_: seen.add(threading.current_thread().name))\n"
         "b.send([message := job('a')])\n"
-        "say(threading.active_count())\n"
+        "say(seen)\n"
         "sys.stdin.readline()\n"
         "say(b.ledger.watch(message.id, is_ours=True).result(30).result)\n"
     )
     with Process(world.url, script) as process:
-        assert process.heard() == "1"
+        assert process.heard() == "set()"
         process.tell("\n")
         finish(world, outcome=Done(b"7", run=a_run()))
         assert process.heard() == "b'7'"

@@ -106,7 +106,8 @@ class Loop(asyncio.SelectorEventLoop):
 
     async def getaddrinfo(self, *args: Any, **kwargs: Any) -> Any:
         """Look up a host without the default executor, which refuses work once the main thread has ended."""
-        return await self._lookups.run(functools.partial(socket.getaddrinfo, *args, **kwargs))
+        look_up = functools.partial(socket.getaddrinfo, *args, **kwargs)
+        return look_up() if is_uwsgi_master() else await self._lookups.run(look_up)
 
     def _abort(self) -> None:
         with self._on_this_thread():
