@@ -20,6 +20,7 @@ from typing import Any
 import pytest
 
 from dibs import Dibs
+from dibs.brokers.memory import database as memory
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sqlite import files, forking, group_commit
@@ -444,18 +445,21 @@ def test_a_fork_waits_for_a_thread_that_reads(world: SqliteWorld) -> None:
     assert code == 0
 
 
-def test_the_end_of_a_fork_releases_no_lock_of_the_next_fork(monkeypatch):
+@pytest.mark.parametrize(
+    ("module", "held", "after_fork"), [(forking, "_halted", "_go_on"), (memory, "_held_for_fork", "_after_fork")]
+)
+def test_the_end_of_a_fork_releases_no_lock_of_the_next_fork(monkeypatch, module, held, after_fork):
     next_forks = threading.RLock()
 
     class FirstLock:
         def release(self):
-            forking._halted.append(next_forks)
+            getattr(module, held).append(next_forks)
 
-    monkeypatch.setattr(forking, "_halted", [FirstLock()])
+    monkeypatch.setattr(module, held, [FirstLock()])
 
-    forking._go_on()
+    getattr(module, after_fork)()
 
-    assert forking._halted == [next_forks]
+    assert getattr(module, held) == [next_forks]
 
 
 def test_a_fork_does_not_wait_for_a_thread_that_waits_for_another_program(world, monkeypatch):

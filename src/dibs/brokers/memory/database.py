@@ -20,7 +20,7 @@ from dibs.brokers.tables import schema
 from dibs.errors import StoreUnusable
 from dibs.process.interruptions import ensuring
 from dibs.system.forks import PerProcess, at_fork
-from dibs.system.thread_locks import is_held
+from dibs.system.thread_locks import is_held, release_all
 
 #: Seconds that a fork waits for a thread that uses a database.
 _FORK_TIMEOUT = 10.0
@@ -172,8 +172,7 @@ def _before_fork() -> None:
 
 
 def _after_fork() -> None:
-    while _held_for_fork:
-        _held_for_fork.pop().release()
+    release_all(_held_for_fork)
 
 
 at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork)

@@ -25,6 +25,7 @@ from dibs.brokers.sqlite.locks import writers
 from dibs.errors import StoreUnusable
 from dibs.system.forks import PerProcess, at_fork
 from dibs.system.locks import hold_read_lock
+from dibs.system.thread_locks import release_all
 
 #: The read locks of a process with an open database: the file's suffix, the first byte and the length.
 #: Sources: SHARED_FIRST and SHARED_SIZE in SQLite's os.h, UNIX_SHM_DMS in its os_unix.c.
@@ -111,10 +112,7 @@ def _timeout_for(owner: _Owner, database: _Database) -> float:
 
 
 def _go_on() -> None:
-    halted = _halted[::-1]
-    _halted.clear()  # first: another thread's fork fills it as soon as `NO_FORK` is free
-    for mutex in halted:
-        mutex.release()
+    release_all(_halted)
 
 
 def _take_over() -> set[Path]:
