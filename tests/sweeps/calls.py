@@ -153,9 +153,13 @@ def run_until(call: Callable[[], object], point: int, action: Callable[[str], No
             frame = frame.f_back
         return on_line if frame.f_code.co_filename.startswith(SOURCE) else None
 
+    def contained():
+        """An interrupted `except` block can leave its exception set. A generator keeps that from later tests."""
+        yield call()
+
     sys.settrace(on_call)
     try:
-        call()
+        list(contained())
     finally:
         sys.settrace(None)
     return count
