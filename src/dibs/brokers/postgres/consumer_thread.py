@@ -312,7 +312,7 @@ class ConsumerThread:
         self._mailbox.wake_owner()
 
     def _warn(self, error: BrokerError) -> None:
-        """Log why there is no connection. Each cause is logged at once, and then rarely."""
+        """Log why there is no connection. The same cause is repeated only after `_WARN_EVERY` seconds."""
         if time.monotonic() >= self._warnings.get(str(error), -math.inf) + _WARN_EVERY:
             self._warnings[str(error)] = time.monotonic()
             level = logging.WARNING if isinstance(error, BrokerUnavailable) else logging.ERROR

@@ -40,7 +40,7 @@ class Candidate(Link):
         self.error: Exception | None = None
         #: The `trouble` that only followed from the last resignation.
         self._resignation: Exception | None = None
-        #: Is told of each lost or failed connection, and with None of each new one. See `Mailbox.report`.
+        #: Called with the error of a lost or failed connection, or None for a new one. See `Mailbox.report`.
         self.report_fault: Callable[[Hashable, DibsError | None], None] = lambda _step, _error: None
         self._role = role
         self._serve_connection = serve

@@ -30,7 +30,7 @@ Batch = list[tuple[int, bytes]]
 _WINDOW, _ACKNOWLEDGED = 2000, 500
 #: The longest delay of an acknowledgement, in seconds.
 _ACKNOWLEDGED_WITHIN = 1.0
-#: Seconds for which a reader that is no longer needed stays open for the next use.
+#: Seconds that an idle reader stays open for reuse.
 LINGER = 900.0
 #: The server writes one hidden entry per segment, so a gap of up to this many offsets is not a loss.
 OWN_ENTRIES = 16
