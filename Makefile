@@ -12,7 +12,7 @@ BIN := $(VENV)/bin
 PYTEST := tools/in_memory $(BIN)/python -m pytest
 # Most tests wait for servers and workers, so several run at a time; each process has servers of its own.
 # A file stays in one process, so that its browser or cluster starts once.
-PROCESSES := 5
+PROCESSES ?= 5
 MANY := --durations=10 -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
 QUICK := -q -n 3 --dist worksteal --quick
 NEWEST_PYTHON := python-3.14
@@ -20,24 +20,12 @@ NEWEST_PYTEST := tools/in_memory .releases/$(NEWEST_PYTHON)/bin/python -m pytest
 OLDER_SENTRY := sentry-2.78.0
 TWINE := twine-7.0.0
 UV := uv-0.13.15
-CLUSTER := tests/crash/test_rabbit_cluster.py
-MODELS := $(addprefix tests/conformance/test_,model.py gate_model.py pacing_model.py)
-RANDOM_KILLS := tests/crash/test_chaos.py tests/crash/test_flow_chaos.py
-# These try a sample of their cases, and all of them with DIBS_TEST_THOROUGH=1.
-SWEEPS := tests/sweeps tests/brokers/postgres/test_lock_table.py
-CHAOS := $(MODELS) $(RANDOM_KILLS) $(addprefix tests/crash/test_,moving_killed.py schedules.py bad_messages.py \
-	broken_rabbitmq.py broker_deaths.py) $(SWEEPS)
-# These take minutes each. They run with the chaos tests, so that `make test` stays within 20 minutes.
-LONG := tests/test_bench.py tests/night tests/cli/test_lasting_errors.py tests/brokers/rabbitmq/test_dead.py \
-	$(addprefix tests/crash/test_,moving.py cancelling.py) $(addprefix tests/tools/doctor/test_,server.py advice.py)
-# These ask nothing of a server that the other conformance tests do not, so they run on the system's releases only.
-RULES := $(MODELS) $(addprefix tests/conformance/test_,combining_tags.py gate_deployments.py hooks.py numpy.py \
-	schedule_deployments.py)
-# These depend most on the version of Python or SQLite.
-CORE := $(addprefix tests/,app model execution worker brokers/sqlite)
 NEWEST_POSTGRES := 18
 NEWEST_POSTGRES_PYTEST := DIBS_TEST_POSTGRES=$(NEWEST_POSTGRES) $(PYTEST)
+CLUSTER := tests/crash/test_rabbit_cluster.py
 PROOF := tests/crash/test_postgres_proof.py
+# These need a set-up of their own, which their targets provide.
+SEPARATE := $(addprefix --ignore ,tests/compat tests/django/newest tests/package tests/platforms tests/types $(CLUSTER) $(PROOF))
 MISSING := .releases/missing
 WITH_SERVERS := $(BIN)/python -m tests.platforms.servers
 # tests/conftest.py and its servers need Linux.
@@ -45,6 +33,9 @@ PLATFORM_TESTS := -m pytest -q -p no:randomly --durations=5 --confcutdir tests/s
 # These modules are refused before they are imported.
 NOT_ON_MACOS := tools/chaos/
 NOT_ON_WINDOWS := $(NOT_ON_MACOS)|tools/top/|system/terminal
+
+# The files in a folder ($2) that use a mark ($1). To collect all files would take each process up to 20 s.
+files_with = $(sort $(shell grep -rlw --include 'test_*.py' 'mark\.$1' $2))
 
 # Runs tests ($2) on a release of RabbitMQ ($1). A release that cannot be installed is named at the end.
 on_release = if tools/releases rabbitmq-$1 2>>$(MISSING); then DIBS_TEST_RABBITMQ=$1 $(PYTEST) $(MANY) $2 $(ARGS); fi
@@ -57,23 +48,53 @@ export PYTHON
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo quick test test-chaos releases test-compat test-python test-django test-sentry test-postgres test-releases test-failover test-thorough test-macos test-wine test-package wine check lint types docs dist reference bench format system clean
+.PHONY: help quick test check test-thorough demo test-all test-rest test-compat test-python test-django test-sentry \
+	test-postgres test-releases test-failover test-macos test-wine test-package wine releases lint types docs dist \
+	reference bench format servers system clean
 
-help: ## List the targets
-	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 24
+help:
+	@sed -n -e 's/^##\( \|$$\)//p' -e 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 24
 
-demo: $(VENV)/.installed ## Run jobs on three workers and kill one (sets up .venv first)
-	$(BIN)/dibs demo
+## What a contributor needs:
 
 quick: $(VENV)/.installed-dev ## Run the tests that need no root, server or browser: two minutes
 	$(PYTEST) $(QUICK) $(ARGS)
 
-test: system $(VENV)/.installed-dev ## Run the tests on memory, SQLite, PostgreSQL and RabbitMQ (sets up .venv and the system first)
-	$(PYTEST) $(MANY) --ignore tests/compat --ignore tests/types --ignore tests/django/newest --ignore $(CLUSTER) \
-		--ignore $(PROOF) --ignore tests/platforms --ignore tests/package $(addprefix --ignore ,$(CHAOS) $(LONG)) $(ARGS)
+test: servers $(VENV)/.installed-dev ## Run the everyday tests on memory, SQLite, PostgreSQL and RabbitMQ
+	$(PYTEST) $(MANY) $(SEPARATE) --everyday $(ARGS)
 
-test-chaos: system $(VENV)/.installed-dev ## Run the long tests: sweeps, random calls, killed or broken servers, moves and bench/
-	$(PYTEST) $(MANY) $(CHAOS) $(LONG) $(ARGS)
+check: lint types docs test ## Check format, style, types and docs, and run `make test`
+
+test-thorough: system $(VENV)/.installed-newest ## Before a release: run the full sweeps, and the other tests that .ci/run leaves out
+	@tools/releases postgresql-$(NEWEST_POSTGRES)
+	@: >$(MISSING)
+	$(NEWEST_PYTEST) $(QUICK) -m "not core and (sweep or not long)" $(ARGS)
+	$(PYTEST) $(MANY) -m "repeats and (postgres or rabbitmq)" $(call files_with,repeats,tests) $(ARGS)
+	$(NEWEST_POSTGRES_PYTEST) $(MANY) -m "postgres and not rabbitmq and not rules" tests/conformance $(ARGS)
+	$(NEWEST_POSTGRES_PYTEST) -n 2 $(PROOF) -k "not pgbouncer" $(ARGS)
+	$(call on_release,newest,-m "rabbitmq and not releases and not rules" tests/conformance)
+	$(call on_release,newest,-n 2 -m "releases and chaos" $(call files_with,chaos,tests))
+	DIBS_TEST_THOROUGH=1 $(PYTEST) -n 2 --durations=10 -m sweep $(call files_with,sweep,tests) $(ARGS)
+	@sort -u $(MISSING) | sed 's/^/NOT TESTED: /'
+
+##
+## The steps of the gate, .ci/run, beside `make test`:
+
+lint: $(VENV)/.installed-dev ## Check format and style
+	$(BIN)/ruff format --check
+	$(BIN)/ruff check
+
+types: $(VENV)/.installed-dev ## Check types with mypy (strict; for Linux, macOS and Windows) and pyright
+	$(BIN)/mypy
+	$(call types_on,darwin,$(NOT_ON_MACOS)) & $(call types_on,win32,$(NOT_ON_WINDOWS)); code=$$?; wait $$! && exit $$code
+	$(BIN)/pyright --pythonpath $(BIN)/python
+	$(PYTEST) -q tests/types
+
+docs: $(VENV)/.installed-dev ## Build the site into docs/_build/html; a warning is an error
+	$(BIN)/python -m sphinx -W -n --keep-going -q -b html docs docs/_build/html
+
+test-rest: system $(VENV)/.installed-dev ## Run what `make test` leaves out: more server tests, long ones, and those with other programs
+	$(PYTEST) $(MANY) $(SEPARATE) --rest $(ARGS)
 
 test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with each released version
 	@tools/releases dibs-0.1.0
@@ -82,7 +103,7 @@ test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with eac
 	$(PYTEST) -n 3 tests/compat $(ARGS)
 
 test-python: $(VENV)/.installed-newest ## Run the core's quick tests on the newest Python and SQLite (needs micromamba)
-	$(NEWEST_PYTEST) $(QUICK) $(CORE) $(ARGS)
+	$(NEWEST_PYTEST) $(QUICK) -m core $(call files_with,core,tests) $(ARGS)
 
 test-django: system $(VENV)/.installed-newest ## Run the Django tests on the newest Python and Django (needs micromamba)
 	$(NEWEST_PYTEST) -n 3 --dist loadfile tests/django/newest tests/django/test_*.py $(ARGS)
@@ -98,8 +119,9 @@ test-postgres: system $(VENV)/.installed-dev ## Run the engine's tests on the ne
 
 test-releases: system $(VENV)/.installed-dev ## Run tests on RabbitMQ 4.2 (micromamba) and the newest (root)
 	@mkdir -p .releases && : >$(MISSING)
-	$(call on_release,4.2,-m "rabbitmq and releases" tests/brokers/rabbitmq)
-	$(call on_release,newest,-m "rabbitmq and releases" $(addprefix --ignore ,$(CLUSTER) $(RANDOM_KILLS)))
+	$(call on_release,4.2,-m "rabbitmq and releases" $(call files_with,releases,tests/brokers/rabbitmq))
+	$(call on_release,newest,-m "rabbitmq and releases and not chaos" --deselect $(CLUSTER) \
+		$(call files_with,releases,tests))
 	@sed 's/^/NOT TESTED: /' $(MISSING)
 
 test-failover: system $(VENV)/.installed-dev ## Kill the nodes of a cluster, and the newest PostgreSQL (needs micromamba)
@@ -107,51 +129,34 @@ test-failover: system $(VENV)/.installed-dev ## Kill the nodes of a cluster, and
 	$(NEWEST_POSTGRES_PYTEST) $(PROOF) -k pgbouncer $(ARGS)
 	$(PYTEST) $(CLUSTER) $(ARGS)
 
-test-thorough: system $(VENV)/.installed-newest ## Before a release: run the full sweeps, and the other tests that do not fit into .ci/run
-	@tools/releases postgresql-$(NEWEST_POSTGRES)
-	@: >$(MISSING)
-	$(NEWEST_PYTEST) $(QUICK) $(addprefix --ignore ,$(CORE) $(MODELS) tests/test_bench.py) $(ARGS)
-	$(NEWEST_POSTGRES_PYTEST) $(MANY) -m "postgres and not rabbitmq" tests/conformance $(addprefix --ignore ,$(RULES)) $(ARGS)
-	$(NEWEST_POSTGRES_PYTEST) -n 2 $(PROOF) -k "not pgbouncer" $(ARGS)
-	$(call on_release,newest,-m "rabbitmq and not releases" tests/conformance $(addprefix --ignore ,$(RULES)))
-	$(call on_release,newest,-n 2 -m releases $(RANDOM_KILLS))
-	DIBS_TEST_THOROUGH=1 $(PYTEST) -n 2 --durations=10 $(SWEEPS) $(ARGS)
-	@sort -u $(MISSING) | sed 's/^/NOT TESTED: /'
-
 test-macos: system $(VENV)/.installed-dev ## Run the platform tests under an imitation of macOS
 	$(WITH_SERVERS) tools/on macos $(PLATFORM_TESTS) $(ARGS)
 
 test-wine: system wine ## Run the platform tests with Python for Windows, under Wine (needs micromamba)
-	$(WITH_SERVERS) tools/on wine $(PLATFORM_TESTS) $(ARGS)
+	$(WITH_SERVERS) tools/on wine $(PLATFORM_TESTS) --timeout 900 $(ARGS)
 
 test-package: dist ## Check both distributions with twine, and run the first job from each with pip and uv
 	@tools/releases $(TWINE)
 	@tools/releases $(UV)
 	PATH="$(CURDIR)/.releases/$(TWINE)/bin:$(CURDIR)/.releases/$(UV)/bin:$$PATH" $(PYTEST) -q tests/package $(ARGS)
 
+##
+## Other targets:
+
+demo: $(VENV)/.installed ## Run jobs on three workers and kill one (sets up .venv first)
+	$(BIN)/dibs demo
+
+test-all: system $(VENV)/.installed-dev ## Run any tests on the system's servers: make test-all ARGS="-k NAME"
+	$(PYTEST) $(MANY) $(SEPARATE) $(ARGS)
+
 wine: $(VENV)/.installed-dev ## Install Wine and Python for Windows (needs micromamba)
 	@tools/setup wine
 	@tools/releases windows-3.11
 
-releases: system wine $(VENV)/.installed-newest ## Install all other versions in advance; each target above installs its own
+releases: system wine $(VENV)/.installed-newest ## Install all other versions in advance; each step of the gate installs its own
 	@for name in dibs-0.1.0 dibs-0.2.0 dibs-0.3.0 $(OLDER_SENTRY) $(TWINE) $(UV) postgresql-$(NEWEST_POSTGRES); do \
 		tools/releases $$name || exit; done
 	@for name in 4.2 newest; do tools/releases rabbitmq-$$name || true; done  # test-releases names the missing ones
-
-check: lint types docs test ## Check format, style, types and docs, and run the tests
-
-lint: $(VENV)/.installed-dev ## Check format and style
-	$(BIN)/ruff format --check
-	$(BIN)/ruff check
-
-types: $(VENV)/.installed-dev ## Check types with mypy (strict; for Linux, macOS and Windows) and pyright
-	$(BIN)/mypy
-	$(call types_on,darwin,$(NOT_ON_MACOS)) & $(call types_on,win32,$(NOT_ON_WINDOWS)); code=$$?; wait $$! && exit $$code
-	$(BIN)/pyright --pythonpath $(BIN)/python
-	$(PYTEST) -q tests/types
-
-docs: $(VENV)/.installed-dev ## Build the site into docs/_build/html; a warning is an error
-	$(BIN)/python -m sphinx -W -n --keep-going -q -b html docs docs/_build/html
 
 dist: $(VENV)/.installed-dev ## Build the source distribution and the wheel into dist, from the files in git
 	rm -rf dist
@@ -160,14 +165,17 @@ dist: $(VENV)/.installed-dev ## Build the source distribution and the wheel into
 reference: $(VENV)/.installed-dev ## Regenerate the reference pages from docstrings, help texts and metrics
 	$(BIN)/python -m tools.reference
 
-bench: system $(VENV)/.installed ## Benchmark dibs and other queues, and write the benchmarks page (half an hour)
+bench: servers $(VENV)/.installed ## Benchmark dibs and other queues, and write the benchmarks page (half an hour)
 	$(BIN)/python -m bench $(if $(ARGS),$(ARGS),--docs docs/background)
 
 format: $(VENV)/.installed-dev ## Format the code and fix what ruff can fix
 	$(BIN)/ruff format
 	$(BIN)/ruff check --fix
 
-system: ## Install system packages for the tests, such as RabbitMQ, Go and Chromium
+servers: ## Install PostgreSQL, PgBouncer and RabbitMQ
+	@tools/setup servers
+
+system: ## Install the servers, and the other programs that the gate needs, such as Go and Chromium
 	@tools/setup system
 
 clean: ## Remove .venv and everything that was built
@@ -185,7 +193,7 @@ $(VENV)/.installed-dev: pyproject.toml src/dibs/version.py tools/setup tools/con
 	@touch $@ $(VENV)/.installed
 
 $(VENV)/.installed-newest: $(VENV)/.installed-dev .releases/$(NEWEST_PYTHON)/.installed
-	.releases/$(NEWEST_PYTHON)/bin/python -m pip install --quiet --constraint tools/constraints.txt --editable ".[dev]"
+	.releases/$(NEWEST_PYTHON)/bin/python -m pip install --quiet --no-compile --constraint tools/constraints.txt --editable ".[dev]"
 	@touch $@
 
 .releases/$(NEWEST_PYTHON)/.installed:

@@ -23,6 +23,8 @@ from tests.support.worlds_sqlite import SqliteWorld
 
 pytest_plugins = ["tests.support.crashes", "tests.support.selection"]
 
+_SHARED_NODE = pytest.StashKey[Node]()
+
 # Every run tries the same examples, and a busy machine is not a failure.
 settings.register_profile("dibs", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("dibs")
@@ -60,10 +62,18 @@ def caches(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 @pytest.fixture(scope="session")
-def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+def shared_node(tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config) -> Iterator[Node]:
     """The RabbitMQ server of this test process. Tests ask for `rabbit_node`."""
     with Node(tmp_path_factory.mktemp("rabbit")) as node:
+        pytestconfig.stash[_SHARED_NODE] = node
         yield node
+
+
+def pytest_runtest_setup(item):
+    """Kill the RabbitMQ server after its last test, because it uses the processor even while it is idle."""
+    if _SHARED_NODE in item.config.stash and item.get_closest_marker("late"):
+        item.config.stash[_SHARED_NODE].kill()
+        del item.config.stash[_SHARED_NODE]
 
 
 @pytest.fixture

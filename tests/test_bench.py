@@ -42,6 +42,8 @@ from bench.targets import Target, targets
 from tests.support.rabbit_node import Node
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[1]
 RATE = Metric("slots", "8 slots", "jobs/s")
 WAIT = Metric("p50", "p50", "ms", more_is_better=False, digits=1)

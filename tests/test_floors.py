@@ -1,16 +1,17 @@
-"""The architecture, held by the import statements: a file of src/dibs imports from its own floor or below."""
+"""The architecture, held by the import statements: a file of src/dibs imports from its own floor or below.
+
+Imports inside functions and under `TYPE_CHECKING` count like all others.
+"""
 
 from __future__ import annotations
 
 import ast
 import functools
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 from typing import NamedTuple
-
-import pytest
 
 SOURCE = Path(__file__).parent.parent / "src"
 
@@ -30,47 +31,50 @@ FLOORS = {
     "dibs.brokers.contract": 1,
     "dibs.brokers.faults": 1,
     "dibs.brokers.schedules": 1,
+    "dibs.brokers.reconciling": 1,
     "dibs.brokers.gate": 1,
     "dibs.brokers.pacing": 1,
-    "dibs.brokers.lines": 1,
-    "dibs.brokers.orders": 1,
-    "dibs.brokers.waitlist": 1,
     "dibs.brokers.move_contract": 1,
-    "dibs.brokers.rabbitmq_options": 1,
-    "dibs.brokers.postgres_options": 1,
     "dibs.brokers.memory": 2,
     "dibs.brokers.postgres": 2,
     "dibs.brokers.sqlite": 2,
     "dibs.brokers.rabbitmq": 2,
     "dibs.brokers": 3,
-    "dibs.metrics": 3,
-    "dibs.job": 3,
-    "dibs.control": 3,
-    "dibs.client": 3,
-    "dibs.task": 3,
-    "dibs.execution": 4,
-    "dibs.embedded": 4,
-    "dibs.app": 5,
-    "dibs.otel": 6,
-    "dibs.sentry": 6,
-    "dibs.worker": 6,
-    "dibs.testing": 6,
-    "dibs.pytest_plugin": 7,
-    "dibs.dashboard": 7,
-    "dibs.tools": 7,
-    "dibs.cli": 8,
-    "dibs.__main__": 8,
-    "dibs": 8,
-    "dibs.django": 9,
+    "dibs.client": 4,
+    "dibs.job": 5,
+    "dibs.flows": 5,
+    "dibs.task": 5,
+    "dibs.operations": 6,
+    "dibs.control": 6,
+    "dibs.metrics": 6,
+    "dibs.execution": 7,
+    "dibs.embedded": 7,
+    "dibs.app": 8,
+    "dibs.otel": 9,
+    "dibs.sentry": 9,
+    "dibs.worker": 9,
+    "dibs.testing": 9,
+    "dibs.pytest_plugin": 10,
+    "dibs.dashboard": 10,
+    "dibs.tools": 10,
+    "dibs.cli": 11,
+    "dibs.__main__": 11,
+    "dibs": 11,
+    "dibs.django": 12,
 }
+#: These count as one package with `model/`. They are built from its values, and its checks use them.
+VALUES = {"dibs.errors", "dibs.outcome", "dibs.text"}
+#: Packages whose folders sort files by subject or by system, not by layer. Their modules still form no cycle.
+INTERLEAVED = {"dibs.system", "dibs.brokers.sql"}
 #: The layers of the RabbitMQ broker, lowest first.
-RABBITMQ_LAYERS = ("amqp", "ledger", "queues", "gate", "schedules", "admin", "broker")
+RABBITMQ_LAYERS = ("url_options", "amqp", "ledger", "queues", "gate", "schedules", "admin", "broker")
 #: Who may import what comes from outside. What is not named here nobody imports.
 DRIVERS = {
     "opentelemetry": ("dibs.otel",),
     "sentry_sdk": ("dibs.sentry",),
+    **dict.fromkeys(("pydantic", "pydantic_core", "typing_extensions"), ("dibs.model.value_schema",)),
     "pytest": ("dibs.pytest_plugin",),
-    "sqlalchemy": ("dibs.brokers.sqlite.savepoints",),
+    "sqlalchemy": ("dibs.brokers.sqlite.savepoints", "dibs.testing.sqlalchemy_blocks"),
     **dict.fromkeys(("django", "django_tasks", "asgiref"), ("dibs.django",)),
     "psycopg": ("dibs.brokers.postgres",),
     "psutil": ("dibs.system",),
@@ -97,7 +101,7 @@ class Import(NamedTuple):
     importer: str
     imported: str
     line: int
-    #: For the type checker only: never run, so it makes no cycle.
+    #: For the type checker only.
     is_for_types: bool
 
     def __str__(self) -> str:
@@ -180,7 +184,8 @@ def test_brokers_do_not_know_each_other() -> None:
         if floor_of(found.importer) == floor_of(found.imported) == 2
         and place_of(found.importer) != place_of(found.imported)
         # The memory engine is SQLite too, and runs the same statements.
-        and (place_of(found.importer), found.imported) != ("dibs.brokers.memory", "dibs.brokers.sqlite.job_table")
+        and (place_of(found.importer), found.imported)
+        != ("dibs.brokers.memory", "dibs.brokers.sqlite.tables.job_table")
     ]
 
     assert not wrong, "\n".join(map(str, wrong))
@@ -230,17 +235,43 @@ def test_one_module_uses_the_private_parts_of_pika() -> None:
     assert [path.name for path in files if private.search(path.read_text())] == ["connection.py"]
 
 
-def test_there_is_no_cycle() -> None:
-    graph: dict[str, set[str]] = {}
-    for found in inner_imports():
-        # A package's __init__ runs before its modules and imports them: that is no cycle of theirs.
-        if not found.is_for_types and not belongs_to(found.importer, found.imported):
-            graph.setdefault(found.importer, set()).add(found.imported)
-
+def find_cycle(edges: Iterable[tuple[str, str]]) -> list[str]:
+    """Return a cycle in which each name imports the next, or an empty list."""
+    sorter = TopologicalSorter[str]()
+    for importer, imported in edges:
+        sorter.add(imported, importer)
     try:
-        tuple(TopologicalSorter(graph).static_order())
+        sorter.prepare()
     except CycleError as error:
-        pytest.fail(" -> ".join(error.args[1]))
+        return error.args[1]
+    return []
+
+
+def neighbours(found: Import) -> tuple[str, str] | None:
+    """Return the two files or packages of one folder that an import connects, if it connects any."""
+    importer, imported = found.importer.split("."), found.imported.split(".")
+    for depth in range(1, min(len(importer), len(imported)) + 1):
+        if importer[:depth] != imported[:depth]:
+            return ".".join(importer[:depth]), ".".join(imported[:depth])
+    return None
+
+
+def test_no_modules_form_a_cycle() -> None:
+    # A package's __init__ runs before its modules and imports them: that is no cycle of theirs.
+    imports = [found for found in inner_imports() if not belongs_to(found.importer, found.imported)]
+
+    assert find_cycle((found.importer, found.imported) for found in imports) == []
+
+
+def test_no_packages_form_a_cycle() -> None:
+    pairs = filter(None, map(neighbours, inner_imports()))
+    edges = [
+        tuple("dibs.model" if name in VALUES else name for name in pair)
+        for pair in pairs
+        if pair[0].rpartition(".")[0] not in INTERLEAVED
+    ]
+
+    assert find_cycle((importer, imported) for importer, imported in edges if importer != imported) == []
 
 
 def test_a_driver_is_imported_by_its_broker_alone() -> None:

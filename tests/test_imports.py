@@ -9,7 +9,7 @@ import pytest
 
 #: Takes megabytes, and nothing of a worker that runs plain functions and serves no metrics needs it.
 LARGE = {"asyncio", "http.server", "email", "html", "ssl", "multiprocessing"}
-DRIVERS = {"sqlite3", "pika", "dibs.brokers.sqlite", "dibs.brokers.rabbitmq"}
+DRIVERS = {"sqlite3", "pika", "dibs.brokers.sqlite", "dibs.brokers.rabbitmq.amqp"}
 
 
 def _modules_after(code: str) -> set[str]:

@@ -143,3 +143,7 @@ def test_importing_dibs_imports_no_driver_and_nothing_slow() -> None:
     ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
 
     assert set(ran.stdout.split()) & LAZY == set()
+
+
+def test_a_pickle_of_0_3_0_finds_the_class_of_a_dead_job():
+    assert pickle.loads(b"cdibs.model.deaths\nDeadJob\n.") is dibs.DeadJob

@@ -18,6 +18,7 @@ from pathlib import Path
 from unittest import mock
 
 import dibs
+from dibs.cli.commands import GROUPS
 from dibs.cli.main import _parser
 from dibs.metrics.exposition import Family
 from dibs.metrics.families import of_queues, of_workers
@@ -173,13 +174,18 @@ def _cli():
     yield "`dibs COMMAND --help` prints the same text."
     yield _contents(commands)
     for name, parser in commands.items():
-        actions = [action for action in parser._actions if action.dest != "help" and action.help != argparse.SUPPRESS]
+        actions = [action for action in parser._actions if _is_listed(action)]
         positional = [_argument(action) for action in actions if not action.option_strings]
         yield f"## {name}"
         yield _code(" ".join([name, *positional, "[options]"]))
         yield _prose(parser.description)
-        yield "\n".join(["| Argument | Meaning |", "|---|---|", *_arguments(actions)])
+        rows = _arguments(actions, GROUPS if name == "dibs" else {})
+        yield "\n".join(["| Argument | Meaning |", "|---|---|", *rows])
         yield _prose(parser.epilog)
+
+
+def _is_listed(action):
+    return action.nargs == argparse.PARSER or (action.dest != "help" and action.help != argparse.SUPPRESS)
 
 
 def _commands(name, parser):
@@ -190,9 +196,12 @@ def _commands(name, parser):
                 yield from _commands(f"{name} {verb}", inner)
 
 
-def _arguments(actions):
+def _arguments(actions, groups):
+    titles = {next(iter(group)): title for title, group in groups.items()}
     for action in actions:
         for each in getattr(action, "_choices_actions", [action]):
+            if each.dest in titles:
+                yield f"| **{titles[each.dest]}** | |"
             yield _row(f"`{_argument(each)}`", (each.help or "") % vars(each))
 
 
@@ -206,7 +215,8 @@ def _metrics():
     ready = Family("dibs_worker_ready", "gauge", "1 while the worker is connected and takes jobs.", [])
     groups = {
         "## Jobs\n\nServed by workers, with the labels `queue` and `task`. The counter also has `outcome`: `done`, "
-        "`retry`, `dead`, `cancelled` or `fan-out`, which is followed by `done` if the children succeed. "
+        "`retry`, `dead`, `cancelled` or `fan-out`. A job that has fanned out ends without another run. "
+        "A snooze has a duration but no outcome. A run that is handed over is not measured, nor is its job's wait. "
         "Plain messages have the task `(plain)`, and unregistered tasks `(unknown)`. "
         "Buckets are powers of two from 1 ms to 70 minutes. Waiting times depend on two hosts' clocks.": (
             OutcomeCounters([]).families()

@@ -7,7 +7,7 @@ import typing
 
 from dibs.app import Dibs
 from dibs.brokers.contract import QueueInfo
-from dibs.client.schedules import Schedules
+from dibs.checkpoint import Checkpoint
 from dibs.control import Control
 from dibs.current import CurrentJob, current_job
 from dibs.errors import (
@@ -52,6 +52,7 @@ from dibs.model.deaths import DeadJob
 from dibs.model.message import Message
 from dibs.model.options import TaskOptions
 from dibs.model.pauses import PausedTask
+from dibs.operations.schedules import Schedules
 from dibs.outcome import (
     Bury,
     Cancelled,
@@ -60,12 +61,14 @@ from dibs.outcome import (
     Done,
     FannedOut,
     JobCancelled,
+    JobInterrupted,
     JobTimeout,
     Outcome,
     Released,
     Retry,
     RetryIn,
     Run,
+    Snooze,
 )
 from dibs.schedules.info import ScheduleInfo, TickInfo
 from dibs.schedules.rules import Cron, Every
@@ -120,6 +123,7 @@ __all__ = [
     "BrokerUnavailable",
     "Bury",
     "Cancelled",
+    "Checkpoint",
     "Control",
     "Cron",
     "CurrentJob",
@@ -143,6 +147,7 @@ __all__ = [
     "JobExists",
     "JobFailed",
     "JobInfo",
+    "JobInterrupted",
     "JobStack",
     "JobTimeout",
     "LedgerUnavailable",
@@ -169,6 +174,7 @@ __all__ = [
     "RunInfo",
     "ScheduleInfo",
     "Schedules",
+    "Snooze",
     "StackFrame",
     "StoreGone",
     "StoreUnusable",

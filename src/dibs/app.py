@@ -8,6 +8,7 @@ import math
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, cast, overload
+from uuid import UUID
 
 import msgspec
 from msgspec.structs import force_setattr
@@ -19,8 +20,6 @@ from dibs.client.gating import Gating, require_ledger
 from dibs.client.guard import guarded
 from dibs.client.queues import Queues, QueueType
 from dibs.client.registry import Registry
-from dibs.client.schedules import Schedules
-from dibs.client.search import JobFilters, find_jobs
 from dibs.control import Control
 from dibs.current import IMPORT_WARNING, RUNNING, CurrentJob, message_of
 from dibs.errors import BadOption, BadTask, UnknownTask
@@ -32,15 +31,19 @@ from dibs.header import Header
 from dibs.job import Job, Prepared, check_calls
 from dibs.ledger.job_info import Page
 from dibs.limit import Limit, Unique
-from dibs.model import codec, limits
+from dibs.model import codec, sizes
 from dibs.model.amounts import FINITE, check_seconds
 from dibs.model.backoff import Backoff
 from dibs.model.deaths import DeadJob, DeathHandler
 from dibs.model.keys import read_keys
+from dibs.model.lazy_types import lazy_type
 from dibs.model.merging import HeaderWarnings, Merges, mark_follow_up, start_debounce
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
 from dibs.model.names import check_id, check_queue_name, warn_if_too_long
 from dibs.model.options import Options, Policy, TaskOptions, split_options
+from dibs.operations.schedules import Schedules
+from dibs.operations.search import JobFilters, find_jobs
+from dibs.outcome import FannedOut, Outcome
 from dibs.process.threads import in_thread
 from dibs.schedules.records import Definition
 from dibs.schedules.rules import Cron, Every
@@ -50,10 +53,13 @@ from dibs.text.commands import command
 
 if TYPE_CHECKING:
     from dibs.client.deferred import FrameworkTransactions
-    from dibs.client.flows import Batch
     from dibs.embedded.worker import EmbeddedWorker
     from dibs.execution.runner import Runner
-    from dibs.outcome import FannedOut, Outcome
+    from dibs.flows.graph import Batch
+    from dibs.functions.keys import KeyRule
+else:
+    FrameworkTransactions = lazy_type("dibs.client.deferred", "FrameworkTransactions")
+    EmbeddedWorker = lazy_type("dibs.embedded.worker", "EmbeddedWorker")
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -78,7 +84,7 @@ class Dibs:
         namespace: a prefix for every name in the broker, so that several apps can share it.
         handover_timeout: the longest time, in seconds, that an enqueue waits for the broker.
         declare: False creates no queues, for RabbitMQ users without the permission.
-        unknown_task_limit: seconds for which a job of an unknown task is requeued, as in a rolling deployment.
+        unknown_task_limit: seconds for which the jobs of an unknown task are requeued, as in a rolling deployment.
         defaults: the options of every task that does not set them itself. They do not apply to consumers.
         find_task: a worker calls it with the name of a task that is not registered. It returns a task of this app,
             or None. The sender of a message chooses the name, so import only modules that you expect.
@@ -129,6 +135,7 @@ class Dibs:
             self._hooks = Hooks()
         self._gating = Gating()
         self._header_warnings = HeaderWarnings()
+        self._covering_warnings: dict[str | None, list[str]] = {}
         self._schedules: dict[str, Callable[[], Definition]] = {}
         self._origins = Origins()
         self._origins.record()
@@ -214,6 +221,7 @@ class Dibs:
                 enqueue=self._enqueue,
                 enqueue_many=self.enqueue_many,
             )
+            task._has_priority = "priority" in options  # noqa: SLF001
             if schedule is not None and task.name not in self._tasks:
                 self.schedules._declare_task(task, schedule)  # noqa: SLF001
             return self._register(task, is_named=name is not None)
@@ -371,7 +379,7 @@ class Dibs:
         delay: float | dt.timedelta | None = None,
         at: dt.datetime | None = None,
         expires: float | dt.timedelta | dt.datetime | None = None,
-        id: str | None = None,  # noqa: A002
+        id: str | UUID | None = None,  # noqa: A002
     ) -> str:
         """Publish a plain message and return its id. When this returns, the message is stored durably.
 
@@ -387,7 +395,8 @@ class Dibs:
             MessageTooLarge: the body or the headers are over a limit.
             BrokerError: the message was not stored. After `HandoverUncertain` it may be stored.
         """
-        options = Options(queue=queue, priority=priority, delay=delay, at=at, expires=expires, id=id)
+        text_id = cast("str | None", id)  # `Options` converts a UUID
+        options = Options(queue=queue, priority=priority, delay=delay, at=at, expires=expires, id=text_id)
         return self._send_all((body,), options, headers)[0]
 
     def enqueue_many(self, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
@@ -454,7 +463,7 @@ class Dibs:
 
     # Asking
 
-    def job(self, id: str) -> Job[Any]:  # noqa: A002
+    def job(self, id: str | UUID) -> Job[Any]:  # noqa: A002
         """Return the job with this id, whichever program enqueued it. This call does not contact the broker.
 
         The job's result is decoded to the task's annotation if this app has the task. Otherwise it is plain JSON.
@@ -596,7 +605,8 @@ class Dibs:
         outcomes: list[Outcome] = []
         drained = frozenset[str]()
         while self.declared() and not (queues := self._queues.in_use(self.broker)) <= drained:
-            outcomes += drain(self.broker, sorted(queues), self._runner(), self._hooks, self._gating)
+            catalog = self.schedules._pack_catalog()  # noqa: SLF001
+            outcomes += drain(self.broker, sorted(queues), self._runner(), self._hooks, self._gating, catalog=catalog)
             if not self._queues.families:  # otherwise a job may have used a new member
                 break
             drained = queues
@@ -695,9 +705,14 @@ class Dibs:
     def _enqueue(self, messages: Sequence[Message]) -> list[Job[Any]]:
         return Job.of(self._send(self._with_headers(messages)), self, is_ours=True)
 
-    def _with_headers(self, messages: Sequence[Message]) -> Sequence[Message]:
+    def _with_headers(
+        self, messages: Sequence[Message], inherited: Mapping[str, Any] | None = None
+    ) -> Sequence[Message]:
         if self._hooks.on_enqueue:
-            messages = [self._hooks.add_headers(each, self._tasks.get(each.task or "")) for each in messages]
+            tasks = self._tasks
+            messages = [self._hooks.add_headers(each, tasks.get(each.task or ""), inherited) for each in messages]
+        elif inherited:
+            messages = [msgspec.structs.replace(each, headers={**inherited, **each.headers}) for each in messages]
         return [without_draft(message) if message.headers else message for message in messages]
 
     @guarded
@@ -713,16 +728,20 @@ class Dibs:
         self._check(messages)
         return self._pass_on(messages, send)
 
-    def _fan_out(self, message: Message, result: Any) -> FannedOut:
+    def _fan_out(self, message: Message, result: Any, rule: KeyRule | None) -> FannedOut:
         """Return the outcome of a job whose result has placeholders. Its children pass the hooks as in an enqueue."""
-        from dibs.client.flows import fan_out  # noqa: PLC0415 -- only flows need it
+        from dibs.flows.fan_out import fan_out, warn_if_undecided  # noqa: PLC0415 -- only flows need it
 
         def capture(messages: Sequence[Message]) -> Sequence[Message]:
             children: list[Message] = []
             self._check_and_pass_on(children.extend, messages)
             return children
 
-        return fan_out(message, result, self.namespace, self._with_headers, capture)
+        outcome = fan_out(
+            message, result, rule, namespace=self.namespace, add_headers=self._with_headers, send=capture
+        )
+        warn_if_undecided(message, rule, self._covering_warnings)
+        return outcome
 
     def _check(self, messages: Sequence[Message]) -> None:
         if (notify := IMPORT_WARNING.get()) is not None:
@@ -733,10 +752,10 @@ class Dibs:
         self._queues.check(messages)
         for message in messages:
             if message.headers or message.properties:
-                limits.check_headers(message)
+                sizes.check_headers(message)
                 if (keys := read_keys(message.headers)) and keys.unique:
                     require_ledger(self._connection.broker, message.task)
-                if message.task is None and (change := limits.find_amqp_change(message.headers)):
+                if message.task is None and (change := sizes.find_amqp_change(message.headers)):
                     notices.warn(f"{change} Put the value into the body.")
         if self._interactive and self._connection.scheme.is_shared:
             for name in self._interactive.intersection(message.task for message in messages):
@@ -835,6 +854,6 @@ class Dibs:
 
 
 def _batch_of(calls: Sequence[Prepared[Any]]) -> Batch:
-    from dibs.client.flows import Batch  # noqa: PLC0415 -- only flows need it
+    from dibs.flows.graph import Batch  # noqa: PLC0415 -- only flows need it
 
     return Batch(calls)

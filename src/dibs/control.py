@@ -7,20 +7,23 @@ import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Protocol, TypedDict, TypeVar, Unpack
+from uuid import UUID
 
 import msgspec
 
 from dibs.brokers.contract import Broker, Queue, QueueInfo, known_queues
 from dibs.client.connection import LazyBroker
 from dibs.client.guard import guarded_methods
-from dibs.client.search import DeadFilters, Moment, check_limit, check_text, select_dead
 from dibs.errors import BadOption, UnknownQueue
 from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.lazy_types import lazy_type
 from dibs.model.names import check_queue_name, is_family
 from dibs.model.pauses import PausedTask
 from dibs.model.selection import EVERY, Selection
+from dibs.operations.search import DeadFilters, JobFilters, Moment, check_limit, check_text, select_dead
 from dibs.outcome import DeadLetter
 from dibs.process.threads import in_thread
+from dibs.text import migration_hints
 
 if TYPE_CHECKING:
     from dibs.job import Job
@@ -29,6 +32,12 @@ if TYPE_CHECKING:
     from dibs.ledger.forecast import Forecast
     from dibs.ledger.stack import JobStack
     from dibs.ledger.task_sums import TaskReport
+else:
+    AuditRecord = lazy_type("dibs.ledger.audit", "AuditRecord")
+    ErrorReport = lazy_type("dibs.ledger.error_report", "ErrorReport")
+    Forecast = lazy_type("dibs.ledger.forecast", "Forecast")
+    JobStack = lazy_type("dibs.ledger.stack", "JobStack")
+    TaskReport = lazy_type("dibs.ledger.task_sums", "TaskReport")
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -51,10 +60,11 @@ class _App(Protocol):
     @property
     def tasks(self) -> Mapping[str, object]: ...
     def declared(self) -> list[Queue]: ...
-    def job(self, id: str) -> Job[object]: ...  # noqa: A002
+    def job(self, id: str | UUID) -> Job[object]: ...  # noqa: A002
     async def _in_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
 
 
+@migration_hints.explain_attributes(migration_hints.CONTROL_ATTRIBUTES)
 @guarded_methods
 class Control:
     """Inspects and changes queues, workers and dead letters. Use it as `app.control`.
@@ -74,7 +84,7 @@ class Control:
                 workers. The ledger supplies the members of families, and all names if the app has none.
             workers: the result of `workers()`, if you have it. This saves asking the workers again.
         """
-        from dibs.client.status import RollCall, gather_status  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.status import RollCall, gather_status  # noqa: PLC0415 -- keeps `import dibs` light
 
         if self._is_empty():
             return []
@@ -89,13 +99,13 @@ class Control:
 
     def forecast(self, *names: str) -> dict[str, Forecast]:
         """Return when each queue will be empty at its current rates, by name. See `queues` for `names`."""
-        from dibs.client.forecast import forecast_queues  # noqa: PLC0415 -- keeps `import dibs` light
-        from dibs.client.status import gather_app_status  # noqa: PLC0415
+        from dibs.operations.forecast import forecast_queues  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.status import gather_app_status  # noqa: PLC0415
 
         status = gather_app_status(self._app, [check_text("queue", name) for name in names])
         return forecast_queues(self._app.broker, status)
 
-    def stack(self, id: str) -> JobStack:  # noqa: A002 -- the word of the API
+    def stack(self, id: str | UUID) -> JobStack:  # noqa: A002 -- the word of the API
         """Return the Python stack of a running job. If it has no `frames`, its `note` says why.
 
         This waits up to ten seconds for the job's worker. The job keeps running.
@@ -103,7 +113,7 @@ class Control:
         Raises:
             UnknownJob: there is no such job.
         """
-        from dibs.client.stack import read_stack  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.stack import read_stack  # noqa: PLC0415 -- keeps `import dibs` light
 
         return read_stack(self._app.broker, self._app.job(id).info())
 
@@ -127,7 +137,7 @@ class Control:
         Raises:
             BadOption: an argument is invalid.
         """
-        from dibs.client.errors import find_errors  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.errors import find_errors  # noqa: PLC0415 -- keeps `import dibs` light
 
         ledger = None if self._is_empty() else self._app.broker.ledger
         return find_errors(ledger, since, until, task=task, error=error, limit=limit)
@@ -139,13 +149,13 @@ class Control:
             since, until: an aware datetime, or an age as seconds or a timedelta. The default is the last hour. The
                 range is rounded outwards, and reaches back 30 days at most.
         """
-        from dibs.client.task_report import report_tasks  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.task_report import report_tasks  # noqa: PLC0415 -- keeps `import dibs` light
 
         return report_tasks(None if self._is_empty() else self._app.broker.ledger, since, until)
 
     def dead(
         self,
-        *ids: str | Iterable[str],
+        *ids: str | UUID | Iterable[str | UUID],
         limit: int | None = 50,
         after: str | None = None,
         **filters: Unpack[DeadFilters],
@@ -181,7 +191,7 @@ class Control:
 
     def replay(
         self,
-        *ids: str | Iterable[str],
+        *ids: str | UUID | Iterable[str | UUID],
         all: bool = False,  # noqa: A002
         per_second: float | None = None,
         **filters: Unpack[DeadFilters],
@@ -197,7 +207,7 @@ class Control:
             BadOption: no id or filter is given, or one is None, empty or invalid. Nothing was changed.
             UnknownQueue: `queue` does not exist.
         """
-        from dibs.client.holding import spread  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.rescheduling import spread  # noqa: PLC0415 -- keeps `import dibs` light
 
         selection, starts = _select_strictly(ids, filters, is_all=all), spread(per_second)
         note = "" if per_second is None else f"{float(per_second):g} per second"
@@ -205,22 +215,44 @@ class Control:
             "replay", selection, filters, lambda name: self._app.broker.replay(name, selection, starts=starts), note
         )
 
-    def retry(self, *, all: bool = False, **filters: Unpack[RetryFilters]) -> int:  # noqa: A002
-        """Start the jobs that wait for a retry now, and return their number. Each keeps its attempt number.
+    def retry(
+        self,
+        *ids: str | UUID | Iterable[str | UUID],
+        all: bool = False,  # noqa: A002
+        **filters: Unpack[RetryFilters],
+    ) -> int:
+        """End the delay of jobs now, and return their number. Attempts, pauses and limits stay as they are.
 
         Args:
-            all: True selects every such job.
-            filters: `queue`, `task`, `tags` and `error` as in `app.jobs`.
+            ids: job ids, or lists of them. These jobs may wait for a retry, a delay or a debounce.
+            all: True selects every job that waits for a retry.
+            filters: `queue`, `task`, `tags` and `error` as in `app.jobs`. They select only retries.
 
         Raises:
-            BadOption: no filter is given, or one is None, empty or invalid. Nothing was changed.
-            UsageError: the broker is RabbitMQ, which cannot take a job out of its delay.
+            BadOption: no id or filter is given, or both, or one is None, empty or invalid. Nothing was changed.
+            UsageError: a job is in RabbitMQ's delay queues, where it stays. The other jobs were changed.
         """
-        from dibs.client.holding import retry  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.retrying import retry  # noqa: PLC0415 -- keeps `import dibs` light
 
-        return retry(self._app.broker, filters, is_all=all)
+        retries = retry(self._app.broker, ids, filters, is_all=all)
+        retries.raise_if_refused(self._app.broker)
+        return len(retries.changed)
 
-    def drop(self, *ids: str | Iterable[str], all: bool = False, **filters: Unpack[DeadFilters]) -> int:  # noqa: A002
+    def cancel(self, *ids: str | UUID | Iterable[str | UUID], **filters: Unpack[JobFilters]) -> int:
+        """Cancel unfinished jobs as `Job.cancel` does, and return their number. On RabbitMQ, every given id counts.
+
+        Args:
+            ids: job ids, or lists of them.
+            filters: as in `app.jobs`. Without `status`, running jobs are cancelled too.
+
+        Raises:
+            BadOption: no id or filter is given, or both, or one is None, empty or invalid. Nothing was changed.
+        """
+        from dibs.operations.cancelling import cancel  # noqa: PLC0415 -- keeps `import dibs` light
+
+        return cancel(self._app.broker, ids, filters)
+
+    def drop(self, *ids: str | UUID | Iterable[str | UUID], all: bool = False, **filters: Unpack[DeadFilters]) -> int:  # noqa: A002
         """Delete dead letters permanently, and return their number. They are selected as in `replay`."""
         selection = _select_strictly(ids, filters, is_all=all)
         return self._change_dead("drop", selection, filters, lambda name: self._app.broker.drop(name, selection))
@@ -242,15 +274,29 @@ class Control:
             task: the task's full name. A name that the app does not have is logged as a warning.
             duration: seconds or a timedelta after which the pause ends. Default: it lasts until `resume_task`.
         """
-        from dibs.client.holding import pause_task  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.rescheduling import pause_task  # noqa: PLC0415 -- keeps `import dibs` light
 
         pause_task(self._app.broker, task, duration, known=self._app.tasks, has_app=self._has_app())
 
     def resume_task(self, task: str) -> None:
         """End the pause of this task, if it is paused. On RabbitMQ, its jobs can take 30 seconds to start."""
-        from dibs.client.holding import resume_task  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.rescheduling import resume_task  # noqa: PLC0415 -- keeps `import dibs` light
 
         resume_task(self._app.broker, task, has_app=self._has_app())
+
+    def resume_limit(self, name: str, *, key: str | None = None) -> int:
+        """End the pauses that `Retry(pause_limit=True)` has put on a limit's keys, and return their number.
+
+        Args:
+            name: the limit's name.
+            key: only this key, as `dibs limits` shows it: `'account="acme"'`, or just `"acme"`.
+
+        Raises:
+            BadOption: the name or the key is empty or invalid.
+        """
+        from dibs.operations.limits import resume_limit  # noqa: PLC0415 -- keeps `import dibs` light
+
+        return resume_limit(self._app.broker, name, key)
 
     def paused_tasks(self) -> list[PausedTask]:
         """Return the paused tasks, sorted by name."""
@@ -263,12 +309,14 @@ class Control:
             UnknownQueue: the queue does not exist.
             UsageError: the state is invalid, or it is "delayed" on RabbitMQ.
         """
-        from dibs.client.audit import counted  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations import audit, reach  # noqa: PLC0415 -- keeps `import dibs` light
 
         if check_text("state", state) not in {"ready", "delayed"}:
             raise BadOption(f'state={state!r}: must be "ready" or "delayed". To delete dead letters, use drop().')
         broker, queue = self._app.broker, check_text("queue", queue)
-        return counted(broker, "purge", [queue], lambda: broker.purge(queue, state=state), details=state)
+        with audit.as_one_action():
+            audit.count_others("purge", lambda: reach.of_purge(broker, queue, [state]))
+            return audit.counted(broker, "purge", [queue], lambda: broker.purge(queue, state=state), details=state)
 
     def audit(
         self, *, since: Moment | None = None, until: Moment | None = None, limit: int = 50
@@ -279,7 +327,7 @@ class Control:
             since, until: an aware datetime, or an age as seconds or a timedelta.
             limit: the most records to return.
         """
-        from dibs.client.audit import read_audit  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.audit import read_audit  # noqa: PLC0415 -- keeps `import dibs` light
 
         return read_audit(None if self._is_empty() else self._app.broker.ledger, since, until, limit)
 
@@ -295,7 +343,7 @@ class Control:
         """Call `forecast` without blocking the event loop."""
         return await in_thread(self.forecast, *names)
 
-    async def astack(self, id: str) -> JobStack:  # noqa: A002
+    async def astack(self, id: str | UUID) -> JobStack:  # noqa: A002
         """Call `stack` without blocking the event loop."""
         return await in_thread(self.stack, id)
 
@@ -317,7 +365,7 @@ class Control:
 
     async def adead(
         self,
-        *ids: str | Iterable[str],
+        *ids: str | UUID | Iterable[str | UUID],
         limit: int | None = 50,
         after: str | None = None,
         **filters: Unpack[DeadFilters],
@@ -327,7 +375,7 @@ class Control:
 
     async def areplay(
         self,
-        *ids: str | Iterable[str],
+        *ids: str | UUID | Iterable[str | UUID],
         all: bool = False,  # noqa: A002
         per_second: float | None = None,
         **filters: Unpack[DeadFilters],
@@ -335,7 +383,12 @@ class Control:
         """Call `replay` without blocking the event loop."""
         return await self._in_thread(self.replay, *ids, all=all, per_second=per_second, **filters)
 
-    async def adrop(self, *ids: str | Iterable[str], all: bool = False, **filters: Unpack[DeadFilters]) -> int:  # noqa: A002
+    async def adrop(
+        self,
+        *ids: str | UUID | Iterable[str | UUID],
+        all: bool = False,  # noqa: A002
+        **filters: Unpack[DeadFilters],
+    ) -> int:
         """Call `drop` without blocking the event loop."""
         return await self._in_thread(self.drop, *ids, all=all, **filters)
 
@@ -355,13 +408,26 @@ class Control:
         """Call `resume_task` without blocking the event loop."""
         await self._in_thread(self.resume_task, task)
 
+    async def aresume_limit(self, name: str, *, key: str | None = None) -> int:
+        """Call `resume_limit` without blocking the event loop."""
+        return await self._in_thread(self.resume_limit, name, key=key)
+
     async def apaused_tasks(self) -> list[PausedTask]:
         """Call `paused_tasks` without blocking the event loop."""
         return await in_thread(self.paused_tasks)
 
-    async def aretry(self, *, all: bool = False, **filters: Unpack[RetryFilters]) -> int:  # noqa: A002
+    async def aretry(
+        self,
+        *ids: str | UUID | Iterable[str | UUID],
+        all: bool = False,  # noqa: A002
+        **filters: Unpack[RetryFilters],
+    ) -> int:
         """Call `retry` without blocking the event loop."""
-        return await self._in_thread(self.retry, all=all, **filters)
+        return await self._in_thread(self.retry, *ids, all=all, **filters)
+
+    async def acancel(self, *ids: str | UUID | Iterable[str | UUID], **filters: Unpack[JobFilters]) -> int:
+        """Call `cancel` without blocking the event loop."""
+        return await self._in_thread(self.cancel, *ids, **filters)
 
     async def apurge(self, queue: str, state: Literal["ready", "delayed"] = "ready") -> int:
         """Call `purge` without blocking the event loop."""
@@ -374,15 +440,20 @@ class Control:
         return await in_thread(self.audit, since=since, until=until, limit=limit)
 
     def _record(self, action: str, target: str) -> None:
-        from dibs.client.audit import record  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.audit import record  # noqa: PLC0415 -- keeps `import dibs` light
 
         record(self._app.broker, action, [target])
 
     def _change_dead(
-        self, action: str, selection: Selection, filters: DeadFilters, change: Callable[[str], int], note: str = ""
+        self,
+        action: Literal["replay", "drop"],
+        selection: Selection,
+        filters: DeadFilters,
+        change: Callable[[str], int],
+        note: str = "",
     ) -> int:
         """Call `change` for each selected queue, and return the sum. The audit gets one record, with the `note`."""
-        from dibs.client import audit  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations import audit, reach  # noqa: PLC0415 -- keeps `import dibs` light
 
         broker = self._app.broker
         details = ", ".join(filter(None, [audit.describe_filters(filters, selection.ids), note]))
@@ -390,7 +461,14 @@ class Control:
         def change_one(name: str) -> int:
             return audit.counted(broker, action, [name], lambda: change(name), details=details)
 
+        def ids_in(name: str) -> list[str]:
+            return [letter.id for letter in broker.each_dead(name, selection)]
+
+        def find_ids() -> set[str]:
+            return set[str]().union(*self._in_each(filters.get("queue"), ids_in))
+
         with audit.as_one_action():
+            audit.count_others(action, lambda: reach.of_search(broker, action, find_ids))
             return sum(self._in_each(filters.get("queue"), change_one))
 
     def _has_app(self) -> bool:
@@ -414,7 +492,7 @@ class Control:
         return results
 
 
-def _select_strictly(ids: Collection[str | Iterable[str]], filters: DeadFilters, *, is_all: object) -> Selection:
+def _select_strictly(ids: Collection[object], filters: DeadFilters, *, is_all: object) -> Selection:
     """Return the selection for a change. An unset variable in the caller's code must never widen it."""
     selection = select_dead(ids, filters)
     for name, value in filters.items():

@@ -11,33 +11,39 @@ import msgspec
 
 from dibs.errors import BadOption, UsageError
 from dibs.model.amounts import check_number
+from dibs.model.checkpoints import count_snoozes
 from dibs.model.headers import TICK, user_headers
+from dibs.model.lazy_types import lazy_type
 from dibs.model.message import Message, enqueue_time, to_datetime
-from dibs.model.options import Policy
+from dibs.model.options import Policy, find_snooze
 from dibs.outcome import Retry
 
 if TYPE_CHECKING:
-    from concurrent.futures import Future  # which imports logging: `import dibs` is to cost little
+    from concurrent.futures import Future  # it imports logging, and `import dibs` must be fast
 
     from dibs.model.arguments import Parameters
+else:
+    Parameters = lazy_type("dibs.model.arguments", "Parameters")
 
-#: Largest number that progress can name: the largest up to which JSON's readers count exactly.
-_LARGEST = 2.0**53
-#: Longest note of a progress, in characters.
+#: The largest amount of progress. JSON parsers lose precision above it.
+_LARGEST_AMOUNT = 2.0**53
+#: The maximum length of a progress note.
 _NOTE_CHARACTERS = 300
 #: In ms since 1970.
 _YEAR_10000 = 253_402_300_800_000
 
 
 class Watch(Protocol):
-    """What surrounds a run: who may interrupt it, knows whose its job is, and hears what it says of itself."""
+    """The worker's side of one run: it interrupts the run, tracks the job's claim, and records progress and logs."""
 
-    #: What is logged in the run is to be kept.
+    #: Whether the run's log lines are stored with the job.
     keeps_log: bool
+    #: Whether a save has raised `JobInterrupted`. The job is then requeued, however the run ends.
+    is_handed_over: bool
 
     @property
     def is_cancelled(self) -> bool:
-        """Whether the run was interrupted because its job is to be cancelled."""
+        """Whether the run was interrupted to cancel its job."""
         ...
 
     @property
@@ -46,7 +52,7 @@ class Watch(Protocol):
         ...
 
     def call(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        """Call a plain function. Only inside may it be interrupted, by `JobTimeout` or `JobCancelled`."""
+        """Call a plain function. `JobTimeout` and `JobCancelled` can interrupt the run only during this call."""
         ...
 
     def hold_back(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
@@ -54,30 +60,37 @@ class Watch(Protocol):
         ...
 
     def why_cancelled(self, error: BaseException) -> BaseException | None:
-        """Return what is to be judged where a coroutine ended with a `CancelledError`.
+        """Return the error that decides the outcome of a coroutine that ended with `CancelledError`.
 
-        None: it was not cancelled from here. Then it passes through, if somebody else did that from outside.
+        None means that this watch did not cancel it. If other code cancelled its asyncio task, the error propagates.
         """
         ...
 
     def is_lost(self) -> bool:
-        """Whether the broker has taken the job back, so that another worker may run it by now."""
+        """Whether the broker has taken the job back, so that another worker may be running it."""
+        ...
+
+    def save(self, header: Callable[[], str] | None) -> bool:
+        """Record a save of a checkpoint, and return whether the job should continue in another run.
+
+        `header` returns the job's newest checkpoints at any later time. It is None if no value has changed.
+        """
         ...
 
     def progress(self, done: float, total: float | None, note: str) -> None:
-        """Hear how far the job is."""
+        """Record the job's progress."""
         ...
 
     def wait_for(self, id: str, ending: Future[Any]) -> None:  # noqa: A002 -- the word of the API
-        """Hear that the run waits for another job, for as long as it takes.
+        """Note that the run waits for another job without a timeout.
 
         Raises:
-            ResultPending: nobody would ever run that one.
+            ResultPending: no worker would ever run that job.
         """
         ...
 
     def log(self, lines: Sequence[str]) -> None:
-        """Keep lines that were logged in the run."""
+        """Store lines that the run has logged."""
         ...
 
     def lines(self) -> list[str]:
@@ -95,7 +108,7 @@ class CurrentJob(msgspec.Struct, frozen=True):
     _result: Any = None
 
     def __repr__(self) -> str:
-        """Name the job and its task, never its arguments: this ends up in logs."""
+        """Name the job and its task. The arguments are left out, because this text appears in logs."""
         return f"CurrentJob(id={self.id!r}, task={self.task!r}, queue={self.queue!r}, attempt={self.attempt})"
 
     @property
@@ -132,6 +145,11 @@ class CurrentJob(msgspec.Struct, frozen=True):
     def crashes(self) -> int:
         """The number of earlier runs that killed their executor or worker. They do not count as attempts."""
         return self._message.crashes
+
+    @property
+    def snoozes(self) -> int:
+        """The number of earlier runs that raised `Snooze`. They do not count as attempts."""
+        return count_snoozes(self._message.headers)
 
     @property
     def headers(self) -> dict[str, Any]:
@@ -180,8 +198,11 @@ class CurrentJob(msgspec.Struct, frozen=True):
         return self._watch.is_lost()
 
     def will_retry(self, error: BaseException) -> bool:
-        """Tell whether the job will be retried if this run fails with `error`."""
-        return not self._watch.is_cancelled and isinstance(self._policy.judge(error, self.attempt), Retry)
+        """Tell whether the job will run again if this run ends with `error`, also after a snooze or a handover."""
+        if self._watch.is_cancelled:
+            return False
+        is_continued = self._watch.is_handed_over or find_snooze(error) is not None
+        return is_continued or isinstance(self._policy.judge(error, self.attempt), Retry)
 
     def progress(self, done: float, total: float | None = None, note: str = "") -> None:
         """Report the job's progress to the ledger, from any thread of the task.
@@ -214,13 +235,13 @@ def arguments_of(message: Message, signature: Parameters | None) -> dict[str, An
 
 
 def keep_result(job: CurrentJob, result: Any) -> Any:
-    """Show a task's result to the hooks around it, and return it."""
+    """Make a task's result available to its `around` hooks, and return it."""
     msgspec.structs.force_setattr(job, "_result", result)
     return result
 
 
 def _check_amount(name: str, amount: float) -> float:
-    return float(check_number(f"progress({name}", amount, 0, _LARGEST, "a number from 0 to 9007199254740992"))
+    return float(check_number(f"progress({name}", amount, 0, _LARGEST_AMOUNT, "a number from 0 to 9007199254740992"))
 
 
 #: Set around each run; a thread or a coroutine sees its own.
@@ -247,6 +268,6 @@ def message_of(job: CurrentJob) -> Message:
 
 
 def watch_here() -> Watch | None:
-    """Return what surrounds the run that this is called in; None: nothing runs here."""
+    """Return the watch of the job that is running in this thread or coroutine, or None."""
     job = RUNNING.get(None)
-    return None if job is None else job._watch  # noqa: SLF001 -- dibs' own side of it
+    return None if job is None else job._watch  # noqa: SLF001 -- not part of the public interface

@@ -30,18 +30,16 @@
         ├── LedgerUnavailable   this broker keeps no ledger, or does not let this user read it
         └── ReceiptLost         the delivery no longer belongs to this worker
 
-`Retry`, `Bury`, `JobTimeout` and `JobCancelled` end a running task. They derive from `BaseException` instead.
+`Retry`, `Snooze`, `Bury`, `JobTimeout`, `JobCancelled` and `JobInterrupted` end a running task. They derive from
+`BaseException` instead.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import TYPE_CHECKING
 
+from dibs.model.message import Delivery
 from dibs.model.raised import error_class, raised_in
-
-if TYPE_CHECKING:
-    from dibs.model.message import Delivery
 
 
 class DibsError(Exception):
@@ -187,7 +185,7 @@ class QueueMismatch(BrokerError):
 
 
 class MessageTooLarge(BrokerError):
-    """The body or the headers of a message are over a limit. Nothing of the call was stored."""
+    """The body, the headers or the checkpoints of a message are over a limit. Nothing of the call was stored."""
 
 
 class JobExists(BrokerError):

@@ -32,9 +32,11 @@ from dibs.errors import (
 from dibs.ledger.job_info import Ending, JobInfo, Status
 from dibs.model.amounts import check_seconds
 from dibs.model.backoff import Backoff
-from dibs.model.limits import check_batch
+from dibs.model.codec import CallMark
 from dibs.model.message import Message
 from dibs.model.options import Options
+from dibs.model.sizes import check_batch
+from dibs.model.values import Value
 from dibs.process.threads import in_thread
 from dibs.text import migration_hints
 
@@ -74,7 +76,7 @@ class Source(Protocol):
 
 
 @migration_hints.explain_attributes(migration_hints.JOB_ATTRIBUTES)
-class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
+class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
     """One enqueued call of a task. `R_co` is the task's return type.
 
     Every method asks the broker; nothing is cached. In a coroutine, use the forms that begin with "a", which do not
@@ -173,7 +175,8 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
 
         "requested" means that the worker will stop the job, unless it ends first. A coroutine is cancelled, and a
         plain function gets `JobCancelled`. If the task ignores that, its executor is killed. On RabbitMQ the answer
-        is always "requested". Every unfinished job that this one waits for is cancelled too.
+        is always "requested". Every unfinished job that this one waits for is cancelled too. While one of them
+        still runs, this job stays pending, and the answer is "requested".
 
         Raises:
             UnknownJob: the job does not exist, or its record was removed. Never raised on RabbitMQ.
@@ -323,6 +326,7 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         cause = "It was never enqueued there, or its record was removed."
         if self.task and self._handed_over is None:  # only a job from a transaction has no time of handover
             cause = "Its transaction has not committed, or its record was removed."
+            cause += getattr(self._source.broker, "commit_advice", "")  # only the broker of a sandbox has it
         elif 8 <= len(self.id) < 32 and not self.id.strip("0123456789abcdef-"):
             cause += " If this is part of an id, give the whole id."
         return UnknownJob(f"No job {self.id!r} in {self._source.broker.location}. {cause}", id=self.id)
@@ -355,7 +359,7 @@ def _no_result(ending: Ending, name: str, job_id: str) -> ResultError:
             assert_never(ending.status)
 
 
-class Ended(msgspec.Struct, Generic[R_co], frozen=True, omit_defaults=True):
+class Ended(msgspec.Struct, Value, Generic[R_co], frozen=True, omit_defaults=True):
     """How another job ended: what a task receives for `call.ended`. Annotate the parameter, as in `Ended[int]`."""
 
     #: The job's id.
@@ -399,6 +403,10 @@ class Prepared(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
     _inputs: tuple[Prepared[Any], ...] = ()
     #: The id of the flow in which it was enqueued, or its own id if it was enqueued alone.
     _stored_in: str | None = None
+    #: Its task or `using` has set the priority, so it does not inherit one in a fan-out.
+    _has_priority: bool = False
+    #: A Struct has a JSON form unless a field has none. That of a call would show a private task's arguments.
+    _no_json: object = CallMark
 
     def __repr__(self) -> str:
         """Never shows the arguments."""

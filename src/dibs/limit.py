@@ -44,12 +44,14 @@ class Limit:
         per: seconds or a timedelta. Default: 1 second.
         burst: how many jobs may start at once after an idle time. Default: 1.
         ordered: a job starts only when all older ones have ended for good, so a retry keeps its place.
+        covers_children: a job that fans out counts for `running`, and keeps its place in the order, until its
+            children have ended. With False, it frees both at the fan-out. The default does too, and logs a warning.
 
     Raises:
         BadOption: a value is invalid, or contradicts another.
     """
 
-    __slots__ = ("_name", "_parameters", "_terms")
+    __slots__ = ("_covers_children", "_name", "_parameters", "_terms")
 
     def __init__(
         self,
@@ -60,6 +62,7 @@ class Limit:
         per: float | dt.timedelta | None = None,
         burst: int | None = None,
         ordered: bool = False,
+        covers_children: bool | None = None,
     ) -> None:
         self._name = check_limit_name(name)
         self._terms = _add_rate(name, _check_concurrency(name, running, ordered), rate, per, burst)
@@ -68,12 +71,18 @@ class Limit:
                 f"Limit {name!r} limits nothing. Without rate= or ordered=True, running= must be an integer from 1 "
                 f"to {MAX_RUNNING:,}."
             )
+        self._covers_children = _check_covers(f"Limit {name!r}: covers_children", covers_children)
+        if covers_children and running is None and not ordered:
+            raise BadOption(
+                f"Limit {name!r}: covers_children=True needs running= or ordered=True. A rate counts only starts; "
+                "to count those of the children, give their task the limit."
+            )
         self._parameters: Sources = ()
 
     def __repr__(self) -> str:
         """Return the expression that declares this limit."""
         by = f".by({', '.join(map(repr, self._parameters))})" if self._parameters else ""
-        return f"Limit({self._name!r}, {format_terms(self._terms)}){by}"
+        return f"Limit({self._name!r}, {format_terms(self._terms)}{_format_covers(self._covers_children)}){by}"
 
     @property
     def name(self) -> str:
@@ -107,12 +116,14 @@ class Unique:
         debounce: seconds or a timedelta. The job starts when no call has come for this long, and has the arguments,
             headers and tags of the last call.
         max_wait: the longest that calls postpone a debounced job, from the first. Default: 10 times `debounce`.
+        covers_children: a job that fans out counts as running until its children have ended. With False, it frees
+            its key at the fan-out. The default does too, and logs a warning.
 
     Raises:
         BadOption: a value is invalid, or contradicts another.
     """
 
-    __slots__ = ("_debounce", "_max_wait", "_parameters", "_skips")
+    __slots__ = ("_covers_children", "_debounce", "_max_wait", "_parameters", "_skips")
 
     def __init__(
         self,
@@ -121,12 +132,14 @@ class Unique:
         while_running: Literal["enqueue", "skip"] = "enqueue",
         debounce: float | dt.timedelta | None = None,
         max_wait: float | dt.timedelta | None = None,
+        covers_children: bool | None = None,
     ) -> None:
         if while_running not in ("enqueue", "skip"):
             raise BadOption(f'while_running={while_running!r:.40}: must be "enqueue" or "skip".')
         self._parameters = None if by is True else check_names("unique=", by)
         self._skips = while_running == "skip"
         self._debounce, self._max_wait = _check_waits(debounce, max_wait)
+        self._covers_children = _check_covers("covers_children", covers_children)
         if self._debounce and self._skips:
             raise BadOption(
                 'debounce= contradicts while_running="skip", which would drop the last call. Remove one of them.'
@@ -136,8 +149,10 @@ class Unique:
         """Return the expression that declares this option."""
         by = True if self._parameters is None else self._parameters
         if self._debounce:
-            return f"Unique(by={by!r}, debounce={_seconds(self._debounce)}, max_wait={_seconds(self._max_wait)})"
-        return f"Unique(by={by!r}, while_running={'skip' if self._skips else 'enqueue'!r})"
+            mode = f"debounce={_seconds(self._debounce)}, max_wait={_seconds(self._max_wait)}"
+        else:
+            mode = f"while_running={'skip' if self._skips else 'enqueue'!r}"
+        return f"Unique(by={by!r}, {mode}{_format_covers(self._covers_children)})"
 
 
 def format_terms(terms: Terms) -> str:
@@ -212,6 +227,16 @@ def _check_waits(debounce: object, max_wait: object) -> tuple[int, int]:
     if longest < quiet:
         raise BadOption(f"max_wait={_seconds(longest)}: must be at least debounce={_seconds(quiet)}.")
     return quiet, longest
+
+
+def _check_covers(option: str, covers: object) -> bool | None:
+    if covers is None or isinstance(covers, bool):
+        return covers
+    raise BadOption(f"{option}={covers!r:.80}: must be True or False.")
+
+
+def _format_covers(covers: object) -> str:
+    return "" if covers is None else f", covers_children={covers}"
 
 
 def _check_ms(option: str, duration: object) -> int:

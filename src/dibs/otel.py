@@ -20,9 +20,10 @@ from dibs.app import Dibs
 from dibs.brokers.contract import Merged
 from dibs.brokers.schemes import SCHEMES
 from dibs.brokers.url import parse
-from dibs.current import CurrentJob, message_of
+from dibs.current import CurrentJob, message_of, watch_here
 from dibs.execution.hooks import Around, Integration, Send
 from dibs.model.message import Message
+from dibs.model.options import find_snooze
 from dibs.outcome import Retry
 from dibs.text.extras import install_command
 
@@ -95,7 +96,11 @@ class Tracing:
         _mark(message, origin, span)
 
         def record(_kind: object, error: BaseException | None, _traceback: object) -> None:
-            if isinstance(error, Retry):  # a request, not an error
+            if (watch := watch_here()) is not None and watch.is_handed_over:
+                span.add_event("handover")
+            elif error is not None and (snooze := find_snooze(error)) is not None:
+                span.add_event("snooze", {} if message.is_private else {"dibs.reason": str(snooze)})
+            elif isinstance(error, Retry):  # a request, not an error
                 span.add_event("retry", {} if message.is_private else {"dibs.reason": str(error)})
             elif error is not None:
                 _fail(span, error, is_private=message.is_private)

@@ -10,6 +10,7 @@ import msgspec
 from dibs.errors import BadOption
 from dibs.model.amounts import check_seconds
 from dibs.model.message import Message, to_datetime
+from dibs.model.values import Value
 
 #: Why a job is dead. A job that is dead by "dependency" is not a dead letter: it waits for the replay of an input.
 Reason = Literal[
@@ -32,7 +33,7 @@ RESULT_BYTES = 1024 * 1024
 LOG_LINES = 100
 
 
-class Run(msgspec.Struct, frozen=True, array_like=True):
+class Run(msgspec.Struct, Value, frozen=True, array_like=True):
     """The times and the log of one run."""
 
     #: In ms since 1970, by the executor's clock.
@@ -42,7 +43,7 @@ class Run(msgspec.Struct, frozen=True, array_like=True):
     log: list[str] = []
 
 
-class Done(msgspec.Struct, frozen=True, tag="done", array_like=True):
+class Done(msgspec.Struct, Value, frozen=True, tag="done", array_like=True):
     """The task returned."""
 
     #: The result as JSON; None if it is not kept.
@@ -52,7 +53,7 @@ class Done(msgspec.Struct, frozen=True, tag="done", array_like=True):
     run: Run | None = None
 
 
-class RetryIn(msgspec.Struct, frozen=True, tag="retry", array_like=True):
+class RetryIn(msgspec.Struct, Value, frozen=True, tag="retry", array_like=True):
     """The job is requeued after `delay` seconds. With 0, it goes behind the waiting jobs."""
 
     delay: float
@@ -62,9 +63,11 @@ class RetryIn(msgspec.Struct, frozen=True, tag="retry", array_like=True):
     run: Run | None = None
     #: The key of the job's limit starts no job during `delay`.
     pauses_limit: bool = False
+    #: The task raised `Snooze`. The run is not a failure, and the attempt stays the same.
+    is_snooze: bool = False
 
 
-class Dead(msgspec.Struct, frozen=True, tag="dead", array_like=True):
+class Dead(msgspec.Struct, Value, frozen=True, tag="dead", array_like=True):
     """The message becomes a dead letter. It does not run again unless it is replayed."""
 
     reason: Reason
@@ -79,20 +82,21 @@ class Dead(msgspec.Struct, frozen=True, tag="dead", array_like=True):
     pause: float = 0
 
 
-class Cancelled(msgspec.Struct, frozen=True, tag="cancelled", array_like=True):
+class Cancelled(msgspec.Struct, Value, frozen=True, tag="cancelled", array_like=True):
     """The job was cancelled before or during its run. It does not run again."""
 
     run: Run | None = None
 
 
-class Released(msgspec.Struct, frozen=True, tag="release", array_like=True):
-    """The job returns to its queue, unstarted or interrupted. This costs no attempt."""
+class Released(msgspec.Struct, Value, frozen=True, tag="release", array_like=True):
+    """The job returns to its queue, unstarted or interrupted. This costs no attempt, and its checkpoints stay."""
 
 
-class FannedOut(msgspec.Struct, frozen=True, tag="fan-out", array_like=True):
-    """The task returned outputs of prepared calls. Its job frees its slot and keys, and is pending until they end."""
+class FannedOut(msgspec.Struct, Value, frozen=True, tag="fan-out", array_like=True):
+    """The task returned outputs of prepared calls. Its job frees its slot, and is pending until they end."""
 
     #: The job itself in its next version, with its result and inputs. It has no keys, no due time and no expiry.
+    #: The keys that cover its children are in the header `dibs-covers`.
     message: Message
     #: The new members of its flow, inputs before their dependents. The broker stores them together with the outcome.
     children: tuple[Message, ...]
@@ -122,11 +126,34 @@ class Retry(BaseException):
         self, reason: str = "", *, delay: float | dt.timedelta | None = None, pause_limit: bool = False
     ) -> None:
         super().__init__(reason)
+        name = "Snooze" if isinstance(self, Snooze) else "Retry"
         if not isinstance(pause_limit, bool):
-            raise BadOption(f"Retry(pause_limit={pause_limit!r:.80}): must be True or False. delay= sets its length.")
+            raise BadOption(
+                f"{name}(pause_limit={pause_limit!r:.80}): must be True or False. delay= sets its length."
+            )
         self._pauses_limit = pause_limit
         #: Seconds until the next attempt; None lets the task's backoff decide.
-        self.delay = None if delay is None else float(check_seconds("Retry(delay", delay))
+        self.delay = None if delay is None else float(check_seconds(f"{name}(delay", delay))
+
+
+class Snooze(Retry):
+    """Raise this in a task to run the job again later. It is not a failure, and uses none of the task's `retries`.
+
+    Args:
+        delay: seconds or a timedelta. With 0, the job goes behind the waiting jobs.
+        reason: a text for `dibs job`, of which 300 characters are kept.
+        pause_limit: as for `Retry`.
+
+    Raises:
+        BadOption: the delay is below 0 or over 400 days.
+    """
+
+    def __init__(self, delay: float | dt.timedelta, reason: str = "", *, pause_limit: bool = False) -> None:
+        super().__init__(reason, delay=check_seconds("Snooze(delay", delay), pause_limit=pause_limit)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Keep the delay if it is raised in a process pool."""
+        return type(self), (self.delay, str(self)), vars(self)
 
 
 class Bury(BaseException):
@@ -149,7 +176,15 @@ class JobCancelled(BaseException):
     """
 
 
-class DeadLetter(msgspec.Struct, frozen=True, kw_only=True):
+class JobInterrupted(BaseException):
+    """Raised by `Checkpoint.save`, after saving, if the worker is stopping or has lost the job. It is not a failure.
+
+    The job continues in another run, even if the task catches this. A `BaseException`, so that a task's own
+    `except Exception` does not swallow it; `finally` and `with` clean up.
+    """
+
+
+class DeadLetter(msgspec.Struct, Value, frozen=True, kw_only=True):
     """A message that does not run again unless it is replayed, with the reason."""
 
     message: Message

@@ -11,16 +11,18 @@ import logging
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
 from contextvars import ContextVar
-from functools import partial
-from typing import TYPE_CHECKING, cast
+from functools import cache, partial, wraps
+from typing import TYPE_CHECKING, Any, cast
 
 from dibs.app import Dibs
-from dibs.current import RUNNING, CurrentJob, current_job, message_of
+from dibs.current import RUNNING, CurrentJob, current_job, message_of, watch_here
 from dibs.execution.hooks import Around, Integration
 from dibs.model.deaths import DeadJob
 from dibs.model.headers import ON_DEAD
+from dibs.model.options import find_snooze
 from dibs.model.raised import gist
 from dibs.model.url import mask
+from dibs.outcome import JobInterrupted, Snooze
 from dibs.text.extras import install_command
 
 try:
@@ -54,9 +56,26 @@ def instrument(app: Dibs) -> None:
     if _drop_django_line not in global_event_processors:
         # Before the SDK's deduplication, which would keep Django's event and drop the report.
         global_event_processors.insert(0, _drop_django_line)
+    _spare_check_ins()
     if _TASK not in hooks.integration_tasks:
         hooks.integration_tasks.add(_TASK)
         app.on_dead(name=_TASK, priority=9, timeout=None, expires=None, keep=0, private=False)(_report_death)
+
+
+@cache
+def _spare_check_ins() -> None:
+    """Make `sentry_sdk.monitor` report a handover or a snooze as "ok". No event processor sees a check-in."""
+    monitor: Any = sentry_sdk.monitor
+    plain_exit = monitor.__exit__
+
+    @wraps(plain_exit)
+    def exit_monitor(self: object, kind: object, error: BaseException | None, trace: object) -> Any:
+        watch = watch_here()
+        if error is not None and watch is not None and (watch.is_handed_over or find_snooze(error) is not None):
+            return plain_exit(self, None, None, None)
+        return plain_exit(self, kind, error, trace)
+
+    monitor.__exit__ = exit_monitor
 
 
 def _check() -> str | None:
@@ -89,11 +108,16 @@ def _isolate(job: CurrentJob) -> closing[ExitStack]:
     return closing(stack)  # `contextmanager` must not see the exception: it fails on a frozen one
 
 
-def _note_exception(job: CurrentJob, event: Event, hint: Hint, *, is_private: bool) -> Event:
-    """Mark an exception that has an event. In a private job, remove the values from an event that the SDK made."""
+def _note_exception(job: CurrentJob, event: Event, hint: Hint, *, is_private: bool) -> Event | None:
+    """Mark an exception that has an event. In a private job, remove the values from an event that the SDK made.
+
+    Drop the event of a handover or a snooze, which a task's `except BaseException` may log or capture.
+    """
     error = hint.get("exc_info", (None, None))[1]
     if error is None:
         return event
+    if _is_continuation(error):
+        return None
     vars(error)[_CAPTURED] = (job.id, job.attempt)
     values = event.get("exception", {}).get("values", ())
     # The SDK's integrations, such as those for threads and asyncio, call the exceptions that they see unhandled.
@@ -101,6 +125,12 @@ def _note_exception(job: CurrentJob, event: Event, hint: Hint, *, is_private: bo
         neutral = {key: value for key, value in event.items() if key in _NEUTRAL_KEYS}
         return cast("Event", neutral | _event(job, job.attempt, type(error).__qualname__, ""))
     return event
+
+
+def _is_continuation(error: BaseException) -> bool:
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_continuation, error.exceptions))
+    return isinstance(error, JobInterrupted | Snooze)
 
 
 @contextmanager

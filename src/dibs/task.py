@@ -5,7 +5,8 @@ from __future__ import annotations
 import datetime as dt
 import functools
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, Never, ParamSpec, Protocol, TypeVar, overload
+from uuid import UUID
 
 from msgspec.structs import replace
 
@@ -13,8 +14,10 @@ from dibs.errors import BadArguments, BadOption
 from dibs.header import Header, name_of
 from dibs.job import Ended, Job, Prepared
 from dibs.model import codec
-from dibs.model.headers import MAX_TAGS, RETRIES, TAGS, TIMEOUT
+from dibs.model.checkpoints import UNSAVED
+from dibs.model.headers import CHECKPOINT, MAX_TAGS, NO_DEBOUNCE, OWN_TAGS, RETRIES, TAGS, TAGS_OFF, TIMEOUT
 from dibs.model.keys import DRAFT
+from dibs.model.lazy_types import lazy_type
 from dibs.model.message import Message
 from dibs.model.names import check_task_name
 from dibs.model.options import Options, Policy, replace_checked
@@ -23,9 +26,12 @@ from dibs.process.threads import in_thread
 from dibs.text import migration_hints, notices
 
 if TYPE_CHECKING:
-    from dibs.client.inputs import After
+    from dibs.flows.inputs import After
     from dibs.functions.function import Selector, Signature
     from dibs.functions.keys import KeyRule
+else:
+    Selector = lazy_type("dibs.functions.function", "Selector")
+    Signature = lazy_type("dibs.functions.function", "Signature")
 
 P = ParamSpec("P")
 #: What a call returns: for a coroutine function the coroutine.
@@ -78,7 +84,9 @@ class Task(Generic[P, C, R]):
         #: None if the task is not unique, limited or fair.
         self._key_rule: KeyRule | None = None
         #: `tags=`, `unique=`, `limit=` and `fair=` as they were given, by which a stored schedule notices a change.
-        self._selections: tuple[Sequence[object], object, object, object] = ((), None, None, None)
+        self._selections: tuple[Sequence[str | Header], object, object, object] = ((), None, None, None)
+        #: The task or `using` has set the priority. The app's `defaults` do not count.
+        self._has_priority = False
         self._enqueue = enqueue
         self._enqueue_many = enqueue_many
         # Set by `using`: the caller's tags and headers, and the headers that override the policy.
@@ -91,7 +99,12 @@ class Task(Generic[P, C, R]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> C:
         """Call the function in this process, without a job."""
+        self._add_checkpoints(kwargs)
         return self.function(*args, **kwargs)
+
+    def _add_checkpoints(self, kwargs: dict[str, Any]) -> None:
+        if self.signature.checkpoints:
+            kwargs.update(self.signature.new_checkpoints() | kwargs)
 
     def __reduce__(self) -> str:
         """Pickle the task by its name, like a function, so that process pools accept it."""
@@ -106,12 +119,11 @@ class Task(Generic[P, C, R]):
 
         Raises:
             BadArguments: the call does not fit the function, a value has no JSON form, or a tag is over a limit.
-            BadOption: a key or a tag would contain the `output` or `ended` of another call, or that call belongs to
-                another namespace.
+            BadOption: an argument has the `output` or `ended` of a call of another namespace.
         """
         if (message := self._message(args, kwargs)) is None:
             return self._prepare_waiting(args, kwargs)
-        return Prepared(message, self.options, self._own, self._namespace)
+        return Prepared(message, self.options, self._own, self._namespace, _has_priority=self._has_priority)
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """Enqueue a call. When this returns, the job is stored durably.
@@ -140,13 +152,14 @@ class Task(Generic[P, C, R]):
         delay: float | dt.timedelta | None = None,
         at: dt.datetime | None = None,
         expires: float | dt.timedelta | dt.datetime | None = None,
-        id: str | None = None,  # noqa: A002 -- the word of the API
+        id: str | UUID | None = None,  # noqa: A002 -- the word of the API
         keep: float | dt.timedelta | None = None,
         timeout: float | None = _ABSENT,
         retries: int = _ABSENT,
         headers: Mapping[str, Any] | None = _ABSENT,
         tags: Mapping[str, Any] | None = _ABSENT,
         key: object = _ABSENT,
+        debounce: Literal[0] | None = None,
         after: Prepared[Any] | Ended[Any] | Iterable[Prepared[Any] | Ended[Any]] | None = None,
     ) -> Task[P, C, R]:
         """Return a copy of this task that enqueues with other options.
@@ -157,7 +170,7 @@ class Task(Generic[P, C, R]):
             delay: seconds or a timedelta before the job may start. In a flow it counts from the last input's end.
             at: an aware datetime before which the job must not start.
             expires: seconds, a timedelta or an aware datetime after which the job must not start.
-            id: your own job id.
+            id: your own job id. A UUID becomes its text.
             keep: seconds or a timedelta for which the ledger keeps the finished job.
             timeout: the time limit of a run in seconds; None removes the task's limit.
             retries: the number of retries after a failure.
@@ -167,6 +180,8 @@ class Task(Generic[P, C, R]):
                 from arguments. A value of None gives no tag.
             key: a JSON value, usually a str, that replaces the key of `unique=`. It makes the call unique even if the
                 task is not, and does not affect `limit=`. None clears that of an earlier `using`.
+            debounce: 0 skips the wait of a debounced task. The key's waiting job is due at once, with this call's
+                arguments.
             after: prepared calls that must be done before the job starts, or their `ended` if any end will do. They
                 are enqueued with the job, and are added to those of an earlier `using`.
 
@@ -180,6 +195,7 @@ class Task(Generic[P, C, R]):
         copied = object.__new__(type(self))
         copied.__dict__.update(self.__dict__)
         copied.options = replace_checked(self.options, **changed)
+        copied._has_priority |= priority is not None
         if timeout is not _ABSENT:
             copied.policy = replace_checked(copied.policy, timeout=timeout)
             copied._overrides = {**copied._overrides, TIMEOUT: float(copied.policy.timeout or 0)}
@@ -194,8 +210,11 @@ class Task(Generic[P, C, R]):
                 check_tag_name(name)
         if key is not _ABSENT:
             copied._key_rule = (self._key_rule or self._make_key_rule()).with_key(key)
+        if debounce is not None:
+            _check_debounce(debounce)
+            copied._overrides = {**copied._overrides, NO_DEBOUNCE: True}
         if after is not None:
-            from dibs.client.inputs import read_after  # noqa: PLC0415 -- only flows need it
+            from dibs.flows.inputs import read_after  # noqa: PLC0415 -- only flows need it
 
             copied._after = self._after + read_after(after)
         has_key = copied._key_rule is not None and copied._key_rule.own_key is not None
@@ -204,8 +223,57 @@ class Task(Generic[P, C, R]):
         copied._template = copied._make_template()
         return copied
 
+    def delay(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
+        """Enqueue a call. This is an aid for a port from Celery, so a mock of `apply_async` catches it too."""
+        return self.apply_async(args, kwargs)
+
+    def apply_async(
+        self,
+        args: Sequence[Any] | None = None,
+        kwargs: Mapping[str, Any] | None = None,
+        task_id: str | UUID | None = None,
+        *,
+        countdown: float | None = None,
+        eta: dt.datetime | None = None,
+        expires: float | dt.datetime | None = None,
+        queue: str | None = None,
+        headers: Mapping[str, Any] | None = None,
+        **others: Never,
+    ) -> Job[R]:
+        """Call `using` and `enqueue` with Celery's names. This is an aid for a port.
+
+        Args:
+            args, kwargs: the task's arguments.
+            task_id, countdown, eta: `id`, `delay` and `at` of `using`.
+            expires, queue, headers: as for `using`. Here and in `countdown`, negative seconds count as 0.
+            others: Celery's other options, which have no exact counterpart. Only None is accepted.
+
+        Raises:
+            TypeError: another option is given, or `args` is neither a list nor a tuple.
+        """
+        if refused := [name for name, value in dict[str, Any](others).items() if value is not None]:
+            advice = migration_hints.advise(refused, migration_hints.APPLY_ASYNC_OPTIONS)
+            raise TypeError(f"apply_async() of dibs has no option {' or '.join(map(repr, refused))}.{advice}")
+        if not isinstance(args, list | tuple | None):
+            raise TypeError(f"apply_async() takes the arguments as a list or a tuple, not as {type(args).__name__}.")
+        if isinstance(countdown, int | float) and countdown <= 0:
+            countdown = None
+        if isinstance(expires, int | float):
+            expires = max(expires, 0)
+        given = {"id": task_id, "delay": countdown, "at": eta, "expires": expires, "queue": queue, "headers": headers}
+        options: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
+        try:
+            enqueue: Callable[..., Job[R]] = (self.using(**options) if options else self).enqueue
+        except BadOption as error:
+            raise BadOption(f"{error} apply_async() passes countdown as delay=, and eta as at=.") from None
+        return enqueue(*args or (), **kwargs or {})
+
     def _make_template(self) -> Message:
         headers = self._headers | self._overrides
+        if off := [name for name, value in self._tags.items() if value is None]:
+            headers[TAGS_OFF] = off
+        if self.signature.checkpoints:
+            headers[CHECKPOINT] = UNSAVED
         return self.options.make_template(content_type="application/json", task=self.name, headers=headers)
 
     def _make_key_rule(self, unique: object = None, limit: object = None, fair: object = None) -> KeyRule:
@@ -233,7 +301,7 @@ class Task(Generic[P, C, R]):
         return self._with_tags(message, args, kwargs) if is_tagged else message
 
     def _prepare_waiting(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Prepared[R]:
-        from dibs.client.inputs import Inputs  # noqa: PLC0415 -- only flows need it
+        from dibs.flows.inputs import Inputs  # noqa: PLC0415 -- only flows need it
 
         inputs = Inputs(self._after)
         try:
@@ -245,10 +313,12 @@ class Task(Generic[P, C, R]):
         message = self.options.fill(self._template, inputs.stencil.write(call, delay=delay))
         if self.options.delay is not None:
             message = replace(message, due=None)
-        if self._key_rule is not None:
-            message = self._key_rule.apply(message, (args, kwargs), received)
         message = self._with_tags(message, args, kwargs)
-        return Prepared(message, self.options, self._own, self._namespace, inputs.calls(self._namespace))
+        if self._key_rule is not None:
+            lacks_tags = OWN_TAGS in message.headers
+            message = self._key_rule.apply_known(message, (args, kwargs), received, lacks_tags=lacks_tags)
+        calls = inputs.calls(self._namespace)
+        return Prepared(message, self.options, self._own, self._namespace, calls, _has_priority=self._has_priority)
 
     def _with_tags(self, message: Message, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Message:
         if self._tag_headers:
@@ -261,11 +331,15 @@ class Task(Generic[P, C, R]):
         values = self._select_tags(args, kwargs) | self._tags if self._select_tags else self._tags
         if self._tag_headers:
             values = {name: message.headers.get(name) for name in self._tag_headers} | values
-        return replace(message, headers={**message.headers, TAGS: make_tags(values)})
+        try:
+            return replace(message, headers={**message.headers, TAGS: make_tags(values)})
+        except codec.HasPlaceholder:  # an executor adds those tags when the job has its arguments
+            known = {name: value for name, value in values.items() if not codec.has_placeholder(value)} | self._tags
+        return replace(message, headers={**message.headers, TAGS: make_tags(known), OWN_TAGS: list(self._tags)})
 
 
 def _add_advice(error: BadArguments, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
-    from dibs.client.inputs import explain_mistake  # noqa: PLC0415 -- only a refused call needs it
+    from dibs.flows.inputs import explain_mistake  # noqa: PLC0415 -- only a refused call needs it
 
     error.args = (f"{error}{explain_mistake([*args, *kwargs.values()])}",)
 
@@ -277,6 +351,14 @@ def without_draft(message: Message) -> Message:
     from dibs.functions.key_parts import finish_draft  # noqa: PLC0415 -- few tasks need it
 
     return finish_draft(message)
+
+
+def _check_debounce(debounce: object) -> None:
+    if type(debounce) not in {int, float, dt.timedelta} or debounce:
+        raise BadOption(
+            f"using(debounce={debounce!r:.80}): must be 0, which skips the wait. To set the wait, give the task "
+            "unique=Unique(debounce=...). To postpone one call, use delay=."
+        )
 
 
 def _merge(option: str, earlier: dict[str, Any], given: object) -> dict[str, Any]:
@@ -294,6 +376,7 @@ class CoroutineTask(Task[P, Coroutine[Any, Any, R], R]):
 
     async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run the function in this process, without a job."""
+        self._add_checkpoints(kwargs)
         return await self.function(*args, **kwargs)
 
 
@@ -325,7 +408,12 @@ def make_task(
     check_function(function)
     chosen = check_task_name(task_name(function) if name is None else name)
     kind: type[AnyTask] = CoroutineTask if is_async(function) else Task
-    signature = Signature(function, chosen, is_private=options.private)
+    signature = Signature(function, chosen, is_private=options.private, is_lenient=policy.annotations == "warn")
+    if policy.on_crash == "bury" and signature.checkpoints:
+        raise BadOption(
+            f'Task {chosen} has a checkpoint, from which a run continues after a crash, but on_crash="bury" forbids '
+            'that run. Set on_crash="rerun" on this task, which also overrides the app\'s defaults.'
+        )
     names: list[Any] = list(tags) if isinstance(tags, list | tuple | set | frozenset) else [tags] if tags else []
     select_tags = signature.select("tags", [tag for tag in names if not isinstance(tag, Header)]) if names else None
     _check_tags(chosen, names)

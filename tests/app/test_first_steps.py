@@ -12,6 +12,8 @@ import dibs
 from dibs import AppNotFound, BadArguments, Dibs
 from dibs.worker.loading import load_app
 
+pytestmark = pytest.mark.core
+
 SOURCE = """\
 from dibs import Dibs
 app = Dibs({url!r})
@@ -38,8 +40,13 @@ def python(*arguments, typed=""):
     [
         ("add.enqueue(1, delay=5)", BadArguments, "using(delay=...)"),
         ("add.enqueue(1, 2, job_timeout=5)", BadArguments, "@app.task(timeout=...)"),
-        ("add.delay(1, 2)", AttributeError, "task.enqueue(...)"),
-        ("add.apply_async((1, 2))", AttributeError, "using(delay=5)"),
+        ("add.send(1, 2)", AttributeError, "task.enqueue(...)"),
+        ("add.send_with_options((1, 2))", AttributeError, "using(delay=5)"),
+        ("add.delay_on_commit(1, 2)", AttributeError, "'on_commit'"),
+        ("app.task(base=object)", TypeError, "@app.around"),
+        ("app.Task", AttributeError, "@app.around"),
+        ("app.control.revoke('a')", AttributeError, "app.control.cancel(id)"),
+        ("app.control.inspect()", AttributeError, "app.control.workers()"),
         ("add.using(countdown=5)", TypeError, "using(delay=...)"),
         ("add.enqueue(1, 2).get()", AttributeError, "job.result("),
         ("app.task(max_retries=3)", TypeError, "(retries=...)"),

@@ -31,6 +31,9 @@ from dibs import (
     UsageError,
 )
 from dibs.model import flows
+from dibs.model.keys import read_keys
+
+pytestmark = pytest.mark.core
 
 
 @dataclasses.dataclass
@@ -154,7 +157,7 @@ def test_a_job_or_a_call_in_place_of_an_output_is_explained(app, echo):
 
 
 def test_a_call_in_place_of_an_output_is_explained_without_an_annotation_too(echo):
-    with pytest.warns(UserWarning, match=r"write task.prepare\(...\).output"):
+    with pytest.raises(BadArguments, match=r"write task.prepare\(...\).output"):
         echo.prepare([echo.prepare(1)])
 
 
@@ -252,14 +255,37 @@ def test_a_private_call_passes_on_its_status_only(app):
 
 @pytest.mark.parametrize(
     "options",
-    [{"tags": "value"}, {"unique": "value"}, {"unique": True}, {"limit": Limit("a", running=1).by("value")}],
+    [
+        {"tags": "value"},
+        {"unique": "value"},
+        {"unique": True},
+        {"limit": Limit("a", running=1).by("value")},
+        {"fair": ("value", Header("tenant")), "tags": ("value", Header("tenant"))},
+    ],
 )
-def test_a_placeholder_cannot_be_part_of_a_key_or_a_tag(app, echo, options):
-    task = app.task(name="keyed", **options)(lambda value: value)
+def test_an_output_gives_the_same_keys_and_tags_as_its_value(app, echo, options):
+    task = app.task(name="keyed", **options)(lambda value: value).using(headers={"tenant": "a"}, tags={"own": 1})
+    plain = task.prepare([7]).message
 
-    with pytest.raises(BadOption, match="cannot be part of a key, a tag"):
-        task.enqueue([echo.prepare().output])
-    assert stored(app) == []
+    job = task.enqueue([echo.prepare(7).output])
+    _, requeued, _ = app.drain()
+
+    keys = read_keys(requeued.message.headers)
+    assert (keys and msgspec.structs.replace(keys, is_member=False)) == read_keys(plain.headers)
+    assert (job.result(0), job.info().tags) == ([7], plain.tags | {"dibs-flow": job.id})
+
+
+@pytest.mark.parametrize("options", [{"tags": "value"}, {"unique": True, "tags": "value"}, {"fair": "value"}])
+@pytest.mark.parametrize("size", [1, 300])
+def test_a_late_key_or_tag_costs_no_start_and_stops_no_job(app, echo, options, size):
+    @app.task(name="keyed", limit=Limit("api", rate=1, per=86400), **options)
+    def keyed(value: Ended[str]) -> int:
+        return len(value.result())
+
+    job = keyed.enqueue(echo.prepare("x" * size).ended)
+    app.drain()
+
+    assert job.result(0) == size
 
 
 def test_a_placeholder_cannot_be_an_option_or_a_plain_message(app, echo):

@@ -36,6 +36,8 @@ from dibs import (
 from dibs.model.message import new_id
 from tests.support.waiting import TIMEOUT, until
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture(params=["memory", "sqlite"])
 def app(request: pytest.FixtureRequest) -> Iterator[Dibs]:

@@ -15,8 +15,12 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.semconv._incubating.attributes import messaging_attributes
 from opentelemetry.trace import SpanKind, StatusCode
 
-from dibs import Bury, Dead, Dibs, Done, Message, Retry, RetryIn, UnknownQueue
+from dibs import Bury, Dead, Dibs, Done, Message, Retry, RetryIn, Snooze, UnknownQueue
 from dibs.otel import _describe, instrument
+from dibs.testing import Sandbox
+from tests.support.handovers import HANDLINGS, save_once
+
+pytestmark = pytest.mark.core
 
 
 class Traced:
@@ -253,3 +257,25 @@ def test_an_app_that_is_not_instrumented_imports_nothing_of_it() -> None:
     )
 
     assert ran.stdout.strip() == "False"
+
+
+@pytest.mark.parametrize("error", [Snooze(60, "later"), BaseExceptionGroup("all", [Snooze(60, "later"), Snooze(1)])])
+def test_a_snooze_is_not_an_error(traced: Traced, error: BaseException) -> None:
+    def wait() -> None:
+        raise error
+
+    span = traced.run(wait)
+
+    assert span.status.status_code is StatusCode.UNSET
+    assert [(event.name, dict(event.attributes)) for event in span.events] == [("snooze", {"dibs.reason": "later"})]
+
+
+@pytest.mark.parametrize("handling", HANDLINGS)
+def test_a_handover_is_not_an_error(traced: Traced, handling: str) -> None:
+    with Sandbox(interrupts=True) as sandbox:
+        traced.app.task(name="shop.job")(save_once).enqueue(handling)
+        sandbox.drain()
+
+    spans = traced.spans("process")
+    assert [span.status.status_code for span in spans] == [StatusCode.UNSET] * 2
+    assert [[event.name for event in span.events] for span in spans] == [["handover"], []]

@@ -8,8 +8,10 @@ import msgspec
 import pytest
 
 from dibs import BadOption, Dibs, Header, Limit, Retry, Unique
-from dibs.model.keys import KEYS, MAX_RUNNING, Keys, Terms, read_keys, with_keys
+from dibs.model.keys import KEYS, MAX_RUNNING, Keys, RateOverride, Terms, read_keys, with_keys
 from dibs.outcome import RetryIn
+
+pytestmark = pytest.mark.core
 
 ORDERED = Limit("books", ordered=True)
 
@@ -106,7 +108,7 @@ def test_the_terms_come_from_the_operator_then_the_workers_then_the_job():
 
     assert keys.terms({}, {}) == Terms(rate=5, per=60_000)
     assert keys.terms({"api": 3}, {}) == Terms(running=3)
-    assert keys.terms({}, {"api": 2}, {"api": 9}) == Terms(running=2, rate=9, per=60_000)
+    assert keys.terms({}, {"api": 2}, {"api": RateOverride(9)}) == Terms(running=2, rate=9, per=60_000)
     assert keys.terms({"api": Terms(running=1, is_ordered=True)}, {"api": 2}).running == 1
 
 

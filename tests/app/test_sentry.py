@@ -6,10 +6,14 @@ from dataclasses import dataclass
 import pytest
 import sentry_sdk
 
-from dibs import Backoff, Dibs
+from dibs import Backoff, Checkpoint, Dibs, Snooze
 from dibs.sentry import instrument
+from dibs.testing import Sandbox
+from tests.support.handovers import HANDLINGS, save_once
 from tests.support.recording_sentry import init
 from tests.support.waiting import job
+
+pytestmark = pytest.mark.core
 
 
 @pytest.fixture
@@ -117,3 +121,65 @@ def test_an_exception_that_the_task_has_captured_is_not_sent_again(app, events, 
     app.drain()
 
     assert [event["tags"]["dibs.task"] for event in events] == ["charge"]
+
+
+@pytest.fixture
+def check_ins(events, monkeypatch):
+    """The statuses with which runs end their check-ins."""
+    statuses, transport = [], sentry_sdk.get_client().transport
+    capture = transport.capture_envelope
+
+    def note(envelope):
+        sent = [item.payload.json["status"] for item in envelope.items if item.type == "check_in"]
+        statuses.extend(status for status in sent if status != "in_progress")
+        capture(envelope)
+
+    monkeypatch.setattr(transport, "capture_envelope", note)
+    return statuses
+
+
+@pytest.mark.parametrize("handling", HANDLINGS)
+def test_a_handover_is_no_event_and_fails_no_check_in(app, events, check_ins, handling):
+    with Sandbox(interrupts=True) as sandbox:
+        app.task(name="save", retries=0)(sentry_sdk.monitor("nightly")(save_once)).enqueue(handling)
+        sandbox.drain()
+
+    assert (events, check_ins) == ([], ["ok", "ok"])
+
+
+@pytest.mark.parametrize(
+    ("error", "is_failure"),
+    [
+        (Snooze(60), False),
+        (BaseExceptionGroup("all", [Snooze(60)]), False),
+        (BaseExceptionGroup("mixed", [Snooze(60), ValueError()]), True),
+        (ValueError(), True),
+    ],
+)
+def test_a_snooze_is_no_event_and_fails_no_check_in(app, events, check_ins, error, is_failure):
+    @app.task(name="wait", retries=0)
+    @sentry_sdk.monitor("nightly")
+    async def wait():
+        raise error
+
+    wait.enqueue()
+    app.drain()
+
+    assert (len(events), check_ins) == ((1, ["error"]) if is_failure else (0, ["ok"]))
+
+
+def test_a_task_that_captures_everything_sends_no_handover_or_snooze(app, events):
+    @app.task(name="capture")
+    def capture(*, last: Checkpoint[int] = Checkpoint(0)):
+        try:
+            last.save(1)
+            raise BaseExceptionGroup("all", [Snooze(60)])
+        except BaseException:
+            sentry_sdk.capture_exception()
+            raise
+
+    with Sandbox(interrupts=True) as sandbox:
+        capture.enqueue()
+
+        assert len(sandbox.drain()) == 2
+    assert events == []

@@ -22,6 +22,8 @@ from tests.support.proxy import Proxy
 from tests.support.waiting import TIMEOUT, until
 from tests.support.workers import Worker
 
+pytestmark = pytest.mark.everyday
+
 
 @pytest.fixture
 def listener():

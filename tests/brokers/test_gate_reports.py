@@ -5,7 +5,7 @@ import pytest
 from dibs.brokers.gate import Group, find_blockers, make_report
 from dibs.brokers.pacing import after_pause, after_start
 from dibs.metrics.limits import of_limits
-from dibs.model.keys import MAX_RUNNING, Keys, Terms
+from dibs.model.keys import MAX_RUNNING, Keys, RateOverride, Terms
 from dibs.text.rates import format_rate
 
 NOW = 1_000_000
@@ -77,7 +77,7 @@ def test_closed_keys_and_successors_are_blocked_and_a_paused_key_is_listed_first
 
 
 def test_a_rate_set_by_hand_has_the_period_of_the_code_if_that_is_known():
-    report = make_report((), {"known": HOURLY}, {}, rates={"known": 7, "unknown": 7})
+    report = make_report((), {"known": HOURLY}, {}, rates={"known": RateOverride(7), "unknown": RateOverride(7)})
 
     assert [(each.allowed, each.rate, each.per, each.declared_rate) for each in report.limits] == [
         (MAX_RUNNING, 7, 3_600_000, 60),
@@ -100,7 +100,17 @@ def test_the_metrics_show_rates_and_pauses_and_no_number_for_a_rate_alone(monkey
 
 @pytest.mark.parametrize(
     ("rate", "per", "text"),
-    [(5000, 3_600_000, "5,000 per hour"), (0.5, 90_000, "0.5 per 90 seconds"), (1, 250, "1 per 0.25 seconds")],
+    [
+        (5000, 3_600_000, "5,000 per hour"),
+        (1.5, 90_000, "1.5 per 90 seconds"),
+        (1, 250, "1 per 0.25 seconds"),
+        (0.5, 90_000, "20 per hour"),
+        (1 / 1440, 60_000, "1 per day"),
+        (1 / 86_400, 1000, "1 per day"),
+        (1 / 168, 3_600_000, "1 per 7 days"),
+        (0, 1000, "0 per second"),
+        (0.5, None, "0.5 per period"),
+    ],
 )
 def test_a_rate_is_written_in_the_largest_unit_that_fits(rate, per, text):
     assert format_rate(rate, per) == text

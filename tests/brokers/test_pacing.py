@@ -29,12 +29,15 @@ def start_all(terms, delays, pace=None, now=NOW):
     return starts
 
 
-def start_late(terms, lateness):
-    """Start each job so many ms after its key has opened."""
+def start_late(terms, lateness, tick_us=1000):
+    """Start each job so many ms after its key has opened, and then at the clock's next tick."""
     starts, pace, now = [], None, NOW
     for late in lateness:
         now = pacing.opens_at(pace, terms, now) + late
-        pace = pacing.after_start(pace, terms, now)
+        now = (now * 1000 + -now * 1000 % tick_us) // 1000
+        pace = pacing.after_start(
+            None if pace and pace.is_catching_up and pacing.is_idle(pace, now) else pace, terms, now
+        )
         starts.append(now)
     return starts
 
@@ -57,17 +60,28 @@ def test_a_backlog_reaches_the_rate(terms, last):
 
 
 @few
-@given(st.integers(21, 200), st.lists(st.sampled_from([0, 0, 1, 9, 15, 40]), min_size=1, max_size=30))
+@given(st.integers(1, 200), st.lists(st.sampled_from([0, 0, 1, 9, 15, 20, 40, 60]), min_size=1, max_size=30))
 def test_making_up_for_late_starts_adds_no_start_to_a_period(rate, lateness):
-    starts = start_late(Terms(rate=rate), lateness * (2 * rate // len(lateness) + 1))
+    starts = start_late(Terms(rate=rate), lateness * (2 * rate // len(lateness) + 1) + [0] * rate)
 
     assert min(later - first for first, later in zip(starts, starts[rate:], strict=False)) >= 1000
 
 
-def test_a_fast_rate_is_reached_although_each_start_is_late():
-    starts = start_late(Terms(rate=50), [9] * 501)
+@pytest.mark.parametrize("rate", [1, 2, 3, 10, 20, 33, 50])
+@pytest.mark.parametrize(
+    ("lateness", "tick_us"), [([1], 1000), ([6], 1000), ([0, 19, 3], 1000), ([0], 15_600), ([2, 6], 15_625)]
+)
+def test_a_rate_is_reached_and_never_exceeded_although_starts_are_late(rate, lateness, tick_us):
+    starts = start_late(Terms(rate=rate), lateness * 300, tick_us)
 
-    assert 10_000 < starts[-1] - starts[0] < 10_200
+    assert (len(starts) - 1) * 1000 / (starts[-1] - starts[0]) >= 0.97 * rate
+    assert min(later - first for first, later in zip(starts, starts[rate:], strict=False)) >= 1000
+
+
+def test_an_idle_time_is_not_made_up_for():
+    *_, first, second = start_late(Terms(rate=50), [0, 9, 500, 0])
+
+    assert second - first == 20
 
 
 def test_an_idle_key_saves_up_only_its_burst():

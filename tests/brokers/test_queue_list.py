@@ -10,6 +10,8 @@ from dibs.brokers.sql import queue_list
 from dibs.cli.main import main
 from tests.conftest import make_world
 
+pytestmark = pytest.mark.everyday
+
 READERS = {
     "queues": lambda app: {queue.name: queue.ready for queue in app.control.queues()}.get("export-1"),
     "names": lambda app: sum(name == "export-1" for name in app.broker.ledger.queues()),

@@ -73,6 +73,8 @@ def test_a_database_file_is_read(url: str, path: str) -> None:
         ("amqp://::1", "for IPv6"),
         ("amqp://ho st", "is invalid"),
         ("amqp://host\n/v", "line break"),
+        ("amqp://u:p@one//;amqp://u:p@two//", "user:password@host1,host2"),
+        ("amqp://one; amqp://two", "user:password@host1,host2"),
     ],
 )
 def test_a_typo_is_named_and_the_forms_are_shown(url: str, shown: str) -> None:

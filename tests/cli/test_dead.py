@@ -236,7 +236,7 @@ def test_a_page_has_at_least_one_letter(shell: Shell, limit: str) -> None:
     assert "--limit" in ran.err
 
 
-@pytest.mark.parametrize("age", ["", "7", "d", "-1d", "1w", "1e9d", "nan", "9999999999d", "1 d", "१d"])
+@pytest.mark.parametrize("age", ["", "7", "d", "-1d", "1y", "1e9d", "nan", "9999999999d", "1,5d", "१d"])
 def test_an_age_that_is_none_is_told(shell: Shell, age: str) -> None:
     ran = shell.dibs("dead", "list", "q", f"--older={age}")
 

@@ -8,7 +8,9 @@ import sys
 
 import pytest
 
+from dibs.cli.commands import COMMANDS as TABLE
 from tests.cli.conftest import Shell
+from tests.test_annotations import EXTRAS
 
 COMMANDS = [
     "worker",
@@ -73,6 +75,14 @@ def test_a_command_loads_no_other_one() -> None:
     assert modules & {"dibs.cli.dead", "dibs.cli.jobs", "dibs.cli.move", "dibs.cli.worker"} == set()
 
 
+def test_every_command_can_be_imported_without_the_extras() -> None:
+    code = f"import sys; sys.modules.update(dict.fromkeys({EXTRAS}))\nfrom dibs.cli.main import _parser; _parser()"
+
+    ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
+
+    assert (ran.returncode, ran.stderr) == (0, "")
+
+
 def test_help_imports_little() -> None:
     code = (
         "import sys\n"
@@ -87,6 +97,7 @@ def test_help_imports_little() -> None:
 
     modules = ran.stdout.partition("MODULES")[2].split()
     assert "dibs.cli.main" in modules
+    assert {f"dibs.cli.{command}" for command in TABLE} & set(modules) == set()
     assert NEEDLESS & set(modules) == set()
     assert len(modules) < 256, f"{len(modules)} modules"
 

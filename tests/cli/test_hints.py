@@ -6,6 +6,8 @@ import pytest
 
 from tests.support.waiting import job, until
 
+pytestmark = pytest.mark.everyday
+
 ODD = "-o'brien $(touch ran)"
 
 

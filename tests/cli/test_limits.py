@@ -8,6 +8,8 @@ from dibs import Dibs
 from tests.conformance.gated import API, Shop, work
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.everyday
+
 
 def open_app(world, shell=None):
     """Return an app in this world, and point the shell to it."""

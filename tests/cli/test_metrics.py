@@ -27,6 +27,8 @@ from tests.support.rabbit_node import Node
 from tests.support.waiting import until
 from tests.support.workers import Worker
 
+pytestmark = pytest.mark.everyday
+
 TASKS = """\
 import time
 from pathlib import Path

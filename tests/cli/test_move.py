@@ -13,8 +13,12 @@ from dibs import Dibs
 from dibs.brokers.move_contract import MoveItem
 from dibs.cli.move import _Bar, _tell_doubt
 from dibs.model.message import Message
+from dibs.tools.move.mover import Mover
 from dibs.tools.move.tally import MoveCounts
 from tests.cli.conftest import Shell
+from tests.conformance.gated import Shop
+from tests.conformance.saving import resumable, save, snooze
+from tests.support.waiting import receive, until
 
 if TYPE_CHECKING:
     from dibs.tools.harness.screen import Screen
@@ -27,7 +31,7 @@ def test_a_dry_run_shows_what_there_is_and_moves_nothing(shell: Shell) -> None:
 
     shown = shell.ok("move", _HERE, _THERE, "--dry-run", "--json").json()
 
-    assert shown == [{"queue": "fragile", "ready": 0, "delayed": 0, "dead": 2, "running": 0}]
+    assert shown == [{"queue": "fragile", "ready": 0, "delayed": 0, "dead": 2, "running": 0, "in_flows": 0}]
     assert shell.counts("fragile") == (0, 0, 2)
 
 
@@ -108,3 +112,34 @@ def test_a_move_that_can_not_be_is_told_in_one_line(shell: Shell) -> None:
     assert "'nothing'" in shell.refused("move", _HERE, _THERE, "-q", "nothing", "--yes")
     assert "There is no database" in shell.refused("move", "sqlite:///typo.db", _THERE, "--yes", code=1)
     assert "only inside one process" in shell.refused("move", _HERE, "memory://", "--yes")
+
+
+@pytest.mark.parametrize("world", ["rabbitmq"], indirect=True)
+@pytest.mark.parametrize("has_flow", [False, True])
+def test_a_paused_key_in_the_log_of_flows_is_not_taken_for_a_flow(world, tmp_path, has_flow):
+    with closing(Dibs(world.url, namespace=world.namespace)) as app:
+        with closing(Shop(app)) as shop:
+            shop.start(job := shop.limited.enqueue(1))
+            shop.fail(job, 3600, pauses_limit=True)
+            shop.until(lambda: shop.info("api").paused_keys)
+        if has_flow:
+            shop.plain.enqueue(shop.plain.prepare(1).output)
+        until(lambda: not app.broker.flows.summary().has_reader)
+
+        with closing(Dibs(f"sqlite:///{tmp_path}/new.db")) as target:
+            mover = Mover(app.broker, target.broker, types={}, on_doubt=print, on_progress=print)
+            assert app.broker.flows.summary().unread
+            assert mover.has_flows() == has_flow
+
+
+def test_checkpoints_and_snoozes_move_with_their_job(shell):
+    with closing(shell.open()) as app:
+        app.broker.send([resumable(id="j")])
+        with closing(app.broker.consume(["a"], limit=1)) as consumer:
+            snooze(consumer, receive(consumer, 1)[0])
+            save(consumer, receive(consumer, 1)[0], last=5)
+
+    shell.ok("move", _HERE, _THERE, "--yes")
+
+    moved = shell.ok("job", "j", "--json", DIBS_URL=_THERE).json()
+    assert (moved["checkpoints"], moved["snoozes"]) == ({"last": 5}, 1)

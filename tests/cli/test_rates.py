@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs, Limit
+from dibs.model.keys import Terms
 from dibs.tools.move.mover import Mover
 from tests.conformance.gated import Shop
 
@@ -57,7 +58,7 @@ def test_the_list_shows_rates_pauses_and_order(shell, shop):
     assert "hourly limit - 2 per hour - 0 1 0 1 " in text
     assert "books limit 1 - yes 1 1 0 1 " in text
     assert f"books key=7 1 1 - - {first.id} {first.id}" in text
-    assert " (1 key) in code" in text
+    assert " (1 key) no worker has it" in text
     assert (hourly["rate"], hourly["per"], hourly["burst"], books["is_ordered"]) == (2, 3600, 1, True)
     assert dt.datetime.fromisoformat(api["paused_until"]) > dt.datetime.now(dt.UTC)
     assert api["busiest"][0]["paused_until"] == api["paused_until"]
@@ -72,20 +73,35 @@ def test_a_raised_rate_starts_a_waiting_job_and_reset_undoes_both_terms(shell, s
     shop.start(waiter)
 
     assert said == "set hourly to 4 and a rate of 360,000 per hour\n"
-    assert "by hand, rate by hand (code: 2)" in shell.ok("limits").out
+    assert "by hand, rate by hand (code: 2 per hour)" in shell.ok("limits").out
     assert shell.ok("limits", "reset", "hourly").out == "reset hourly\n"
     assert (shop.app.broker.gate.overrides(), shop.app.broker.gate.rate_overrides()) == ({}, {})
+
+
+@pytest.mark.parametrize("typed", ["60/min", "3600"])
+def test_a_rate_that_was_set_by_hand_keeps_its_meaning_in_another_period(shell, shop, typed):
+    before = shop.consume(api=Terms(rate=2, per=3_600_000))
+    shell.ok("limits", "set", "api", "--rate", typed)
+
+    shop.stop(before)
+    without_workers = shell.ok("limits").out
+    shop.consume(api=Terms(rate=5))
+
+    assert " 1 per second" in shell.ok("limits").out
+    assert "3,600 per hour" in without_workers
 
 
 def test_a_rate_that_was_set_by_hand_moves_to_another_broker(shell, shop):
     url = f"sqlite:///{shell.directory}/other.db"
     shop.app.broker.gate.override_rate("api", 2.5)
+    shop.app.broker.gate.override_rate("hourly", 7, 3_600_000)
     shop.plain.enqueue(7)
 
     with closing(Dibs(url)) as other:
         Mover(shop.app.broker, other.broker, types={}, on_doubt=print, on_progress=print).run(["default"])
 
-        assert other.broker.gate.rate_overrides() == {"api": 2.5}
+        assert other.broker.gate.rate_overrides() == {"api": 2.5, "hourly": 7}
+        assert other.broker.gate.rate_periods() == {"hourly": 3_600_000}
 
 
 def test_an_invalid_change_names_the_option_and_stores_neither_term(shell, shop):

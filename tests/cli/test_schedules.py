@@ -8,6 +8,8 @@ from tests.cli.test_limits import open_app
 from tests.support.stored_schedules import TICKS, record, store, store_each_status
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.everyday
+
 
 @pytest.fixture
 def app(shell):

@@ -1,5 +1,7 @@
 """What a tired operator types: each slip gets a message that leads to the right command."""
 
+from contextlib import closing
+
 import pytest
 
 
@@ -34,9 +36,28 @@ def test_a_shortened_job_id_is_not_said_to_be_gone(shell):
 def test_a_task_in_the_place_of_a_queue_is_pointed_to_the_option(shell, verb):
     shell.ok("enqueue", "tasks:app.add", "1")
 
-    ran = shell.ok(verb, "add", "--app", "tasks:app")
+    for app in ([], ["--app", "tasks:app"]):
+        said = shell.refused(verb, "default", "add", *app)
 
-    assert f"'add' is a task, and it was not {verb}d. Run: dibs {verb} --task tasks.add" in ran.err
+        assert f"'add' is a task, not a queue. Nothing was {verb}d. Run: dibs {verb} --task tasks.add" in said
+    assert shell.ok("audit", "--json").json()["records"] == []
+
+
+def test_an_unused_queue_with_the_name_of_a_task_is_only_resumed(shell):
+    shell.ok("enqueue", "tasks:app.add", "1")
+    with closing(shell.open()) as app:
+        app.control.pause("add")
+
+    assert "Run: dibs pause --task tasks.add" in shell.refused("pause", "add")
+    assert shell.ok("resume", "add").out == "resumed add\n"
+    assert "Run: dibs pause --task tasks.add" in shell.refused("pause", "add")
+
+
+def test_an_empty_queue_with_the_name_of_a_task_is_paused_if_it_had_jobs(shell):
+    with closing(shell.open()) as app:
+        app.task(name="tasks.add", queue="add")(lambda: None).enqueue().cancel()
+
+    assert shell.ok("pause", "add").out == "paused add\n"
 
 
 def test_a_group_in_the_place_of_a_job_is_pointed_to_the_option(shell):

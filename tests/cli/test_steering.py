@@ -186,4 +186,5 @@ def test_an_interval_that_is_none_is_refused(shell: Shell, seconds: str) -> None
     ran = shell.dibs("queues", f"--watch={seconds}")
 
     assert (ran.code, ran.out) == (2, "")
-    assert f"--watch: '{seconds}': must be a number of seconds" in ran.err
+    reason = " is not a duration" if seconds == "soon" else ": must be a number of seconds"
+    assert f"--watch: '{seconds}'{reason}" in ran.err

@@ -6,13 +6,13 @@ from contextlib import closing
 
 import pytest
 
-from dibs.errors import StoreUnusable
+from dibs.errors import BrokerError, StoreUnusable
 from tests.cli.test_metrics import scraped
 from tests.support.rooted import as_root
 from tests.support.waiting import until
 from tests.support.worlds_sqlite import SqliteWorld
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.everyday]
 
 
 def wait_idle(shell, scraper, *options):
@@ -22,7 +22,7 @@ def wait_idle(shell, scraper, *options):
 
 
 def assert_not_ready(scraper, cause):
-    until(lambda: scraper.get("/readyz")[0] == 503, within=30)
+    until(lambda: scraper.get("/readyz")[0] == 503)
     assert "cannot store jobs" in scraper.get("/readyz")[1]
     assert scraper.get("/healthz") == (200, "ok\n")
     (line,) = [line for line in scraper.worker.log.splitlines() if "not ready" in line]
@@ -49,7 +49,7 @@ def test_health_checks_fail_until_a_full_disk_has_space_again(shell, tmp_path):
             assert_not_ok(shell.dibs("status", "--check", "--url", url), "is full")
 
             (volume / "log").unlink()
-            until(lambda: scraper.get("/readyz")[0] == 200, within=30)
+            until(lambda: scraper.get("/readyz")[0] == 200)
             assert shell.dibs("status", "--check", "--url", url).code == 0
     finally:
         as_root("umount", "--lazy", str(volume), otherwise=instead)
@@ -71,6 +71,16 @@ def test_the_check_fails_on_a_database_that_is_open_for_reading_only(tmp_path):
         broker._engine._open()._connection.execute("PRAGMA query_only = 1")
 
         with pytest.raises(StoreUnusable, match="can't be written"):
+            broker.check_storage()
+
+
+def test_the_check_fails_on_a_full_database_although_one_job_would_fit_into_a_gap(tmp_path):
+    with closing(SqliteWorld(tmp_path)) as world:
+        broker = world.open()
+        broker.queues()
+        broker._engine._open()._connection.execute("PRAGMA max_page_count = 1")  # no more pages than it has
+
+        with pytest.raises(BrokerError, match="is full"):
             broker.check_storage()
 
 

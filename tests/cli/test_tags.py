@@ -8,6 +8,8 @@ from dibs.model.headers import TAGS
 from dibs.outcome import Dead
 from tests.support.waiting import job, receive, until
 
+pytestmark = pytest.mark.everyday
+
 ODD = "5%_ o'b \"<b>\x1b[2J https://x"
 
 

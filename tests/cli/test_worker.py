@@ -16,6 +16,8 @@ from tests.support.rabbit_node import Node
 from tests.support.waiting import until
 from tests.support.workers import Worker
 
+pytestmark = pytest.mark.everyday
+
 SECRET = "s3cr3t"
 
 

@@ -12,6 +12,8 @@ from dibs import BrokerUnavailable, Dibs, ResultPending
 from dibs.client import unserved
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.everyday
+
 each_form = pytest.mark.parametrize(
     "wait",
     [lambda job, timeout: job.result(timeout), lambda job, timeout: asyncio.run(job.aresult(timeout))],
@@ -125,3 +127,31 @@ def test_result_pending_names_the_queue_of_an_input_without_a_consumer(app):
         job.result(0)
 
     assert f"another job of its flow. Queue 'mail' in {app.broker.location} has no consumer" in str(caught.value)
+
+
+@on_sqlite
+@pytest.mark.parametrize("cause", ["Task 'fetch' .* is paused", "Queue 'mail' .* is paused"])
+def test_result_pending_names_the_pause_of_a_distant_input_behind_healthy_ones(app, cause):
+    echo = app.task(name="echo")(lambda value: value)
+    call = app.task(name="fetch", queue="mail")(lambda: 1).prepare()
+    for _ in range(30):
+        call = echo.prepare(call.output)
+    job = echo.enqueue([*(echo.prepare(number).output for number in range(30)), call.output])
+    app.control.pause_task("fetch") if "Task" in cause else app.control.pause("mail")
+
+    with (
+        contextlib.closing(app.broker.consume(["default", "mail"], limit=1)),
+        pytest.raises(ResultPending, match=cause),
+    ):
+        job.result(0)
+
+
+@on_sqlite
+def test_result_pending_does_not_blame_the_queue_of_a_job_that_has_fanned_out(app):
+    part = app.task(name="part", queue="mail")(lambda: 1)
+    job = app.task(name="whole")(lambda: part.using(delay=3600).prepare().output).enqueue()
+    app.drain()
+    app.control.pause("default")
+
+    with pytest.raises(ResultPending, match=r"of its flow. Queue 'mail' .* has no consumer"):
+        job.result(0)

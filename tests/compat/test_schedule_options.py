@@ -32,7 +32,9 @@ def test_a_schedule_of_0_2_follows_its_task_and_ticks_there_after_a_rollback(sha
 
         member = Member(started=now_ms(), queues=("default",), catalog=app.schedules._pack_catalog())
         with closing(app.broker.consume(["default"], limit=1)) as consumer, closing(consumer.schedule(member)) as new:
-            tick_until(new, lambda: len(stored(app)["added"].ticks) >= 3)  # a checkpoint has followed the first
+            for _ in range(3):  # a checkpoint must follow the first decision, which may cover several late ticks
+                now = now_ms()
+                tick_until(new, lambda now=now: any(tick.time > now for tick in stored(app)["added"].ticks))
         fleet.start(python=OLD)
 
         until(lambda: len(fleet.runs()) >= 2)

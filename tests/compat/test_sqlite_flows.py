@@ -66,7 +66,7 @@ def test_an_old_worker_runs_a_released_job_but_never_repeats_a_fan_out(mill, old
         return mill.number.prepare(11).output
 
     parent = spread.enqueue()
-    mill.drain("ready", parent)
+    mill.drain("done", parent)
     job = mill.total.using(queue="late").enqueue([mill.number.prepare(4).output])
     mill.drain("ready", job)
     mill.app.broker.resume("late")
@@ -74,9 +74,7 @@ def test_an_old_worker_runs_a_released_job_but_never_repeats_a_fan_out(mill, old
     burst(old)
 
     assert job.result(60) == -4
-    assert (parent.status(), parent.info().reason) == ("dead", "unreadable")
-    assert mill.app.broker.replay("late") == 1
-    assert mill.result(parent) == 11
+    assert parent.result(60) == 11
 
 
 def test_a_member_that_the_old_version_cancels_or_drops_counts_as_cancelled(mill, old):

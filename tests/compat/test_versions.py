@@ -43,8 +43,10 @@ class Version:
         return json.loads(self.python("-m", "tests.compat.program", *arguments))
 
     @contextmanager
-    def worker(self, app=APP):
-        with Worker(app, "-p", "1", directory=self._folder / "logs", env=self._env, python=self._python) as worker:
+    def worker(self, app=APP, *options):
+        with Worker(
+            app, "-p", "1", *options, directory=self._folder / "logs", env=self._env, python=self._python
+        ) as worker:
             yield worker.wait_ready()
             worker.signal(signal.SIGTERM)
             assert worker.wait() == 0

@@ -1,8 +1,11 @@
 """An app whose tasks record their runs, for the tests of flows."""
 
 from contextlib import closing, contextmanager
+from unittest.mock import patch
 
 from dibs import Backoff, Bury, Ended, current_job
+from dibs.brokers.contract import DrainCheck
+from dibs.execution.drain import drain
 from tests.conformance.asking import life, status
 from tests.support.waiting import receive, until
 
@@ -61,6 +64,30 @@ class Mill:
 
         until(is_reached)
 
+    def serve(self, wanted, *jobs):
+        """Do as `drain`, but only for the default queue."""
+        app = self.app
+
+        def is_reached():
+            return all(status(app.broker, job.id) == wanted for job in jobs)
+
+        def run():
+            drain(app.broker, ["default"], app._runner(), app._hooks, app._gating)
+            return is_reached()
+
+        # On RabbitMQ, a drain would wait for the jobs whose keys are in use.
+        with patch.object(DrainCheck, "poll", lambda _: is_reached()):
+            until(run)
+
+    def part(self, value, **options):
+        """Prepare a call in a queue that `serve` leaves alone."""
+        self.app.queue("parts")
+        return self.number.using(queue="parts", **options).prepare(value)
+
+    def returning(self, *results, name="parent", **options):
+        """Declare a task that returns the result whose position it is given, or else None."""
+        return self.app.task(name=name, **options)(lambda position=0, key="k": dict(enumerate(results)).get(position))
+
     def result(self, job):
         self.drain("done", job)
         return job.result(60)
@@ -77,9 +104,9 @@ class Mill:
         assert self.app.broker.replay("default") == count
 
     @contextmanager
-    def holding(self, *calls):
+    def holding(self, *calls, queue="default"):
         """Receive exactly these jobs. Yield the consumer, and the deliveries in this order."""
-        with closing(self.app.broker.consume(["default"], limit=16)) as consumer:
+        with closing(self.app.broker.consume([queue], limit=16)) as consumer:
             consumer.declare_limits({})
             held = {each.message.id: each for each in receive(consumer, len(calls))}
             assert held.keys() == {call.id for call in calls}

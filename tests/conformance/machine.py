@@ -53,7 +53,7 @@ class Machine(RuleBasedStateMachine):
         self.world = world
         self.brokers: list[Broker] = [world.open()]
         self.capabilities = self.brokers[0].capabilities
-        self.model = Model(self.capabilities)
+        self.model = Model(self.capabilities, world.delay_step)
         self.holders: list[Holder] = []
         #: Closed ones, and deliveries that nobody holds any more. Another process's can be named to that one only.
         self.closed: list[Consumer] = []
@@ -92,7 +92,7 @@ class Machine(RuleBasedStateMachine):
         messages = [self._choose_message(random) for _ in range(random.randint(1, 6))]
         ids = [message.id for message in messages]
         is_refused = len(set(ids)) < len(ids) or any(map(self.model.has_id, ids))
-        if is_refused and self.capabilities.refuses_duplicates:
+        if is_refused and self.world.refuses_duplicates:
             with pytest.raises(JobExists):
                 random.choice(self.brokers).send(messages)
         else:
@@ -146,7 +146,7 @@ class Machine(RuleBasedStateMachine):
             self.model.receive(delivery)
         holder.held += got
         # RabbitMQ pushes jobs before they are asked for, and 4.3 delivers requeued ones before all priorities.
-        if self.capabilities.priorities == 10 and self.capabilities.has_atomic_settle:
+        if self.world.priorities == 10 and self.capabilities.has_atomic_settle:
             self._check_priorities(got[: len(sure)], sure)
 
     def _check_priorities(self, got: Sequence[Delivery], sure: Sequence[Job]) -> None:

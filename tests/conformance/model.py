@@ -60,8 +60,9 @@ class Job:
 class Model:
     """All jobs of one example."""
 
-    def __init__(self, capabilities: Capabilities) -> None:
+    def __init__(self, capabilities: Capabilities, delay_step: float) -> None:
         self._capabilities = capabilities
+        self._delay_step = delay_step
         self.jobs: dict[bytes, Job] = {}
 
     def of(self, delivery: Delivery) -> Job:
@@ -95,7 +96,7 @@ class Model:
         if job.is_in_doubt:
             return
         assert job.place is Place.WAITING, f"{delivery} is {job.place}"
-        assert job.due is None or now_ms() + self._capabilities.delay_step * 1000 >= job.due, f"{delivery} is early"
+        assert job.due is None or now_ms() + self._delay_step * 1000 >= job.due, f"{delivery} is early"
         came, expected = _as_sent(delivery.message), _as_sent(job.message)
         assert came == expected, f"{came} came, not {expected}"
         assert not self._capabilities.counts_deaths or delivery.returns == job.returns

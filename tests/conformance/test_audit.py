@@ -11,13 +11,15 @@ from types import SimpleNamespace
 import pytest
 
 from dibs import BadOption, BrokerBusy, Dibs, Every, UnknownQueue
-from dibs.client import audit
 from dibs.client.deferred import DeferredBroker
-from dibs.client.limits import reset_limit, set_limit
 from dibs.ledger.audit import KEEP, AuditRecord
 from dibs.model.message import now_ms
+from dibs.operations import audit
+from dibs.operations.limits import reset_limit, set_limit
 from tests.conformance.asking import drain_until, found
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.everyday("rabbitmq")
 
 
 @pytest.fixture
@@ -79,6 +81,7 @@ def test_the_audit_is_bounded_and_is_read_by_range(app, monkeypatch):
     assert app.control.audit()[0].user == "a\0'<b>"
 
 
+@pytest.mark.everyday("postgres")
 def test_jobs_are_selected_up_to_a_time(app):
     @app.task(name="idle")
     def idle(): ...

@@ -2,11 +2,15 @@
 
 import traceback
 
+import pytest
+
 from dibs.cli.dead_letter_format import summarize
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Dead, cause_of, clip_error
 from tests.conformance.test_ledger import take
 from tests.support.waiting import job, until
+
+pytestmark = pytest.mark.everyday("postgres")
 
 
 def text_of(error, cause=None):

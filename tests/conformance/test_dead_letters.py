@@ -108,6 +108,7 @@ def test_pages_may_be_of_a_selection(world: World) -> None:
     assert (first.message.id, second.message.id) == ("u1", "u2")
 
 
+@pytest.mark.everyday("rabbitmq")
 def test_a_page_behind_one_that_is_gone_begins_at_the_oldest(world: World) -> None:
     broker = world.open()
     bury(broker, "a", [b"one", b"two"])
@@ -268,7 +269,7 @@ def test_drop_deletes_for_good(world: World) -> None:
 
 def test_the_dead_survive_a_restart(world: World) -> None:
     broker = world.open()
-    if not broker.capabilities.is_durable:
+    if not world.is_durable:
         return
     bury(broker, "a", [b"one"])
 

@@ -120,7 +120,7 @@ def test_a_job_that_is_due_goes_before_one_of_lower_priority_that_wakes_a_worker
     (first,) = receive(consumer, 1)
     consumer.settle([(first, Done())])
     (second,) = receive(consumer, 1)
-    if broker.capabilities.priorities == 10:
+    if world.priorities == 10:
         assert first.message.body == b"high"
     assert {first.message.body, second.message.body} == {b"high", b"low"}
 
@@ -135,7 +135,7 @@ def test_a_due_time_in_the_past_is_now(world: World) -> None:
 
 def test_a_delay_survives_a_restart(world: World) -> None:
     broker = world.open()
-    if not broker.capabilities.is_durable:
+    if not world.is_durable:
         return
     broker.send([job("a", b"later", delay=1.0)])
 

@@ -1,5 +1,7 @@
 """Groups of errors: their counts over time, and the jobs and dead letters that belong to them."""
 
+import pytest
+
 from dibs.ledger import periods
 from dibs.ledger.job_info import JobSelection
 from dibs.model.error_groups import group_letters, kind_of
@@ -9,6 +11,8 @@ from dibs.outcome import Dead, Done, RetryIn, Run
 from tests.conformance.test_ledger import take
 from tests.support.errors import traceback_of
 from tests.support.waiting import job, until
+
+pytestmark = pytest.mark.everyday("postgres")
 
 HOUR = periods.HOUR
 

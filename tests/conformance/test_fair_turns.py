@@ -47,6 +47,7 @@ def test_the_jobs_of_one_batch_take_turns(shop):
     assert run(shop, 6) == "ababab"
 
 
+@pytest.mark.everyday("postgres")
 def test_a_new_tenant_does_not_wait_for_a_backlog_and_has_saved_no_turns(shop):
     sync = shop.task("sync", fair="key")
     shop.app.enqueue_many(sync.prepare("a") for _ in range(100))
@@ -70,6 +71,7 @@ def test_a_new_tenant_does_not_wait_for_the_backlog_of_a_limit_that_other_jobs_h
     assert run(shop, 5).count("b") == 2
 
 
+@pytest.mark.everyday("postgres")
 def test_a_single_tenant_may_use_all_slots(shop):
     jobs = enqueue(shop.task("sync", fair="key"), "a" * 12)
 
@@ -85,6 +87,7 @@ def test_priority_comes_before_turns(shop):
     assert run(shop, 4) == "aaab"
 
 
+@pytest.mark.everyday("postgres")
 def test_gated_jobs_without_fair_take_turns_as_one_tenant(shop):
     enqueue(shop.task("sync", fair="key"), "aaaa")
 
@@ -95,6 +98,7 @@ def test_gated_jobs_without_fair_take_turns_as_one_tenant(shop):
     assert tenants.index("a") < tenants.index("y"), tenants
 
 
+@pytest.mark.everyday("postgres")
 def test_a_tenant_whose_key_is_full_holds_up_no_other(shop):
     sync = shop.task("sync", fair="key", limit=Limit("web", running=1).by("key"))
     first, *_ = enqueue(sync, "aaa")
@@ -114,6 +118,7 @@ def test_a_delayed_job_takes_its_turn_when_it_is_due(shop):
     assert run(shop, 4) == "abaa"
 
 
+@pytest.mark.everyday("rabbitmq")
 def test_a_job_that_is_given_back_keeps_its_turn_and_a_retry_takes_a_new_one(shop):
     first, *_ = enqueue(shop.task("sync", fair="key"), "aabbb")
     shop.catch_up()
@@ -137,9 +142,37 @@ def test_a_header_can_name_the_tenant(shop):
     assert run(shop, 5) == "axbyc"
 
 
+@pytest.mark.everyday("rabbitmq")
 def test_members_of_a_flow_take_turns(shop):
     sync = shop.task("sync", fair="key")
 
     shop.plain.enqueue([sync.prepare(tenant).output for tenant in "aaab"])
 
     assert run(shop, 4) == "abaa"
+
+
+@pytest.mark.parametrize(
+    "terms", [{"running": 1}, {"ordered": True}, {"rate": 1000, "burst": 99}], ids=["full", "ordered", "paused"]
+)
+def test_blocked_tenants_save_up_no_turns(shop, terms):
+    sync = shop.task("sync", fair="key", limit=Limit("web", **terms).by("key"))
+    shop.start(*(holders := enqueue(sync, "ab")))
+    if is_paused := "rate" in terms:
+        for job in holders:
+            shop.fail(job, 3600, pauses_limit=True)
+        shop.has("web", delayed=2)
+    shop.app.enqueue_many(sync.prepare(tenant, number) for number in range(12) for tenant in "ab")
+    shop.app.enqueue_many(map(shop.task("free", fair="key").prepare, "x" * 12))
+    assert run(shop, 6) == "x" * 6
+
+    for job in () if is_paused else holders:
+        shop.end(job)
+    shop.app.broker.gate.resume("web")
+
+    shop.has("web", waiting=24, delayed=2 * is_paused)
+    started = []
+    for _ in range(12):
+        shop.end(message := shop.start_next())
+        started.append(message.json()["args"])
+    assert all(3 <= sum(args[0] == tenant for args in started) <= 5 for tenant in "abx"), started
+    assert [args[1] for args in started if args[0] == "a"][:3] == [0, 1, 2]

@@ -3,14 +3,14 @@
 from contextlib import closing
 
 import pytest
-from msgspec.structs import replace
 
-from dibs import Limit, RetryIn
+from dibs import Limit
 from dibs.execution.run import Call
 from dibs.model.keys import read_keys
-from dibs.model.message import now_ms
 from tests.conformance.gated import API, Shop, work
-from tests.support.waiting import receive
+from tests.support.waiting import receive, until
+
+pytestmark = pytest.mark.rules
 
 
 @pytest.fixture
@@ -50,6 +50,7 @@ def test_a_removed_limit_holds_no_job_back(shop, by_hand):
     assert shop.counts("api")[1] == 0
 
 
+@pytest.mark.everyday("postgres")
 def test_jobs_keep_their_unique_key_when_their_limit_is_removed(shop):
     for key in (1, 2):
         shop.both.enqueue(key, "same")
@@ -62,6 +63,7 @@ def test_jobs_keep_their_unique_key_when_their_limit_is_removed(shop):
 
 
 # On RabbitMQ, a requeued job with the higher number can start ahead of a job that still has the lower one.
+@pytest.mark.everyday("rabbitmq")
 @pytest.mark.parametrize(
     ("world", "name"),
     [
@@ -98,28 +100,16 @@ def test_jobs_follow_a_task_that_changes_its_part_in_a_declared_limit(shop, limi
     assert {(each.id, each.attempt) for each in running} == {(job.id, 1) for job in jobs}
 
 
-@pytest.mark.parametrize("world", ["memory"], indirect=True)
-def test_an_old_executor_keeps_the_declared_limit_of_a_newer_producer(shop):
-    message = shop.limited.prepare(1).message
-    old = deploy(shop, "limited")
+@pytest.mark.everyday
+def test_drain_frees_the_jobs_of_a_removed_rate(shop):
+    deploy(shop, "limited", limit=Limit("daily", rate=1, per=86_400))
+    shop.app.tasks["limited"].enqueue(0)
+    until(shop.app.drain)
+    jobs = [shop.app.tasks["limited"].enqueue(key) for key in (1, 2)]
 
-    assert isinstance(old.begin(replace(message, enqueued=now_ms() + 1)), Call)
+    deploy(shop, "limited")
 
-
-def test_a_limit_stays_while_an_old_worker_declares_it(shop):
-    old = shop.consume("other", api=1)
-    shop.until(lambda: shop.find("api"))
-    first, second = (shop.limited.enqueue(1) for _ in range(2))
-    deploy(shop, "both")
-    runner = deploy(shop, "limited")
-
-    assert isinstance(runner.begin(shop.start(first).message), Call)
-    shop.stop(old)
-    shop.end(first)
-    outcome = runner.begin(shop.start(second).message)
-
-    assert isinstance(outcome, RetryIn)
-    assert read_keys(outcome.message.headers) is None
+    until(lambda: shop.app.drain() is not None and all(job.status() == "done" for job in jobs))
 
 
 @pytest.mark.parametrize("world", ["memory"], indirect=True)

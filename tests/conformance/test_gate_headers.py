@@ -42,6 +42,7 @@ def keys_of(task, *args):
     return read_keys(task.prepare(*args).message.headers)
 
 
+@pytest.mark.everyday("rabbitmq")
 def test_each_tenant_gets_its_own_job_however_it_enqueues(app, caplog):
     sync = add_sync(app)
     prepared = pickle.loads(pickle.dumps(sync.prepare(7)))
@@ -134,7 +135,7 @@ def test_a_worker_gives_a_job_without_keys_those_of_its_headers(app):
     prepared = sync.using(headers={"tenant": "a"}).prepare(7).message
     foreign = replace(prepared, headers={"tenant": "a"})
 
-    completed = sync._key_rule.complete(foreign, ([7], {}))
+    completed = app._runner().begin(foreign).message
     app.broker.send([foreign])
     until(lambda: app.drain() is not None and found(app, status="done", tags={"tenant": "a"}))
 

@@ -11,6 +11,8 @@ from dibs.model.message import Message
 from tests.support.waiting import job, receive, receive_exactly
 from tests.support.worlds import World
 
+pytestmark = pytest.mark.everyday("postgres")
+
 
 def test_what_is_sent_is_received_as_it_was(world: World) -> None:
     broker = world.open()
@@ -75,6 +77,7 @@ def test_one_batch_may_go_to_several_queues(world: World) -> None:
         assert delivery.message.queue == queue
 
 
+@pytest.mark.everyday("rabbitmq")
 def test_an_empty_batch_is_nothing(world: World) -> None:
     world.open().send([])
 
@@ -101,7 +104,7 @@ def test_a_duplicate_id_is_refused_where_the_broker_can_know_it(world: World) ->
     broker = world.open()
     broker.send([job("a", b"first", id="same")])
 
-    if broker.capabilities.refuses_duplicates:
+    if world.refuses_duplicates:
         with pytest.raises(JobExists, match="same"):
             broker.send([job("a", b"other"), job("a", b"second", id="same")])
         expected = [b"first"]
@@ -125,7 +128,7 @@ def test_a_body_of_a_mebibyte_passes(world: World) -> None:
 
 def test_what_was_sent_survives_a_restart(world: World) -> None:
     broker = world.open()
-    if not broker.capabilities.is_durable:
+    if not world.is_durable:
         return
     broker.send([job("a", str(number).encode()) for number in range(20)])
 

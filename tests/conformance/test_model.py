@@ -17,6 +17,8 @@ from hypothesis.stateful import run_state_machine_as_test
 from tests.conformance.machine import Machine
 from tests.support.worlds import World
 
+pytestmark = [pytest.mark.long, pytest.mark.rules]
+
 #: How many examples each broker gets; those of RabbitMQ take seconds.
 _EXAMPLES = {"memory": 100, "sqlite": 40}
 _RUNS = int(os.environ.get("DIBS_MODEL_RUNS", "0"))

@@ -1,11 +1,10 @@
 """A signal handler, a finalizer or a logging handler may send while its thread is inside another call."""
 
-import sys
-
 import pytest
 
 from dibs.brokers.contract import Queue
 from dibs.errors import BrokerBusy
+from tests.support.tracing import tracing
 from tests.support.waiting import job, until
 
 
@@ -21,12 +20,8 @@ def interrupt_every_line(call, handler):
             handler()
         return trace
 
-    before = sys.gettrace()
-    sys.settrace(trace)
-    try:
+    with tracing(trace):
         call()
-    finally:
-        sys.settrace(before)
 
 
 @pytest.mark.parametrize("call", ["one job", "batch", "read", "pause"])

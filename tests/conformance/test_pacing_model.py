@@ -8,10 +8,14 @@ from collections import Counter
 from contextlib import closing
 from dataclasses import dataclass
 
+import pytest
+
 from dibs import Dead, Done, Limit, Released, Unique, UnknownJob
 from dibs.model.message import now_ms
 from tests.conformance.gated import Shop
 from tests.support.waiting import until
+
+pytestmark = [pytest.mark.long, pytest.mark.rules]
 
 HOUR, BURST = 3600, 4
 #: Each task has the name of its limit.

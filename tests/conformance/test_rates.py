@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs import Limit, Retry
+from dibs import Dead, Limit, Retry
 from dibs.model.message import now_ms
 from tests.conformance.asking import drain_until
 from tests.conformance.gated import Shop
@@ -45,6 +45,7 @@ def test_a_rate_holds_over_all_workers_and_a_waiting_job_takes_no_slot(shop):
     shop.has("web", running=1, waiting=39)
 
 
+@pytest.mark.everyday("postgres")
 def test_a_job_that_waits_for_a_rate_is_ready_and_says_why(shop):
     call = shop.task("call", limit=HOURLY.by("key"))
     first, second = call.enqueue(7), call.enqueue(7)
@@ -133,6 +134,7 @@ def test_a_job_that_waits_for_another_key_uses_none_of_the_rate(shop):
     assert third.status() == "ready"
 
 
+@pytest.mark.everyday("postgres")
 def test_priority_decides_which_job_gets_the_next_start(shop):
     call = shop.task("call", limit=Limit("web", rate=50, per=1))
 
@@ -142,6 +144,7 @@ def test_priority_decides_which_job_gets_the_next_start(shop):
     assert [shop.start_next().id for _ in jobs] == [jobs[index].id for index in (2, 0, 3, 1)]
 
 
+@pytest.mark.everyday("rabbitmq")
 def test_a_job_expires_while_it_waits_for_a_rate(shop):
     call = shop.task("call", limit=HOURLY)
     shop.start(call.enqueue(1))
@@ -151,6 +154,7 @@ def test_a_job_expires_while_it_waits_for_a_rate(shop):
     assert shop.start(job).message.expires <= now_ms()
 
 
+@pytest.mark.everyday("postgres")
 @pytest.mark.parametrize("terms", [{"running": 4}, {"rate": 100, "per": 1}], ids=["running", "rate"])
 def test_a_pause_closes_one_key_for_all_workers(shop, terms):
     call = shop.task("call", limit=Limit("web", **terms).by("key"))
@@ -165,6 +169,7 @@ def test_a_pause_closes_one_key_for_all_workers(shop, terms):
     assert shop.starts_nothing(other)
 
 
+@pytest.mark.everyday
 def test_a_pause_ends_by_itself_and_costs_only_the_refused_job_an_attempt(shop):
     call = shop.task("call", limit=Limit("web", running=1, rate=25, per=1, burst=2))
     refused, *others = (call.enqueue(key) for key in range(4))
@@ -182,6 +187,7 @@ def test_a_pause_ends_by_itself_and_costs_only_the_refused_job_an_attempt(shop):
     assert all(time >= 200 + 40 * max(0, number - 1) for number, time in enumerate(times)), times
 
 
+@pytest.mark.everyday("rabbitmq")
 def test_a_shorter_pause_does_not_end_a_longer_one(shop):
     call = shop.task("call", limit=Limit("web", running=2))
     long, short = call.enqueue(1), call.enqueue(2)
@@ -207,6 +213,7 @@ def test_the_last_attempt_pauses_its_key_too(shop):
     shop.until(lambda: shop.app.broker.gate.blockers(waiting.id))
 
 
+@pytest.mark.everyday("postgres")
 def test_a_rate_applies_to_members_of_a_flow_once_their_inputs_have_ended(shop):
     call, source = shop.task("call", limit=HOURLY), shop.plain.prepare(1)
     shop.plain.enqueue([call.prepare(source.output).output for _ in range(2)])
@@ -217,3 +224,69 @@ def test_a_rate_applies_to_members_of_a_flow_once_their_inputs_have_ended(shop):
     assert shop.start_next().task == "call"
     shop.has("web", running=1, waiting=1)
     assert shop.starts_nothing()
+
+
+def pause(shop, call, *keys):
+    """Pause these keys for an hour, each through a job that dies."""
+    for key in keys:
+        shop.start(job := call.enqueue(key))
+        shop.end(job, Dead("failed", "HTTP 429", pause=HOUR))
+    shop.until(lambda: [each.paused_keys for each in shop.find("web")] == [len(keys)])
+
+
+@pytest.mark.everyday
+def test_resume_ends_the_pause_of_one_key_or_of_all(shop):
+    call, gate = shop.task("call", limit=Limit("web", running=1).by("key")), shop.app.broker.gate
+    pause(shop, call, 7, 8, 9)
+    first, *others = (call.enqueue(key) for key in (7, 8, 9))
+    assert shop.starts_nothing()
+    assert (gate.resume("we"), gate.resume("web", "key=6"), gate.resume("web", "key=[")) == (0, 0, 0)
+
+    assert gate.resume("web", "key=7") == 1
+
+    shop.start(first)
+    assert (gate.resume("web"), gate.resume("web")) == (2, 0)
+    shop.start(*others)
+
+
+def test_a_key_without_jobs_is_resumed_while_no_worker_runs(shop):
+    call = shop.task("call", limit=Limit("web", running=1).by("key", "note"))
+    pause(shop, call, "ä, note=1", "b")
+    shop.stop(shop.consumer)
+
+    assert shop.app.broker.gate.resume("web", 'key="ä, note=1", note=null') == 1
+
+    call.enqueue("b")
+    shop.start(call.enqueue("ä, note=1"), on=shop.consume())
+
+
+@pytest.mark.parametrize("is_private", [False, True], ids=["shortened", "private"])
+def test_a_key_is_resumed_by_a_label_that_hides_its_value(shop, is_private):
+    call = shop.task("call", limit=Limit("web", running=1).by("key"), private=is_private)
+    pause(shop, call, "x" * 200)
+    job = call.enqueue("x" * 200)
+    shop.has("web", waiting=1)
+
+    assert shop.app.broker.gate.resume("web", shop.info("web").busiest[0].label) == 1
+
+    shop.start(job)
+
+
+def test_a_resumed_key_still_waits_for_its_rate(shop):
+    call, gate = shop.task("call", limit=HOURLY), shop.app.broker.gate
+    pause(shop, call, 7)
+    job = call.enqueue(7)
+
+    assert gate.resume("web") == 1
+
+    shop.until(lambda: [each.reason for each in gate.blockers(job.id)] == ["rate"])
+
+
+def test_the_report_tells_whether_a_live_worker_declares_a_limit(shop):
+    shop.limited.enqueue(7)
+    declaring = shop.consume(api=1)
+    shop.until(lambda: shop.info("api").is_declared)
+
+    shop.stop(declaring)
+
+    shop.until(lambda: not shop.info("api").is_declared)

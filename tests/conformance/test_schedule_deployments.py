@@ -2,7 +2,9 @@
 
 from contextlib import nullcontext
 
-from dibs import Every, Header, Limit
+import pytest
+
+from dibs import Cron, Every, Header, Limit
 from dibs.ledger.snapshot import ExecutorInfo, Running
 from dibs.model.headers import ORIGIN
 from dibs.model.keys import read_keys
@@ -12,6 +14,8 @@ from tests.support.stored_schedules import record, store
 from tests.support.waiting import receive, until
 from tests.tools.doctor.looking import found, look
 
+pytestmark = pytest.mark.rules
+
 MINUTELY = Every(minutes=1)
 FIRST, SECOND = "note@2030-01-07T00:01:00Z", "note@2030-01-07T00:02:00Z"
 
@@ -20,6 +24,8 @@ def warnings(caplog):
     return [each.getMessage() for each in caplog.records if each.levelname == "WARNING" and "schedule=" in each.msg]
 
 
+@pytest.mark.everyday("rabbitmq")
+@pytest.mark.repeats("postgres")
 def test_a_tick_has_the_tasks_present_options_except_those_of_its_call(stage):
     old = stage.app(priority=1, keep=60, expires=3600)
     new = stage.app(queue="reports", priority=8, keep=120, expires=600, private=True)
@@ -43,6 +49,7 @@ def test_a_tick_has_the_tasks_present_options_except_those_of_its_call(stage):
     ]
 
 
+@pytest.mark.everyday("postgres")
 def test_a_run_by_hand_and_the_listing_follow_the_app_without_a_worker(stage):
     old, new = stage.app(), stage.app(queue="reports", private=True)
     old.schedules.put("note", MINUTELY, old.note.prepare("secret"))
@@ -53,6 +60,7 @@ def test_a_run_by_hand_and_the_listing_follow_the_app_without_a_worker(stage):
     assert stage.drain(new, 1) == [job.id]
 
 
+@pytest.mark.everyday("postgres")
 def test_a_tick_gets_the_present_tags_and_keys_and_keeps_those_of_its_call(stage):
     old, new = stage.app(limit=Limit("old", running=1)), stage.app(tags="text", unique="text")
     old.schedules.put("note", MINUTELY, old.note.using(tags={"tenant": 7}).prepare("hello"))
@@ -64,6 +72,7 @@ def test_a_tick_gets_the_present_tags_and_keys_and_keeps_those_of_its_call(stage
     assert stage.runs[0].tags == {"tenant": "7", "text": "hello"}
 
 
+@pytest.mark.everyday("postgres")
 def test_a_tick_waits_for_a_limit_that_its_task_has_gained(stage):
     old, new = stage.app(), stage.app(limit=Limit("api", running=1).by(Header("tenant")), tags=Header("tenant"))
     old.schedules.put("note", MINUTELY, old.note.using(headers={"tenant": 7}).prepare())
@@ -77,6 +86,7 @@ def test_a_tick_waits_for_a_limit_that_its_task_has_gained(stage):
     assert [(limit.name, limit.tasks, limit.late_tasks) for limit in reports[0].limits] == [("api", ["note"], [])]
 
 
+@pytest.mark.repeats("rabbitmq")
 def test_a_job_in_a_queue_that_a_deployment_left_behind_holds_no_tick_back(stage, caplog):
     old, new = stage.app(schedule=MINUTELY), stage.app(schedule=MINUTELY, queue="reports")
     old.schedules.put("stored", MINUTELY, old.note.prepare())
@@ -90,6 +100,7 @@ def test_a_job_in_a_queue_that_a_deployment_left_behind_holds_no_tick_back(stage
     assert sorted(stage.drain(old, 2)) == [FIRST, FIRST.replace("note", "stored")]
 
 
+@pytest.mark.everyday("rabbitmq")
 def test_a_job_that_still_runs_in_the_old_queue_makes_the_tick_skip(stage):
     old, new = stage.app(schedule=MINUTELY), stage.app(schedule=MINUTELY, queue="reports")
     stage.tick(old)
@@ -106,6 +117,7 @@ def test_a_job_that_still_runs_in_the_old_queue_makes_the_tick_skip(stage):
     assert [tick.status for tick in stored(new)["note"].ticks] == ["waiting", "skipped"]
 
 
+@pytest.mark.everyday("postgres")
 def test_a_renamed_task_is_reported_and_its_old_job_holds_no_tick_back(stage, caplog):
     old, new = stage.app(), stage.app()
     old.schedules.put("note", MINUTELY, old.task(name="former")(lambda: None).prepare())
@@ -135,6 +147,7 @@ def test_an_unserved_queue_is_reported_once_and_gets_only_one_job(stage, caplog)
     until(lambda: app.schedules.get("note").status == "active")
 
 
+@pytest.mark.repeats
 def test_a_job_that_does_not_end_is_reported_once_after_five_skipped_ticks(stage, caplog):
     app = stage.app(schedule=MINUTELY)
     stage.start(app)
@@ -164,6 +177,7 @@ def test_the_doctor_names_the_job_that_made_an_hourly_schedule_skip_once(stage):
     assert "job note@2030-01-07T01:00:00Z has not ended" in finding.why
 
 
+@pytest.mark.everyday
 def test_ticks_that_keep_merging_into_another_job_are_reported(stage, caplog):
     app = stage.app(schedule=Every(hours=1), unique=True)
     app.control.pause("default")
@@ -179,6 +193,7 @@ def test_ticks_that_keep_merging_into_another_job_are_reported(stage, caplog):
     until(lambda: len(warnings(caplog)) == 1)
 
 
+@pytest.mark.everyday("postgres")
 def test_a_declared_schedule_whose_queue_has_no_worker_is_stored_asleep_and_logged_once(stage, caplog):
     old, new = stage.app(schedule=MINUTELY), stage.app(schedule=MINUTELY, queue="reports")
     new.queue("default")
@@ -217,3 +232,45 @@ def test_sleep_missed_ticks_and_an_unknown_zone_are_logged_once(stage, caplog):
 
     unknown, asleep, missed = warnings(caplog)
     assert ("Mars/Olympus" in unknown, "sleeps" in asleep, "missed ticks" in missed) == (True, True, True)
+
+
+@pytest.mark.everyday
+def test_a_removed_task_is_reported_before_its_next_tick_until_a_worker_has_it(stage):
+    old, new = stage.app(), stage.app()
+    old.schedules.put("note", MINUTELY, old.task(name="former")(lambda: None).prepare())
+    assert new.schedules.get("note").status == "active"  # without a worker, it may be another program's task
+
+    stage.start(new)
+    stage.until(lambda: new.schedules.get("note").status == "failing")
+
+    assert new.schedules.get("note").error.startswith("unknown-task: No worker of queue 'default' has task 'former'")
+    assert history(new) == []
+    stage.start(old)
+    stage.until(lambda: new.schedules.get("note").status == "active")
+
+
+@on("sqlite")
+def test_a_task_that_moved_to_another_workers_queue_is_not_reported_as_removed(stage):
+    old, new, other = stage.app(), stage.app(), stage.app()
+    old.schedules.put("note", MINUTELY, old.task(name="report")(lambda: None).prepare())
+    new.task(name="report", queue="reports")(lambda: None)
+
+    workers = [stage.start(other), stage.start(new, queues=["reports"])]
+    stage.until(lambda: all(worker.scheduler.is_caught_up for worker in workers))
+
+    assert other.schedules.get("note").error is None
+
+
+@pytest.mark.repeats
+def test_a_schedule_that_is_silent_after_the_clock_was_set_back_says_so(stage):
+    app = stage.app()
+    app.schedules.put("note", MINUTELY, app.note.prepare())
+    app.schedules.put("daily", Cron("0 12 * * *"), app.note.prepare())
+    stage.tick(app, minutes=1)
+
+    stage.tick(app, minutes=-5)
+
+    assert [each.status for each in app.schedules] == ["active", "failing"]
+    assert app.schedules.get("note").error.startswith("clock: No tick before 2030-01-07 00:02:00 UTC")
+    stage.advance(minutes=5)
+    assert app.schedules.get("note").status == "active"

@@ -116,6 +116,7 @@ def test_a_job_that_lost_no_consumer_has_no_returns_and_is_not_lost(world: World
     assert consumer.lost() == ()
 
 
+@pytest.mark.everyday("rabbitmq")
 def test_a_retry_with_a_delay_waits_for_it(world: World) -> None:
     broker = world.open()
     broker.send([job("a")])
@@ -171,6 +172,7 @@ def test_settling_in_any_order_settles_each(world: World) -> None:
     assert left.message.id == kept.message.id
 
 
+@pytest.mark.everyday("postgres")
 def test_a_second_settle_is_refused_and_harms_nobody(world: World) -> None:
     broker = world.open()
     broker.send([job("a"), job("a")])
@@ -270,6 +272,7 @@ def test_a_consumer_is_woken_by_what_another_sends(world: World) -> None:
     assert len(receive(consumer, 1)) == 1
 
 
+@pytest.mark.everyday("postgres")
 def test_a_consumer_gets_only_its_queues(world: World) -> None:
     broker = world.open()
     broker.send([job("a", b"a"), job("b", b"b"), job("c", b"c")])
@@ -310,7 +313,7 @@ def test_after_giving_its_surplus_back_a_consumer_goes_on_when_a_slot_is_free(wo
 
 def test_higher_priority_comes_first_as_far_as_the_broker_tells_them_apart(world: World) -> None:
     broker = world.open()
-    levels = broker.capabilities.priorities
+    levels = world.priorities
     broker.send([job("a", str(priority).encode(), priority=priority) for priority in range(10)])
 
     got = receive(broker.consume(["a"], limit=1), 1)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
+
 from dibs.brokers.contract import Broker
 from dibs.ledger.statistics import MINUTE, Minute, PastRun
 from dibs.model.message import Message, now_ms
@@ -11,6 +13,8 @@ from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn, Run
 from tests.conformance.asking import a_run
 from tests.support.waiting import job, receive, until
 from tests.support.worlds import World
+
+pytestmark = pytest.mark.everyday("postgres")
 
 HOUR = 60 * MINUTE
 

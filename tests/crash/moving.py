@@ -30,7 +30,12 @@ from tests.support.worlds_rabbitmq import RabbitWorld
 
 _POSTGRES = pytest.mark.postgres
 #: Each broker as the source and as the target, and a move within one kind of broker.
-ROUTES = ["sqlite-sqlite", "sqlite-rabbitmq", "rabbitmq-sqlite", pytest.param("postgres-postgres", marks=_POSTGRES)]
+ROUTES = [
+    "sqlite-sqlite",
+    pytest.param("sqlite-rabbitmq", marks=pytest.mark.rabbitmq),
+    pytest.param("rabbitmq-sqlite", marks=pytest.mark.rabbitmq),
+    pytest.param("postgres-postgres", marks=_POSTGRES),
+]
 #: The directions between PostgreSQL and another kind of broker.
 POSTGRES_ROUTES = ["sqlite-postgres", "postgres-sqlite", "rabbitmq-postgres", "postgres-rabbitmq"]
 #: SQLite and RabbitMQ as the source and as the target, once.
@@ -99,10 +104,10 @@ class Route:
             on_progress=lambda tally: None,
         )
 
-    def start(self, *arguments: str) -> Process:
-        """Start a mover as a process of its own, which has all imported when this returns."""
+    def start(self, *arguments: str, first: str = "") -> Process:
+        """Start a mover as a process of its own, which has run the code `first` and its imports when this returns."""
         command = [self.origin_url, self.target_url, "--app", "tests.crash.tasks:app", "--yes", *arguments]
-        return self._stack.enter_context(Process(command, self._env))
+        return self._stack.enter_context(Process(first + _SCRIPT, command, self._env))
 
     def events(self, kind: str) -> list[Event]:
         """Return what the tasks have recorded, on both sides."""
@@ -147,9 +152,9 @@ class Route:
 class Process:
     """One `dibs move`."""
 
-    def __init__(self, arguments: Sequence[str], env: dict[str, str]) -> None:
+    def __init__(self, script: str, arguments: Sequence[str], env: dict[str, str]) -> None:
         self._process = subprocess.Popen(
-            [sys.executable, "-c", _SCRIPT, *arguments],
+            [sys.executable, "-c", script, *arguments],
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,

@@ -20,7 +20,6 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 
 from dibs import Dibs
-from tests.conftest import make_world
 from tests.crash.strangers import digest
 from tests.support.evidence import events
 from tests.support.raw_amqp import FRAME_BYTES, RawPublisher, long, properties, short, table
@@ -30,6 +29,8 @@ from tests.support.workers import ROOT, Worker, is_alive
 from tests.support.worlds import World
 from tests.support.worlds_rabbitmq import RabbitWorld
 from tests.support.worlds_sqlite import SqliteWorld
+
+pytestmark = pytest.mark.long
 
 #: What the log says where a message did harm: to an executor, to the connection, to a channel, to its record.
 _TROUBLE = (
@@ -147,10 +148,9 @@ class RabbitScene(Scene):
 
 
 @pytest.fixture
-def scene(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RabbitScene]:
+def scene(rabbit_node, tmp_path: Path) -> Iterator[RabbitScene]:
     """A worker on RabbitMQ."""
-    world = make_world("rabbitmq", request)
-    assert isinstance(world, RabbitWorld)
+    world = RabbitWorld(rabbit_node)
     made = RabbitScene(world, tmp_path)
     with made.worker, made.publisher:
         yield made

@@ -32,6 +32,8 @@ from tests.support.waiting import receive_nothing, until
 from tests.support.workers import ROOT, Worker, is_alive
 from tests.support.worlds import MemoryWorld
 
+pytestmark = pytest.mark.long
+
 #: Lines that a worker may say of one outage: two connections are lost and come back, and what is settled late.
 CALM = 12
 #: `handover_timeout` of an impatient producer, and what an error may come later on a busy machine, in seconds.

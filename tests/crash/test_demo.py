@@ -19,7 +19,7 @@ from tests.support.waiting import until
 from tests.support.worlds import World
 from tests.support.worlds_sqlite import Process
 
-pytestmark = pytest.mark.releases
+pytestmark = [pytest.mark.releases, pytest.mark.everyday("rabbitmq")]
 
 COMMAND = [sys.executable, "-P", "-m", "dibs", "demo"]
 
@@ -56,6 +56,7 @@ def url(shared_world: World) -> str | None:
     return None if shared_world.name == "sqlite" else shared_world.url
 
 
+@pytest.mark.everyday("postgres")
 def test_the_demo_keeps_every_promise_and_shows_it(url: str | None, tmp_path: Path) -> None:
     ran = demo(*(["--url", url] if url else []), directory=tmp_path)
 
@@ -64,6 +65,8 @@ def test_the_demo_keeps_every_promise_and_shows_it(url: str | None, tmp_path: Pa
     assert (table["enqueued"], table["done"], table["lost"], table["run twice"]) == ("24", "24", "0", "1")
     assert table["left over"] == "0"
     assert "killed (SIGKILL)" in ran.stdout
+    is_young_on_rabbitmq = (url or "").startswith("amqp") and "once the job has run for 5 s" in ran.stdout
+    assert (f"{VICTIM} started over" if is_young_on_rabbitmq else f"{VICTIM} continued at item") in ran.stdout
     assert "\x1b" not in ran.stdout
     assert max(len(line) for line in ran.stdout.splitlines() if str(tmp_path) not in line) <= 80
     assert list(tmp_path.iterdir()) == []

@@ -1,4 +1,4 @@
-"""`dibs chaos --flows`: random flows end rightly while producers, workers, the owner and the server are killed."""
+"""`dibs chaos --flows --limits`: flows end rightly while producers, workers, the owner and the server are killed."""
 
 import signal
 
@@ -14,11 +14,11 @@ from tests.crash.test_chaos import SLACK, chaos, start
 from tests.support.rabbit_node import Node
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.timeout(30 + SLACK + 60)
+pytestmark = [pytest.mark.timeout(30 + SLACK + 60), pytest.mark.long, pytest.mark.chaos]
 
 #: A short run. Its first fault kills the owner, and its second an executor.
-PLAN = Plan(seed=24, jobs=100, seconds=8, has_flows=True)
-FLOWS = ("--flows", "--seconds", str(PLAN.seconds), "--jobs", str(PLAN.jobs), "--seed", str(PLAN.seed))
+PLAN = Plan(seed=24, jobs=100, seconds=8, has_flows=True, limits="enforced")
+FLOWS = ("--flows", "--limits", "--seconds", str(PLAN.seconds), "--jobs", str(PLAN.jobs), "--seed", str(PLAN.seed))
 FAULTS = ("started_early", "wrong_arguments", "fanned_out_twice", "unfinished")
 
 
@@ -27,6 +27,8 @@ def assert_flows_held(report):
     assert (report["lost"], [job for name in FAULTS for job in flows[name]]) == ([], [])
     assert flows["flows"] > 50
     assert min(flows[name] for name in ("fan_outs", "failed", "replayed", "dropped", "cancelled")) > 0
+    assert report["covering"]["jobs"] > report["covering"]["keys"]
+    assert report["covering"]["blocked_keys"] == []
 
 
 def test_flows_end_rightly_under_kills_on_sqlite(tmp_path):

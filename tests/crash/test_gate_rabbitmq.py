@@ -5,13 +5,17 @@ import os
 import re
 import subprocess
 import sys
+import time
 from contextlib import ExitStack, closing
 
 import pytest
 
 from dibs import AccessRefused, BrokerBusy, BrokerError, Dead, Dibs, Done, ResultCancelled
 from dibs.brokers import connect
-from dibs.brokers.rabbitmq.gate import backlog, intake, leader_state, participant
+from dibs.brokers.rabbitmq.amqp import probe
+from dibs.brokers.rabbitmq.amqp.channel import Channel
+from dibs.brokers.rabbitmq.gate import backlog, intake, leader, leader_state, participant
+from dibs.brokers.rabbitmq.gate.decisions import renewals
 from dibs.brokers.rabbitmq.gate.protocol import TICK
 from dibs.brokers.rabbitmq.queues.topology import Topology
 from dibs.model.keys import Keys, with_keys
@@ -88,13 +92,14 @@ def test_a_job_that_kills_the_only_worker_again_and_again_is_counted(world):
         remote = RemoteConsumer(world.url, world.namespace, ["q"], limit=1)
         try:
             returns += [delivery.returns for delivery in remote.receive(1)]
-            until(lambda: broker.gate.ready_counts() == {})
+            until(lambda: (answer := broker.gate.count()) and not answer.counts)
         finally:
             remote.kill()
 
     assert returns == [0, 1, 2]
 
 
+@pytest.mark.everyday
 def test_a_running_job_keeps_its_key_through_a_kill_of_the_server(world, rabbit_node):
     broker, jobs = world.open(), [limited(), limited()]
     broker.send(jobs)
@@ -112,6 +117,7 @@ def test_a_running_job_keeps_its_key_through_a_kill_of_the_server(world, rabbit_
     assert ids(receive(consumer, 1)) == [jobs[1].id]
 
 
+@pytest.mark.everyday
 @pytest.mark.parametrize("queue", ["reports", "jobs"])
 def test_deleting_a_queue_of_the_gate_blocks_no_key(world, queue):
     broker, waiting = world.open(), limited()
@@ -131,6 +137,7 @@ def test_deleting_a_queue_of_the_gate_blocks_no_key(world, queue):
     assert ids(receive(consumer, 1)) == [waiting.id if queue == "reports" else later.id]
 
 
+@pytest.mark.everyday
 def test_an_alarm_stops_neither_plain_jobs_nor_counting(shop, rabbit_node, world):
     gated, plain = shop.limited.enqueue(1), shop.plain.using(queue="other").enqueue(1)
     shop.has("api", waiting=1)
@@ -197,6 +204,26 @@ def test_jobs_are_counted_purged_and_moved_without_a_worker(world, tmp_path):
     until(lambda: [(each.waiting, each.delayed) for each in operator.gate.report().limits] == [(0, 1)])
 
 
+@pytest.mark.everyday
+def test_an_owner_may_connect_before_its_constructor_has_returned(world, monkeypatch, caplog):
+    candidate = leader.Candidate
+
+    def late(*arguments):
+        link = candidate(*arguments)
+        until(lambda: link.trouble is None or link.error)
+        time.sleep(2 * TICK)  # it may announce the gate for one tick
+        return link
+
+    monkeypatch.setattr(leader, "Candidate", late)
+    broker = world.open()
+    broker.send([limited()])
+    until(lambda: ready(broker) == 1)
+
+    assert broker.purge("q", state="ready") == 1
+    assert "cannot coordinate" not in caplog.text
+
+
+@pytest.mark.everyday
 def test_a_move_that_fails_leaves_its_jobs_and_marks_the_doubtful_ones(world):
     broker = world.open()
     broker.send([limited(), limited()])
@@ -209,6 +236,7 @@ def test_a_move_that_fails_leaves_its_jobs_and_marks_the_doubtful_ones(world):
         assert [piece.is_doubtful for piece in pieces] == doubts
 
 
+@pytest.mark.everyday
 def test_a_call_after_a_cancel_runs(app):
     task = app.task(name="unique", unique="key")(work)
     first, merged = task.enqueue(7, "first"), task.enqueue(7, "merged")
@@ -240,6 +268,7 @@ def test_a_call_after_the_result_is_not_skipped_although_reports_lag(shop, monke
     assert shop.start(shop.skipping.enqueue(7))
 
 
+@pytest.mark.everyday
 @pytest.mark.parametrize("is_closing", [False, True])
 def test_the_result_of_a_skipping_job_is_stored_without_an_owner(shop, monkeypatch, is_closing):
     monkeypatch.setattr(participant, "_OVER_TIMEOUT", 3600 if is_closing else 0.01)
@@ -253,18 +282,25 @@ def test_the_result_of_a_skipping_job_is_stored_without_an_owner(shop, monkeypat
     assert running.result(60) == 1
 
 
-def test_a_busy_server_that_counts_no_owner_is_asked_again(shop, monkeypatch):
+@pytest.mark.everyday
+def test_a_busy_server_that_counts_no_job_or_owner_is_asked_again(shop, monkeypatch):
     shop.limited.enqueue(1)
+    shop.plain.using(queue="other").enqueue(1)
     shop.has("api", waiting=1)
-    counts = [(0, 0), (0, 0)]
+    call, asked = Channel.call, set()
 
-    async def depth(*_):
-        await asyncio.sleep(0.3 * bool(counts))
-        return counts.pop() if counts else (0, 1)
+    async def time_out_once(channel, method, **options):
+        answer = await call(channel, method, **options)
+        if options.get("passive") and "queue" in options and channel not in asked:
+            asked.add(channel)
+            await asyncio.sleep(0.3)
+            answer.message_count = answer.consumer_count = 0
+        return answer
 
-    monkeypatch.setattr(shop.app.broker.gate._rpc_client._probe, "depth", depth)
+    monkeypatch.setattr(Channel, "call", time_out_once)
+    monkeypatch.setattr(probe, "_RECOUNT_FOR", 60)
 
-    assert shop.counts("api") == (0, 1, 0)
+    assert (shop.counts("api"), ready(shop.app.broker, "other")) == ((0, 1, 0), 1)
 
 
 def test_a_merged_id_leads_to_its_job_after_a_takeover_and_a_purge(shop, world):
@@ -300,6 +336,7 @@ def test_a_merged_id_selects_the_dead_letter_of_its_job(shop, world, capfd):
     until(lambda: shop.app.control.drop(call.id) == 1)
 
 
+@pytest.mark.everyday
 def test_calls_with_one_id_get_the_result_of_their_job(shop):
     broker = shop.app.broker
     calls = [with_keys(job("default", id="own", enqueued=at), Keys(unique="a")) for at in (1000, 5000)]
@@ -327,6 +364,7 @@ def test_slow_jobs_of_both_kinds_take_turns(shop):
     assert len(tasks) < 50
 
 
+@pytest.mark.everyday
 def test_the_owner_grows_to_its_capacity_and_renews_its_jobs(world, monkeypatch):
     monkeypatch.setattr(backlog, "MAX_JOBS", 20)
     monkeypatch.setattr(intake, "_WINDOW", 5)
@@ -338,12 +376,13 @@ def test_the_owner_grows_to_its_capacity_and_renews_its_jobs(world, monkeypatch)
     assert receive_nothing(consumer)
 
     with monkeypatch.context() as patch:
-        patch.setattr(leader_state, "RENEW_AFTER", 1)
+        patch.setattr(renewals, "RENEW_AFTER", 1)
         finish(consumer, [unread])
 
     finish(broker.consume(["q"], limit=1), jobs)
 
 
+@pytest.mark.everyday
 def test_a_job_of_the_largest_size_passes_and_a_foreign_message_does_no_harm(world, rabbit_node):
     with rabbit_node.message_limit(200_000):
         broker = world.open()
@@ -369,6 +408,7 @@ def documented_user(node, world, *rows):
     return node.user(f"{world.namespace}{rows[0]}{len(rows)}", configure=configure, write=write, read=read)
 
 
+@pytest.mark.everyday
 def test_the_documented_permissions_suffice_and_missing_ones_are_named(app, world, rabbit_node, caplog):
     with ExitStack() as stack:
 

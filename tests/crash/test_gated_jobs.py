@@ -29,6 +29,7 @@ def start(app, tmp_path):
     return lambda *more: Worker("tests.crash.gated_app:app", "-p", "1", *more, directory=tmp_path / "logs", env=env)
 
 
+@pytest.mark.everyday("rabbitmq")
 def test_burst_workers_finish_all_waiting_jobs_within_the_limit(app, start, path):
     app.enqueue_many(app.tasks["two"].prepare(str(path), key) for key in "ab" * 100)
 
@@ -42,6 +43,7 @@ def test_burst_workers_finish_all_waiting_jobs_within_the_limit(app, start, path
     assert len(events(path, "end")) == 200
 
 
+@pytest.mark.everyday("rabbitmq")
 def test_a_cancel_a_time_limit_and_crashes_free_the_key(app, start, path):
     task = app.tasks["one"]
     cancelled = task.enqueue(str(path), "a", "hang")

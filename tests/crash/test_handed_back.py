@@ -7,18 +7,15 @@ from pathlib import Path
 import pytest
 
 from dibs import Dibs
-from tests.conftest import make_world
 from tests.support.evidence import events
 from tests.support.waiting import until
 from tests.support.workers import Worker
 from tests.support.worlds_rabbitmq import RabbitWorld
 
 
-def test_plain_messages_that_were_only_handed_back_are_no_suspects(
-    request: pytest.FixtureRequest, tmp_path: Path
-) -> None:
-    world = make_world("rabbitmq", request)
-    assert isinstance(world, RabbitWorld)
+@pytest.mark.everyday
+def test_plain_messages_that_were_only_handed_back_are_no_suspects(rabbit_node, tmp_path: Path) -> None:
+    world = RabbitWorld(rabbit_node)
     log = tmp_path / "evidence.tsv"
     env = {"DIBS_TEST_NAMESPACE": world.namespace, "DIBS_TEST_LOG": str(log)}
     app = Dibs(world.url, namespace=world.namespace)

@@ -20,16 +20,21 @@ import pytest
 from dibs.brokers.contract import Broker
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, StoreUnusable, UnknownQueue, UsageError
-from dibs.model.message import Delivery, Message
+from dibs.model.keys import Keys, with_keys
+from dibs.model.message import Delivery, Message, now_ms
+from dibs.model.pauses import PausedTask
 from dibs.outcome import Dead, DeadLetter, Done, Released
 from dibs.tools.move.mover import Mover
 from dibs.tools.move.tally import MoveCounts
+from tests.conformance.asking import life
 from tests.crash.moving import EACH_END, POSTGRES_ROUTES, ROUTES, Route
 from tests.crash.test_broken_rabbitmq import operator
 from tests.support.proxy import Proxy
 from tests.support.rabbit_node import Node
 from tests.support.waiting import job, receive, until
 from tests.support.worlds_sqlite import Process
+
+pytestmark = pytest.mark.long
 
 _DAY_MS = 86_400_000
 
@@ -158,13 +163,14 @@ def test_what_is_delayed_is_due_at_the_same_moment(any_route: Route) -> None:
 
     mover = any_route.mover()
     mover.run(["mail"])
+    was_in_time = now_ms() < due
 
     with closing(any_route.target.consume(["mail"], limit=5)) as consumer:
         (delivery,) = receive(consumer, 1)
         came = time.time() * 1000
     assert delivery.message == soon
     assert due <= came
-    assert mover.tally.moved["mail", "delayed"] == 2
+    assert (mover.tally.moved["mail", "delayed"] if was_in_time else mover.tally.total) == 2
     again = any_route.mover(any_route.target, any_route.origin)
     again.run(["mail"])
     assert again.tally.moved["mail", "delayed"] == 1
@@ -366,6 +372,26 @@ def test_a_paused_queue_is_paused_in_the_target(route: Route) -> None:
     route.mover().run(["mail"])
 
     assert [info.is_paused for info in route.target.queues(["mail"]) if info.name == "mail"] == [True]
+
+
+def test_the_jobs_of_a_paused_task_keep_their_own_times(any_route: Route) -> None:
+    route, due = any_route, now_ms() + 7_200_000
+    plain, later = job("mail", task="t"), job("mail", task="t", due=due)
+    limited = with_keys(job("mail", task="t"), Keys(limit="api"))
+    route.origin.send([plain, limited, later])
+    route.origin.pause_task(PausedTask(task="t", since=now_ms()))
+    with closing(route.origin.consume(["mail"], limit=9)) as consumer:
+        until(lambda: not consumer.receive(9) and not route.origin.queues(["mail"])[0].ready)
+
+    route.mover().run(["mail"])
+
+    moved = now_ms()
+    route.target.resume_task("t")
+    until(lambda: not route.target.paused_tasks())
+    with closing(route.target.consume(["mail"], limit=9)) as consumer:
+        started = [each.message for each in receive(consumer, 2)]
+    assert {each.id for each in started if (each.due or 0) <= moved} == {plain.id, limited.id}
+    assert life(route.target, later.id, bool).due == pytest.approx(due, abs=1000)
 
 
 def test_what_a_dead_mover_had_marked_is_neither_run_nor_purged_nor_lost(up: Route) -> None:
@@ -588,16 +614,22 @@ def test_a_full_disk_is_told_and_all_stays(down: Route) -> None:
     assert down.doubts == []
 
 
+#: Presses Ctrl-C while a batch is on its way.
+_CTRL_C = """
+import signal
+from dibs.tools.move.mover import Mover
+store = Mover._store
+Mover._store = lambda *arguments: (signal.raise_signal(signal.SIGINT), store(*arguments))
+"""
+
+
 def test_ctrl_c_ends_between_two_batches_and_says_how_to_go_on(route: Route) -> None:
-    count = 20_000
+    count = 2000
     for _ in range(count // 1000):
         route.origin.send([job("left", task="t") for _ in range(1000)])
-    process = route.start("-q", "left", "--json")
-    until(lambda: any(info.ready for info in route.target.queues(["left"]) if info.name == "left"))
 
-    process.signal(signal.SIGINT)
+    code, out, err = route.start("-q", "left", "--json", first=_CTRL_C).end()
 
-    code, out, err = process.end()
     assert code == 130
     assert "Run the same command again" in err
     moved = json.loads(out)["total"]

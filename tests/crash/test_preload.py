@@ -17,6 +17,8 @@ from tests.support.evidence import events
 from tests.support.waiting import until
 from tests.support.workers import ROOT, Worker, is_alive
 
+pytestmark = pytest.mark.everyday("postgres")
+
 on_sqlite = pytest.mark.parametrize("shared_world", ["sqlite"], indirect=True)
 
 HEAD = """\

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import json
+import os
 import socket
 import socketserver
+import sys
 import threading
 from contextlib import contextmanager
 
 import pytest
 
+from dibs.system.inheritance import NewDescriptors
 from tests.crash.test_preload import Shop
 from tests.support.waiting import until
 
@@ -191,6 +194,7 @@ def test_logs_metrics_servers_and_files_do_not_prevent_the_fork(tmp_path):
         )
         seen, log = run_jobs(shop, 2, "--preload")
         assert statsd.recv(100) == b"jobs:1|c"
+        until(lambda: len(server.connections) >= 6)  # a server that shuts down accepts no more
 
     assert seen == ["(b'b', True)"] * 2
     assert len(shop.events("import")) == 1
@@ -272,3 +276,18 @@ def test_only_generators_with_a_constant_seed_repeat_their_numbers(tmp_path, see
     if constant:
         plain = json.loads(run_jobs(shop, 1)[0][0])
         assert {name for name in first if first[name] == plain[name]} == repeated
+
+
+def test_a_socket_is_never_non_blocking_while_it_is_inspected():
+    descriptors, modes = NewDescriptors(), set()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        socket.setdefaulttimeout(60)
+        sys.setprofile(lambda *_: modes.add(os.get_blocking(listener.fileno())))  # as another thread could
+        try:
+            descriptors.find_channels(without=())
+        finally:
+            sys.setprofile(None)
+            socket.setdefaulttimeout(None)
+
+    assert modes == {True}

@@ -12,11 +12,14 @@ import pytest
 
 from dibs import Dead, Done
 from dibs.brokers import connect
+from dibs.brokers.rabbitmq.queues import checkpoints
 from dibs.brokers.rabbitmq.queues.batch import batch_of
 from dibs.errors import BrokerError
 from dibs.model.keys import Keys, with_keys
 from dibs.tools.chaos.tasks import NAMESPACE, PLAIN
 from dibs.tools.doctor.diagnosis import diagnose
+from tests.brokers.rabbitmq.test_checkpoint_queues import WARNING, new_job, store, take
+from tests.conformance.saving import hand_over, save, saved, values
 from tests.crash.conftest import Stage
 from tests.crash.node_keeper import gate_leader, kill_options
 from tests.crash.test_broken_rabbitmq import Behind, are_done, assert_calm, assert_done, assert_told_in_time, operator
@@ -194,3 +197,27 @@ def test_keys_pass_to_other_workers_when_the_node_of_the_gates_owner_is_killed(s
         assert receive_nothing(consumer)
         consumer.settle([(running, Done())])
         assert [each.message.id for each in receive(consumer, 1)] == [jobs[2].id]
+
+
+@pytest.mark.parametrize("handover_timeout", [60.0])
+def test_a_job_whose_checkpoints_are_on_a_dead_node_falls_back_to_its_header(stage, cluster, caplog, monkeypatch):
+    monkeypatch.setattr(checkpoints, "FIRST_WRITE", 0.0)
+    with ExitStack() as stack:
+        surviving, doomed = (
+            stack.enter_context(closing(connect(node.url, namespace=stage.namespace))) for node in cluster.nodes[:2]
+        )
+        surviving.send([new_job()])
+        surviving.resume("a")  # so that this node also leads the streams
+        consumer, delivery = take(doomed)
+        hand_over(consumer, saved(delivery, last=1))
+        store(consumer, receive(consumer, 1)[0], last=2)
+        cluster.declare_last()
+
+        cluster.nodes[1].kill()
+
+        consumer = surviving.consume(["a"], limit=1)
+        (again,) = receive(consumer, 1, within=180)
+        assert values(again.message) == {"last": 1}
+        hand_over(consumer, save(consumer, again, last=3))
+        assert values(receive(consumer, 1)[0].message) == {"last": 3}
+    assert caplog.text.count(WARNING) == 1

@@ -16,6 +16,8 @@ from tests.crash import stack_tasks
 from tests.crash.conftest import Stage, on_one_broker
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.everyday
+
 
 @pytest.fixture
 def app(stage: Stage) -> Iterator[Dibs]:

@@ -16,6 +16,7 @@ from tests.support.workers import Worker
 from tests.support.worlds_sqlite import SqliteWorld
 
 
+@pytest.mark.repeats("postgres")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_running_job_may_finish(stage: Stage, number: signal.Signals) -> None:
     worker = stage.worker("-p", "1")
@@ -48,6 +49,7 @@ def test_a_signal_to_all_processes_of_a_worker_is_no_crash(stage: Stage) -> None
     assert [event.key for event in stage.events("end")] == ["running"]
 
 
+@pytest.mark.repeats("postgres")
 def test_a_stopping_worker_gives_back_those_that_were_to_run_alone(stage: Stage) -> None:
     stopping = stage.worker("-p", "1", "-c", "2", "--grace", "60")
     stage.enqueue_gated("a")
@@ -64,6 +66,7 @@ def test_a_stopping_worker_gives_back_those_that_were_to_run_alone(stage: Stage)
     assert {event.key for event in stage.wait_for("end", 2)} == {"a", "b"}
 
 
+@pytest.mark.repeats("postgres")
 def test_what_waits_to_run_alone_is_given_back_as_soon_as_the_worker_stops(stage: Stage) -> None:
     stopping = stage.worker("-p", "1", "-c", "2", "--grace", "60")
     stage.enqueue("work", "a", 60.0)
@@ -95,6 +98,7 @@ def test_after_the_grace_the_rest_is_handed_back_at_no_cost(stage: Stage) -> Non
     assert len(stage.events("start")) == 2
 
 
+@pytest.mark.repeats
 def test_a_second_signal_hands_back_at_once(stage: Stage) -> None:
     worker = stage.worker("-p", "1", "--grace", "60")
     stage.enqueue("work", "long", 60.0)

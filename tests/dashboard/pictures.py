@@ -15,7 +15,6 @@ from playwright.sync_api import sync_playwright
 
 from dibs import Dibs
 from dibs.brokers.contract import QueueInfo
-from dibs.client.status import StatusSnapshot
 from dibs.dashboard.access import Access
 from dibs.dashboard.auth_middleware import Cookies
 from dibs.dashboard.site import Site
@@ -29,6 +28,7 @@ from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
 from dibs.model.error_groups import kind_of, message_of
 from dibs.model.message import now_ms
+from dibs.operations.status import StatusSnapshot
 from tests.dashboard.conftest import FLAGS
 from tests.dashboard.looking import Mode, eye
 from tests.dashboard.serving import serving

@@ -25,7 +25,7 @@ def test_a_pending_job_that_stalls_leads_to_its_cause_and_replays_it(browser, sc
         expect(page.locator("[data-key=cause]")).to_contain_text("7 is broken")
         check(tab)
         page.get_by_role("button", name="Replay the cause").click()
-        expect(page.locator("#did")).to_have_text("1 replayed.")
+        expect(page.locator("#did")).to_have_text("1 replayed. This also revives 1 other job in a flow.")
         inputs.get_by_role("link").first.click()
 
         expect(page.get_by_role("region", name="Needed by").get_by_role("listitem")).to_contain_text(["pending"])

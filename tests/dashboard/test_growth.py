@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, CDPSession
 
-from dibs.dashboard import source, watch
+from dibs.dashboard import caches, source, watch
 from dibs.model.message import now_ms
 from tests.dashboard.looking import eye
 from tests.dashboard.scenes import Scene, busy
@@ -36,7 +36,7 @@ def test_a_page_that_stays_open_does_not_grow(
 ) -> None:
     busy(scene)
     monkeypatch.setattr(watch, "_PERIOD", 0.01)
-    monkeypatch.setattr(source, "_FRESH", 0.0)
+    monkeypatch.setattr(caches, "_FRESH", 0.0)
     now = now_ms()
     monkeypatch.setattr(source, "now_ms", lambda: now)
     with served(scene.app) as dashboard, eye(browser, locale="en") as tab:  # a new tab, without leftovers

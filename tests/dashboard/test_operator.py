@@ -77,7 +77,7 @@ def test_one_group_is_replayed_at_one_rate_over_all_queues(scene):
     other = fail(scene, error=OTHER_TRACEBACK, queue="a")
 
     with visiting(scene) as client:
-        question, answer = press(client, f"replay-all {group[0].error_group}", number="0.01")
+        question, answer = press(client, f"replay-all {group[0].error_group}", number="36/h")
         overview = text_of(client.get("/"))
 
     assert "Replay 4 dead letters" in question
@@ -111,11 +111,12 @@ def test_the_retries_of_one_group_start_now(scene):
     assert (waiting.info().status, other.info().status) == ("ready", "delayed")
 
 
-def test_a_task_is_paused_for_a_time_and_each_page_says_so(scene):
+@pytest.mark.parametrize("length", ["120", "2 hours"])
+def test_a_task_is_paused_for_a_time_and_each_page_says_so(scene, length):
     job = scene.retried("mail", "shop.welcome")
 
     with visiting(scene) as client:
-        press(client, "pause-task shop.welcome", number="120")
+        press(client, "pause-task shop.welcome", number=length)
         (pause,) = scene.app.control.paused_tasks()
         pages = [client.get(path).text for path in ("/", "/queues", "/tasks", f"/job?id={job}")]
         listed = text_of(client.get("/jobs"))
@@ -231,7 +232,7 @@ def test_the_page_of_queues_does_not_wait_for_the_first_read_of_the_ledger(scene
     scene.send("default")
     source = DataSource(scene.app, hides_arguments=False)
 
-    with source._catching_up:
+    with source._first_read._lock:
         assert source.forecasts(source.board())["default"].trend == "unknown"
 
 

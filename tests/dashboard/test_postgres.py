@@ -13,6 +13,8 @@ from tests.conformance.asking import snapshot
 from tests.dashboard.test_schedules_and_limits import client_of, scrape
 from tests.support.waiting import job, receive, until
 
+pytestmark = pytest.mark.everyday
+
 PASSWORD = "hunter2"
 
 

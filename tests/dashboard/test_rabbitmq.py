@@ -7,6 +7,7 @@ from pathlib import Path
 
 import httpx
 import pika
+import pytest
 from playwright.sync_api import Browser, expect
 
 from dibs import Dibs
@@ -21,6 +22,8 @@ from tests.support.rabbit_node import Node
 from tests.support.waiting import until
 from tests.support.workers import Worker
 from tests.support.worlds_rabbitmq import RabbitWorld
+
+pytestmark = pytest.mark.everyday
 
 
 def test_pages_show_what_workers_do_and_survive_the_server(

@@ -23,14 +23,26 @@ def test_a_job_that_waits_for_a_rate_leads_to_its_limit_whose_rate_can_be_change
         expect(page.get_by_role("region", name="limit api")).to_contain_text("1 key paused until")
         expect(page.get_by_role("region", name="limit books")).to_contain_text("first in order")
         page.get_by_role("button", name="Change rate of hourly").click()
-        page.get_by_label("Starts per hour").fill("2.5")
+        page.get_by_label("Starts per hour").fill("60 per day")
         page.keyboard.press("Enter")
         expect(page.get_by_role("region", name="limit hourly")).to_contain_text("2.5 per hour")
+        assert scene.broker.gate.rate_periods() == {"hourly": 3_600_000}
         check(tab)
         page.get_by_role("button", name="Reset").click()
 
         expect(page.locator("#did")).to_contain_text("Limit reset")
     assert scene.broker.gate.rate_overrides() == {}
+
+
+def test_a_button_resumes_the_paused_keys_of_a_limit(scene):
+    with closing(Shop(scene.app)) as shop, client_of(scene.app) as client:
+        hold_back(shop)
+        page = client.get("/limits").text
+
+        client.post("/act", data={"token": token_of(page), "do": "resume-limit api"})
+
+        assert 'value="resume-limit api"' in page
+        assert shop.info("api").paused_keys == 0
 
 
 def test_the_reasons_are_shown_without_hidden_arguments_and_an_invalid_rate_is_refused(scene):

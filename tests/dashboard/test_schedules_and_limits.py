@@ -18,6 +18,8 @@ from tests.dashboard.test_access import token_of
 from tests.support.stored_schedules import PAST, TICKS, record, store, store_each_status
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.everyday("postgres")
+
 ODD = f"{IMAGE} &#+%{{}}{'w' * 100} "
 
 
@@ -132,6 +134,7 @@ def test_ten_thousand_schedules_are_paged_searched_and_filtered(scene):
         until(lambda: names("status=paused") == ["user-7777"])
 
 
+@pytest.mark.everyday("rabbitmq")
 def test_only_declared_schedules_have_metrics(world):
     def measured():
         metrics = scrape(client)
@@ -162,7 +165,7 @@ def test_a_job_ages_its_queue_only_while_it_waits_for_a_worker(world, monkeypatc
             metrics.get('limit_oldest_waiting_seconds{limit="api"}', -1) // 3500,
         )
 
-    for module in ("dashboard.site", "client.status", "metrics.limits"):
+    for module in ("dashboard.site", "operations.status", "metrics.limits"):
         monkeypatch.setattr(f"dibs.{module}.now_ms", lambda: now_ms() + 3_600_000)
     with open_app(world) as app, closing(Shop(app)) as shop, client_of(app) as client:
         job = shop.limited.using(queue="other").enqueue("swordfish")

@@ -11,7 +11,7 @@ import pytest
 
 from dibs import BrokerUnavailable
 from dibs.brokers.contract import QueueInfo
-from dibs.dashboard import source as module
+from dibs.dashboard import caches
 from dibs.dashboard.source import DataSource
 from dibs.outcome import Done
 from tests.dashboard.scenes import Scene, a_run
@@ -33,8 +33,8 @@ def counted(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 
 def test_pages_that_are_asked_for_together_share_a_count(scene, counted, monkeypatch):
-    monkeypatch.setattr(module, "_FRESH", 600.0)
-    monkeypatch.setattr(module, "_STALE", 600.0)
+    monkeypatch.setattr(caches, "_FRESH", 600.0)
+    monkeypatch.setattr(caches, "_STALE", 600.0)
     source = DataSource(scene.app, hides_arguments=False)
 
     assert source.board() is source.board()
@@ -69,9 +69,9 @@ def test_what_is_changed_during_a_count_is_counted_again(scene: Scene, monkeypat
 
 
 def test_a_long_count_is_made_at_the_side(scene: Scene, counted: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "_LONG", 0.0)
-    monkeypatch.setattr(module, "_FRESH", 0.0)
-    monkeypatch.setattr(module, "_SHARE", 0.0)
+    monkeypatch.setattr(caches, "_LONG", 0.0)
+    monkeypatch.setattr(caches, "_FRESH", 0.0)
+    monkeypatch.setattr(caches, "_SHARE", 0.0)
     source = DataSource(scene.app, hides_arguments=False)
     first = source.board()
     scene.send("new")
@@ -83,9 +83,9 @@ def test_a_long_count_is_made_at_the_side(scene: Scene, counted: list[str], monk
 
 
 def test_a_long_count_that_fails_is_told_to_who_asks_next(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "_LONG", 0.0)
-    monkeypatch.setattr(module, "_FRESH", 0.0)
-    monkeypatch.setattr(module, "_SHARE", 0.0)
+    monkeypatch.setattr(caches, "_LONG", 0.0)
+    monkeypatch.setattr(caches, "_FRESH", 0.0)
+    monkeypatch.setattr(caches, "_SHARE", 0.0)
     source = DataSource(scene.app, hides_arguments=False)
     source.board()
 
@@ -126,7 +126,7 @@ def test_how_far_a_ledger_was_read_is_told_while_it_is_read_first(
 def test_threads_are_left_to_others_while_a_ledger_is_read_first(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "_TIMEOUT", 0.1)
+    monkeypatch.setattr(caches, "_TIMEOUT", 0.1)
     source, is_read = DataSource(scene.app, hides_arguments=False), threading.Event()
     monkeypatch.setattr(scene.broker.ledger, "refresh", lambda: is_read.wait(60))
     scene.send("default")

@@ -2,6 +2,8 @@
 
 import re
 import shlex
+import subprocess
+import sys
 
 import pytest
 
@@ -58,3 +60,14 @@ def test_the_app_of_a_project_becomes_its_backend():
 
     assert command("worker", app, q="a") == "python manage.py dibs worker -q a --backend mail.eu"
     assert command("job", "-1", app=app) == "python manage.py dibs job --backend mail.eu -- -1"
+
+
+def test_the_help_may_be_cut_off_by_a_pipe(project):
+    command = [sys.executable, "-u", project.directory / "manage.py", "dibs", "--help"]
+
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        first = process.stdout.readline()
+        process.stdout.close()
+        errors = process.stderr.read()
+
+    assert (first, errors, process.returncode) == ("usage: manage.py dibs COMMAND [options]\n", "", 0)

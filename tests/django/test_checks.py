@@ -67,3 +67,11 @@ def test_schedules_that_a_worker_does_not_import_get_a_warning(project):
         found = re.findall(r"\(dibs.W006\) (\S+)", output)
         assert sorted(found) == ["mysite.reports", "shop.jobs", "shop.parts.nightly"]
     assert re.findall(r"schedule does not tick.* task=(\S+)", log) == ["shop.jobs.clean"]
+
+
+def test_an_annotation_without_a_json_form_gets_a_warning(project):
+    project.append("shop/tasks.py", "class Feed: ...\n@app.task\ndef refill(feed_key: Feed): ...")
+
+    checked = project.manage("check")
+
+    assert re.findall(r"\(dibs.W012\) .* '(\w+)' of task (\S+)", checked) == [("feed_key", "shop.tasks.refill")]

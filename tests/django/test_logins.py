@@ -5,7 +5,7 @@ import pytest
 from tests.support.pgbouncer import PgBouncer
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.everyday]
 
 BACKEND = """
 from pathlib import Path

@@ -6,6 +6,8 @@ from dibs.brokers.contract import Queue
 from tests.support.pgbouncer import PgBouncer
 from tests.support.proxy import Proxy
 
+pytestmark = pytest.mark.everyday
+
 
 def use_postgres(project, world, port):
     project.configure(f"""

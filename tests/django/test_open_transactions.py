@@ -4,6 +4,8 @@ import pytest
 
 from tests.django.test_one_connection import use_postgres
 
+pytestmark = pytest.mark.everyday
+
 
 @pytest.mark.parametrize("database", ["sqlite", "postgres"])
 def test_the_job_after_a_raw_begin_commits_its_writes(project, database, request):

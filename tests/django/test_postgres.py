@@ -3,7 +3,8 @@
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from dibs.brokers import postgres_options, read
+from dibs.brokers import read
+from dibs.brokers.postgres import url_options
 from dibs.django.databases import url_of
 
 ENGINE = "django.db.backends.postgresql"
@@ -37,9 +38,10 @@ def site(project, postgres_world):
 def test_dibs_connects_as_django_does(database, conninfo):
     address = read(url_of("default", {"ENGINE": ENGINE, **database}))
 
-    assert postgres_options.for_libpq(address) == conninfo_to_dict(conninfo)
+    assert url_options.for_libpq(address) == conninfo_to_dict(conninfo)
 
 
+@pytest.mark.everyday
 def test_jobs_are_part_of_the_transaction_and_other_writes_follow_it(site):
     found = site.shell("""
         from asgiref.sync import async_to_sync
@@ -87,6 +89,7 @@ def test_a_worker_runs_the_jobs(site, postgres_world):
     assert postgres_world.open().ledger.job(job_id).status == "done"
 
 
+@pytest.mark.everyday
 def test_a_test_run_uses_memory_or_the_test_database_and_drops_it(site, postgres_world):
     site.configure("database['USER'] = 'postgres'")
     site.append(

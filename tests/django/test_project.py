@@ -16,19 +16,21 @@ def test_the_package_uses_only_the_public_api_with_named_exceptions():
     private = {name for name in dir(dibs.Dibs("memory://")) if name[0] == "_" and name[1] != "_"}
 
     ours = {name for name in imported - files.keys() if belongs_to(name, "dibs")}
-    for_flows = {"dibs.client.flows", "dibs.job", "dibs.model.codec"}  # a flow's members, and placeholders
-    for_systems = {"dibs.system.children", "dibs.system.forks", "dibs.text.commands"}
+    for_flows = {"dibs.flows.graph", "dibs.job", "dibs.model.codec"}  # a flow's members, and placeholders
+    for_flows.add("dibs.model.headers")  # those that children do not inherit
+    for_systems = {"dibs.system.children", "dibs.system.forks", "dibs.system.tether", "dibs.text.commands"}
     for_names = {"dibs.brokers.url", "dibs.model.names"}  # of brokers, and of queue families
-    for_logins = {"dibs.brokers", "dibs.brokers.postgres_options", "dibs.client.logins", "dibs.model.url"}
+    for_logins = {"dibs.brokers", "dibs.brokers.postgres.url_options", "dibs.client.logins", "dibs.model.url"}
     others = {"dibs", "dibs.dashboard", "dibs.current", "dibs.text.spelling"}
     assert ours == {*others, *for_names, *for_flows, *for_systems, *for_logins}
     assert private.intersection(re.findall(r"(?:\.|def )(_\w+)", source)) == {
         "_transactions",
         "_connection",
         "_locator",
+        "_hooks",  # `before_save`
     }
     exempt = [line for line in source.splitlines() if "SLF001" in line]  # ruff refuses other objects' private members
-    assert all("._connection.locat" in line for line in exempt)
+    assert all("._connection.locat" in line or "._has_priority" in line for line in exempt)
 
 
 def test_a_worker_in_another_directory_finds_the_file_and_the_tasks(project):

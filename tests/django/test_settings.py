@@ -7,6 +7,12 @@ OPTIONS = (
 )
 
 
+def test_the_options_annotations_and_on_crash_are_defaults_of_the_tasks(project):
+    project.configure("backend['OPTIONS'] = {'annotations': 'warn', 'on_crash': 'bury'}")
+
+    assert project.shell("print(double.policy.annotations, double.policy.on_crash)") == "warn bury"
+
+
 def test_the_settings_can_add_hooks_before_the_options_exist(project):
     project.configure("""
         from django.conf import settings as lazy

@@ -9,6 +9,8 @@ import pytest
 from dibs.brokers.contract import Broker
 from dibs.client.deferred import DeferredBroker
 
+pytestmark = pytest.mark.everyday("postgres")
+
 SHARED = "backend['OPTIONS'] = {'database': 'default'}\ndatabase['OPTIONS'] = {'transaction_mode': 'IMMEDIATE'}"
 ON_COMMIT = "backend['OPTIONS'] = {'on_commit': True}"
 BEFORE = {
@@ -65,7 +67,7 @@ def test_each_method_of_a_broker_is_deferred_or_need_not_be():
     methods = {name: each for name, each in vars(Broker).items() if inspect.isfunction(each) and name[0] != "_"}
     deferred = methods.keys() & vars(DeferredBroker).keys()
 
-    reads = {"dead", "each_dead", "dead_causes", "paused_tasks", "check_storage", "examine"}
+    reads = {"dead", "dead_causes", "paused_tasks", "check_storage", "examine"}
     assert methods.keys() - deferred == {*reads, "declare", "send_in", "consume", "close"}
     for name in deferred:
         assert inspect.signature(getattr(DeferredBroker, name)) == inspect.signature(methods[name])
@@ -92,6 +94,27 @@ def test_an_early_retry_follows_the_commit(project):
     """)
 
     assert ast.literal_eval(found) == [1, "delayed", 1, "ready"]
+
+
+def test_the_end_of_a_pause_and_a_cancel_by_filter_follow_the_commit(project):
+    project.configure(SHARED)
+
+    found = project.shell("""
+        from dibs import Limit, Retry
+        @app.task(name="later", retries=1, limit=Limit("crm", running=1).by("account"))
+        def later(account):
+            raise Retry(delay=3600, pause_limit=True)
+        job, found = later.enqueue("acme"), []
+        app.drain()
+        for must_fail in (True, False):
+            with transaction.atomic():
+                found += [app.control.resume_limit("crm", key="acme"), app.control.cancel(task="later")]
+                transaction.set_rollback(must_fail)
+            found.append(job.status())
+        print([*found, app.control.resume_limit("crm")])
+    """)
+
+    assert ast.literal_eval(found) == [1, 1, "delayed", 1, 1, "cancelled", 0]
 
 
 @pytest.mark.parametrize("settings", [SHARED, ON_COMMIT])

@@ -16,6 +16,8 @@ from tests.django.conftest import Project
 from tests.docs.reader import DOCS, blocks
 from tests.support.postgres_node import programs
 
+pytestmark = pytest.mark.everyday
+
 
 def example(word):
     (code,) = [block.code for block in blocks((DOCS / "production/postgresql.md").read_text()) if word in block.code]

@@ -5,7 +5,7 @@ import pytest
 from tests.support.proxy import Proxy
 from tests.support.waiting import TIMEOUT
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.everyday]
 
 
 @pytest.mark.rabbitmq

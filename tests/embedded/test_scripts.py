@@ -10,7 +10,7 @@ from dibs import AppNotFound, BadOption, Dibs
 from tests.embedded.conftest import JOBS
 from tests.support.waiting import TIMEOUT, until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.everyday]
 
 RUN_ONE = """
     with app.worker():

@@ -21,6 +21,8 @@ from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.execution import drain
 from dibs.model.message import Delivery
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture(params=["memory", "sqlite"])
 def app(request: pytest.FixtureRequest) -> Iterator[Dibs]:
@@ -379,9 +381,9 @@ def test_a_broker_that_is_slow_is_not_taken_for_an_empty_one(monkeypatch: pytest
     monkeypatch.setattr(drain, "_SILENCE", 0.001)
     slow, empty = SlowBroker(asked=3), SlowBroker(asked=-1)
 
-    assert drain._next(cast("Broker", slow), cast("Consumer", slow), ["q"]) is not None
-    assert drain._next(cast("Broker", empty), cast("Consumer", empty), ["q"]) is None
+    assert drain._next(cast("Broker", slow), cast("Consumer", slow), ["q"], None) is not None
+    assert drain._next(cast("Broker", empty), cast("Consumer", empty), ["q"], None) is None
 
     monkeypatch.setattr(drain, "_TIMEOUT", 0.0)
     withholding = SlowBroker(asked=100)
-    assert drain._next(cast("Broker", withholding), cast("Consumer", withholding), ["q"]) is None
+    assert drain._next(cast("Broker", withholding), cast("Consumer", withholding), ["q"], None) is None

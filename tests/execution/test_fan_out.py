@@ -1,5 +1,6 @@
 """A task that returns the outputs of prepared calls."""
 
+import dataclasses
 import datetime as dt
 import functools
 from contextlib import closing, contextmanager
@@ -8,12 +9,34 @@ from contextvars import ContextVar
 import pytest
 from msgspec.structs import replace
 
-from dibs import Cancelled, Dead, Dibs, Done, FannedOut, JobFailed, ResultNotKept, current_job
+from dibs import (
+    BadOption,
+    Cancelled,
+    Dead,
+    Dibs,
+    Done,
+    FannedOut,
+    Header,
+    JobFailed,
+    Limit,
+    ResultNotKept,
+    Unique,
+    current_job,
+)
 from dibs.execution.blocking import as_plain
 from dibs.execution.run import Unwatched
-from dibs.model import flows
-from dibs.model.keys import KEYS
+from dibs.model import covering, flows
+from dibs.model.headers import RETRIES, user_headers
+from dibs.model.keys import KEYS, read_keys
+from dibs.testing import Sandbox
 from dibs.worker.supervisor.cancelling import final
+
+pytestmark = pytest.mark.core
+
+
+@dataclasses.dataclass
+class Box:
+    content: object
 
 
 @pytest.fixture(params=["bare", "around"])
@@ -40,7 +63,7 @@ def test_the_job_keeps_its_id_and_gets_its_result_without_a_second_call(app, ech
 
     job = split.enqueue("2030-01-02 2030-01-03")
 
-    assert [type(outcome) for outcome in app.drain()] == [FannedOut, Done, Done, Done]
+    assert [type(outcome) for outcome in app.drain()] == [FannedOut, Done, Done]
     assert (job.result(0), runs) == ({"days": [dt.date(2030, 1, 2), dt.date(2030, 1, 3)], "none": []}, [job.id])
 
 
@@ -104,6 +127,8 @@ def test_on_enqueue_sees_the_job_and_the_context_of_its_hooks(app, echo, is_asyn
         (lambda echo: echo.using(id=current_job().id).prepare().output, "BadOption"),
         (lambda echo: [echo.prepare().output for _ in range(5)], "MessageTooLarge"),
         (lambda echo: [echo.prepare().output, object()], "BadArguments"),
+        (lambda echo: [echo.prepare(), echo.prepare().output], "BadArguments"),
+        (lambda echo: [echo.prepare().output, echo.prepare()], "BadArguments"),
         (lambda echo: [object(), echo.prepare().output], "BadArguments"),
     ],
 )
@@ -166,3 +191,139 @@ def test_a_cancel_request_discards_the_children(echo):
     message = echo.prepare().message
 
     assert final(FannedOut(message, (message,))) == Cancelled()
+
+
+def test_a_fan_out_is_done_although_a_child_has_no_result(app):
+    send = app.task(name="send")(lambda: [object()])
+    job = app.task(name="split")(lambda: [send.prepare().output]).enqueue()
+
+    app.drain()
+
+    with pytest.raises(ResultNotKept, match="no JSON form"):
+        job.result(0)
+    assert job.status() == "done"
+
+
+@pytest.mark.parametrize("is_private", [False, True])
+def test_a_result_that_cannot_be_filled_in_is_only_not_kept(app, echo, monkeypatch, is_private):
+    child = echo.prepare()
+    app.task(name="split", private=is_private)(lambda: [child.output] * 2).enqueue()
+    pending = app.drain()[0].message
+    monkeypatch.setattr(flows, "MOST_BYTES", 10)
+
+    assert "over 10 bytes" in flows.finish(pending, [flows.InputEnd(child.id, "done", b"123456")]).note
+    assert ("why" in flows.finish(pending, [flows.InputEnd(child.id, "done", None, "why")]).note) != is_private
+
+
+def test_a_fan_out_that_an_older_version_released_ends_without_a_call(app, echo):
+    child = echo.prepare()
+    app.task(name="split")(lambda: [child.output]).enqueue()
+
+    released = flows.release(app.drain()[0].message, [flows.InputEnd(child.id, "done", b"7")], 0)
+
+    assert app._runner().begin(released) == Done(b"[7]")
+
+
+@pytest.mark.parametrize("wrap", [lambda call: call, lambda call: [call] * 3, lambda call: {"a": (Box([call]),)}])
+def test_calls_without_output_are_reported_and_never_stored(app, caplog, wrap):
+    secret = app.task(name="secret", private=True)(lambda password: None)
+    job = app.task(name="split")(lambda: wrap(secret.prepare("hunter2"))).enqueue()
+
+    (outcome,) = app.drain()
+
+    assert (outcome.result, caplog.text.count("type=Prepared")) == (None, 1)
+    with pytest.raises(ResultNotKept, match=r"prepare\(...\).output"):
+        job.result(0)
+
+
+def test_a_priority_of_the_task_or_the_call_is_not_replaced(app, echo):
+    own = app.task(name="own", priority=4)(lambda: None)
+    tasks = [echo, own, echo.using(priority=4).using(delay=1), own.using(after=echo.prepare())]
+    app.task(name="split", priority=9)(lambda: [task.prepare().output for task in tasks]).enqueue()
+
+    assert [child.priority for child in app.drain()[0].children] == [9, 4, 4, 9, 4]
+
+
+def test_calls_and_hooks_override_inherited_headers_which_give_keys_and_tags(app):
+    task = app.task(name="child", tags=Header("tenant"), fair=Header("tenant"))(lambda: None)
+    split = app.task(name="split")(lambda: task.using(headers={"own": 2}).prepare().output)
+    split.using(headers={"tenant": "acme", "own": 1, "hops": 1, "token": 1}, retries=3).enqueue()
+    app.on_enqueue(lambda headers: headers.update(hops=headers["hops"] + headers.pop("token"), own=3))
+
+    (child,) = app.drain()[0].children
+
+    assert (user_headers(child.headers), RETRIES in child.headers) == ({"tenant": "acme", "own": 2, "hops": 2}, False)
+    assert (child.tags["tenant"], read_keys(child.headers).fair_label) == ("acme", 'tenant="acme"')
+
+
+def test_a_private_job_passes_its_headers_only_to_private_children(app, echo):
+    secret = app.task(name="secret", private=True)(lambda: None)
+    split = app.task(name="split", private=True)(lambda: [echo.prepare().ended, secret.prepare().ended])
+    split.using(headers={"token": "t"}).enqueue()
+
+    assert [user_headers(child.headers) for child in app.drain()[0].children] == [{}, {"token": "t"}]
+
+
+@pytest.mark.parametrize("way", ["child", "grandchild", "output"])
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"unique": Unique("shop", while_running="skip", covers_children=True)},
+        {"unique": Unique("shop", debounce=5, covers_children=True)},
+        {"limit": Limit("shops", running=2, covers_children=True).by("shop")},
+        {"limit": Limit("shops", ordered=True, covers_children=True).by("shop")},
+    ],
+)
+def test_a_child_that_needs_a_covered_key_is_refused(app, echo, options, way):
+    @app.task(name="sync", retries=8, **options)
+    def sync(shop, rest):
+        if not rest:
+            return shop
+        return sync.prepare(echo.prepare(rest[0]).output if way == "output" else rest[0], rest[1:]).output
+
+    with Sandbox() as sandbox:
+        refused, fine = sync.enqueue(1, [2, 1] if way == "grandchild" else [1]), sync.enqueue(3, [4, 5])
+        sandbox.advance(5)
+
+        assert fine.result(0) == 5
+        with pytest.raises(JobFailed, match="A child of task sync needs the same"):
+            refused.result(0)
+
+
+def test_the_keys_of_ancestors_are_bounded(app, monkeypatch):
+    monkeypatch.setattr(covering, "MOST_KEYS", 2)
+    task = app.task(name="down", unique=Unique(covers_children=True))(lambda n: n and task.prepare(n - 1).output)
+
+    for depth, status in ((2, "done"), (3, "dead")):
+        job = task.enqueue(depth)
+        app.drain()
+        assert job.status() == status
+
+
+@pytest.mark.parametrize(
+    ("options", "named"),
+    [
+        ({"unique": True}, ["Unique"]),
+        ({"unique": True, "limit": Limit("a", running=2)}, ["Unique and Limit"]),
+        ({"limit": Limit("a", ordered=True)}, ["Limit"]),
+        ({"unique": Unique(covers_children=False), "limit": Limit("a", running=1, covers_children=True)}, []),
+        ({"limit": Limit("a", rate=9, burst=9)}, []),
+        ({"fair": "shop"}, []),
+    ],
+)
+def test_keys_without_the_option_are_logged_once_per_task(app, echo, caplog, options, named):
+    task = app.task(name="sync", **options)(lambda shop: echo.prepare().output)
+
+    for shop in range(2):
+        task.enqueue(shop)
+        app.drain()
+
+    assert [record.args[0] for record in caplog.records if "covers_children" in record.msg] == named
+
+
+def test_covers_children_is_checked_and_shown():
+    assert repr(Limit("a", running=1, covers_children=True)) == "Limit('a', running=1, covers_children=True)"
+    with pytest.raises(BadOption, match="must be True or False"):
+        Unique(covers_children="yes")
+    with pytest.raises(BadOption, match="needs running= or ordered=True"):
+        Limit("a", rate=1, covers_children=True)

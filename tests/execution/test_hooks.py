@@ -26,6 +26,8 @@ from dibs import (
 from dibs.model.options import Options, Policy
 from tests.support.waiting import job
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def app():

@@ -14,6 +14,8 @@ from dibs import BadTask, Dibs
 from dibs.execution.lifespan import Lifespan, finish
 from tests.support.ids import stable
 
+pytestmark = pytest.mark.core
+
 Log = list[str]
 
 

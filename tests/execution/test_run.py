@@ -31,6 +31,8 @@ from dibs.model.message import now_ms
 from dibs.model.raised import raised_in
 from dibs.outcome import ERROR_BYTES, RESULT_BYTES
 
+pytestmark = pytest.mark.core
+
 
 class Stage:
     """An app with one task, and a runner for its messages."""

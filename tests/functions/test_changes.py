@@ -7,7 +7,7 @@ import enum
 import functools
 import sys
 import uuid
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from pathlib import Path
 from typing import Any, TypedDict
@@ -258,7 +258,7 @@ def test_the_error_names_the_path_of_a_value_without_a_json_form(wrong):
 
 
 @pytest.mark.parametrize(
-    "hint", [Stored | Stopped, list[Document | Price], str | dt.date, Iterable[int], dict[str, Labelled]], ids=str
+    "hint", [Stored | Stopped, list[Document | Price], str | dt.date, Iterator[int], dict[str, Labelled]], ids=str
 )
 def test_a_result_annotation_that_cannot_be_restored_gets_one_warning_before_the_job_runs(hint):
     def work(): ...

@@ -9,8 +9,6 @@ import pytest
 
 from tests.interface import interface
 
-pytestmark = pytest.mark.slow  # `make quick` does not install promtool
-
 RULES = Path(__file__).parents[2] / "docs" / "prometheus" / "alerts.yml"
 DUE, SUCCESS = (f"dibs_schedule_last_{event}_timestamp_seconds" for event in ("due", "success"))
 #: One value per minute: the first value, its step, and the number of steps.
@@ -78,6 +76,7 @@ def firing(minute, *alerts):
     }
 
 
+@pytest.mark.programs
 def test_each_alert_fires_once_for_its_fault_and_for_nothing_else(tmp_path):
     cases = [case(changes, firing(80)) for changes in HARMLESS]
     cases += [case(changes, firing(early), firing(due, alert)) for alert, (changes, early, due) in FAULTS.items()]

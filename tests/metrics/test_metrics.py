@@ -13,6 +13,7 @@ from dibs.metrics.ages import QueueAges
 from dibs.metrics.exposition import Family, Sample, render
 from dibs.metrics.families import of_queues, of_workers
 from dibs.metrics.tally import OutcomeCounters
+from dibs.model.headers import CHECKPOINT, SNOOZES
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, Released, RetryIn, Run
 
@@ -105,6 +106,28 @@ def test_tasks_that_strangers_name_are_counted_as_one() -> None:
     assert samples["dibs_jobs_total outcome=dead queue=mail task=(unknown)"] == 500
     assert samples["dibs_jobs_total outcome=dead queue=mail task=(plain)"] == 1
     assert len([name for name in samples if name.startswith("dibs_jobs_total")]) == 2
+
+
+def test_a_snooze_is_a_run_without_an_outcome_and_only_its_first_run_has_waited():
+    first, later = make(), make(headers={SNOOZES: 1}, due=20_000)
+    tally = OutcomeCounters(["shop.add"])
+
+    for delivery, started in ((first, 10_500), (later, 21_000)):
+        tally.count([(delivery, RetryIn(1.0, delivery.message, Run(started, started + 100), is_snooze=True))])
+
+    samples = read(tally.families())
+    assert not [name for name in samples if name.startswith("dibs_jobs_total")]
+    assert samples["dibs_job_duration_seconds_sum queue=mail task=shop.add"] == pytest.approx(0.2)
+    assert samples["dibs_job_wait_seconds_sum queue=mail task=shop.add"] == pytest.approx(0.5)
+    assert tally.last_ready_since() == {"mail": 20_000}
+
+
+def test_a_run_that_continues_from_a_checkpoint_has_not_waited_since_the_enqueue():
+    delivery = make(headers={CHECKPOINT: '{"first_save":10600}'})
+
+    samples = counted((delivery, Done(run=Run(10_500, 10_700))), (delivery, Done(run=Run(90_000, 90_100))))
+
+    assert samples["dibs_job_wait_seconds_sum queue=mail task=shop.add"] == pytest.approx(0.5)
 
 
 def test_counting_a_job_makes_nothing_that_is_kept() -> None:

@@ -13,6 +13,8 @@ from dibs.execution.run import Unwatched
 from dibs.model.message import Message
 from dibs.testing.clock import Clock
 
+pytestmark = pytest.mark.core
+
 
 def task(**options):
     return Dibs("memory://").task(name="work", **options)(lambda: None)
@@ -114,7 +116,7 @@ def test_a_batch_has_a_largest_size(monkeypatch):
     call = app.task(name="work")(lambda: None).prepare()
     with pytest.raises(BadOption, match="more than 10,000,000"):
         app.control.dead(range(10**12))
-    monkeypatch.setattr("dibs.model.limits.BATCH_ITEMS", 5)
+    monkeypatch.setattr("dibs.model.sizes.BATCH_ITEMS", 5)
 
     with pytest.raises(BadOption, match="more than 5 calls"):
         app.enqueue_many(itertools.repeat(call))

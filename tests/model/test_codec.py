@@ -25,6 +25,8 @@ from dibs.functions.function import Signature, Unreadable
 from dibs.model import codec
 from tests.support.ids import stable
 
+pytestmark = pytest.mark.core
+
 if TYPE_CHECKING:
     from collections import OrderedDict
 

@@ -8,8 +8,18 @@ from msgspec.structs import replace
 from dibs.model import merging
 from dibs.model.headers import SCHEDULE
 from dibs.model.keys import LONGEST, Keys, read_keys, with_keys
-from dibs.model.merging import bring_forward, find_dropped, mark_replay, refresh, shares_content, start_debounce
+from dibs.model.merging import (
+    bring_forward,
+    find_dropped,
+    is_debounced_late,
+    mark_replay,
+    refresh,
+    shares_content,
+    start_debounce,
+)
 from dibs.model.message import Message
+
+pytestmark = pytest.mark.core
 
 NOW = 1_700_000_000_000
 KEYS = Keys(unique="ab", debounce=5000, max_wait=20_000)
@@ -55,7 +65,8 @@ def test_a_retry_takes_the_arguments_and_keeps_its_time():
 def test_a_refreshed_job_keeps_all_but_its_content():
     job = replace(call(0, replace(KEYS, follows="other"), priority=1), attempt=2)
 
-    assert refresh(job, call(4000, priority=9)) == replace(job, body=b"4000")
+    keys = replace(read_keys(job.headers), called=NOW + 4000)
+    assert refresh(job, call(4000, priority=9)) == with_keys(replace(job, body=b"4000"), keys)
 
 
 def test_only_jobs_of_a_known_age_share_their_content():
@@ -65,7 +76,9 @@ def test_only_jobs_of_a_known_age_share_their_content():
     late, replay = replace(KEYS, is_late=True), mark_replay(call(0))
 
     assert all(map(shares, [call(0), tick(), call(0, late), bring_forward(replay, call(1))]))
-    assert not any(map(shares, [replay, with_keys(tick(), late), call(0, replace(KEYS, is_member=True))]))
+    assert not any(map(shares, [replay, call(0, replace(KEYS, is_member=True))]))
+    assert is_debounced_late(late)
+    assert not is_debounced_late(read_keys(call(0, late).headers))
 
 
 def test_a_delayed_call_counts_as_made_at_its_time():

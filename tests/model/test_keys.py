@@ -11,6 +11,8 @@ import pytest
 from dibs import BadOption, Dibs, Header, Limit, RetryIn, Unique
 from dibs.model.keys import KEYS, read_keys
 
+pytestmark = pytest.mark.core
+
 API = Limit("api", running=2)
 SENTINEL = object()
 
@@ -171,13 +173,13 @@ def test_the_stored_form_never_changes():
     }
 
 
-def test_a_worker_adds_missing_keys_but_changes_none():
+def test_a_worker_adds_missing_keys_and_replaces_outdated_ones():
     app = Dibs("memory://")
     app.task(name="work", unique="a", limit=Limit("renamed", running=1))(work)
 
     requeued = app._runner().begin(register(limit=API).prepare(7).message).message
 
-    assert (requeued.headers[KEYS]["limit"], requeued.headers[KEYS]["unique_label"]) == ("api", "a=7")
+    assert (requeued.headers[KEYS]["limit"], requeued.headers[KEYS]["unique_label"]) == ("renamed", "a=7")
     assert not isinstance(app._runner().begin(requeued), RetryIn)
 
 

@@ -10,6 +10,8 @@ import pytest
 from dibs.model.raised import gist, raised_in
 from dibs.outcome import ERROR_BYTES, clip_error
 
+pytestmark = pytest.mark.core
+
 
 class Own(Exception):
     """An exception of a program's own."""

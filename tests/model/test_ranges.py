@@ -8,6 +8,8 @@ import pytest
 from dibs.errors import BadOption
 from dibs.model.ranges import read_range
 
+pytestmark = pytest.mark.core
+
 BERLIN = ZoneInfo("Europe/Berlin")
 #: A Thursday.
 NOW = "2026-12-24 09:30"
@@ -29,6 +31,9 @@ def local(moment):
         ("2026-12-24 02:00", ["2026-12-24 02:00", "2026-12-24T01:00:00.000Z", "2026-12-23T20:00-05:00"]),
         ("2026-12-24 02:00", ["24.12.2026 02:00", "12/24/2026 2am", "Dec 24, 2026 2am", "2026-12-24 06:30 +0530"]),
         ("2026-12-23 02:00", ["yesterday 2am", "2am yesterday", " Yesterday,  02:00 ", "wednesday 2:00"]),
+        ("2026-12-24 02:00", ["02:00 CET", "2am cet", "20:00 EST", "20:00 UTC-5", "20:00 -0500", "Thu 24 Dec 2am"]),
+        ("2026-12-24 02:00", ["02:00 W. Europe Standard Time (UTC+01:00)", "2026-12-23 20:00 -05:00"]),
+        ("2026-12-24 02:00", ["02:00:26.511  (3s ago)", "2026-12-24 02:00 CET (UTC+01:00)  (in 1h 5m)"]),
         ("2026-12-23 12:00", ["12:00", "12pm", "noon"]),
         ("2026-12-24 00:00", ["12am", "midnight", "today", "2026-12-24", "24th December", "yesterday 24:00"]),
         ("2026-12-24 06:30", ["3h", "3 hours ago", "-3h", "2h60m", "180 min", "0.125d"]),
@@ -49,7 +54,15 @@ def test_a_time_is_read_in_the_users_zone(expected, spellings):
         ("2026-12-20 02:00", "03:00", "from 2026-12-20 02:00 to 03:00"),
         ("23:00", "2026-12-20 01:00", "from 2026-12-19 23:00 to 2026-12-20 01:00"),
         ("yesterday", "yesterday", "from 2026-12-23 00:00 to 2026-12-24 00:00"),
-        ("3d", "02:00", "from 2026-12-21 09:30 to 2026-12-24 02:00"),
+        ("3d", "02:00", "from 2026-12-21 09:30 to 2026-12-22 02:00"),
+        ("3h", "10:00", "from 2026-12-24 06:30 to 09:30"),
+        ("monday", "friday", "from 2026-12-21 00:00 to 2026-12-24 09:30"),
+        ("monday", "monday", "from 2026-12-21 00:00 to 2026-12-22 00:00"),
+        ("2026-12-04 18:00", "fri 17:00", "from 2026-12-04 18:00 to 2026-12-11 17:00"),
+        ("2026-12-01", "last friday", "from 2026-12-01 00:00 to 2026-12-19 00:00"),
+        ("23:00", "monday 01:00", "from 2026-12-20 23:00 to 2026-12-21 01:00"),
+        ("20 dec", "31 dec", "from 2026-12-20 00:00 to 2026-12-24 09:30"),
+        ("2024-12-30", "2 jan", "from 2024-12-30 00:00 to 2025-01-03 00:00"),
         ("90s", "now", "from 2026-12-24 09:28:30 to 09:30"),
         (None, "03:00", "up to 2026-12-24 03:00"),
     ],
@@ -97,7 +110,19 @@ def test_a_range_can_be_typed_again_on_another_day_in_another_zone():
         ("2026-02-30", None, "not a valid time"),
         ("02:00+99:00", None, "not a valid time"),
         ("0001-01-01", None, "the year must be"),
-        ("02:00 EST", None, "is not a time. Write 02:00"),
+        ("02:00 XYZ", None, "is not a time. Write 02:00"),
+        ("02:00 IST", None, r"ambiguous. Write the zone as UTC\+01:00 or"),
+        ("Mon 2026-12-24", None, "2026-12-24 is a Thursday"),
+        ("90", None, "needs a unit. Write 90m or 90h"),
+        ("9:00-17:00", None, "is a range. Give '9:00' as the start and '17:00' as the end"),
+        ("02:00-03:00", None, "is a range.*UTC-03:00"),
+        ("02:00:00 -03:00", None, "is a range"),
+        (None, "yesterday 22:00-02:00", "is a range"),
+        ("2026-12-23 09:00-11:00", None, "is a range"),
+        ("2026-12-23T09:00-17:00", None, "is a range"),
+        ("9am – 5pm", None, "is a range"),
+        ("monday to friday", None, "is a range"),
+        ("9:00-11", None, "ambiguous"),
         ("9" * 100_000, None, "is not a time"),
         ("today 23:00", None, "in the future. It is now 2026-12-24 09:30 CET"),
         ("1h", "2h", "must start before it ends"),

@@ -2,6 +2,8 @@
 
 import json
 
+from dibs.cli.arguments import print_json, print_json_list
+
 TEXT = "Zoë 店 \U0001f600 \x9b31m \u202e \x7f"
 APP = f"""
 import logging
@@ -43,3 +45,10 @@ def test_json_is_printable_ascii_and_keeps_every_character(project):
     assert TEXT[:7] in [json.loads(line)["message"] for line in log.splitlines()]
     for output in outputs:
         assert any(TEXT in text for text in strings(json.loads(output))), output
+
+
+def test_nan_in_another_clients_header_is_printed_as_null(capsys):
+    print_json({"score": float("nan"), "text": "NaN"})
+    print_json_list([[float("-inf"), 0.1]])
+
+    assert capsys.readouterr().out == '{"score": null, "text": "NaN"}\n[[null, 0.1]]\n'

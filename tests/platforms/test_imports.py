@@ -7,7 +7,7 @@ import sys
 from tests.platforms.project import IS_WINDOWS, ROOT
 
 #: Modules that run a program, need an optional package or Django's settings, or are chosen by `dibs.system`.
-LEFT_OUT = r"__main__|otel|sentry|django|system\.(linux|posix|windows)|tools\.chaos"
+LEFT_OUT = r"__main__|otel|sentry|django|model\.value_schema|system\.(linux|posix|windows)|tools\.chaos"
 NEED_A_TERMINAL = r"|system\.terminal|tools\.top"
 
 

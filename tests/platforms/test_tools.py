@@ -28,6 +28,7 @@ def test_the_demo_loses_no_job_and_leaves_nothing_behind(project):
     table = dict(re.findall(r"^\W*([a-z]+(?: [a-z]+)*) +(\d+)", output, re.MULTILINE))
     expected = {"enqueued": "24", "done": "24", "lost": "0", "run twice": "1", "left over": "0"}
     assert {name: table.get(name) for name in expected} == expected, output
+    assert "continued at item" in output
     # A busy machine can break the two limits of time.
     assert re.search(r"All guarantees held|BROKEN: (kill to rerun|dispatch delay|, )+\.", output), output
     assert list(project.folder.iterdir()) == []

@@ -14,6 +14,8 @@ from dibs import Dibs, ResultPending
 from dibs.ledger.job_info import JobSelection
 from tests.support.waiting import TIMEOUT, until
 
+pytestmark = pytest.mark.everyday
+
 PROGRAM = """
 import asyncio, atexit, sys, threading
 from dibs import Dibs

@@ -14,6 +14,8 @@ from dibs.tools.chaos.ticks import TickReport, Ticks
 from tests.schedules.stage import on, stage_fixture  # noqa: F401
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.everyday
+
 PLAN = Plan(seed=1, jobs=10, seconds=10)
 
 

@@ -42,7 +42,7 @@ def programs():
     if chosen := os.environ.get("DIBS_TEST_POSTGRES"):
         return (_RELEASES / f"postgresql-{chosen}" / "bin").resolve()
     found = max(Path("/usr/lib/postgresql").glob("*/bin/postgres"), default=None)
-    assert found, "There is no PostgreSQL. tools/setup system installs it."
+    assert found, "There is no PostgreSQL. tools/setup servers installs it."
     return found.parent
 
 

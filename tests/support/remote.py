@@ -17,11 +17,11 @@ from dibs.outcome import Outcome
 from tests.support.waiting import TIMEOUT, receive
 
 # Forked from a server that has dibs imported and no threads: a process costs milliseconds.
-_CONTEXT = multiprocessing.get_context("forkserver")
-_CONTEXT.set_forkserver_preload(
+CONTEXT = multiprocessing.get_context("forkserver")
+CONTEXT.set_forkserver_preload(
     [
         "dibs.brokers.postgres.engine",
-        "dibs.brokers.rabbitmq",
+        "dibs.brokers.rabbitmq.broker",
         "dibs.brokers.sql.broker",
         "dibs.brokers.sqlite.engine",
         "tests.support.remote",
@@ -34,8 +34,8 @@ class RemoteConsumer:
     """Speaks to a consumer of another process as to one here."""
 
     def __init__(self, url: str, namespace: str, queues: Sequence[str], *, limit: int) -> None:
-        self._line, theirs = _CONTEXT.Pipe()
-        self._process = _CONTEXT.Process(target=_serve, args=(theirs, url, namespace, queues, limit), daemon=True)
+        self._line, theirs = CONTEXT.Pipe()
+        self._process = CONTEXT.Process(target=_serve, args=(theirs, url, namespace, queues, limit), daemon=True)
         self._process.start()
         theirs.close()
         self._answer()

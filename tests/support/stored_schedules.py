@@ -19,7 +19,9 @@ def record(
         id="", queue="mail", task="shop.digest", body=b'{"args":["swordfish"],"kwargs":{}}', is_private=private
     )
     definition = Definition(name=name, times=times, template=call, is_declared=declared, delay=delay)
-    return Record(definition=definition, created=now_ms(), position=Position(due - 1), **state)
+    # The rule applies from `due`. A cursor in the future would mean that the clock was set back.
+    position = Position(min(now_ms(), due - 1), former=((due - 1, due - 1, times),) * (due > now_ms()))
+    return Record(definition=definition, created=now_ms(), position=position, **state)
 
 
 def store(app, *records):

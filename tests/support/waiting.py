@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import select
+import sys
 import time
 from collections.abc import Callable
 
 from dibs.brokers.contract import Consumer
 from dibs.model.message import Delivery, Message, new_id
 
-#: Seconds after which a condition that should come true at once is given up.
-TIMEOUT = 60.0
+#: Seconds after which a condition that should come true at once is given up. Under Wine on a busy machine, the
+#: start of one worker can take more than a minute.
+TIMEOUT = 300.0 if sys.platform == "win32" else 60.0
 
 
 def job(queue: str, body: bytes = b"{}", *, delay: float | None = None, **fields: object) -> Message:

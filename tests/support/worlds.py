@@ -13,6 +13,14 @@ class World(Protocol):
 
     name: str
     url: str
+    #: Enqueued jobs survive `restart`.
+    is_durable: bool
+    #: How many levels the broker distinguishes among the ten priorities.
+    priorities: int
+    #: Delays are rounded up to a multiple of this, in seconds.
+    delay_step: float
+    #: A second job with the same id is refused with `JobExists`.
+    refuses_duplicates: bool
 
     def open(self, **options: Any) -> Broker:
         """Return a fresh handle, as another process would have. Options go to `connect`."""
@@ -32,6 +40,10 @@ class MemoryWorld:
 
     name = "memory"
     url = "memory://"
+    is_durable = False
+    priorities = 10
+    delay_step = 0.001
+    refuses_duplicates = True
 
     def __init__(self) -> None:
         self._broker = connect(self.url)

@@ -9,6 +9,10 @@ class PostgresWorld:
     """An empty database. dibs creates its schema there on first use."""
 
     name = "postgres"
+    is_durable = True
+    priorities = 10
+    delay_step = 0.001
+    refuses_duplicates = True
 
     def __init__(self, node, *, port=None, template="template1"):
         """Copy the database `template`. With `port`, handles connect through that proxy or pooler."""

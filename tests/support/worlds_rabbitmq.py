@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import functools
+import re
 import secrets
 from collections.abc import Iterator
 from typing import Any
@@ -13,11 +15,11 @@ from pika.adapters.blocking_connection import BlockingChannel
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker, Consumer
-from dibs.brokers.rabbitmq import RabbitBroker
+from dibs.brokers.rabbitmq.broker import RabbitBroker
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Entry
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.queues.topology import Names
+from dibs.brokers.rabbitmq.queues.topology import DELAY_STEP, Names
 from tests.support.rabbit_node import Node
 from tests.support.waiting import until
 
@@ -26,6 +28,9 @@ class RabbitWorld:
     """A namespace of its own in the node, with everything in it deleted at the end."""
 
     name = "rabbitmq"
+    is_durable = True
+    delay_step = DELAY_STEP
+    refuses_duplicates = False
 
     def __init__(self, node: Node) -> None:
         self.url = node.url
@@ -33,6 +38,12 @@ class RabbitWorld:
         self._node = node
         self._starts = node.starts
         self._opened: list[RabbitBroker] = []
+
+    @functools.cached_property
+    def priorities(self) -> int:
+        """How many levels of priority the quorum queues of this release have."""
+        major, minor = map(int, re.findall(r"\d+", self.open().capabilities.server)[:2])
+        return 1 if major < 4 else 2 if (major, minor) < (4, 3) else 10
 
     def open(self, **options: Any) -> Broker:
         """Return a fresh handle, as another process would have. Options go to `connect`."""

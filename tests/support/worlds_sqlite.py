@@ -13,15 +13,17 @@ from typing import Any
 
 from dibs.brokers import connect
 from dibs.brokers.sql.broker import SqlBroker
-
-#: Seconds after which a process that should have said something is given up.
-_TIMEOUT = 20.0
+from tests.support.waiting import TIMEOUT
 
 
 class SqliteWorld:
     """One database file that any number of handles can be opened to."""
 
     name = "sqlite"
+    is_durable = True
+    priorities = 10
+    delay_step = 0.001
+    refuses_duplicates = True
 
     def __init__(self, directory: Path) -> None:
         self.path = directory / "dibs.db"
@@ -84,9 +86,9 @@ class Process:
     def heard(self) -> str:
         """Return the next line that it says."""
         assert self._process.stdout is not None
-        ready, _, _ = select.select([self._process.stdout], [], [], _TIMEOUT)
+        ready, _, _ = select.select([self._process.stdout], [], [], TIMEOUT)
         if not ready:
-            raise AssertionError(f"process {self.pid} said nothing for {_TIMEOUT} s")
+            raise AssertionError(f"process {self.pid} said nothing for {TIMEOUT} s")
         return self._process.stdout.readline().strip()
 
     def tell(self, text: str) -> None:
@@ -113,4 +115,4 @@ class Process:
         """Let it see the end of its input and run out; return its exit code."""
         assert self._process.stdin is not None
         self._process.stdin.close()
-        return self._process.wait(_TIMEOUT)
+        return self._process.wait(TIMEOUT)

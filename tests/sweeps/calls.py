@@ -9,13 +9,14 @@ import functools
 import os
 import random
 import sqlite3
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import dibs
-from dibs import Cron, Dibs, ResultPending, Unique
+from dibs import Cron, Dibs, Limit, ResultPending, Unique
+from dibs.brokers.sql import cancel_backlog
 from dibs.model.message import new_id
+from tests.support.tracing import tracing
 from tests.support.waiting import TIMEOUT
 
 IS_THOROUGH = os.environ.get("DIBS_TEST_THOROUGH") == "1"
@@ -34,10 +35,13 @@ class Shop:
             from dibs.brokers.rabbitmq.ledger import replies
 
             replies._QUIET = 0.001  # each read would wait for the answers of workers, and there are none
+        cancel_backlog.BATCH = 1  # a flow of five jobs is then a large one
         self.url = url
         self.app = Dibs(url, handover_timeout=TIMEOUT)
         self.plain = self.app.task(name="plain")(work)
         self.single = self.app.task(name="single", unique=Unique(by="value"))(work)
+        self.debounced = self.app.task(name="debounced", unique=Unique(by="value", debounce=3600))(work)
+        self.covering = self.app.task(name="covering", limit=Limit("shop", ordered=True, covers_children=True))(work)
         self.app.queue("raw")
         self.app.queue("other")
 
@@ -60,6 +64,15 @@ class Shop:
 
     def enqueue_unique(self):
         return functools.partial(self.single.enqueue, new_id()), []
+
+    def enqueue_covering(self):
+        job_id = new_id()
+        return self.covering.using(id=job_id).enqueue, [job_id]
+
+    def end_debounce(self):
+        key = new_id()
+        self.debounced.enqueue(key)
+        return functools.partial(self.debounced.using(debounce=0).enqueue, key), []
 
     def enqueue_many(self):
         calls = [self.plain.prepare(), self.plain.using(delay=60, tags={"shop": "1"}).prepare()]
@@ -103,6 +116,20 @@ class Shop:
     def cancel(self):
         return self.plain.enqueue().cancel, []
 
+    def cancel_in_batches(self):
+        return self.plain.enqueue([self.plain.prepare().output for _ in range(4)]).cancel, []
+
+    def cancel_by_filter(self):
+        tags = {"order": new_id()}
+        self.plain.using(tags=tags).enqueue()
+        return functools.partial(self.app.control.cancel, tags=tags), []
+
+    def retry(self):
+        return functools.partial(self.app.control.retry, self.debounced.enqueue(new_id()).id), []
+
+    def resume_limit(self):
+        return functools.partial(self.app.control.resume_limit, "shop"), []
+
     def pause(self):
         return functools.partial(self.app.control.pause, "other"), []
 
@@ -137,14 +164,14 @@ def run_until(call: Callable[[], object], point: int, action: Callable[[str], No
 
     The lines are those of dibs, and those of `contextlib` through which dibs enters and leaves its blocks.
     """
-    count = 0
+    count, traced = 0, contextlib.ExitStack()
 
     def on_line(frame, event, _):
         nonlocal count
         if event == "line" and frame.f_lasti not in _unreachable(frame.f_code):
             count += 1
             if count == point:
-                sys.settrace(None)
+                traced.close()
                 action(f"{frame.f_code.co_filename.removeprefix(SOURCE)}:{frame.f_lineno}")
         return on_line
 
@@ -157,11 +184,9 @@ def run_until(call: Callable[[], object], point: int, action: Callable[[str], No
         """An interrupted `except` block can leave its exception set. A generator keeps that from later tests."""
         yield call()
 
-    sys.settrace(on_call)
-    try:
+    with traced:
+        traced.enter_context(tracing(on_call))
         list(contained())
-    finally:
-        sys.settrace(None)
     return count
 
 

@@ -11,7 +11,6 @@ import os
 import signal
 import sys
 import threading
-import time
 import traceback
 from pathlib import Path
 
@@ -25,28 +24,38 @@ _FEW = ("enqueue", "enqueue_unique", "result", "watch", "first_use")
 
 
 def fork_in_c() -> int:
-    """Fork as uWSGI does. The child of a process in which a thread waits for the GIL would hang in Python itself."""
-    until(_are_others_asleep)
-    return ctypes.PyDLL(None).fork()
+    """Fork as uWSGI does, while all other threads sleep. Beside a running one, the child can hang in Python itself.
+
+    A thread can wake at any time, so the child starts only when it is known that none did.
+    """
+    while True:
+        until(_times_of_sleepers)
+        if not (before := _times_of_sleepers()):
+            continue
+        reading, writing = os.pipe()
+        if not (pid := ctypes.PyDLL(None).fork()):
+            os.read(reading, 1)
+        elif _times_of_sleepers() == before:
+            os.write(writing, b"!")
+        else:
+            os.kill(pid, signal.SIGKILL)
+            os.waitpid(pid, 0)
+            pid = None
+        os.close(reading)
+        os.close(writing)
+        if pid is not None:
+            return pid
 
 
-def _are_others_asleep() -> bool:
-    def look():
-        return [path.read_text() for path in Path("/proc/self/task").glob("*/schedstat") if path.parent.name != own]
-
+def _times_of_sleepers() -> list[str] | None:
+    """Return how long each other thread has run so far, or None if one of them is running."""
     own = str(threading.get_native_id())
+    others = [path for path in Path("/proc/self/task").iterdir() if path.name != own]
     try:
-        before = look()
-        time.sleep(0.002)
-        return before == look() and not any(
-            ") R " in path.read_text() for path in _stats() if path.parent.name != own
-        )
+        times = [(path / "schedstat").read_text() for path in others]
+        return None if any(") R " in (path / "stat").read_text() for path in others) else [own, *times]
     except OSError:  # a thread has ended
-        return False
-
-
-def _stats():
-    return Path("/proc/self/task").glob("*/stat")
+        return None
 
 
 def use(shop: Shop) -> None:
@@ -117,6 +126,8 @@ def main(url: str, kind: str, sample: str) -> None:
     failures = ["" if survives(shop, fork) else "before the first use"]
     for name in calls_of(url) if IS_THOROUGH else _FEW:
         points = points_of(getattr(shop, name), int(sample))
+        if (name, kind) == ("enqueue_in", "c") and url.startswith("sqlite"):
+            points = []  # SQLite itself forbids this fork: the program's own transaction is open
         failures.append("" if survives(shop, fork) else f"after {name}")
         failures += [survives_inside(shop, fork, name, point) for point in points]
     print(len(failures), "forks", file=sys.stderr)

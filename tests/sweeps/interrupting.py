@@ -42,7 +42,7 @@ def harm(shop: Shop, neighbour: Shop, name: str, point: int, timeout: float = TI
             assert shop.is_stored(other.result().id), "the other thread's job is lost"
         shop.check()
         neighbour.plain.enqueue()
-        if name in {"result", "watch", "aenqueue"}:
+        if name in {"result", "watch", "aenqueue", "retry", "resume_limit"}:
             getattr(shop, name)()[0]()
         if not (shop.url.startswith("amqp") and name == "enqueue_many"):  # which RabbitMQ does not promise
             assert len(shop.app.broker.ledger.find(ids)) in {0, len(ids)}, "a part of the jobs is stored"

@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 import pytest
 
+from dibs.brokers.sql import cancel_backlog
 from tests.support.waiting import until
 from tests.support.workers import ROOT
 from tests.support.worlds_postgres import PostgresWorld
@@ -29,7 +30,7 @@ from tests.sweeps.statements.tasks import EXPECTED, make_app
 from tests.sweeps.statements.worker import ERRORS, INJECTED, SEEN
 
 IS_THOROUGH = os.environ.get("DIBS_TEST_THOROUGH") == "1"
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(0 if IS_THOROUGH else 300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(0 if IS_THOROUGH else 300), pytest.mark.long, pytest.mark.sweep]
 
 SEED, SAMPLE = 4, 3
 PATIENCE = 60
@@ -39,6 +40,7 @@ EXTERNAL = {"busy", "full", "cut"}
 REJECTIONS = {"rejected", "cancelled"}
 BURIED = "outcome could not be stored"
 JOBS = [("plain", "plain"), ("flaky",), ("doomed",), ("split",), ("limited", 0), ("limited", 1)]
+JOBS += [("covering", 0), ("covering", 1), ("changed", 0), ("changed", 1), ("saving",)]
 
 
 class Point(NamedTuple):
@@ -57,11 +59,18 @@ class Life:
         self._marks.mkdir()
         self._plan.write_text(json.dumps({"broker": world.name, **point._asdict()}))
         self._namespace = getattr(world, "namespace", "")
-        self.app = make_app(world.url, self._namespace)
-        self.process = None
+        self.app = make_app(world.url, self._namespace, is_outdated=True)
+        self.process = self._cancelled = None
+        self._was_stopped = False
 
     def enqueue(self, task, *arguments):
         self.app.get_task(task).enqueue(*arguments)
+
+    def cancel_flow(self):
+        """Cancel a flow, and leave its batches to the worker. See `caller_dies`."""
+        plain = self.app.get_task("plain")
+        self._cancelled = plain.using(after=[plain.prepare("input") for _ in range(4)]).enqueue("cancelled")
+        self._cancelled.cancel()
 
     def start(self):
         program = ["-m", "tests.sweeps.statements.worker", self._plan] if self._plan.exists() else ["-m", "dibs"]
@@ -80,7 +89,11 @@ class Life:
 
     @property
     def has_exited(self):
-        return self.process.poll() is not None
+        """Whether the worker has failed. After the stop that the task `saving` causes, it is started again."""
+        if self.process.poll() == 0 and not self._was_stopped and (self._marks / "stopped").exists():
+            self._was_stopped = True
+            self.start()
+        return self.process.returncode is not None
 
     def has_finished(self):
         """Tell whether all jobs have run, and then one more."""
@@ -88,7 +101,9 @@ class Life:
         if "asked" not in marks and (marks >= EXPECTED or BURIED in self.log):
             (self._marks / "asked").touch()
             self.enqueue("plain", "last")
-        return "last" in marks and not any(queue.running for queue in self.app.broker.queues(["default"]))
+        if "last" not in marks or any(queue.running for queue in self.app.broker.queues(["default"])):
+            return False
+        return self._cancelled.status() == "cancelled" or BURIED in self.log
 
     def is_unhealthy(self):
         """Tell whether the probe for this kind of error fails, and the log has the cause."""
@@ -111,6 +126,7 @@ class Life:
     def run(self):
         for job in JOBS:
             self.enqueue(*job)
+        self.cancel_flow()
         self.start()
         is_lasting = not self.point.once
         until(lambda: self.has_exited or self.has_finished() or (is_lasting and self.is_unhealthy()), within=PATIENCE)
@@ -119,6 +135,7 @@ class Life:
             until(self._recovers, within=PATIENCE)
         self.process.terminate()
         self.process.wait(PATIENCE)
+        assert not (self._marks / "skipped").exists()
         assert "Traceback" not in self.log.replace("    Traceback", "")
         assert BURIED not in self.log or (is_lasting and self.point.error in REJECTIONS)
 
@@ -173,6 +190,13 @@ def world_maker(broker, request):
 
 def choose(points):
     return points if IS_THOROUGH else random.Random(SEED).sample(points, SAMPLE)
+
+
+@pytest.fixture(autouse=True)
+def caller_dies(monkeypatch):
+    """A flow of five jobs is cancelled in batches, and the caller runs none of them."""
+    monkeypatch.setattr(cancel_backlog, "BATCH", 1)
+    monkeypatch.setattr("dibs.brokers.sql.broker.complete_cancels", lambda *_: None)
 
 
 @pytest.mark.parametrize("broker", ["sqlite", "postgres", "rabbitmq"])

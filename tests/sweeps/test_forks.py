@@ -10,6 +10,8 @@ import pytest
 from tests.support.workers import ROOT
 from tests.sweeps.calls import IS_THOROUGH
 
+pytestmark = [pytest.mark.long, pytest.mark.sweep]
+
 FIRST_CALL = """
 import os, signal, threading, dibs
 app, is_inside, may_go_on, parent = dibs.Dibs("memory://"), threading.Event(), threading.Event(), os.getpid()
@@ -35,6 +37,16 @@ os._exit(bool(os.waitpid(child, 0)[1]))
 @pytest.mark.parametrize("kind", ["python", "c"])
 def test_parent_and_child_work_at_once_after_any_fork(world, kind):
     command = [sys.executable, "-m", "tests.sweeps.forking", world.url, kind, "20" if IS_THOROUGH else "1"]
+
+    ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+
+    assert (ran.returncode, ran.stdout) == (0, ""), ran.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["python", "c"])
+def test_only_the_parent_saves_after_a_fork_inside_a_save(kind):
+    command = [sys.executable, "-m", "tests.sweeps.saving", kind, "1000" if IS_THOROUGH else "10"]
 
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 

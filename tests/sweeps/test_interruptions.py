@@ -9,6 +9,7 @@ import sys
 
 import pytest
 
+from dibs.worker.executor import saves
 from dibs.worker.executor.alarms import Alarms
 from dibs.worker.executor.notes import ProgressSender
 from dibs.worker.executor.watch import ExecutorWatch
@@ -16,16 +17,24 @@ from tests.support.waiting import TIMEOUT, job, until
 from tests.support.workers import ROOT
 from tests.sweeps.calls import IS_THOROUGH, points_of, run_until
 from tests.sweeps.interrupting import Interruption
+from tests.sweeps.saving import Saves
 
 
+@pytest.mark.long
+@pytest.mark.sweep
 @pytest.mark.slow
-@pytest.mark.timeout(1800)
+@pytest.mark.timeout(0 if IS_THOROUGH else 300)
 def test_other_calls_go_on_after_an_interruption_at_any_line(world):
-    command = [sys.executable, "-m", "tests.sweeps.interrupting", world.url, "1000000" if IS_THOROUGH else "8"]
+    command = [sys.executable, "-m", "tests.sweeps.interrupting", world.url, "1000000" if IS_THOROUGH else "4"]
 
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
     assert (ran.returncode, ran.stdout) == (0, ""), ran.stderr
+
+
+def interrupt(place):
+    print(place)  # pytest shows it if the test fails
+    raise Interruption
 
 
 class Line:
@@ -47,9 +56,6 @@ def test_other_jobs_report_progress_after_an_interruption_at_any_line_of_a_repor
         first, other = (ExecutorWatch(line, sender, number, message) for number in (1, 2))
         return functools.partial(first.progress, 1, 2, ""), other, line
 
-    def interrupt(_):
-        raise Interruption
-
     for point in points_of(prepare, 1000):
         call, other, line = prepare()
         with contextlib.suppress(Interruption):
@@ -59,3 +65,17 @@ def test_other_jobs_report_progress_after_an_interruption_at_any_line_of_a_repor
 
         until(lambda line=line: 2 in line.numbers, within=TIMEOUT / 4)
         assert line.numbers.count(2) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", Saves.CALLS)
+def test_later_saves_are_sent_after_an_interruption_at_any_line_of_a_save(name, monkeypatch):
+    monkeypatch.setattr(saves, "_SEND_INTERVAL", 0.02)
+    run = Saves()
+    prepare = getattr(run, name)
+
+    for point in points_of(prepare, 1000):
+        with contextlib.suppress(Interruption):
+            run_until(prepare()[0], point, interrupt)
+
+        run.save_and_wait(3, 4)

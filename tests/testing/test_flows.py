@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs import Bury, JobFailed, ResultPending
+from dibs import Bury, JobFailed, ResultPending, Unique
 from dibs.testing import Sandbox
 
 
@@ -108,3 +108,24 @@ def test_a_flow_waits_for_the_commit(sandbox, app, double):
         connection.commit()
 
         assert (len(sandbox.drain()), job.result(0)) == (2, 4)
+
+
+def test_a_member_that_expired_behind_its_input_does_not_blame_the_workers(sandbox, double):
+    job = double.using(expires=600).enqueue(double.using(delay=3600).prepare(1).output)
+
+    sandbox.advance(3600)
+
+    with pytest.raises(JobFailed, match="includes the wait for inputs"):
+        job.result(0)
+
+
+def test_a_wait_for_a_covered_key_names_the_job_that_keeps_it(sandbox, app, double):
+    sandbox.eager = True
+    later = double.using(delay=3600)
+    sync = app.task(name="sync", unique=Unique(covers_children=True))(lambda: later.prepare(1).output)
+    first, second = sync.enqueue(), sync.enqueue()
+
+    with pytest.raises(ResultPending, match=f"the children of job {first.id}.*advance"):
+        second.result()
+    sandbox.advance(7200)
+    assert second.result(0) == 2

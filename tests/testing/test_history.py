@@ -33,12 +33,10 @@ def test_a_private_job_is_shown_in_full_after_its_end(sandbox, app):
     assert (job.status, job.arguments, job.headers) == ("done", {"secret": "hunter2"}, {"tenant": "a"})
 
 
-def test_a_purged_job_shows_the_call_that_was_merged_into_it(sandbox, app):
+def test_a_job_shows_the_call_that_was_merged_into_it(sandbox, app):
     task = app.task(name="task", unique=True)(lambda: None)
     task.using(delay=100).enqueue()
     task.using(priority=9).enqueue()
-
-    app.broker.purge("default", state="ready")
 
     assert [(job.status, job.priority, job.due_at) for job in sandbox.enqueued()] == [("ready", 9, None)]
 
@@ -54,7 +52,41 @@ def test_two_jobs_with_one_id_have_their_own_states(sandbox, app):
     app.broker.send([message := waiting.job("a")])
     app.broker.purge("a", state="ready")
     app.broker.send([message])
+    assert statuses(sandbox) == ["ready"]
 
     app.broker.cancel([message.id])
 
-    assert statuses(sandbox) == ["ready", "cancelled"]
+    assert statuses(sandbox) == ["cancelled"]
+
+
+def test_purged_jobs_are_left_out(sandbox, app, double):
+    double.enqueue(1)
+    double.using(delay=100).enqueue(2)
+    double.enqueue(3).cancel()
+
+    app.control.purge("default")
+
+    assert statuses(sandbox) == ["delayed", "cancelled"]
+
+
+def test_a_dead_letter_is_ready_after_a_replay_and_left_out_after_a_drop(sandbox, app):
+    app.task(name="task", retries=0, keep=0)(lambda: 1 / 0).enqueue()
+    sandbox.drain()
+
+    app.control.replay(all=True)
+    assert statuses(sandbox) == ["ready"]
+    sandbox.advance(100 * 86400)
+    assert statuses(sandbox) == ["dead"]
+
+    app.control.drop(all=True)
+    assert statuses(sandbox) == []
+
+
+def test_a_job_has_the_time_limit_of_its_call_or_else_of_its_task(sandbox, app):
+    task = app.task(name="task", timeout=30, private=True)(lambda: None)
+    for each in (task, task.using(timeout=5), task.using(timeout=None)):
+        each.enqueue()
+
+    sandbox.drain()
+
+    assert [job.timeout for job in sandbox.enqueued()] == [30, 5, None]

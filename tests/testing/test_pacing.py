@@ -3,7 +3,7 @@
 import pytest
 
 from dibs import Backoff, Every, Header, Limit, Retry, Unique, current_job
-from dibs.errors import ResultPending
+from dibs.errors import BadOption, ResultPending
 from dibs.outcome import Dead
 
 
@@ -155,3 +155,20 @@ def test_a_job_that_waits_for_one_result_does_not_use_up_the_starts_of_others(sa
     assert gather.enqueue().result() == list("abc")
     sandbox.advance(100)
     assert starts == [(0, "a"), (0, "b"), (0, "c"), (60, "d")]
+
+
+@pytest.mark.parametrize("delay", [None, 5])
+def test_a_call_without_debounce_waits_only_for_its_own_delay(sandbox, declare, starts, delay):
+    work = declare(unique=Unique(by="account", debounce=60))
+    work.enqueue("draft")
+
+    work.using(debounce=0, delay=delay).enqueue("final")
+
+    sandbox.advance(600)
+    assert starts == [(delay or 0, "final")]
+
+
+@pytest.mark.parametrize("debounce", [5, -1, False, "", float("nan")])
+def test_a_call_cannot_set_another_debounce(declare, debounce):
+    with pytest.raises(BadOption, match="must be 0"):
+        declare().using(debounce=debounce)

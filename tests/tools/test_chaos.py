@@ -231,7 +231,7 @@ def test_a_plan_has_every_kind_of_job_and_of_fault() -> None:
     plan = Plan(seed=4, jobs=PRODUCERS * 400, seconds=24, hits_broker=True)
 
     assert {order.kind for order in orders_by_id(plan, RUN).values()} == {
-        *("quick", "medium", "long", "async", "flaky", "hopeless", "killer", "poison")
+        *("quick", "medium", "long", "async", "flaky", "hopeless", "killer", "poison", "saving")
     }
     assert {fault.kind for fault in plan.faults()} == {
         *("executor", "supervisor", "session", "producer", "freeze", "stop", "everybody", "broker")

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import time
+
 import msgspec
 import pytest
 
 from dibs.tools.demo.history import DemoHistory, DemoRun, Kill, Sent, collect
+from dibs.tools.demo.scenario import _is_time_to_kill
+from dibs.tools.demo.tasks import VICTIM
 from dibs.tools.demo.timeline import PLAIN, TextTimeline, text_of
 from dibs.tools.demo.verdict import FinalState, judge
 from dibs.tools.harness.event_log import Event
@@ -19,11 +23,16 @@ HISTORY = DemoHistory(
     runs=(
         DemoRun("A", 1, 10.0, 11.0),
         DemoRun("B", 3, 10.0, 12.0),
-        DemoRun("C", 2, 10.0, None),
+        DemoRun("C", 2, 10.0, None, reached=9),
         DemoRun("C", 1, 11.5, 14.5),
         DemoRun("D", 3, 12.5, 13.5),
     ),
     kill=Kill(2, 11.4),
+)
+#: The same, but C has finished 9 of its 20 items, and continues after the sixth.
+CONTINUED = msgspec.structs.replace(
+    HISTORY,
+    runs=(*HISTORY.runs[:3], DemoRun("C", 1, 11.5, 13.6, 6, 20), HISTORY.runs[4]),
 )
 IN_ORDER = FinalState(left=0, is_tree_gone=True, is_orderly=True)
 
@@ -84,11 +93,28 @@ def test_the_table_says_what_happened() -> None:
         " done                 4 ✓",
         " lost                 0 ✓",
         " run twice            1 ✓  C, interrupted by the kill after 1.40 s",
+        " repeated work   1.35 s ✓  9 of 9 items; C started over",
         " kill to rerun   100 ms ✓  worker 1 was free; limit 500 ms",
         " dispatch delay  100 ms ✓  longest wait of a ready job for an idle worker",
         " total time      4.50 s    2.3 % above the ideal, 4.40 s (a lower bound)",
         " left over            0 ✓  the killed worker's executor died with it",
     ]
+
+
+def test_a_job_that_continues_repeats_only_the_items_after_its_checkpoint():
+    line = verdict(CONTINUED)["repeated work"]
+
+    assert (line.value, line.note, line.is_kept) == ("0.45 s", "3 of 9 items; C continued at item 7 of 20", True)
+    assert "C continues, 100 ms after the kill" in draw(CONTINUED, width=80)[2]
+    assert CONTINUED.ideal == pytest.approx(1.4 + 2.1)
+
+
+def test_a_job_that_skips_items_breaks_a_promise():
+    ahead = msgspec.structs.replace(HISTORY.runs[3], restored=11)
+
+    line = verdict(msgspec.structs.replace(HISTORY, runs=(*HISTORY.runs[:3], ahead)))["repeated work"]
+
+    assert (line.note, line.is_kept) == ("C skipped 2 of its 20 items", False)
 
 
 def test_a_job_that_never_ended_is_lost() -> None:
@@ -162,3 +188,11 @@ def test_an_end_belongs_to_the_last_run_of_its_worker() -> None:
 
     assert history.runs == [DemoRun("A", 1, 2.0, None), DemoRun("A", 2, 3.0, 4.0)]
     assert history.again == DemoRun("A", 2, 3.0, 4.0)
+
+
+def test_a_worker_that_started_too_late_for_any_job_counts_as_idle():
+    began = time.monotonic() - 60
+    alone = msgspec.structs.replace(HISTORY, ready={1: began}, runs=[DemoRun(VICTIM, 1, began, None, 0, 19)])
+
+    assert not _is_time_to_kill(alone)
+    assert _is_time_to_kill(msgspec.structs.replace(alone, ready={1: began, 2: began + 30}))

@@ -10,6 +10,7 @@ from typing import Any, Literal, assert_type
 
 from dibs import (
     Cancelled,
+    Checkpoint,
     CurrentJob,
     Dead,
     DeadJob,
@@ -27,6 +28,7 @@ from dibs import (
     Released,
     Retry,
     RetryIn,
+    Snooze,
     TaskOptions,
     Unique,
 )
@@ -51,6 +53,8 @@ def print_it(message: Message) -> None:
 
 assert_type(resize("a.png"), str)
 assert_type(resize.enqueue("a.png", width=200), Job[str])
+assert_type(resize.delay("a.png", width=200), Job[str])
+assert_type(resize.apply_async(("a.png",), countdown=5), Job[str])
 assert_type(resize.using(delay=60, queue="slow").enqueue("a.png"), Job[str])
 assert_type(welcome.enqueue(7), Job[bytes])
 assert_type(app.enqueue_many([resize.prepare("a"), resize.prepare("b")]), list[Job[str]])
@@ -204,3 +208,23 @@ count.using(after=[words, title.prepare("a").ended]).enqueue("c")
 step = None
 for page in "abc":
     step = count.using(after=step).prepare(page)
+
+
+@app.task
+def reindex(shop: int, *, last: Checkpoint[int] = Checkpoint(0)) -> int:
+    assert_type(last.value, int)
+    last.save(last.value + shop)
+    return last.value
+
+
+@app.task
+async def read_pages(*, page: Checkpoint[str | None] = Checkpoint(None)) -> None:
+    assert_type(page.value, str | None)
+    page.save("next")
+    page.save(None)
+    raise Snooze(dt.timedelta(minutes=1), "the next page is not ready")
+
+
+assert_type(reindex.enqueue(7), Job[int])
+assert_type(reindex(7, last=Checkpoint(500)), int)
+assert_type(read_pages.enqueue(), Job[None])

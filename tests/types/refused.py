@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dibs import Dibs, Ended, Header
+from dibs import Checkpoint, Dibs, Ended, Header
 
 app = Dibs("memory://")
 
@@ -19,6 +19,7 @@ async def welcome(user_id: int) -> None: ...
 
 
 resize.enqueue("x", width="y")  # refused
+resize.delay("x", width="y")  # refused
 resize.enqueue()  # refused
 resize.enqueue("x", height=3)  # refused
 resize.prepare(1)  # refused
@@ -89,3 +90,18 @@ store.enqueue(Report(resize.prepare("a").output), {})  # refused
 store.enqueue(Report(1), {"a": resize.prepare("a").output})  # refused
 count.using(after=count.enqueue("a"))  # refused
 count.using(after=count.prepare("a").output)  # refused
+
+
+@app.task
+def reindex(shop: int, *, last: Checkpoint[int] = Checkpoint(0)) -> None:
+    last.save("7")  # refused
+    last.value.upper()  # refused
+    last.value = 7  # refused
+
+
+@app.task
+def start_with_text(*, last: Checkpoint[int] = Checkpoint("")) -> None: ...  # refused
+
+
+reindex.enqueue(7, 500)  # refused
+reindex(7, last=500)  # refused

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 
-from dibs import Dibs
+from dibs import Bury, Checkpoint, Dibs
 
 app = Dibs(os.environ["DIBS_URL"], namespace=os.environ["DIBS_TEST_NAMESPACE"])
 
@@ -19,6 +20,15 @@ def nothing(number: int) -> None:
 def marked(number: int) -> None:
     """Show in a trace, as a system call that dibs does not use."""
     os.getresuid()
+
+
+@app.task(name="saving")
+def saving(seconds: float, *, last: Checkpoint[str] = Checkpoint("")) -> None:
+    """Save in a tight loop, with values that show in a trace. The dead letter has the last one."""
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        last.save(f"saved-{time.monotonic_ns()}.")
+    raise Bury
 
 
 if __name__ == "__main__":

@@ -9,9 +9,13 @@ import statistics
 import subprocess
 from collections import Counter
 
+import pytest
+
 from dibs.model.message import new_id
 from tests.support.workers import ROOT
 from tests.work.programs import WATCHED, environment
+
+pytestmark = pytest.mark.programs
 
 BUDGET = {
     "sqlite": {

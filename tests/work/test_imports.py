@@ -5,10 +5,14 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 from dibs.model.message import new_id
 from tests.support.workers import ROOT
 from tests.support.worlds import World
 from tests.work.programs import PRODUCER, WORKER, environment
+
+pytestmark = pytest.mark.everyday("rabbitmq")
 
 #: What no worker needs, and what only those of another broker do.
 _NEEDLESS = {"email", "http", "importlib.metadata", "multiprocessing", "tempfile", "zipfile"}

@@ -14,6 +14,8 @@ from tests.support.workers import ROOT
 from tests.support.worlds import World
 from tests.work.programs import PRODUCER, WATCHED, environment
 
+pytestmark = pytest.mark.programs
+
 
 class Cost(NamedTuple):
     """What one more job takes."""

@@ -1,7 +1,8 @@
 """A producer or a worker that makes its work visible to strace: `python -m tests.work.watched ROLE [COUNT]`.
 
 Each job and each SQL statement shows as a system call that dibs does not use. A worker's batches follow the speed of
-the machine, so their size is fixed here: one job for `single`, the largest for `batches`.
+the machine, so their size is fixed here: one job for `single`, the largest for `batches`. With
+`saves`, RabbitMQ stores checkpoints from a job's start.
 """
 
 import os
@@ -25,6 +26,10 @@ if __name__ == "__main__":
     role = sys.argv[1]
     if role == "batches":
         prefetch.AHEAD = prefetch.RECALL_AFTER = 60.0
+    elif role == "saves":
+        from dibs.brokers.rabbitmq.queues import checkpoints
+
+        checkpoints.FIRST_WRITE = 0.0
     else:
         prefetch.MOST = 1
         sqlite3.connect = connect

@@ -9,6 +9,8 @@ import pytest
 from tests.support.waiting import until
 from tests.worker.conftest import MODES
 
+pytestmark = pytest.mark.core
+
 SOURCE = """
 leaked = []
 

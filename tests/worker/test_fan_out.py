@@ -1,5 +1,9 @@
 """Tasks that fan out in a worker's executors."""
 
+import pytest
+
+pytestmark = pytest.mark.core
+
 TASKS = """
 @task
 async def leaf(value):

@@ -30,6 +30,8 @@ from dibs.worker.frames import (
     pack,
 )
 
+pytestmark = pytest.mark.core
+
 texts = st.text(max_size=20)
 bodies = st.binary(max_size=300)
 messages = st.builds(

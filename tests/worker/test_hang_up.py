@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.core]
 
 
 @pytest.mark.parametrize("options", [(), ("--preload",)])

@@ -7,6 +7,8 @@ import pytest
 from dibs import Dibs
 from dibs.outcome import Dead, Done
 
+pytestmark = pytest.mark.core
+
 
 def passing(function):
     return functools.wraps(function)(lambda: function())  # noqa: PLW0108

@@ -4,7 +4,7 @@ import pytest
 
 from dibs import JobFailed
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.core]
 
 
 @pytest.mark.parametrize("mode", ["main-thread", "threads"])

@@ -6,7 +6,7 @@ from dibs import ResultCancelled
 from tests.support.waiting import until
 from tests.worker.conftest import MODES
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.core]
 
 JOBS = """
 from dibs.brokers.sql.broker import SqlBroker

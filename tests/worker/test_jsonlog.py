@@ -15,6 +15,8 @@ from dibs.outcome import Dead, RetryIn, Run
 from dibs.worker.jsonlog import JsonFormatter
 from dibs.worker.supervisor.report import report
 
+pytestmark = pytest.mark.core
+
 
 def line(record: logging.LogRecord) -> dict[str, Any]:
     text = JsonFormatter().format(record)

@@ -12,6 +12,8 @@ from dibs import JobFailed
 from tests.support.waiting import until
 from tests.support.workers import is_alive
 
+pytestmark = pytest.mark.core
+
 #: Shortens the five seconds after which an executor reports a run that is still going on.
 IMPATIENT = "import dibs.worker.options, dibs.worker.executor.watch\n"
 IMPATIENT += "dibs.worker.options.INTERRUPT_TIMEOUT = dibs.worker.executor.watch.INTERRUPT_TIMEOUT = 0.3\n"

@@ -15,6 +15,8 @@ import pytest
 from dibs.worker.executor.streams import escape_unprintable
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.core
+
 SOURCE = """
 @task
 def greet(name):

@@ -15,6 +15,8 @@ from tests.support.proxy import Proxy
 from tests.support.waiting import TIMEOUT, until
 from tests.support.workers import Worker
 
+pytestmark = [pytest.mark.core, pytest.mark.everyday]
+
 APP = """
 import os, pathlib, time
 from dibs import Dibs

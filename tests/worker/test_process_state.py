@@ -6,6 +6,8 @@ from dibs import JobFailed
 from tests.support.waiting import until
 from tests.worker.conftest import MODES
 
+pytestmark = pytest.mark.core
+
 SOURCE = """
 import io, logging.config, pickle, tempfile
 from os import chdir

@@ -7,6 +7,8 @@ import pytest
 
 from dibs.worker.executor.seeds import Seeds
 
+pytestmark = pytest.mark.core
+
 
 @pytest.mark.parametrize("make", [random.Random, numpy.random.default_rng, numpy.random.RandomState])
 @pytest.mark.parametrize(("pid", "may_be_constant"), [(7, True), (42, True), (31_415, False)])

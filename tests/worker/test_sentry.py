@@ -6,6 +6,8 @@ import pytest
 
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.core
+
 SENTRY = """
 import json, sentry_sdk
 from dibs.sentry import instrument

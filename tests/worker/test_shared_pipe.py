@@ -16,6 +16,8 @@ import pytest
 from dibs.worker.jsonlog import JsonFormatter
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.core
+
 SOURCE = """
 printing = threading.Lock()
 

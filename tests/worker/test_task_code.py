@@ -10,6 +10,8 @@ from tests.support.waiting import until
 from tests.support.workers import is_alive
 from tests.worker.conftest import MODES
 
+pytestmark = pytest.mark.core
+
 FORK = """
 @task
 def fork(code):

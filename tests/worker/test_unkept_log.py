@@ -3,6 +3,10 @@
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.core
+
 SOURCE = """
 def isolate(name):
     logging.getLogger(name).addHandler(logging.StreamHandler())

@@ -35,16 +35,21 @@ from dibs.model.keys import Declared
 from dibs.model.message import Delivery, Message
 from dibs.model.names import family_of, is_family
 from dibs.model.selection import EVERY, Selection
+from dibs.model.values import Value
 from dibs.outcome import Cause, DeadLetter, Outcome
 
 if TYPE_CHECKING:
+    from concurrent.futures import Future
+
     from dibs.brokers.faults import Faults
     from dibs.brokers.flows.contract import Flows
     from dibs.brokers.gate import Gate
+    from dibs.brokers.reconciling import Reconciler
     from dibs.brokers.schedules import Scheduler, ScheduleStore
     from dibs.ledger.audit import AuditRecord
     from dibs.model.facts import Facts
     from dibs.model.pauses import PausedTask
+    from dibs.model.starts import MarkAnswer
     from dibs.schedules.members import Member
 
 #: Seconds that `DrainCheck` may block: less than a delivery may wait to be received.
@@ -77,24 +82,16 @@ Merged = Mapping[str, str] | None
 
 
 class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
-    """What a broker can do, as values that tests, `dibs doctor` and the docs read."""
+    """The differences between brokers that the code above them must know."""
 
     #: What this is, with its version: "SQLite 3.40.1", "RabbitMQ 3.10.8".
     server: str
-    #: Enqueued jobs survive a crash of the process or of the machine; dibs does not distinguish the two.
-    is_durable: bool
     #: Other processes can use the same broker.
     is_shared: bool
-    #: How many levels the broker distinguishes among the ten priorities.
-    priorities: int
-    #: Delays are rounded up to a multiple of this, in seconds.
-    delay_step: float
     #: One transaction stores the outcome and removes the message. If False, a crash in between runs the job again.
     has_atomic_settle: bool
     #: Deliveries arrive in the background, so an empty `receive` does not prove that the queues are empty.
     pushes_deliveries: bool
-    #: A second job with the same id is refused with `JobExists`.
-    refuses_duplicates: bool
     #: `Delivery.returns` counts only the deaths of workers.
     counts_deaths: bool
     #: `QueueInfo.running` and `.delayed` are numbers, and delayed messages can be purged and retried.
@@ -105,8 +102,6 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     has_ledger: bool
     #: `cancel` and the ledger report a job's current state. If False, they lag slightly behind.
     is_ledger_exact: bool
-    #: `send_in` merges the calls of a unique task at once. If False, it stores them, and a worker merges them later.
-    merges_in_transaction: bool = False
     #: The maximum size of a body, in bytes.
     body_bytes: int
 
@@ -121,7 +116,7 @@ class Queue(msgspec.Struct, frozen=True, kw_only=True):
     type: Literal["quorum", "plain-quorum", "classic"] = "quorum"
 
 
-class QueueInfo(msgspec.Struct, frozen=True, kw_only=True):
+class QueueInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     """The current counts of a queue. RabbitMQ cannot count `running` and `delayed`, which are None there."""
 
     name: str
@@ -133,6 +128,8 @@ class QueueInfo(msgspec.Struct, frozen=True, kw_only=True):
     consumers: int
     #: No job of the queue starts until it is resumed.
     is_paused: bool = False
+    #: The jobs that wait for other jobs of their flow, without stalled ones. None if the broker cannot tell now.
+    pending: int | None = None
 
 
 def attended(queues: Iterable[QueueInfo], workers: Collection[WorkerInfo]) -> list[QueueInfo]:
@@ -238,7 +235,7 @@ class Broker(Protocol):
         Raises:
             BrokerUnavailable, BrokerBusy, MessageTooLarge, AccessRefused, StoreUnusable: nothing was stored.
                 If only some of the messages fail, the error is `HandoverUncertain`.
-            JobExists: an id is already in use (only with `refuses_duplicates`); nothing was stored.
+            JobExists: an id is already in use (RabbitMQ cannot detect this); nothing was stored.
             HandoverUncertain: names the ids that may or may not be stored.
         """
         ...
@@ -299,6 +296,7 @@ class Broker(Protocol):
 
         A job that dies again during the replay stays dead. A crash during the replay leaves each job ready or dead.
         Without `has_atomic_settle`, a job may then be both. The jobs that a letter has stalled are pending again.
+        The letter and all jobs that wait for it lose their expiry.
         With `starts`, each job is delayed until the next of these times, in ms since 1970.
 
         Raises:
@@ -349,11 +347,10 @@ class Broker(Protocol):
         """Return the pauses that are in force, sorted by task."""
         ...
 
-    def retry(self, ids: Sequence[str]) -> int:
-        """End the delay of these jobs in one batch, unless a pause has caused it. Return how many were delayed.
+    def retry(self, ids: Sequence[str]) -> list[str]:
+        """End the delay or debounce of these jobs in one batch, and return the ids of those that it has changed.
 
-        Raises:
-            UsageError: this broker cannot end a delay (see `counts_held`), even if `ids` is empty.
+        A delay that a task's pause has caused stays. So does one that the broker cannot reach; see `counts_held`.
         """
         ...
 
@@ -362,7 +359,7 @@ class Broker(Protocol):
 
         A cancellation that comes too late changes nothing: the first recorded outcome wins. A job that is enqueued
         later with the same id is not affected. A pending or stalled job is cancelled together with every unfinished
-        job that it waits for.
+        job that it waits for. While one of those runs, the job stays pending, and the answer is "requested".
         """
         ...
 
@@ -439,6 +436,10 @@ class Consumer(Protocol):
         """Take part in running the schedules. Close the result before this consumer."""
         ...
 
+    def reconcile(self, member: Member) -> Reconciler:
+        """Take part in reconciling waiting jobs. Call it before `receive`. Close the result before this consumer."""
+        ...
+
     def use_strict_order(self) -> None:
         """Take a job of a queue only if no queue before it has one that could start.
 
@@ -472,6 +473,20 @@ class Consumer(Protocol):
         """
         ...
 
+    def mark_start(self, delivery: Delivery) -> Future[MarkAnswer]:
+        """Store a delivery's start mark durably, unless its attempt has one. See `dibs.model.starts`.
+
+        A later delivery of that attempt has the mark in its message, or gets the answer "found". The owner adds a
+        mark that was stored or found to the delivery that it settles. A retry and a death then end the mark, and a
+        release keeps it. `fileno` becomes readable when the answer has come.
+
+        Held by `tests/conformance/test_start_marks.py`.
+
+        Raises:
+            BrokerError: the broker has refused the mark. The future may raise this instead.
+        """
+        ...
+
     def settle(self, outcomes: Sequence[tuple[Delivery, Outcome]]) -> None:
         """Record outcomes in one batch, then acknowledge the deliveries (P2 in `tests/GUARANTEES.md`).
 
@@ -481,6 +496,9 @@ class Consumer(Protocol):
 
         The `follow_ups` of a death are enqueued in its transaction, or confirmed before its acknowledgement. So are
         the children of a fan-out, and the end of a flow's member.
+
+        The message of a delivery may have newer checkpoints than when it was received. A release and a death store
+        them. A retry has its own in its message.
 
         Raises:
             ReceiptLost: names the deliveries that were already settled, or that this consumer has lost and cannot get
@@ -516,8 +534,11 @@ class Consumer(Protocol):
 
         The owner calls this at most a few times a second, for all of its jobs together.
 
+        `Note.checkpoint` needs no ledger. It must outlast this consumer's death, so that the job's next delivery has
+        it. The call may return before it is stored, but the consumer then keeps the newest one through an outage.
+
         Raises:
-            BrokerError: the notes were not stored. Nothing depends on them.
+            BrokerError: the notes were not stored. The owner repeats those that have checkpoints.
         """
         ...
 

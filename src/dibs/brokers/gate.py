@@ -1,7 +1,9 @@
 """The contract for gated jobs, which are unique, limited or fair. `tests/conformance/test_gate*.py` hold it.
 
-- A key is in use exactly while a consumer holds a job with that key. `receive` returns a gated job only if all its
+- A key is in use while a consumer holds a job with that key. `receive` returns a gated job only if all its
   keys have room, whichever way it came. The exception is an expired job: it needs no keys, as the worker buries it.
+- A job whose keys cover its children also uses them from its fan-out on, exactly while it is pending. That is no
+  start for a rate. If a replay makes it pending again, it uses them at once, even if they are full.
 - Among the gated jobs that may start, priority decides, then the turn, then age, across queues. They alternate with
   plain jobs and go first. `Released` keeps a job's place. A retry or a replay counts as new.
 - Only `send` merges: into the unexpired waiting job of the key that is due first, or with `skips` into a running one.
@@ -31,7 +33,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.brokers.pacing import Pace, next_start, opens_at, paused_until
-from dibs.model.keys import MAX_RUNNING, PRIVATE, Declared, Keys, Terms, override, to_terms
+from dibs.model.keys import MAX_RUNNING, PRIVATE, SECOND, Declared, Keys, RateOverride, Terms, override, to_terms
 from dibs.model.message import Delivery
 
 #: The most keys per limit, and the most job ids per key, that a report names.
@@ -87,7 +89,7 @@ class LimitInfo(msgspec.Struct, frozen=True, kw_only=True):
     #: When the oldest waiting job became due, in ms since 1970.
     waiting_since: int | None = None
     #: How many jobs of each key may start in `per` ms, and how many at once. None without a rate. The last two are
-    #: also None if the code is unknown.
+    #: also None if the code is unknown, except for a period that was set by hand.
     rate: float | None = None
     per: int | None = None
     burst: int | None = None
@@ -99,10 +101,12 @@ class LimitInfo(msgspec.Struct, frozen=True, kw_only=True):
     #: The number of paused keys, and when the last of their pauses ends, in ms since 1970.
     paused_keys: int = 0
     paused_until: int | None = None
+    #: False for a limit that no live worker declares. `declared` and `declared_rate` are then those of its jobs.
+    is_declared: bool = True
 
 
 class GateReport(msgspec.Struct, frozen=True, kw_only=True):
-    """All limits that are declared, set by hand or in use, and the unique tasks that have jobs."""
+    """All limits that are declared, set by hand, paused or in use, and the unique tasks that have jobs."""
 
     #: Sorted by kind and name.
     limits: list[LimitInfo]
@@ -161,12 +165,44 @@ class Gate(Protocol):
         ...
 
     def rate_overrides(self) -> dict[str, float]:
-        """Return the rates that were set by hand, by the limit's name. Each counts per period of its limit."""
+        """Return the rates that were set by hand, by the limit's name. Each is the number as it was set."""
         ...
 
-    def override_rate(self, name: str, rate: float | None) -> None:
-        """Set a limit's rate as `override` sets its number. Neither changes the other."""
+    def rate_periods(self) -> dict[str, int]:
+        """Return the periods of `rate_overrides` in ms. A rate without one counts in its limit's current period."""
         ...
+
+    def override_rate(self, name: str, rate: float | None, per: int | None = None) -> None:
+        """Set a limit's starts in `per` ms as `override` sets its number. Neither changes the other."""
+        ...
+
+    def resume(self, name: str, key: str | None = None) -> int:
+        """End the pauses of a limit's keys durably, and return their number. Rates and the delays of retries stay.
+
+        `key` is a `KeyInfo.label`, or None for all keys. A private or shortened label names only keys that have jobs.
+
+        Raises:
+            UsageError: the owner has an older version (RabbitMQ).
+        """
+        ...
+
+
+class KeyChoice(msgspec.Struct, frozen=True):
+    """The keys that `Gate.resume` means."""
+
+    namespace: str
+    limit: str
+    label: str | None
+
+    def among(self, paused: Iterable[str], jobs: Iterable[Keys]) -> set[str]:
+        """Return the chosen ones of these limit keys. It reads `jobs` only if the label's values name none."""
+        from dibs.functions.key_parts import limit_key_of  # noqa: PLC0415 -- only an operator needs it
+
+        keys = {key for key in paused if key.rpartition(":")[0] == self.limit}
+        if self.label is None or not keys:
+            return keys
+        named = keys & {limit_key_of(self.namespace, self.limit, self.label)}
+        return named or keys & {job.limit_key for job in jobs if job.by_label == self.label}
 
 
 class Turns:
@@ -210,7 +246,7 @@ def make_report(
     declared: Mapping[str, Declared],
     overrides: Mapping[str, int],
     *,
-    rates: Mapping[str, float] = _NONE,
+    rates: Mapping[str, RateOverride] = _NONE,
     paces: Mapping[str, Pace] = _NONE,
     now: int = 0,
 ) -> GateReport:
@@ -243,6 +279,8 @@ def make_report(
     for key, pace in paces.items():
         if until := paused_until(pace, now):
             pauses[key.rpartition(":")[0]].append(until)
+    for name in pauses:
+        by_name.setdefault(("limit", name), {})
     infos = [
         _sum_up(kind, name, by_name[kind, name], *((limits, pauses[name]) if kind == "limit" else (_Limits(), [])))
         for kind, name in sorted(by_name)
@@ -256,7 +294,7 @@ def find_blockers(
     declared: Mapping[str, Declared],
     overrides: Mapping[str, int] = _NONE,
     *,
-    rates: Mapping[str, float] = _NONE,
+    rates: Mapping[str, RateOverride] = _NONE,
     paces: Mapping[str, Pace] = _NONE,
     now: int = 0,
     ahead: int = 0,
@@ -295,7 +333,7 @@ class _Limits(NamedTuple):
 
     declared: Mapping[str, Declared] = _NONE
     overrides: Mapping[str, int] = _NONE
-    rates: Mapping[str, float] = _NONE
+    rates: Mapping[str, RateOverride] = _NONE
     paces: Mapping[str, Pace] = _NONE
     now: int = 0
 
@@ -354,7 +392,9 @@ def _sum_up(kind: Kind, name: str, by_key: dict[str, list[Group]], limits: _Limi
 
     groups = [group for alike in by_key.values() for group in alike]
     in_code = _terms_in_code(kind, name, groups, limits.declared)
-    terms = override(in_code or Terms(), limits.overrides.get(name), limits.rates.get(name))
+    rate = limits.rates.get(name)
+    per = in_code.per if in_code else rate.per if rate else None
+    terms = override(in_code or Terms(per=per or SECOND), limits.overrides.get(name), rate)
     busiest = [key for key in heapq.nlargest(SHOWN, by_key, key=weigh) if any(weigh(key))]
     return LimitInfo(
         kind=kind,
@@ -372,7 +412,7 @@ def _sum_up(kind: Kind, name: str, by_key: dict[str, list[Group]], limits: _Limi
         late_tasks=sorted({group.task for group in groups if group.keys.is_late}),
         waiting_since=min((each.since for each in groups if each.status == "ready" and each.since), default=None),
         rate=terms.rate or None,
-        per=terms.per if terms.rate and in_code else None,
+        per=per if terms.rate else None,
         burst=terms.burst if terms.rate and in_code else None,
         declared_rate=None if in_code is None else in_code.rate or None,
         is_rate_set_by_hand=name in limits.rates,
@@ -380,6 +420,7 @@ def _sum_up(kind: Kind, name: str, by_key: dict[str, list[Group]], limits: _Limi
         is_debounced=kind == "unique" and any(group.keys.debounce for group in groups),
         paused_keys=len(pauses),
         paused_until=max(pauses, default=None),
+        is_declared=kind == "unique" or name in limits.declared,
     )
 
 

@@ -11,6 +11,7 @@ doubtful, and asks the target for the proof before it sends them.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Generator, Iterator, Sequence
 from typing import Any, Literal, Protocol, runtime_checkable
 
@@ -111,13 +112,20 @@ class MoveSource(Protocol):
         ...
 
     def queues(self, names: Collection[str]) -> dict[str, dict[MoveState, int | None]]:
-        """Return the number of messages to move, by queue and state. None means that they cannot be counted.
+        """Return the number of messages, by queue and state. None means that they cannot be counted.
 
         Args:
             names: the selected queues. If empty, all queues that can be found.
 
         Raises:
             UnknownQueue: one of `names` does not exist.
+        """
+        ...
+
+    def staying(self, names: Collection[str]) -> Counter[tuple[str, MoveState]]:
+        """Count the jobs that stay because their flow is open, by queue and state. Pending jobs count as delayed.
+
+        Call it before `queues`, whose counts then include these jobs. `names` is as for `queues`.
         """
         ...
 

@@ -2,6 +2,9 @@
 
 A limit's key has one `Pace`, or None if it is idle. Times are ms since 1970 on the clock that decides about starts.
 A clock that jumps, in either direction, costs a key one extra burst and its pause at most.
+
+Real starts are a few ms late. If that would cost a key more than `_LOSS` of its rate, the key *catches up*: it counts
+each interval from when the last start was due. Its intervals are then a little longer, so no period gains a start.
 """
 
 from __future__ import annotations
@@ -9,6 +12,7 @@ from __future__ import annotations
 import math
 
 import msgspec
+from msgspec.structs import replace
 
 from dibs.model.keys import LONGEST, Terms, read_keys
 from dibs.model.message import Message
@@ -18,10 +22,10 @@ from dibs.outcome import Dead, Outcome, RetryIn
 MAX_STEP_BACK = 5000
 #: In µs, about 3,000 years. It keeps `Pace.free_at_us` within 64 bits.
 _MAX_AHEAD = 10**17
-#: In µs. A start is a few ms late, which would cost a large share of a rate with shorter intervals than this.
-_SHORT_INTERVAL = 50_000
-#: The most lateness that the next start makes up for, as a share of the interval and as one of the period.
-_OF_INTERVAL, _OF_PERIOD = 0.75, 0.015
+#: The share of a rate that late starts may cost. Of a second, it covers a clock's tick of 15.6 ms and a claim.
+_LOSS = 0.022
+#: In µs. A key that was open for longer had no job or no worker, and has nothing to catch up on.
+_MAX_LATENESS = 50_000
 
 
 class Pace(msgspec.Struct, frozen=True, gc=False):
@@ -32,22 +36,20 @@ class Pace(msgspec.Struct, frozen=True, gc=False):
     #: When the key has its whole burst again. In µs since 1970, because starts can be less than 1 ms apart.
     free_at_us: int = 0
     paused_until: int = 0
+    is_catching_up: bool = False
 
     @property
     def idle_at(self) -> int:
-        """The time from which this pace holds no job back."""
-        return max(_to_ms(self.free_at_us), self.paused_until)
+        """The time from which this pace affects no start."""
+        return max(_to_ms(self.free_at_us + (_MAX_LATENESS if self.is_catching_up else 0)), self.paused_until)
 
 
-def interval_us(terms: Terms) -> int:
-    """Return the µs between two starts, rounded up; 0 without a rate.
-
-    The starts of a period are spread over the period and the tolerance, so that making up for a late start never
-    puts one more into any period.
-    """
+def interval_us(terms: Terms, *, is_catching_up: bool = False) -> int:
+    """Return the µs between two starts, rounded up; 0 without a rate."""
     if not terms.rate:
         return 0
-    return math.ceil(min((terms.per * 1000 + _tolerance_us(terms)) / terms.rate, LONGEST * 1000))
+    period = terms.per * 1000 + (_tolerance_us(terms) if is_catching_up else 0)
+    return math.ceil(min(period / terms.rate, LONGEST * 1000))
 
 
 def opens_at(pace: Pace | None, terms: Terms, now: int) -> int:
@@ -76,13 +78,18 @@ def after_start(pace: Pace | None, terms: Terms, now: int) -> Pace | None:
         return None
     if pace is None or pace.noted_at > now + MAX_STEP_BACK:
         return Pace(now, now * 1000 + interval_us(terms))
-    free_at_us = max(now * 1000 - _tolerance_us(terms), pace.noted_at * 1000, _free_at_us(pace, terms))
-    return Pace(now, free_at_us + interval_us(terms))
+    due_us = max(pace.noted_at * 1000, _free_at_us(pace, terms))
+    late_us, tolerance_us = now * 1000 - due_us, _tolerance_us(terms)
+    if tolerance_us and late_us < _MAX_LATENESS and (pace.is_catching_up or late_us > _LOSS * interval_us(terms)):
+        counted_us = max(due_us, now * 1000 - tolerance_us)
+        return Pace(now, counted_us + interval_us(terms, is_catching_up=True), is_catching_up=True)
+    return Pace(now, max(due_us, now * 1000) + interval_us(terms))
 
 
 def used_up(terms: Terms, now: int) -> Pace:
     """Return the pace of a key that has just used its whole burst. It is safe for a key whose starts are unknown."""
-    return Pace(now, now * 1000 + _ahead_us(terms, terms.burst))
+    ahead_us = _ahead_us(terms, terms.burst, is_catching_up=True)
+    return Pace(now, now * 1000 + ahead_us, is_catching_up=_tolerance_us(terms) > 0)
 
 
 def pause_of(outcome: Outcome) -> int:
@@ -96,7 +103,12 @@ def after_pause(pace: Pace | None, duration: int, now: int) -> Pace:
     """Return the pace of a key that rests for `duration` ms from now on. A longer pause is not shortened."""
     if pace is None or is_idle(pace, now):
         return Pace(now, 0, now + duration)
-    return Pace(max(now, pace.noted_at), pace.free_at_us, max(pace.paused_until, now + duration))
+    return replace(pace, noted_at=max(now, pace.noted_at), paused_until=max(pace.paused_until, now + duration))
+
+
+def after_resume(pace: Pace) -> Pace:
+    """Return the pace of a key whose pause an operator has ended. Its rate still counts."""
+    return replace(pace, paused_until=0)
 
 
 def drops_limit(delivered: Message, outcome: Outcome) -> bool:
@@ -125,20 +137,24 @@ def next_turn(clock: int, last: int | None) -> int:
 
 
 def _tolerance_us(terms: Terms) -> int:
-    """Return how late a start may be without delaying the next one. A burst makes up for lateness by itself."""
-    period = terms.per * 1000
-    if terms.burst > 1 or period >= _SHORT_INTERVAL * terms.rate:
+    """Return the most lateness that a key catches up on. It is too little for two starts at once.
+
+    A burst catches up by itself, and a period with a single start has no room for it.
+    """
+    if terms.burst > 1 or terms.rate <= 1:
         return 0
-    return int(min(_OF_INTERVAL * period / terms.rate, _OF_PERIOD * period))
+    period = terms.per * 1000
+    return int(min(period / terms.rate, _LOSS * period, _MAX_LATENESS))
 
 
 def _free_at_us(pace: Pace, terms: Terms) -> int:
     """Limit the stored time to what these terms can cause, so that a raised rate applies at once."""
-    return min(pace.free_at_us, pace.noted_at * 1000 + _ahead_us(terms, terms.burst))
+    ahead_us = _ahead_us(terms, terms.burst, is_catching_up=pace.is_catching_up)
+    return min(pace.free_at_us, pace.noted_at * 1000 + ahead_us)
 
 
-def _ahead_us(terms: Terms, starts: int) -> int:
-    return min(starts * interval_us(terms), _MAX_AHEAD)
+def _ahead_us(terms: Terms, starts: int, *, is_catching_up: bool = False) -> int:
+    return min(starts * interval_us(terms, is_catching_up=is_catching_up), _MAX_AHEAD)
 
 
 def _to_ms(us: int) -> int:

@@ -28,6 +28,10 @@ class ScheduleStore(Protocol):
         """Return all schedules, or the one with this name. This needs no worker and creates nothing."""
         ...
 
+    def members(self) -> list[Member]:
+        """Return the workers that run schedules. One that has died is listed until another worker notices."""
+        ...
+
     def change(self, changes: Sequence[Change]) -> None:
         """Apply changes in order and store them. This needs no worker.
 

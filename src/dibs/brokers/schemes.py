@@ -10,8 +10,8 @@ from collections.abc import Callable, Collection, Mapping
 
 import msgspec
 
-from dibs.brokers import postgres_options
 from dibs.brokers.contract import Broker
+from dibs.brokers.postgres import url_options as postgres_options
 from dibs.model.url import Address
 
 
@@ -99,7 +99,7 @@ def _write_postgres_schema(address: Address, role: str | None) -> str:
 
 
 def _connect_rabbitmq(address: Address, settings: BrokerSettings) -> Broker:
-    from dibs.brokers.rabbitmq import RabbitBroker  # noqa: PLC0415
+    from dibs.brokers.rabbitmq.broker import RabbitBroker  # noqa: PLC0415
 
     return RabbitBroker(
         address,
@@ -110,7 +110,7 @@ def _connect_rabbitmq(address: Address, settings: BrokerSettings) -> Broker:
 
 
 def _check_rabbitmq(address: Address) -> None:
-    from dibs.brokers.rabbitmq_options import check  # noqa: PLC0415 -- keeps `import dibs` light
+    from dibs.brokers.rabbitmq.url_options import check  # noqa: PLC0415 -- keeps `import dibs` light
 
     check(address)
 

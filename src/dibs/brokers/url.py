@@ -99,10 +99,7 @@ def parse(url: str) -> Address:
     if (scheme := SCHEMES.get(name)) is None:
         shown = f"scheme {name!r}" if re.fullmatch(r"[a-z0-9+.-]{1,20}", name) else "scheme"
         raise BadURL(f"Unknown {shown} in the broker URL. Use {_list_examples()}.")
-    if not rest.isprintable():
-        raise BadURL("The broker URL contains a line break or another invisible character. Remove it.")
-    if scheme.is_file and re.match(r"[A-Za-z]:[\\/](?!.*@)", rest):
-        raise BadURL(f"Write three slashes before a drive letter, as in {name}:///C:/shop/dibs.db.")
+    _check_text(name, rest, scheme)
     rest, _, query = rest.partition("?")
     place, slash, path = rest.partition("/")
     login, at, hosts = place.rpartition("@")
@@ -137,6 +134,16 @@ def parse(url: str) -> Address:
     if scheme.has_server and not address.hosts and not scheme.is_libpq:
         raise BadURL(f"{address.masked} names no host. Write {name}://user:password@host/vhost.")
     return address
+
+
+def _check_text(name: str, rest: str, scheme: Scheme) -> None:
+    """Refuse the mistakes that show before the text after `name://` is split."""
+    if not rest.isprintable():
+        raise BadURL("The broker URL contains a line break or another invisible character. Remove it.")
+    if scheme.is_file and re.match(r"[A-Za-z]:[\\/](?!.*@)", rest):
+        raise BadURL(f"Write three slashes before a drive letter, as in {name}:///C:/shop/dibs.db.")
+    if scheme.has_server and re.search(rf"[;,] *{re.escape(name)}://", rest):  # as Celery lists its servers
+        raise BadURL(f"The broker URL is a list of URLs. Write one URL, as in {name}://user:password@host1,host2.")
 
 
 def _list_examples() -> str:

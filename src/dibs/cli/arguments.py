@@ -1,37 +1,41 @@
-"""What several commands share: their options, and the way from them to an app."""
+"""The options that several commands share, opening the app that they name, confirmations, and output."""
 
 from __future__ import annotations
 
 import argparse
 import json
-import math
+import logging
 import os
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
+from dibs.app import Dibs
+from dibs.brokers.contract import Broker, known_queues
+from dibs.brokers.url import scheme_of
 from dibs.cli.padding import has_padding, remove_padding
-from dibs.errors import UsageError
+from dibs.errors import LedgerUnavailable, UsageError
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.message import now_ms
+from dibs.operations.audit import acting
 from dibs.text.commands import url_setting
 from dibs.text.escaping import trimmed, visible
+from dibs.worker.loading import load_app
 
 if TYPE_CHECKING:
-    from dibs.app import Dibs
-    from dibs.brokers.contract import Broker
-    from dibs.ledger.snapshot import WorkerInfo
     from dibs.model.ranges import Range
 
-#: The exit code when the user was asked and said no.
+#: The exit code when the user does not confirm.
 DECLINED = 3
-#: Seconds that a command waits for the broker: somebody is looking on.
+#: Seconds that a command waits for the broker. It is short, because a user is waiting.
 _TIMEOUT = 5.0
-#: The largest count, and the longest wait in seconds. Larger values mean the same, but overflow in system calls.
-_LARGEST_COUNT, LONGEST_WAIT = 10**15, 10**9
+#: A larger count means the same, but overflows in system calls.
+_LARGEST_COUNT = 10**15
 
 
 def add_broker(parser: argparse.ArgumentParser) -> None:
-    """Add the options that say which broker is meant."""
+    """Add the options that select the broker."""
     parser.add_argument("--url", help="broker URL (default: the app's URL, $DIBS_URL or sqlite:///dibs.db)")
     parser.add_argument(
         "--app", default=os.environ.get("DIBS_APP"), help="the app as module:app (default: $DIBS_APP)"
@@ -39,7 +43,7 @@ def add_broker(parser: argparse.ArgumentParser) -> None:
 
 
 def add_json(parser: argparse.ArgumentParser) -> None:
-    """Add `--json`, which every command that shows something has."""
+    """Add `--json`, for a command that prints data."""
     parser.add_argument("--json", action="store_true", help="print JSON")
 
 
@@ -89,14 +93,13 @@ def typed_range(options: argparse.Namespace, default: float | None) -> Range:
     Raises:
         BadOption: a time is invalid or ambiguous, or the range is empty.
     """
-    from dibs.model.message import now_ms  # noqa: PLC0415
-    from dibs.model.ranges import read_range  # noqa: PLC0415
+    from dibs.model.ranges import read_range  # noqa: PLC0415 -- keeps `dibs enqueue` fast
 
     return read_range(options.start, options.end, now=now_ms(), default=default)
 
 
 def add_yes(parser: argparse.ArgumentParser) -> None:
-    """Add `--yes`, which every command that destroys something has."""
+    """Add `--yes`, for a destructive command."""
     parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
 
 
@@ -114,13 +117,7 @@ def open_app(options: argparse.Namespace, *, timeout: float = _TIMEOUT, enqueues
     Raises:
         UsageError: the broker exists only in this process.
     """
-    import logging  # noqa: PLC0415
-
-    from dibs.app import Dibs  # noqa: PLC0415
-    from dibs.client.audit import acting  # noqa: PLC0415
-    from dibs.worker.loading import load_app  # noqa: PLC0415
-
-    logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
+    logging.getLogger("dibs").addHandler(logging.NullHandler())  # a failure is raised, so it needs no log line
     app = load_app(options.app) if options.app else Dibs()
     app._connection.shows_all_apps = not options.app  # noqa: SLF001 -- not part of the public interface
     app.use(options.url, may_create=None if enqueues else False, patience=timeout)
@@ -144,8 +141,6 @@ def require_shared(url: str) -> None:
 
     The URL decides, because `capabilities` connects, and some commands must start while the server is down.
     """
-    from dibs.brokers.url import scheme_of  # noqa: PLC0415
-
     if not scheme_of(url).is_shared:
         raise UsageError(
             "memory:// exists only inside one process, so a command cannot reach it. "
@@ -154,10 +149,10 @@ def require_shared(url: str) -> None:
 
 
 def require_queues(app: Dibs, names: Collection[str] = ()) -> None:
-    """See to it that it is known which queues are meant: those named, the app's, or all that the broker lists.
+    """Check that the command has queues to work on: from `names`, from the app, or from the broker's list.
 
     Raises:
-        UsageError: none is named, by the app neither, and the broker can't list them.
+        UsageError: neither `names` nor the app has a queue, and the broker cannot list its queues.
     """
     if not names and not app.declared() and not app.broker.capabilities.lists_queues:
         raise UsageError(
@@ -166,14 +161,12 @@ def require_queues(app: Dibs, names: Collection[str] = ()) -> None:
 
 
 def find_queues(app: Dibs, names: Collection[str] = ()) -> frozenset[str]:
-    """Return those named and the app's; where there are none and the broker can't list its own, those in its ledger.
+    """Return `names` and the app's queues. If both are empty and the broker cannot list queues, use its ledger.
 
     Raises:
-        UsageError: nobody knows any.
+        UsageError: no queue was found.
     """
-    from dibs.brokers.contract import known_queues  # noqa: PLC0415
-    from dibs.cli.catching_up import catching_up  # noqa: PLC0415
-    from dibs.errors import LedgerUnavailable  # noqa: PLC0415
+    from dibs.cli.catching_up import catching_up  # noqa: PLC0415 -- keeps `dibs enqueue` fast
 
     found = app.queue_names.union(names)
     if (families := app._queues.families) or not found:  # noqa: SLF001 -- not part of the public interface
@@ -185,43 +178,32 @@ def find_queues(app: Dibs, names: Collection[str] = ()) -> frozenset[str]:
 
 def find_workers(app: Dibs) -> list[WorkerInfo] | None:
     """Return the live workers, or None without a ledger and during an alarm."""
-    from dibs.client.status import call_roll  # noqa: PLC0415
+    from dibs.operations.status import call_roll  # noqa: PLC0415 -- keeps `dibs enqueue` fast
 
     return call_roll(app.broker).known_workers
 
 
 def has_terminal() -> bool:
-    """Tell whether somebody sits there who can be asked."""
+    """Return whether standard input is a terminal, so that the command can prompt the user."""
     return sys.stdin is not None and sys.stdin.isatty()
 
 
 def at_least_one(text: str) -> int:
-    """Read an option that counts something."""
+    """Parse a count, which must be 1 or more."""
     if not text.isdecimal() or float(text) < 1:
         raise argparse.ArgumentTypeError(f"{text!r}: must be a whole number, 1 or more.")
     return int(min(float(text), _LARGEST_COUNT))
 
 
 def read_queue(text: str) -> str:
-    """Read the name of a queue. A URL is none: its password would be shown with the name, and stored."""
+    """Parse a queue name. A URL is refused, because its password would be shown and stored as part of the name."""
     if "://" in text:
         raise argparse.ArgumentTypeError("this is a URL, not a queue. Pass it with --url.")
     return text
 
 
-def read_interval(text: str) -> float:
-    """Read an option that says how often something is looked at, in seconds."""
-    try:
-        seconds = float(text)
-    except ValueError:
-        seconds = math.nan
-    if not 0.1 <= seconds < math.inf:
-        raise argparse.ArgumentTypeError(f"{text!r}: must be a number of seconds, 0.1 or more.")
-    return min(seconds, LONGEST_WAIT)
-
-
 def confirm(options: argparse.Namespace, question: str) -> bool:
-    """Tell whether to go on: `--yes`, or the user's own word. Without a terminal nobody can be asked."""
+    """Return whether the user confirms, with `--yes` or at a prompt. A prompt needs a terminal."""
     if options.yes:
         return True
     if not has_terminal():
@@ -236,7 +218,7 @@ def confirm(options: argparse.Namespace, question: str) -> bool:
 
 def confirm_removal(options: argparse.Namespace, question: str, broker: Broker, queues: Iterable[str]) -> bool:
     """Call `confirm` for a change to these queues. Without an app, first name the namespaces that it reaches."""
-    from dibs.text.namespaces import describe_namespaces  # noqa: PLC0415
+    from dibs.text.namespaces import describe_namespaces  # noqa: PLC0415 -- keeps `dibs enqueue` fast
 
     if not options.app and broker.capabilities.lists_queues and (warning := describe_namespaces(queues)):
         print(f"dibs: {visible(warning)}", file=sys.stderr)
@@ -244,33 +226,41 @@ def confirm_removal(options: argparse.Namespace, question: str, broker: Broker, 
 
 
 def tell(text: str) -> None:
-    """Print a line at once. Who has read enough of them keeps nothing back of what is still to be done."""
+    """Print and flush a line. A closed pipe is ignored, so that the command still finishes its work."""
     with suppress(BrokenPipeError):
         print(text, flush=True)
 
 
 def print_json(value: Any) -> None:
     """Print a value as JSON. It is ASCII, so it is UTF-8 in every code page, and has no terminal codes."""
-    print(json.dumps(value, indent=2 if sys.stdout.isatty() else None, default=str))
+    print(_to_json(value, indent=2 if sys.stdout.isatty() else None))
 
 
 def print_json_list(values: Iterable[Any]) -> None:
-    """Print a list as JSON, value by value: it may be longer than memory."""
-    lead = "["
+    """Print a list as JSON, one value at a time, because it may not fit in memory."""
+    separator = "["
     for value in values:
-        print(lead, json.dumps(value, default=str), sep="", end="")
-        lead = ",\n"
-    print("[]" if lead == "[" else "]")
+        print(separator, _to_json(value), sep="", end="")
+        separator = ",\n"
+    print("[]" if separator == "[" else "]")
+
+
+def _to_json(value: Any, indent: int | None = None) -> str:
+    try:
+        return json.dumps(value, indent=indent, default=str, allow_nan=False)
+    except ValueError:  # a header from another AMQP client can be NaN or infinite, which JSON lacks
+        finite = json.loads(json.dumps(value, default=str), parse_constant=lambda _: None)
+        return json.dumps(finite, indent=indent)
 
 
 def print_table(rows: Sequence[Mapping[str, Any]], empty: str) -> None:
-    """Print rows in columns; `empty` where there are none."""
+    """Print rows as a table, or `empty` if there are no rows."""
     for line in table(rows, empty):
         print(line)
 
 
 def table(rows: Sequence[Mapping[str, Any]], empty: str) -> list[str]:
-    """Return rows as lines in columns: numbers to the right, texts to the left; `empty` where there are none."""
+    """Return the lines of a table, or `empty` if there are no rows. Numbers are right-aligned."""
     if not rows:
         return [empty]
     names = list(rows[0])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import datetime as dt
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dibs.cli.arguments import (
     add_broker,
@@ -17,19 +17,19 @@ from dibs.cli.arguments import (
     print_table,
     typed_range,
 )
+from dibs.cli.catching_up import catching_up
 from dibs.cli.formatting import clock, iso
+from dibs.ledger.audit import KEEP, AuditRecord, describe_action, describe_source, describe_user
 from dibs.text.commands import command
 
-if TYPE_CHECKING:
-    from dibs.ledger.audit import AuditRecord
-
 _DESCRIPTION = """\
-List who paused, resumed, purged, cancelled, replayed, dropped or retried, and
-who changed a limit or a schedule, newest first. Records are kept for 30 days;
-on RabbitMQ, only as long as the ledger.
+List who paused, resumed, purged, cancelled, replayed, dropped, retried or moved
+jobs, and who changed a limit or a schedule, newest first. Records are kept for
+30 days; on RabbitMQ, only as long as the ledger.
 
-"count" is the number of jobs or dead letters. A user is "unverified" unless a
-login of the dashboard proved the name.
+"count" is the number of jobs or dead letters. The target also says how many
+other jobs of their flows were cancelled or revived. A user is "unverified"
+unless a login of the dashboard proved the name.
 """
 _EPILOG = """\
 examples:
@@ -50,11 +50,10 @@ JSON output:
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser(
-        "audit", help="list who paused, replayed or changed what", description=_DESCRIPTION, epilog=_EPILOG
-    )
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     add_range(parser, "30d")
     parser.add_argument(
         "--limit", type=at_least_one, metavar="N", default=50, help="list at most N actions (default: 50)"
@@ -66,9 +65,6 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the range and its records."""
-    from dibs.cli.catching_up import catching_up  # noqa: PLC0415
-    from dibs.ledger.audit import KEEP  # noqa: PLC0415
-
     asked = typed_range(options, KEEP / 1000)
     with open_app(options) as app, catching_up(app.broker.ledger):
         found = app.control.audit(
@@ -102,8 +98,6 @@ def _as_json(record: AuditRecord) -> dict[str, Any]:
 
 
 def _as_row(record: AuditRecord, *, has_namespace: bool) -> dict[str, Any]:
-    from dibs.ledger.audit import describe_action, describe_source, describe_user  # noqa: PLC0415
-
     return {
         "time": clock(record.at).partition(".")[0],
         "user": describe_user(record),

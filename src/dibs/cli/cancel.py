@@ -3,10 +3,31 @@
 from __future__ import annotations
 
 import argparse
+import sys
+from collections import Counter
 
+from dibs.app import Dibs
 from dibs.brokers.contract import CancelAnswer
-from dibs.cli.arguments import add_broker, open_app
-from dibs.errors import UnknownJob
+from dibs.cli.arguments import DECLINED, add_broker, add_yes, confirm_removal, open_app
+from dibs.cli.catching_up import catching_up
+from dibs.cli.filters import warn_of_tags
+from dibs.cli.flow_format import print_others
+from dibs.cli.formatting import count
+from dibs.cli.job_filters import (
+    add_filters,
+    add_ids_or_terms,
+    raise_if_unknown,
+    read_filters,
+    read_times,
+    separate_ids,
+)
+from dibs.errors import UsageError
+from dibs.header import name_of
+from dibs.ledger.job_info import ENDED, STATUSES, JobSelection
+from dibs.operations import audit
+from dibs.operations.batches import read_batches, require_values
+from dibs.operations.cancelling import Cancellation
+from dibs.operations.flow_place import find_pending
 from dibs.text.escaping import visible
 
 _SAID: dict[CancelAnswer, str] = {
@@ -15,6 +36,17 @@ _SAID: dict[CancelAnswer, str] = {
     "over": "over: the job had already finished",
     "unknown": "unknown",
 }
+_SAID_IF_PENDING = "requested: it will not run, and stays pending until its running inputs have stopped"
+#: The flag of each filter, by its `dest`.
+_FLAGS = {
+    "states": "--state",
+    "queue": "--queue",
+    "task": "--task",
+    "error": "--error",
+    "start": "--from",
+    "end": "--to",
+    "since": "--since",
+}
 
 _DESCRIPTION = """\
 Cancel jobs. A waiting job will not run. A running job is stopped by its
@@ -22,42 +54,105 @@ worker: a coroutine is cancelled, and a function is interrupted. If the job
 does not stop, its executor is killed, and the other jobs of that executor are
 restarted.
 
+Name the jobs by id, or select unfinished jobs with the filters of dibs jobs.
+With filters, the command shows the count and asks first. Jobs that are enqueued
+after the question are not cancelled.
+
+In a flow, this also cancels the unfinished jobs that the job waits for, and
+the jobs that need any of them. The command says how many those are.
+
 If an id is unknown, the other jobs are still cancelled and the exit code is 2.
 On RabbitMQ the answer is always "requested", even for an unknown id.
 """
 _EPILOG = """\
+examples:
+  dibs cancel export-8
+  dibs cancel tenant=acme --task sync --state delayed
+
 answers:
   cancelled  the job was waiting and will not run
-  requested  a worker will stop the job, unless it finishes first
+  requested  a worker will stop the job, unless it finishes first; or the job
+             is pending, and is cancelled when its running inputs have stopped
   over       the job had already finished
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser(
-        "cancel", help="cancel waiting or running jobs", description=_DESCRIPTION, epilog=_EPILOG
-    )
-    parser.add_argument("ids", nargs="+", metavar="ID", help="job ids")
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
+    add_ids_or_terms(parser)
+    add_filters(parser, [status for status in STATUSES if status not in ENDED])
     add_broker(parser)
+    add_yes(parser)
     parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:
-    """Cancel them, and say what happened to each."""
-    from dibs.client import audit  # noqa: PLC0415
-
+    """Cancel the jobs, and say what happened."""
+    flags = {flag: getattr(options, name) for name, flag in _FLAGS.items() if getattr(options, name) is not None}
+    require_values(flags)
+    if not (options.ids or flags):
+        raise UsageError(f"Select jobs by id, or by filter (TAG=VALUE, {', '.join(_FLAGS.values())}).")
     with open_app(options) as app:
-        ids = list(dict.fromkeys(options.ids))
-        for job_id in ids:
-            app.job(job_id)  # tells an id that can't be one before anything is done
-        answers = audit.cancel(app.broker, ids)
-        location = app.broker.location
-    unknown = [job_id for job_id in ids if answers[job_id] == "unknown"]
-    for job_id in ids:
-        if job_id not in unknown:
-            print(f"{visible(job_id)}  {_SAID[answers[job_id]]}")
-    if unknown:
-        names = ", ".join(unknown[:5]) + (f" and {len(unknown) - 5} more" if len(unknown) > 5 else "")
-        raise UnknownJob(f"No job with these ids in {location}: {names}.", id=unknown[0])
+        ids, tags = separate_ids(app, options.ids)
+        if not ids:
+            return _cancel_matching(app, options, tags)
+        if tags or flags:
+            raise UsageError("Select jobs by id or by filter, but not both. Nothing was changed.")
+        _cancel_named(app, ids)
     return 0
+
+
+def _cancel_named(app: Dibs, ids: list[str]) -> None:
+    answers = audit.cancel(app.broker, ids)
+    pending = find_pending(app.broker, [job_id for job_id in ids if answers[job_id] == "requested"])
+    for job_id in ids:
+        if answers[job_id] != "unknown":
+            print(f"{visible(job_id)}  {_SAID_IF_PENDING if job_id in pending else _SAID[answers[job_id]]}")
+    print_others("cancel", audit.others("cancel"))
+    raise_if_unknown(app, [job_id for job_id in ids if answers[job_id] == "unknown"])
+
+
+def _cancel_matching(app: Dibs, options: argparse.Namespace, tags: dict[str, str]) -> int:
+    with catching_up(app.broker.ledger):
+        found = Cancellation(app.broker, read_filters(app, options, tags, read_times(options)))
+        if tags and not app.broker.capabilities.counts_held:
+            _warn_of_untagged(app, set(tags), found)
+    if not found.jobs:
+        warn_of_tags(app, tags)
+        print("No unfinished job matches.")
+        return 0
+    if not options.yes:
+        print_others("cancel", found.count_others())
+    counts = Counter(job.status for job in found.jobs)
+    states = ", ".join(f"{counts[status]:,} {status}" for status in STATUSES if counts[status])
+    question = f"Cancel {count(len(found.jobs), 'job', 'jobs')} ({states}) at {app.broker.location}?"
+    if not confirm_removal(options, question, app.broker, found.queues):
+        return DECLINED
+    answers = found.carry_out()
+    if answers["cancelled"]:
+        print(f"cancelled {answers['cancelled']}")
+    if answers["requested"]:
+        print(f"requested {answers['requested']}: workers cancel these jobs, unless they finish first")
+    if answers["over"]:
+        print(f"skipped {answers['over']} that had finished or left the selected state")
+    print_others("cancel", audit.others("cancel"))
+    return 0
+
+
+def _warn_of_untagged(app: Dibs, names: set[str], found: Cancellation) -> None:
+    """A job in RabbitMQ's own queues gets a tag that a deployment has added only when a worker receives it."""
+    declaring = {
+        name
+        for name, task in app.tasks.items()
+        if names.intersection(map(name_of, task._selections[0]))  # noqa: SLF001 -- not part of the public interface
+    }
+    for task in sorted(declaring.union(job.task for job in found.jobs if job.task)):
+        waiting = read_batches(app.broker.ledger, JobSelection(statuses=frozenset({"ready", "delayed"}), task=task))
+        if untagged := sum(not (job.is_private or names <= job.tags.keys()) for jobs in waiting for job in jobs):
+            text = (
+                f"Not selected: {count(untagged, 'waiting job', 'waiting jobs')} of {task} without tag "
+                f"{' or '.join(sorted(names))}. On RabbitMQ, a job gets a new tag only when a worker receives it."
+            )
+            print(f"dibs: {visible(text)}", file=sys.stderr)

@@ -6,10 +6,9 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from dibs.ledger.ledger import Ledger
+from dibs.ledger.ledger import Ledger
+from dibs.tools.harness.screen import Screen
 
 #: Seconds before which no bar is drawn: most often there is next to nothing to take in.
 _TIMEOUT = 0.4
@@ -19,8 +18,6 @@ _WIDTH = 30
 @contextmanager
 def catching_up(ledger: Ledger) -> Iterator[Ledger]:
     """Yield the ledger, with a bar while a question takes in much. Says so where some of it went unread."""
-    from dibs.tools.harness.screen import Screen  # noqa: PLC0415
-
     screen, begun = Screen(sys.stderr), time.monotonic()
 
     def draw(read: int, total: int) -> None:

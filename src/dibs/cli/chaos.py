@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import argparse
+import random
+
+from dibs.cli.amounts import read_seconds
+from dibs.tools.chaos.requirements import require_linux
 
 _DESCRIPTION = """\
 Start producers and workers, kill them with SIGKILL at random moments, and
@@ -32,6 +36,20 @@ schedules:
   one job, or at least one if the broker is killed. They catch up 100 ticks;
   older ones are counted separately.
 
+checkpoints:
+  Some jobs work through numbered items for up to 12 seconds, and save a
+  checkpoint after each. Their own records must show that no item is skipped.
+  The report counts the repeated items, and the runs that continued the work of
+  an earlier one. The oldest such run is spared for five seconds, so that
+  RabbitMQ has stored its checkpoint. --flows has no such jobs.
+
+jobs that must not be repeated:
+  Some jobs have on_crash="bury", and are dead after one crash. Their own
+  records must show that they run again only after a failure, and that none is
+  buried without a run. Two exceptions are counted: the job was about to start
+  when its executor or the broker was killed, or a kill may have duplicated its
+  message on RabbitMQ. --flows has no such jobs.
+
 unique jobs and limits:
   With --limits, nine jobs in ten share 20 keys with a limit of 2, and the
   producers also call a unique task. On RabbitMQ, some kills hit the worker
@@ -57,6 +75,13 @@ flows:
   its inputs have ended, that each has the right arguments, and that every flow
   ends. The faults are those of --limits.
 
+keys that cover children:
+  With --flows --limits, the jobs that fan out have a unique key, a limit or an
+  order with covers_children=True. This replaces the other checks of --limits.
+  Some of these jobs are cancelled or expire, and so do some children. No job
+  may start while another one of its key waits for its children, and every key
+  must be free at the end.
+
 requirements:
   The test needs Linux, and refuses to start if its queues have consumers.
   After a crash, RabbitMQ can hold a delayed job back for three minutes, so
@@ -64,34 +89,29 @@ requirements:
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser(
-        "chaos",
-        help="kill processes at random and check that no job is lost",
-        description=_DESCRIPTION,
-        epilog=_EPILOG,
-    )
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     parser.add_argument("--url", help="broker URL (default: a temporary SQLite file)")
     parser.add_argument("--jobs", type=int, default=1500, metavar="N", help="jobs to enqueue (default: 1500)")
     parser.add_argument(
         "--seconds",
-        type=float,
+        type=read_seconds,
         default=30.0,
-        metavar="S",
+        metavar="SECONDS",
         help="how long to inject faults, about one per second (default: 30)",
     )
     parser.add_argument("--seed", type=int, metavar="K", help="repeat the plan of another run (default: random)")
     parser.add_argument(
-        "--patience", type=float, default=240.0, metavar="SECONDS",
+        "--patience", type=read_seconds, default=240.0, metavar="SECONDS",
         help="count unfinished jobs as lost after this long without progress (default: 240)",
     )  # fmt: skip
-    checks = parser.add_mutually_exclusive_group()
-    checks.add_argument(
+    parser.add_argument(
         "--limits", nargs="?", const="enforced", choices=("enforced", "unenforced"),
         help="check unique jobs and limits instead of schedules (without a value: enforced)",
     )  # fmt: skip
-    checks.add_argument("--flows", action="store_true", help="check flows instead of schedules")
+    parser.add_argument("--flows", action="store_true", help="check flows instead of schedules")
     parser.add_argument("--preload", action="store_true", help="start the workers with --preload")
     parser.add_argument(
         "--kill-broker",
@@ -107,14 +127,10 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Run it."""
-    import random  # noqa: PLC0415
-
-    from dibs.tools.chaos.requirements import require_linux  # noqa: PLC0415
-
     require_linux()
 
-    from dibs.tools.chaos.plan import Plan  # noqa: PLC0415
-    from dibs.tools.chaos.scenario import ChaosOptions, run_chaos  # noqa: PLC0415
+    from dibs.tools.chaos.plan import Plan  # noqa: PLC0415 -- needs Linux
+    from dibs.tools.chaos.scenario import ChaosOptions, run_chaos  # noqa: PLC0415 -- needs Linux
 
     plan = Plan(
         seed=random.randrange(10**6) if options.seed is None else options.seed,

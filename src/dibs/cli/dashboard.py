@@ -13,6 +13,7 @@ from dibs.cli.lines import read_lines
 from dibs.errors import BadArguments, BadOption, UsageError
 from dibs.model.url import mask
 from dibs.text.escaping import trimmed
+from dibs.text.extras import install_command
 
 if TYPE_CHECKING:
     from dibs.dashboard.access import Access
@@ -41,11 +42,10 @@ environment:
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser(
-        "dashboard", help="serve the web dashboard", description=_DESCRIPTION, epilog=_EPILOG
-    )
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     parser.add_argument("--bind", default=_BIND, metavar="HOST:PORT", help=f"address to listen on (default: {_BIND})")
     parser.add_argument(
         "--token",
@@ -71,10 +71,8 @@ def run(options: argparse.Namespace) -> int:
     """Serve until a signal ends it."""
     try:
         from dibs.dashboard.server import DashboardServer  # noqa: PLC0415 -- needs the extra, and takes its time
-        from dibs.dashboard.suggestions import Target  # noqa: PLC0415
+        from dibs.dashboard.suggestions import Target  # noqa: PLC0415 -- needs the extra
     except ModuleNotFoundError as error:
-        from dibs.text.extras import install_command  # noqa: PLC0415
-
         raise UsageError(
             f"The dashboard needs {error.name}, which is not installed. Install it: {install_command('dashboard')}"
         ) from None
@@ -114,7 +112,7 @@ def read_address(text: str) -> tuple[str, int]:
 
 
 def _read_access(options: argparse.Namespace) -> Access:
-    from dibs.dashboard.access import Access  # noqa: PLC0415
+    from dibs.dashboard.access import Access  # noqa: PLC0415 -- needs the extra
 
     if options.user is None:
         if options.password is not None:

@@ -11,9 +11,11 @@ from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, TypeVar, get_args
+from typing import Literal, TypeVar, get_args
 
+from dibs.app import Dibs
 from dibs.cli import dead_letter_format
+from dibs.cli.amounts import read_age, read_rate
 from dibs.cli.arguments import (
     DECLINED,
     add_broker,
@@ -30,16 +32,18 @@ from dibs.cli.arguments import (
     read_queue,
 )
 from dibs.cli.filters import add_error, resolve_task, suggesting_queues, warn_if_unknown, warn_of_tags
-from dibs.cli.formatting import read_span, span
-from dibs.client.search import DeadFilters, select_dead
-from dibs.client.terms import is_term, parse_terms
+from dibs.cli.flow_format import print_others
+from dibs.cli.formatting import span
+from dibs.cli.parser import Parser
 from dibs.errors import AccessRefused, BadOption, LedgerUnavailable, UnknownQueue, UsageError
 from dibs.model.names import check_queue_name
+from dibs.operations import audit, reach
+from dibs.operations.rescheduling import spread
+from dibs.operations.search import DeadFilters, check_group, select_dead
+from dibs.operations.tag_search import is_term, parse_terms
 from dibs.outcome import DeadLetter, Reason
+from dibs.text.commands import command
 from dibs.text.escaping import visible
-
-if TYPE_CHECKING:
-    from dibs.app import Dibs
 
 #: What a table of the dead takes beside its names and errors, and what an error has at least.
 _TABLE_REST, _LEAST_ERROR = 25, 20
@@ -59,7 +63,8 @@ reasons:
   failed         the job used up its retries, raised an exception that is not
                  in retry_on, or expired before its retry
   buried         the task raised Bury, or an exception in bury_on
-  crashed        the executor died three times while it ran the job
+  crashed        the executor died three times while it ran the job, or a job
+                 with on_crash="bury" lost its run
   unknown-task   no worker had the task for an hour
   bad-arguments  the arguments do not match the task's parameters
   unreadable     the body is not a valid job
@@ -111,15 +116,11 @@ letter has exactly that id. Private jobs cannot be selected by their tags.
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command and its verbs to the command line."""
-    parser = commands.add_parser(
-        "dead",
-        help="list, replay or drop dead letters",
-        description=_DESCRIPTION,
-        epilog=_EPILOG,
-        default_command="list",
-    )
+def configure(parser: Parser) -> None:
+    """Add the command's help, options and verbs."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
+    parser.default_command = "list"
     verbs = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 
     listing = verbs.add_parser(
@@ -150,7 +151,11 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
     for name, summary, description in (
         ("replay", "requeue dead letters", _REPLAY),
-        ("drop", "delete dead letters permanently", "Delete dead letters permanently.\n"),
+        (
+            "drop",
+            "delete dead letters permanently",
+            "Delete dead letters permanently, and cancel the jobs that need them.\n",
+        ),
     ):
         verb = verbs.add_parser(name, help=summary, description=f"{description}\n{_SELECTING}")
         verb.add_argument("ids", nargs="*", metavar="ID|TAG=VALUE", help="job ids, or filters on tags")
@@ -171,12 +176,11 @@ def _read_queue_or_term(word: str) -> str:
 
 
 def _read_rate(text: str) -> float:
-    from dibs.client.holding import spread  # noqa: PLC0415
-
+    rate = read_rate(text).per(1)
     try:
-        spread(rate := float(text))
-    except (ValueError, UsageError):
-        raise argparse.ArgumentTypeError(f"{text!r}: must be a number from 0.001 to 1,000,000.") from None
+        spread(rate)
+    except UsageError:
+        raise argparse.ArgumentTypeError(f"{text!r}: must be a number from 0.001 to 1,000,000 per second.") from None
     return rate
 
 
@@ -189,9 +193,9 @@ def _add_filters(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--reason", help="only this reason, such as failed, crashed or expired")
     add_error(parser)
     parser.add_argument(
-        "--older", type=read_span, metavar="AGE", help="only jobs that died more than AGE ago: 30s, 15m, 2h, 7d"
+        "--older", type=read_age, metavar="AGE", help="only jobs that died more than AGE ago: 30s, 15m, 2h, 7d"
     )
-    parser.add_argument("--newer", type=read_span, metavar="AGE", help="only jobs that died within the last AGE")
+    parser.add_argument("--newer", type=read_age, metavar="AGE", help="only jobs that died within the last AGE")
 
 
 @contextmanager
@@ -247,8 +251,6 @@ def _known_names(app: Dibs, options: argparse.Namespace, queues: list[str]) -> t
 
 def _suggest_list(options: argparse.Namespace, *terms: str, **more: object) -> str:
     """Return the command that lists dead letters on the same broker."""
-    from dibs.text.commands import command  # noqa: PLC0415
-
     queue = [] if options.queue is None else [options.queue]
     return command("dead list", *queue, *terms, **more, app=options.app, url=options.url)
 
@@ -331,8 +333,6 @@ def _print_page(
 
 def _warn_of_group(options: argparse.Namespace) -> None:
     """Say where to look if `--error` has found no dead letter."""
-    from dibs.text.commands import command  # noqa: PLC0415
-
     if options.error is not None:
         errors = command("errors", app=options.app, url=options.url)
         print(f"dibs: No matching dead letter is in the group {options.error}. See {errors}", file=sys.stderr)
@@ -400,7 +400,7 @@ def drop(options: argparse.Namespace) -> int:
     return _change(options, "drop")
 
 
-def _change(options: argparse.Namespace, verb: str) -> int:
+def _change(options: argparse.Namespace, verb: Literal["replay", "drop"]) -> int:
     """Find the dead letters, ask, and change only those: more jobs may die before the user answers."""
     given = (options.task, options.reason, options.error, options.older, options.newer)
     has_filter = any(value is not None for value in given)
@@ -410,7 +410,6 @@ def _change(options: argparse.Namespace, verb: str) -> int:
             + ("--all, but not both." if options.all else "--all.")
         )
     with _open(options) as app:
-        act = partial(app.control.replay, per_second=options.per_second) if verb == "replay" else app.control.drop
         queues = _queues(app, options)
         ids, terms = _separate_ids(app, options)
         filters = _filters(app, options, queues, terms)
@@ -423,25 +422,27 @@ def _change(options: argparse.Namespace, verb: str) -> int:
             for queue in queues
         }
         found = {queue: frozenset(by_id) for queue, by_id in tasks.items()}
-        missing = _missing(app, selection.ids or frozenset(), frozenset[str]().union(*found.values()))
+        all_found = frozenset[str]().union(*found.values())
+        missing = _missing(app, selection.ids or frozenset(), all_found)
         counts = {queue: len(each) for queue, each in found.items() if each}
         if not counts:
             warn_of_tags(app, filters.get("tags", {}))
             _warn_of_group(options)
         must_ask = counts and not (verb == "replay" and ids)
+        if must_ask and not options.yes:
+            print_others(verb, reach.of_jobs(app.broker, verb, all_found))
         if must_ask and not confirm_removal(options, _question(app, verb, counts), app.broker, counts):
             return DECLINED
-        # With the filters again: on RabbitMQ several letters may have one id.
-        if options.per_second is None or len(counts) == 1:
-            done = sum(act(found[queue], **filters | {"queue": queue}) for queue in counts)
-        else:  # one call, so that the queues share the rate
-            done = act(*found.values(), **filters)
+        audit.count_others(verb, lambda: reach.of_jobs(app.broker, verb, all_found))
+        done = _carry_out(app, verb, found, filters, options.per_second)
+        others = audit.others(verb)
         if done and verb == "replay":
             _warn_of_pauses(app, options, {task for by_id in tasks.values() for task in by_id.values()})
         if missing:
             queues = _queues(app, options, skips_empty=False)
     if done or not missing:
         print(f"{'replayed' if verb == 'replay' else 'dropped'} {done}{_describe_spread(done, options.per_second)}")
+    print_others(verb, others)
     if missing:
         names = ", ".join(sorted(missing)[:5]) + (f" and {len(missing) - 5} more" if len(missing) > 5 else "")
         raise UsageError(
@@ -451,10 +452,19 @@ def _change(options: argparse.Namespace, verb: str) -> int:
     return 0
 
 
+def _carry_out(
+    app: Dibs, verb: str, found: dict[str, frozenset[str]], filters: DeadFilters, rate: float | None
+) -> int:
+    """Change the letters of each queue. The filters apply again: on RabbitMQ several letters may have one id."""
+    act = partial(app.control.replay, per_second=rate) if verb == "replay" else app.control.drop
+    queues = [queue for queue, ids in found.items() if ids]
+    if rate is None or len(queues) <= 1:
+        return sum(act(found[queue], **filters | {"queue": queue}) for queue in queues)
+    return act(*found.values(), **filters)  # one call, so that the queues share the rate
+
+
 def _warn_of_pauses(app: Dibs, options: argparse.Namespace, tasks: set[str | None]) -> None:
     """Say which replayed jobs cannot start, because their task is paused."""
-    from dibs.text.commands import command  # noqa: PLC0415
-
     burst = "" if options.per_second is None else " Jobs that are due when it resumes start together."
     for task in (pause.task for pause in app.control.paused_tasks() if pause.task in tasks):
         resume = command("resume", task=task, app=options.app or None, url=options.url)
@@ -464,8 +474,6 @@ def _warn_of_pauses(app: Dibs, options: argparse.Namespace, tasks: set[str | Non
 
 
 def _suggest_group(name: str) -> str:
-    from dibs.client.search import check_group  # noqa: PLC0415
-
     try:
         return f" For a group of errors, use --error {check_group(name)}."
     except BadOption:

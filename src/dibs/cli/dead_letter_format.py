@@ -6,17 +6,15 @@ import base64
 import datetime as dt
 import shutil
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dibs.cli.formatting import age, count, header_lines, iso, pretty, text_of
-from dibs.client.terms import format_tags
+from dibs.model.error_groups import LetterGroup, group_letters
 from dibs.model.headers import user_headers
 from dibs.model.raised import gist
+from dibs.operations.tag_search import format_tags
+from dibs.outcome import Cause, DeadLetter
 from dibs.text.escaping import visible
-
-if TYPE_CHECKING:
-    from dibs.model.error_groups import LetterGroup
-    from dibs.outcome import Cause, DeadLetter
 
 #: The first fields of a detail page, in order.
 _HEAD = (
@@ -86,8 +84,6 @@ def _gist(error: str) -> str:
 
 def summarize(causes: Iterable[Cause], queue: str) -> list[dict[str, Any]]:
     """Group these dead letters, and return the rows of `as_summary`."""
-    from dibs.model.error_groups import group_letters  # noqa: PLC0415
-
     return as_summary(group_letters(causes), queue)
 
 

@@ -3,19 +3,29 @@
 from __future__ import annotations
 
 import argparse
+import logging
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
+from urllib.parse import urlsplit
 
+import msgspec
+
+from dibs.app import Dibs
+from dibs.brokers import connect
+from dibs.brokers.contract import Queue
 from dibs.cli.arguments import add_broker, add_json, print_json, read_queue, require_shared
 from dibs.cli.padding import remove_padding
+from dibs.errors import BrokerError
+from dibs.model.names import check_queue_name
+from dibs.system.shell import user_shell
 from dibs.text.commands import url_setting
 from dibs.text.escaping import visible
+from dibs.tools.doctor.diagnosis import diagnose
+from dibs.tools.doctor.finding import Finding
+from dibs.tools.doctor.management import add_management
+from dibs.tools.doctor.snapshot import DoctorSnapshot, gather
 from dibs.version import VERSION
-
-if TYPE_CHECKING:
-    from dibs.app import Dibs
-    from dibs.tools.doctor.finding import Finding
-    from dibs.tools.doctor.snapshot import DoctorSnapshot
+from dibs.worker.loading import load_app
 
 #: The exit code where a problem was found.
 _SICK = 9
@@ -39,6 +49,7 @@ findings on every broker:
   nobody-consumes     jobs are ready in a queue without a consumer
   stranded            jobs wait in a queue that the app no longer declares
   unknown-task        no worker of the queue has the task of a waiting job
+  bad-annotation      a parameter's annotation has no JSON form
   stuck               a job has waited over a minute although a slot is free
   paused              jobs wait in a paused queue
   task-paused         a task is paused
@@ -55,6 +66,9 @@ findings on every broker:
   worker-failing      a worker has met storage errors for 15 seconds
   cannot-store        a trial job was refused (SQLite and PostgreSQL)
   limit-set-by-hand   dibs limits set overrides the number or rate in the code
+  limit-paused        keys are paused after Retry(pause_limit=True)
+  limit-undeclared    jobs wait for a limit that no worker has
+  jobs-outdated       workers are still applying a changed task to its jobs
   flows-stalled       jobs cannot start because a job of their flow is dead
   workers-too-old     workers lack schedules, unique jobs, limits, rates,
                       order, fair turns, debouncing or flows, which are in use
@@ -99,6 +113,7 @@ findings on PostgreSQL:
   server-too-old      the server is older than 15
 
 findings on RabbitMQ:
+  jobs-unreachable    delayed jobs lack the keys that their task has now
   alarm               the server blocks publishers, or needs over three seconds
                       to confirm a message
   queue-unavailable   a queue's node is down, or the queue is exclusive
@@ -137,11 +152,10 @@ JSON output:
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser(
-        "doctor", help="find problems and suggest fixes", description=_DESCRIPTION, epilog=_EPILOG
-    )
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     parser.add_argument(
         "names", nargs="*", type=read_queue, metavar="QUEUE", help="more queues to check (RabbitMQ cannot list them)"
     )
@@ -158,8 +172,6 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 
 def _read_management(text: str) -> str:
-    from urllib.parse import urlsplit  # noqa: PLC0415
-
     if text == "off":
         return text
     with suppress(ValueError):  # its text could show a part of a password
@@ -172,8 +184,6 @@ def _read_management(text: str) -> str:
 
 def run(options: argparse.Namespace) -> int:
     """Examine, and print what was found."""
-    from dibs.tools.doctor.diagnosis import diagnose  # noqa: PLC0415
-
     scene = _examine(options)
     findings = diagnose(scene)
     if options.json:
@@ -187,15 +197,6 @@ def run(options: argparse.Namespace) -> int:
 
 def _examine(options: argparse.Namespace) -> DoctorSnapshot:
     """Gather all that is to be known, through a broker that may make nothing."""
-    import logging  # noqa: PLC0415
-
-    from dibs.app import Dibs  # noqa: PLC0415
-    from dibs.brokers import connect  # noqa: PLC0415
-    from dibs.errors import BrokerError  # noqa: PLC0415
-    from dibs.tools.doctor.management import add_management  # noqa: PLC0415
-    from dibs.tools.doctor.snapshot import gather  # noqa: PLC0415
-    from dibs.worker.loading import load_app  # noqa: PLC0415
-
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong is among the findings
     app = load_app(options.app) if options.app else Dibs()
     require_shared(options.url or app.url)
@@ -222,22 +223,18 @@ def _examine(options: argparse.Namespace) -> DoctorSnapshot:
             schedules=[define() for define in app._schedules.values()],  # noqa: SLF001
             is_deep=options.deep,
         )
-        return add_management(scene, broker, options.management)
+        found = [each for task in app.tasks.values() for each in task.signature.find_bad_annotations()]
+        return add_management(msgspec.structs.replace(scene, bad_annotations=found), broker, options.management)
     finally:
         broker.close()
 
 
 def _queues(app: Dibs, names: list[str]) -> list[Any]:
-    from dibs.brokers.contract import Queue  # noqa: PLC0415
-    from dibs.model.names import check_queue_name  # noqa: PLC0415
-
     known = {queue.name: queue for queue in app.declared()}
     return list(({check_queue_name(name): Queue(name=name) for name in names} | known).values())
 
 
 def _as_json(scene: DoctorSnapshot, findings: list[Finding]) -> dict[str, Any]:
-    import msgspec  # noqa: PLC0415
-
     return {
         "location": scene.facts.location,
         "server": scene.facts.server,
@@ -247,8 +244,6 @@ def _as_json(scene: DoctorSnapshot, findings: list[Finding]) -> dict[str, Any]:
 
 
 def _show(scene: DoctorSnapshot, findings: list[Finding]) -> None:
-    from dibs.system.shell import user_shell  # noqa: PLC0415
-
     print(f"{scene.facts.location}  {scene.facts.server}")
     for left_out in scene.facts.not_asked:
         print(f"not checked: {visible(left_out)}")

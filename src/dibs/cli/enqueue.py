@@ -5,17 +5,19 @@ from __future__ import annotations
 import argparse
 import json
 import os
+from decimal import Decimal
 from itertools import cycle
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+import msgspec
+
+from dibs.cli.amounts import read_seconds
 from dibs.cli.arguments import open_app
 from dibs.errors import BadArguments, UnknownTask
+from dibs.task import AnyTask
 from dibs.text.commands import shell
 from dibs.text.escaping import trimmed
 from dibs.text.spelling import full_task_name
-
-if TYPE_CHECKING:
-    from dibs.task import AnyTask
 
 #: An error repeats at most so many characters of an argument.
 _SHOWN = 200
@@ -33,15 +35,16 @@ examples:
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser("enqueue", help="enqueue a job", description=_DESCRIPTION, epilog=_EPILOG)
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     parser.add_argument("task", metavar="module:app.task", help="the app, and the task's short or full name")
     parser.add_argument("args", nargs="*", metavar="JSON", help="positional arguments of the task")
     parser.add_argument(
         "--kw", action="append", default=[], metavar="NAME=JSON", help="a keyword argument; repeatable"
     )
-    parser.add_argument("--delay", type=float, metavar="SECONDS", help="delay before the job can start")
+    parser.add_argument("--delay", type=read_seconds, metavar="SECONDS", help="delay before the job can start")
     parser.add_argument("--queue", help="the queue (default: the task's queue)")
     parser.add_argument("--id", help="the job id (default: a new one)")
     parser.add_argument("--url", help="broker URL (default: the app's URL)")
@@ -99,9 +102,6 @@ def _read_json(text: str, what: str) -> Any:
 
 def _with_exact_decimals(task: AnyTask, args: list[Any], kwargs: dict[str, Any]) -> Any:
     """Return `[args, kwargs]` with the typed digits, as text, wherever the task will read a `Decimal`."""
-    from decimal import Decimal  # noqa: PLC0415
-
-    import msgspec  # noqa: PLC0415
 
     def restore(typed: Any, read: Any) -> Any:
         if isinstance(typed, _Typed):

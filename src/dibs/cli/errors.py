@@ -7,16 +7,18 @@ import datetime as dt
 import shutil
 import sys
 import time
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from msgspec.structs import asdict
+
+from dibs.app import Dibs
 from dibs.cli.arguments import add_broker, add_json, add_range, at_least_one, open_app, print_json, typed_range
+from dibs.cli.catching_up import catching_up
 from dibs.cli.filters import add_error, known_tasks, resolve_task
 from dibs.cli.formatting import age, clock, count, cut, iso, span
-
-if TYPE_CHECKING:
-    from dibs.app import Dibs
-    from dibs.ledger.error_report import ErrorGroup, ErrorReport
-    from dibs.model.ranges import Range
+from dibs.ledger.error_report import ErrorGroup, ErrorReport
+from dibs.model.ranges import Range
+from dibs.text.commands import command
 
 _DAY = 86400
 #: The rate in the suggested replay.
@@ -58,11 +60,10 @@ fields of a group:
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser(
-        "errors", help="show what is failing, in groups", description=_DESCRIPTION, epilog=_EPILOG
-    )
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     add_range(parser, "24 hours before the end")
     parser.add_argument("--task", metavar="TASK", help="only this task, by its full or short name")
     add_error(parser)
@@ -76,8 +77,6 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the groups."""
-    from dibs.cli.catching_up import catching_up  # noqa: PLC0415
-
     asked = typed_range(options, _DAY)
     with open_app(options) as app, catching_up(app.broker.ledger):
         report = _find(app, options, asked)
@@ -170,14 +169,10 @@ def _further(options: argparse.Namespace) -> dict[str, object]:
 
 
 def _command(options: argparse.Namespace, name: str, /, *arguments: str, **more: object) -> str:
-    from dibs.text.commands import command  # noqa: PLC0415
-
     return command(name, *arguments, **more, app=options.app or None, url=options.url)
 
 
 def _as_json(report: ErrorReport) -> dict[str, Any]:
-    from msgspec.structs import asdict  # noqa: PLC0415
-
     return {
         "from": iso(report.start, dt.UTC),
         "to": iso(report.end, dt.UTC),

@@ -10,15 +10,14 @@ import datetime as dt
 import sys
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING
 
+from dibs.app import Dibs
+from dibs.brokers.contract import Broker
 from dibs.errors import LedgerUnavailable, UnknownQueue
+from dibs.ledger.task_sums import OTHER
+from dibs.operations.tag_hints import explain_no_match
 from dibs.text.escaping import visible
 from dibs.text.spelling import describe_unknown, did_you_mean, full_task_name
-
-if TYPE_CHECKING:
-    from dibs.app import Dibs
-    from dibs.brokers.contract import Broker
 
 _LATELY = dt.timedelta(days=7)
 
@@ -33,8 +32,6 @@ def known_tasks(app: Dibs, name: str, known: Collection[str] = ()) -> set[str]:
 
     Listing all of those reads every job, so the sums of the tasks that ran lately are tried first.
     """
-    from dibs.ledger.task_sums import OTHER  # noqa: PLC0415
-
     tasks = {*app.tasks, *known}
     if full_task_name(name, tasks) not in tasks:
         tasks |= {each.task for each in app.control.tasks(since=_LATELY).tasks} - {OTHER}
@@ -58,8 +55,6 @@ def warn_if_unknown(kind: str, name: str, known: Collection[str]) -> None:
 
 def warn_of_tags(app: Dibs, tags: Mapping[str, str]) -> None:
     """Write a hint to standard error if a search that found nothing has a slip in a tag."""
-    from dibs.client.tag_hints import explain_no_match  # noqa: PLC0415
-
     with suppress(LedgerUnavailable):  # dead letters are searched without it
         if hint := explain_no_match(tags, app.jobs):
             print(f"dibs: {visible(hint)}", file=sys.stderr)

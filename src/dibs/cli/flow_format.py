@@ -1,12 +1,14 @@
-"""Formats a job's place in its flow for `dibs job`."""
+"""Formats a job's place in its flow for `dibs job`, and the other jobs that a command changes."""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 
 from dibs.brokers.flows.contract import Neighbours
-from dibs.client.flow_place import FlowPlace, count_by_task
 from dibs.ledger.job_info import JobInfo
+from dibs.operations import reach
+from dibs.operations.flow_place import FlowPlace, count_by_task
 
 
 def flow_lines(place: FlowPlace, job: JobInfo, command: Callable[..., str]) -> list[str]:
@@ -37,3 +39,10 @@ def _section(title: str, jobs: Neighbours) -> list[str]:
     if more := jobs.total - len(jobs.first):
         lines.append(f"  and {more:,} more")
     return lines
+
+
+def print_others(action: str, others: int | None) -> None:
+    """Say how many other jobs an action changes, if any. It goes to stderr, because scripts read the answer."""
+    if others != 0:
+        sys.stdout.flush()
+        print(f"dibs: {reach.as_sentence(action, others)}", file=sys.stderr)

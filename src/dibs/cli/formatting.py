@@ -2,29 +2,13 @@
 
 from __future__ import annotations
 
-import argparse
 import datetime as dt
-import re
 from collections.abc import Mapping
 
+import msgspec
+
+from dibs.model.pauses import PausedTask
 from dibs.text.escaping import visible
-
-_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-#: A century. No stored data is older.
-_LONGEST_SPAN = 36500 * 86400
-
-
-def read_span(text: str) -> float:
-    """Parse a duration from the command line, and return it in seconds."""
-    found = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)([smhd])", text)
-    if not found:
-        raise argparse.ArgumentTypeError(
-            f"{text!r} is not a time span. Write a number and its unit: 30s, 15m, 2h, 7d."
-        )
-    seconds = float(found[1]) * _UNITS[found[2]]
-    if seconds > _LONGEST_SPAN:
-        raise argparse.ArgumentTypeError(f"{text!r} is over a hundred years.")
-    return seconds
 
 
 def clock(ms: int) -> str:
@@ -41,7 +25,7 @@ def iso(ms: int | None, zone: dt.tzinfo | None) -> str | None:
 
 def _seconds(ms: int) -> float:
     """Return a timestamp that has a date. Some producers use a later one for "never"."""
-    from dibs.system.dates import LAST_MS  # noqa: PLC0415
+    from dibs.system.dates import LAST_MS  # noqa: PLC0415 -- keeps `dibs --help` fast
 
     return min(ms, LAST_MS) / 1000
 
@@ -96,8 +80,6 @@ def text_of(body: bytes) -> str | None:
 
 def pretty(body: bytes) -> str:
     """Return a body as text, indented if it is JSON."""
-    import msgspec  # noqa: PLC0415
-
     try:
         return msgspec.json.format(body, indent=2).decode()  # preserves names, numbers and order
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
@@ -107,3 +89,14 @@ def pretty(body: bytes) -> str:
 def header_lines(headers: Mapping[str, object]) -> list[str]:
     """Return one indented line per header, even if its name has a line break."""
     return [f"  {name if name.isprintable() else repr(name)}: {value!r}" for name, value in headers.items()]
+
+
+def describe_pause(pause: PausedTask) -> str:
+    """Return a pause as a line for a terminal, with times in the local time zone."""
+    end = "" if pause.until is None else f" until {clock_seconds(pause.until)}"
+    return f"task {visible(pause.task)} is paused since {clock_seconds(pause.since)}{end}"
+
+
+def clock_seconds(ms: int) -> str:
+    """Return a time as `clock` does, without the fraction of a second."""
+    return clock(ms).partition(".")[0]

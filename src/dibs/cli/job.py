@@ -7,14 +7,25 @@ import functools
 import sys
 import time
 
+import msgspec
+
 from dibs.cli import job_format
 from dibs.cli.arguments import add_broker, add_json, open_app, print_json
+from dibs.cli.catching_up import catching_up
+from dibs.cli.flow_format import flow_lines
+from dibs.cli.formatting import describe_pause
+from dibs.operations.flow_place import read_place
+from dibs.operations.limits import find_fanned_out, read_blockers
+from dibs.operations.waits import describe_remedy
 from dibs.text.commands import command
 
 _DESCRIPTION = """\
-Show one job: its tags, headers, runs, last error, progress, log, result and
-arguments. Times are in your time zone. The tags, headers, arguments, result
-and errors of a private job are not shown.
+Show one job: its tags, headers, runs, last error, progress, checkpoints, log,
+result and arguments. Times are in your time zone. The tags, headers,
+checkpoints, arguments, result and errors of a private job are not shown.
+
+A job that has snoozed shows how often, and its last reason. A snooze adds no
+run. Long checkpoints are shortened; --json has them whole.
 
 If the job waits for a unique key or a limit, the jobs that hold it are named.
 If it waits for a rate or a pause, you see until when. In an ordered key, the
@@ -25,8 +36,9 @@ A job of a flow also shows the jobs that it waits for, and the jobs that need
 it. If it is dead because of another job, that job is named.
 
 A run is "lost" if its worker died; RabbitMQ records this only for runs that
-lasted a second or two. A run is "interrupted" if it outlasted --grace or was
-killed because of another job. An interrupted run costs no attempt.
+lasted a second or two. A run is "interrupted" if it was handed over at a
+checkpoint, outlasted --grace, or was killed because of another job. An
+interrupted run costs no attempt.
 """
 _EPILOG = """\
 JSON output (in addition to the fields of dibs jobs):
@@ -44,6 +56,9 @@ JSON output (in addition to the fields of dibs jobs):
   merged_id          the id that you gave, if it was merged into this job
   task_paused        true if the job waits and its task is paused
   headers            the job's headers
+  checkpoints        the last stored value of each checkpoint, by parameter
+  snoozes            how often the job has snoozed
+  snooze_reason      the reason of its last snooze, or null
   log                the last 100 log lines
   result             the return value, or null
   note               why the result or the body was not kept
@@ -52,11 +67,10 @@ JSON output (in addition to the fields of dibs jobs):
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser(
-        "job", help="show one job with its history", description=_DESCRIPTION, epilog=_EPILOG
-    )
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     parser.add_argument("id", metavar="ID", help="the job id")
     add_broker(parser)
     add_json(parser)
@@ -65,21 +79,15 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print it."""
-    import msgspec  # noqa: PLC0415
-
-    from dibs.cli.catching_up import catching_up  # noqa: PLC0415
-    from dibs.cli.flow_format import flow_lines  # noqa: PLC0415
-    from dibs.cli.pause import describe  # noqa: PLC0415
-    from dibs.client.flow_place import read_place  # noqa: PLC0415
-    from dibs.client.limits import read_blockers  # noqa: PLC0415
-
     with open_app(options) as app:
         job = app.job(options.id)
         with catching_up(app.broker.ledger):
             info = job.info()
         blockers = read_blockers(app.broker, info)
+        fanned_out = find_fanned_out(app.broker, blockers or ())
         place = read_place(app.broker, info)
         pauses = app.control.paused_tasks() if info.status in {"pending", "delayed", "ready"} else []
+        condition = "" if app.broker.capabilities.counts_held else ", if it has keys or is in a flow"
     pause = next((each for each in pauses if each.task == info.task), None)
     if place.trouble is not None:
         print(f"dibs: Could not read this job's flow: {place.trouble}", file=sys.stderr)
@@ -94,8 +102,13 @@ def run(options: argparse.Namespace) -> int:
         suggest = functools.partial(command, app=options.app, url=options.url)
         flow = flow_lines(place, info, suggest)
         if pause is not None:
-            flow = ["", describe(pause), f"To resume it: {suggest('resume', task=pause.task)}", *flow]
+            flow = ["", describe_pause(pause), f"To resume it: {suggest('resume', task=pause.task)}", *flow]
+        remedies = [describe_remedy(blocker, suggest) for blocker in blockers or ()]
+        if info.status == "delayed" and pause is None:
+            remedies.append(f"To end its delay{condition}: {suggest('retry', info.id)}")
+        if any(remedies):
+            flow = ["", *filter(None, remedies), *flow]
         if info.status == "running" and not info.is_private:
             flow = ["", f"To see where it stands: {suggest('stack', info.id)}", *flow]
-        print(job_format.as_page(info, time.time(), blockers or (), merged_id, flow))
+        print(job_format.as_page(info, time.time(), blockers or (), merged_id, flow, fanned_out=fanned_out))
     return 0

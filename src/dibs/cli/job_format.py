@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import base64
 import datetime as dt
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, assert_never
+import json
+from collections.abc import Collection, Sequence
+from typing import Any, assert_never
 
+import msgspec
+from msgspec.structs import asdict
+
+from dibs.brokers.gate import Blocker
 from dibs.cli.formatting import age, clock, count, cut, header_lines, iso, pretty, span, text_of
-from dibs.client.terms import format_tags
+from dibs.ledger.job_info import JobInfo, Progress, RunInfo
+from dibs.model.flows import readable_body
 from dibs.model.raised import gist
+from dibs.operations.tag_search import format_tags
 from dibs.text.escaping import amount, visible
-
-if TYPE_CHECKING:
-    from dibs.brokers.gate import Blocker
-    from dibs.ledger.job_info import JobInfo, Progress, RunInfo
+from dibs.text.rates import format_rate
 
 _EMPTY_LOG = "log: empty; only lines that reach the root logger are kept, not print() or levels that are turned off"
+_COVERS = ", which has fanned out and keeps the key until its children have ended"
 _PRIVATE = "private: not shown"
 #: The maximum and minimum width of a job's details, in characters.
 _MOST_DETAILS, _LEAST_DETAILS = 200, 16
@@ -49,8 +54,6 @@ def as_json(info: JobInfo) -> dict[str, Any]:
 
 def as_whole_json(info: JobInfo) -> dict[str, Any]:
     """Return a job's JSON with all fields."""
-    import msgspec  # noqa: PLC0415
-
     text = None if info.body is None else text_of(info.body)
     return as_json(info) | {
         "runs": [
@@ -65,6 +68,9 @@ def as_whole_json(info: JobInfo) -> dict[str, Any]:
             for run in info.runs
         ],
         "headers": info.headers,
+        "checkpoints": info.checkpoints,
+        "snoozes": info.snoozes,
+        "snooze_reason": info.snooze_reason,
         "log": info.log,
         "result": None if info.result is None else msgspec.json.decode(info.result),
         "note": info.note,
@@ -76,8 +82,6 @@ def as_whole_json(info: JobInfo) -> dict[str, Any]:
 
 def blocker_json(blocker: Blocker) -> dict[str, Any]:
     """Return the JSON of one reason why a job waits."""
-    from msgspec.structs import asdict  # noqa: PLC0415
-
     return asdict(blocker) | {"until": iso(blocker.until, dt.UTC), "per": blocker.per and blocker.per / 1000}
 
 
@@ -113,6 +117,8 @@ def as_page(
     blockers: Sequence[Blocker] = (),
     merged_id: str | None = None,
     flow: Sequence[str] = (),
+    *,
+    fanned_out: Collection[str] = (),
 ) -> str:
     """Return a job's detail page, with these lines about its flow. Times are in the local time zone."""
     head: dict[str, Any] = {
@@ -121,7 +127,8 @@ def as_page(
         "task": info.task,
         "queue": info.queue,
         "tags": format_tags(info.tags),
-        "status": info.status if info.reason is None else f"{info.status}: {info.reason}",
+        "status": _status(info),
+        "snooze": cut(info.snooze_reason or "", _MOST_DETAILS),
         "priority": info.priority,
         "attempt": f"{info.attempt}" + (f", {count(info.crashes, 'crash', 'crashes')}" if info.crashes else ""),
         "enqueued": _time(info.enqueued, now),
@@ -132,7 +139,7 @@ def as_page(
         "took": _took(info, now) if info.started else None,
         "worker": info.worker,
         "group": info.error_group and f"{info.error_group} (for --error)",
-        "cancel": None if info.cancel_asked is None else f"requested {age(info.cancel_asked, now)}",
+        "cancel": _cancel(info, now),
         "progress": _progress(info.progress),
     }
     always = {"task", "enqueued"}
@@ -140,8 +147,10 @@ def as_page(
         f"{name + ':':12}{'-' if value is None else value}" for name, value in head.items() if value or name in always
     ]
     if blockers:
-        lines += ["", "waits for:", *(line for blocker in blockers for line in _blocker(blocker, now))]
+        lines += ["", "waits for:", *(line for blocker in blockers for line in _blocker(blocker, now, fanned_out))]
     lines += flow
+    if info.checkpoints:
+        lines += ["", "checkpoints:", *(_checkpoint(name, value) for name, value in info.checkpoints.items())]
     if info.headers:
         lines += ["", "headers:", *header_lines(info.headers)]
     if info.runs:
@@ -159,23 +168,39 @@ def as_page(
     return visible("\n".join(lines))
 
 
-def _body(info: JobInfo) -> str:
-    from dibs.model.flows import readable_body  # noqa: PLC0415
+def _status(info: JobInfo) -> str:
+    status = info.status if info.reason is None else f"{info.status}: {info.reason}"
+    return f"{status}, snoozed {count(info.snoozes, 'time', 'times')}" if info.snoozes else status
 
+
+def _checkpoint(name: str, value: object) -> str:
+    return "  " + cut(f"{name}: {json.dumps(value, ensure_ascii=False)}", _MOST_DETAILS)
+
+
+def _cancel(info: JobInfo, now: float) -> str | None:
+    if info.cancel_asked is None:
+        return None
+    wait = "; it will not run, and ends when its running inputs have stopped" if info.status == "pending" else ""
+    return f"requested {age(info.cancel_asked, now)}{wait}"
+
+
+def _body(info: JobInfo) -> str:
     if info.body is None:
         return info.note or "not kept"
     return pretty(readable_body(info.body) if info.task else info.body)
 
 
-def _blocker(blocker: Blocker, now: float) -> list[str]:
-    from dibs.text.rates import format_rate  # noqa: PLC0415
-
+def _blocker(blocker: Blocker, now: float, fanned_out: Collection[str]) -> list[str]:
     what = {"limit": f"limit {blocker.name}", "unique": "its unique key", "fair": "its turn"}[blocker.kind]
     head = f"  {what}{blocker.label and f' ({blocker.label})'}:"
+
+    def name(job_id: str | None) -> str:
+        return f"{job_id}{_COVERS if job_id in fanned_out else ''}"
+
     match blocker.reason:
         case "full":
             lines = [f"{head} {blocker.running} of {blocker.allowed} running"]
-            lines += [f"    held by {holder}" for holder in blocker.holders]
+            lines += [f"    held by {name(holder)}" for holder in blocker.holders]
             if more := blocker.running - len(blocker.holders):
                 lines.append(f"    and {more} more")
             return lines
@@ -185,7 +210,7 @@ def _blocker(blocker: Blocker, now: float) -> list[str]:
         case "pause":
             return [f"{head} paused until {_time(blocker.until, now)}"]
         case "order":
-            return [f"{head} ordered, and earlier jobs have not ended", f"    the first is {blocker.behind}"]
+            return [f"{head} ordered, and earlier jobs have not ended", f"    the first is {name(blocker.behind)}"]
         case "turn":
             return [f"{head} behind at least {count(blocker.ahead, 'job', 'jobs')} in queue {blocker.name}"]
         case _:

@@ -8,32 +8,29 @@ import json
 import shutil
 import sys
 import time
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from dibs.app import Dibs
 from dibs.cli import job_format
 from dibs.cli.arguments import (
     add_broker,
     add_json,
-    add_range,
     add_terms,
     at_least_one,
-    find_workers,
     open_app,
     print_json,
     print_table,
-    typed_range,
 )
-from dibs.cli.filters import resolve_task, warn_if_unknown, warn_of_tags
-from dibs.cli.formatting import cut, iso, read_span
-from dibs.client.search import JobFilters
-from dibs.client.terms import parse_terms
+from dibs.cli.catching_up import catching_up
+from dibs.cli.filters import warn_of_tags
+from dibs.cli.formatting import cut, iso
+from dibs.cli.job_filters import add_filters, read_filters, read_times
 from dibs.errors import UsageError
 from dibs.ledger.job_info import STATUSES, JobInfo, Page
+from dibs.model.ranges import Range
+from dibs.operations.search import JobFilters
+from dibs.operations.tag_search import parse_terms
 from dibs.text.commands import command
-
-if TYPE_CHECKING:
-    from dibs.app import Dibs
-    from dibs.model.ranges import Range
 
 #: Seconds after which a search stops, and offers to continue.
 _TIMEOUT = 2.0
@@ -88,26 +85,12 @@ fields of a job (times are in UTC, or null):
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser(
-        "jobs", help="list and search jobs, newest first", description=_DESCRIPTION, epilog=_EPILOG
-    )
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     add_terms(parser)
-    parser.add_argument(
-        "--state", action="append", choices=STATUSES, dest="states", metavar="STATE",
-        help=f"only this state: {', '.join(STATUSES)}; repeatable",
-    )  # fmt: skip
-    parser.add_argument("-q", "--queue", metavar="QUEUE", help="only this queue")
-    parser.add_argument("--task", metavar="TASK", help="only this task, by its full or short name")
-    parser.add_argument("--error", metavar="ID", help="only this group of errors, by its id in dibs errors")
-    add_range(parser, "no limit")
-    parser.add_argument(
-        "--since",
-        type=read_span,
-        metavar="AGE",
-        help="only jobs enqueued, started or finished within the last AGE: 15m, 2h, 7d",
-    )
+    add_filters(parser, STATUSES)
     parser.add_argument(
         "--limit", type=at_least_one, metavar="N", default=50, help="list at most N jobs (default: 50)"
     )
@@ -120,30 +103,15 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the list, and what happens afterwards if asked."""
-    from dibs.cli.catching_up import catching_up  # noqa: PLC0415
-
     if options.follow and options.cursor is not None:
         raise UsageError("--follow and --after cannot be combined. Use one of them.")
     if options.follow and options.end:
         raise UsageError("--follow and --to cannot be combined. Use one of them.")
-    asked = typed_range(options, None) if options.start or options.end else None
-    if asked is not None and options.since is not None:
-        raise UsageError("--since cannot be combined with --from or --to. Pass the age to --from.")
+    asked = read_times(options)
     tags = parse_terms(options.terms)
     with open_app(options) as app:
         with catching_up(app.broker.ledger):
-            _check_filters(app, options)
-            since = None if options.since is None else dt.timedelta(seconds=options.since)
-            filters = JobFilters(
-                status=options.states,
-                queue=options.queue,
-                task=options.task,
-                tags=tags,
-                since=since,
-                error=options.error,
-            )
-            if asked is not None:
-                filters |= {"since": asked.since, "until": asked.until if options.end else None}
+            filters = read_filters(app, options, tags, asked)
             page = app.jobs(limit=options.limit, after=options.cursor, timeout=_TIMEOUT, **filters)
         if asked is not None and not options.json:
             print(f"Jobs enqueued, started or finished {asked.describe()}", flush=True)
@@ -154,17 +122,6 @@ def run(options: argparse.Namespace) -> int:
         else:
             _print(page, options, asked)
     return 0
-
-
-def _check_filters(app: Dibs, options: argparse.Namespace) -> None:
-    """Complete a short task name, and warn about names that match nothing."""
-    ledger, queue, task = app.broker.ledger, options.queue, options.task
-    if queue is not None and queue not in (queues := app.queue_names | ledger.queues()):
-        warn_if_unknown("queue", queue, queues.union(*(worker.queues for worker in find_workers(app) or ())))
-    # Listing the tasks reads every job, so the cheap ways to recognise a name come first.
-    if task is not None and task not in app.tasks and not app.jobs(task=task, limit=1, timeout=0).jobs:
-        served = (worker.tasks or () for worker in find_workers(app) or ())
-        options.task = resolve_task(task, ledger.tasks().union(app.tasks, *served))
 
 
 def _print(page: Page, options: argparse.Namespace, asked: Range | None) -> None:

@@ -1,24 +1,32 @@
-"""`dibs limits`: show limits and unique keys, and change a limit's number or rate."""
+"""`dibs limits`: show limits and unique keys, change a limit's number or rate, and end its pauses."""
 
 from __future__ import annotations
 
 import argparse
 import datetime as dt
+import functools
 import sys
+from collections.abc import Collection
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+import msgspec
+from msgspec.structs import asdict
+
+from dibs.app import Dibs
+from dibs.brokers.gate import GateReport, KeyInfo, LimitInfo
+from dibs.cli.amounts import read_rate
 from dibs.cli.arguments import add_broker, add_json, add_verb, find_workers, open_app, print_json, print_table
 from dibs.cli.filters import warn_if_unknown
 from dibs.cli.formatting import clock, count, iso, span
 from dibs.errors import BadOption, BrokerBusy, BrokerUnavailable
+from dibs.model.keys import MAX_RUNNING, SECOND
 from dibs.model.message import now_ms
+from dibs.model.typed_amounts import TypedRate
+from dibs.operations.limits import find_fanned_out, read_limits, reset_limit, set_limit
 from dibs.text.commands import command
 from dibs.text.escaping import amount, trimmed, visible
-
-if TYPE_CHECKING:
-    from dibs.app import Dibs
-    from dibs.brokers.gate import GateReport, KeyInfo, LimitInfo
+from dibs.text.rates import format_rate
 
 #: The most job ids per key in the table.
 _HOLDERS = 2
@@ -28,6 +36,7 @@ _OPTIONAL = ("rate", "ordered", "paused until", "next start", "first in order")
 _DESCRIPTION = """\
 List the limits and the unique tasks that have jobs, and then the 20 busiest
 keys of each. "allowed" is the number of jobs that may run at a time per key.
+"running" includes jobs that have fanned out, if the key covers their children.
 "waiting" counts due jobs, which wait for their key or for a worker.
 "rate" is how often each key may start a job. "paused until" is the end of a
 pause after Retry(pause_limit=True). Columns without a value are left out.
@@ -43,6 +52,7 @@ JSON output:
                                1000000000 if the limit has only a rate
     rate, declared_rate        the rate in force, and that in the code, or null
     per, burst                 its period in seconds and its burst, or null
+    is_declared                false if no running worker has the limit
     is_set_by_hand             true from dibs limits set --running until reset
     is_rate_set_by_hand        the same for --rate
     is_ordered, is_debounced   true if the limit or task has that option
@@ -59,50 +69,60 @@ JSON output:
 """
 _SET = """\
 Change a limit's number, its rate or both, for all workers at once. Running
-jobs continue. A rate counts per period of the limit, or per second if the code
-has no rate. The change survives restarts and deployments, until you run
-dibs limits reset
+jobs continue. A rate such as 10/min is converted to the limit's period. A bare
+number counts in that period, or per second if the code has no rate. The change
+survives restarts and deployments, until you run dibs limits reset
+"""
+_RESUME = """\
+End the pauses that Retry(pause_limit=True) has put on a limit's keys. The rate
+still applies. The job that caused a pause keeps its own delay, until you run
+dibs retry
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command and its verbs to the command line."""
-    parser = commands.add_parser(
-        "limits", help="show or change limits and unique keys", description=_DESCRIPTION, epilog=_EPILOG
-    )
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help, options and verbs."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     add_broker(parser)
     add_json(parser)
     parser.set_defaults(run=list_limits)
     verbs = parser.add_subparsers(title="commands", metavar="[COMMAND]")
     setting = add_verb(verbs, "set", "change a limit for all workers", _SET)
     setting.add_argument("--running", type=int, metavar="N", help="jobs at a time, per key")
-    setting.add_argument("--rate", type=float, metavar="N", help="starts in the limit's period, per key")
+    setting.add_argument("--rate", type=read_rate, metavar="RATE", help="starts per key: 10/min, 5/s")
     setting.set_defaults(run=change)
     resetting = add_verb(verbs, "reset", "return to the values in the code", "Use the code's number and rate again.")
     resetting.set_defaults(run=reset)
-    for verb in (setting, resetting):
+    resuming = add_verb(verbs, "resume", "end the pauses of a limit's keys", _RESUME)
+    resuming.add_argument("--key", metavar="KEY", help="only this key, as dibs limits shows it, or just its value")
+    resuming.set_defaults(run=resume)
+    for verb in (setting, resetting, resuming):
         verb.add_argument("limit_name", metavar="NAME", help="the limit's name")
 
 
 def list_limits(options: argparse.Namespace) -> int:
     """Print the limits, their keys and the warnings."""
-    import msgspec  # noqa: PLC0415
-
-    from dibs.tools.doctor.limits import check_gate  # noqa: PLC0415
+    from dibs.tools.doctor.limits import check_gate  # noqa: PLC0415 -- loads the checks of the doctor
 
     with open_app(options) as app:
         report, location = _read(app), app.broker.location
-        findings = list(check_gate(report, find_workers(app), app._gating))  # noqa: SLF001
+        workers, gating = find_workers(app), app._gating  # noqa: SLF001
+        findings = list(check_gate(report, workers, gating))
+        fanned_out = find_fanned_out(app.broker, (key for limit in report.limits for key in limit.busiest))
     if options.json:
         limits = [_as_json(limit) for limit in report.limits]
         print_json(msgspec.to_builtins({"limits": limits, "unread": report.unread, "findings": findings}))
         return 0
     print(location)
     empty = "no counts yet" if report.unread else "no limits or unique keys in use"
-    print_table(_without_unused([_row(limit) for limit in report.limits]), empty)
-    if keys := [_key_row(limit, key) for limit in report.limits for key in limit.busiest]:
+    declared = () if workers else gating.limits  # without workers, the app is the only code
+    print_table(_without_unused([_row(limit, declared) for limit in report.limits]), empty)
+    if keys := [_key_row(limit, key, fanned_out) for limit in report.limits for key in limit.busiest]:
         print()
         print_table(_without_unused(keys), "")
+    for limit in report.limits:
+        _tell_of_pauses(limit, options)
     for finding in findings:
         print(visible(f"\n{finding.severity}: {finding.what}\n   why: {finding.why}\n   fix: {finding.mend}"))
     return 0
@@ -110,18 +130,16 @@ def list_limits(options: argparse.Namespace) -> int:
 
 def change(options: argparse.Namespace) -> int:
     """Set a number or a rate. An unknown name only gets a warning, because its workers may not have started yet."""
-    from dibs.client.limits import set_limit  # noqa: PLC0415
-    from dibs.text.rates import format_rate  # noqa: PLC0415
-
-    running, rate = options.running, options.rate
-    if running is None and rate is None:
+    running = options.running
+    if running is None and options.rate is None:
         raise BadOption("Nothing to set. Pass --running N, --rate N or both.")
     with open_app(options) as app:
         name, known = _find(app, options.limit_name)
         limit = known.get(name)
         if running not in {None, 1} and limit and limit.is_ordered:
             raise BadOption(f"Limit {name!r} is ordered, so it runs one job per key. Only --rate can change it.")
-        set_limit(app.broker, name, running=running, rate=rate)
+        rate = None if options.rate is None else _convert(options.rate, name, limit)
+        set_limit(app.broker, name, running=running, rate=rate, per=_period(limit))
     warn_if_unknown("limit", name, known.keys())
     values = [] if running is None else [str(running)]
     if rate is not None:
@@ -131,19 +149,60 @@ def change(options: argparse.Namespace) -> int:
     )
     undo = command("limits reset", name, app=options.app or None, url=options.url)
     print(f"dibs: This lasts until you run: {undo}", file=sys.stderr)
+    _tell_of_pauses(limit, options)
     return 0
 
 
 def reset(options: argparse.Namespace) -> int:
     """Return a limit to the terms in the code."""
-    from dibs.client.limits import reset_limit  # noqa: PLC0415
-
     with open_app(options) as app:
         name, known = _find(app, options.limit_name)
         was_set = reset_limit(app.broker, name)
     warn_if_unknown("limit", name, known.keys())
     print(visible(f"reset {name}" if was_set else f"{name} was not set by hand"))
+    _tell_of_pauses(known.get(name), options)
     return 0
+
+
+def resume(options: argparse.Namespace) -> int:
+    """End the pauses of a limit's keys, or say why none has ended."""
+    suggest = functools.partial(command, app=options.app or None, url=options.url)
+    with open_app(options) as app:
+        name, known = _find(app, options.limit_name)
+        resumed = app.control.resume_limit(name, key=options.key)
+    limit = known.get(name)
+    if resumed:
+        print(visible(f"resumed {count(resumed, 'key', 'keys')} of {name}"), flush=True)
+        for task in limit.tasks if limit and limit.delayed else ():
+            print(f"dibs: Retries keep their own delay. To end it: {suggest('retry', task=task)}", file=sys.stderr)
+    elif options.key is not None and limit and limit.paused_keys:
+        print(visible(f"{name} has no paused key {options.key}. To see its keys: {suggest('limits')}"))
+        _tell_of_pauses(limit, options)
+    else:
+        warn_if_unknown("limit", name, known.keys())
+        print(visible(f"{name} has no paused key"))
+    return 0
+
+
+def _tell_of_pauses(limit: LimitInfo | None, options: argparse.Namespace) -> None:
+    if limit is not None and limit.paused_keys:
+        keys = count(limit.paused_keys, "paused key", "paused keys")
+        remedy = command("limits resume", limit.name, app=options.app or None, url=options.url)
+        sys.stdout.flush()
+        print(visible(f"dibs: Limit {limit.name} has {keys}. To end every pause: {remedy}"), file=sys.stderr)
+
+
+def _convert(rate: TypedRate, name: str, limit: LimitInfo | None) -> float:
+    """Return the starts in the limit's period, which is how the broker stores a rate."""
+    period_ms = _period(limit)
+    if period_ms is not None:
+        return rate.per(period_ms / 1000)
+    if rate.period is not None:
+        raise BadOption(
+            f"The period of limit {name!r} is unknown, because no worker reports it. Name its app with --app, or "
+            "pass a bare number, which counts in that period. Nothing was changed."
+        )
+    return rate.starts
 
 
 def _find(app: Dibs, typed: str) -> tuple[str, dict[str, LimitInfo | None]]:
@@ -161,20 +220,14 @@ def _find(app: Dibs, typed: str) -> tuple[str, dict[str, LimitInfo | None]]:
 
 def _period(limit: LimitInfo | None) -> int | None:
     """Return the ms in which a rate that is set by hand counts, or None if the limit's code is unknown."""
-    from dibs.model.keys import SECOND  # noqa: PLC0415
-
     return None if limit is None or limit.declared is None else limit.per or SECOND
 
 
 def _read(app: Dibs) -> GateReport:
-    from dibs.client.limits import read_limits  # noqa: PLC0415
-
     return read_limits(app.broker, app._gating.limits)  # noqa: SLF001
 
 
 def _as_json(limit: LimitInfo) -> dict[str, Any]:
-    from msgspec.structs import asdict  # noqa: PLC0415
-
     fields = asdict(limit) | {
         "waiting_since": iso(limit.waiting_since, dt.UTC),
         "per": limit.per and limit.per / 1000,
@@ -193,16 +246,16 @@ def _without_unused(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return [{name: value for name, value in row.items() if name not in unused} for row in rows]
 
 
-def _row(limit: LimitInfo) -> dict[str, Any]:
-    from dibs.model.keys import MAX_RUNNING  # noqa: PLC0415
-    from dibs.text.rates import format_rate  # noqa: PLC0415
-
+def _row(limit: LimitInfo, declared: Collection[str]) -> dict[str, Any]:
     burst = f", burst {limit.burst:,}" if limit.burst and limit.burst > 1 else ""
+    is_in_code = limit.is_declared or limit.name in declared
     by_hand = []
     if limit.is_set_by_hand:
-        by_hand.append("by hand" + _in_code(None if limit.declared == MAX_RUNNING else limit.declared))
+        running = None if limit.declared == MAX_RUNNING else limit.declared
+        by_hand.append(f"by hand (code: {amount(running)})" if running else "by hand")
     if limit.is_rate_set_by_hand:
-        by_hand.append("rate by hand" + _in_code(limit.declared_rate))
+        rate = limit.declared_rate
+        by_hand.append(f"rate by hand (code: {format_rate(rate, limit.per)})" if rate else "rate by hand")
     return {
         "name": limit.name,
         "kind": limit.kind,
@@ -216,19 +269,16 @@ def _row(limit: LimitInfo) -> dict[str, Any]:
         "oldest": span(limit.waiting_since and now_ms() - limit.waiting_since),
         "paused until": limit.paused_until
         and f"{_time(limit.paused_until)} ({count(limit.paused_keys, 'key', 'keys')})",
-        "set": ", ".join(by_hand) or "in code",
+        "set": ", ".join(by_hand) or ("in code" if is_in_code else "no worker has it"),
     }
-
-
-def _in_code(value: float | None) -> str:
-    return f" (code: {amount(value)})" if value else ""
 
 
 def _time(ms: int | None) -> str | None:
     return None if ms is None else clock(ms).partition(".")[0]
 
 
-def _key_row(limit: LimitInfo, key: KeyInfo) -> dict[str, Any]:
+def _key_row(limit: LimitInfo, key: KeyInfo, fanned_out: Collection[str]) -> dict[str, Any]:
+    holders = [f"{holder} (fanned out)" if holder in fanned_out else holder for holder in key.holders[:_HOLDERS]]
     more = f" and {key.running - _HOLDERS} more" if key.running > _HOLDERS else ""
     return {
         "name": limit.name,
@@ -238,5 +288,5 @@ def _key_row(limit: LimitInfo, key: KeyInfo) -> dict[str, Any]:
         "next start": key.next_start and f"in {span(key.next_start - now_ms())}",
         "paused until": _time(key.paused_until),
         "first in order": key.first,
-        "held by": " ".join(key.holders[:_HOLDERS]) + more or "-",
+        "held by": " ".join(holders) + more or "-",
     }

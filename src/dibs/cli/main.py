@@ -1,6 +1,6 @@
 """`dibs`: reads the command line, runs the command, turns errors into one line and an exit code.
 
-A command's own imports wait until it runs, so that `--help` answers at once; and no command waits for others'.
+Only the command that runs is imported. `dibs.cli.commands` has the table.
 """
 
 from __future__ import annotations
@@ -10,12 +10,14 @@ import atexit
 import codecs
 import gc
 import io
+import json
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from importlib import import_module
 from typing import TextIO
 
+from dibs.cli.commands import COMMANDS, list_commands
 from dibs.cli.formatting import cut
 from dibs.cli.parser import Parser
 from dibs.errors import (
@@ -41,7 +43,7 @@ values:
   Options can come before, between or after arguments. Write -- before an
   argument that starts with a dash. Whitespace and invisible characters around
   a value are removed, except in a message or an existing name. AGE is a number
-  with a unit: 30s, 15m, 2h or 7d.
+  with a unit: 30s, 15min, 1h30m or '2 days'. SECONDS may have units too.
 
 exit codes:
   0    success
@@ -64,39 +66,6 @@ environment:
   DIBS_DASHBOARD_PASSWORD  the password for dibs dashboard
 """
 
-#: In the order of the help. Each is a module here.
-_COMMANDS = (
-    "worker",
-    "send",
-    "enqueue",
-    "status",
-    "top",
-    "queues",
-    "workers",
-    "tasks",
-    "jobs",
-    "job",
-    "stack",
-    "result",
-    "cancel",
-    "pause",
-    "errors",
-    "retry",
-    "dead",
-    "purge",
-    "schedules",
-    "limits",
-    "audit",
-    "doctor",
-    "schema",
-    "move",
-    "dashboard",
-    "demo",
-    "chaos",
-)
-#: Those that another one's module adds.
-_ADDED_BY = {"resume": "pause"}
-
 #: So many characters of what a failed job's task said make the line that ends the command.
 _LONGEST_FAILURE = 300
 #: Why there is no result, as exit codes.
@@ -117,7 +86,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="dibs-escape")  # a name that the terminal's encoding lacks is no error
     words = sys.argv[1:] if arguments is None else list(arguments)
-    options = _parser(words[0] if words else "").parse_args(words)
+    try:
+        options = _parser(_needed_commands(words)).parse_args(words)
+    except KeyboardInterrupt:  # while the command is imported
+        return 130
     complain = _log if getattr(options, "log", "text") == "json" else _complain
     try:
         code = int(options.run(options))
@@ -134,7 +106,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         return 130
     except OSError as error:
-        from dibs.system.console import is_reader_gone  # noqa: PLC0415
+        from dibs.system.console import is_reader_gone  # noqa: PLC0415 -- keeps `dibs --help` fast
 
         has_read_enough = is_reader_gone(error, sys.stdout)
         _drop_output()
@@ -143,8 +115,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _escape(error: UnicodeError) -> tuple[str, int]:
     """Return the characters that an encoding lacks as JSON escapes, so that a printed body or result stays JSON."""
-    import json  # noqa: PLC0415
-
     if not isinstance(error, UnicodeEncodeError):
         raise error
     return json.dumps(error.object[error.start : error.end])[1:-1], error.end
@@ -160,18 +130,32 @@ def _drop_output() -> None:
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def _parser(wanted: str = "") -> argparse.ArgumentParser:
-    """Return what reads the command line. Where it begins with a command, no other one is loaded."""
+def _needed_commands(words: Sequence[str]) -> Iterable[str]:
+    """Return the commands to import. A mistake needs them all, because its error lists them or suggests a verb."""
+    if not words or words[0] in {"-h", "--help", "--version"}:
+        return ()
+    return words[:1] if words[0] in COMMANDS else COMMANDS
+
+
+def _parser(names: Iterable[str] = COMMANDS) -> argparse.ArgumentParser:
+    """Return a parser that accepts these commands. Its help lists all commands."""
     parser = Parser(
         prog="dibs",
+        usage="%(prog)s [-h] [--version] COMMAND ...",
         description="A work queue for Python, on SQLite, PostgreSQL or RabbitMQ.",
         epilog=_EPILOG,
     )
     parser.add_argument("--version", action="version", version=f"dibs {VERSION}", help="show the version and exit")
-    commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    module = _ADDED_BY.get(wanted, wanted)
-    for command in (module,) if module in _COMMANDS else _COMMANDS:
-        import_module(f"dibs.cli.{command}").add(commands)
+    commands = parser.add_subparsers(
+        prog="dibs",
+        title="commands",
+        description=list_commands(),
+        help=argparse.SUPPRESS,  # argparse's own list has no groups
+        metavar="COMMAND",
+        required=True,
+    )
+    for name in names:
+        import_module(f"dibs.cli.{name}").configure(commands.add_parser(name, help=COMMANDS[name]))
     return parser
 
 
@@ -182,7 +166,7 @@ def _complain(error: Exception | str, code: int) -> int:
 
 def _log(error: Exception | str, code: int) -> int:
     """Complain as a worker does whose log programs read: why it ended is what they are asked for first."""
-    import logging  # noqa: PLC0415
+    import logging  # noqa: PLC0415 -- keeps `dibs --help` fast
 
     logging.getLogger("dibs.worker").critical("%s", visible(mask(str(error))))
     return code

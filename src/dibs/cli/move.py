@@ -3,30 +3,37 @@
 from __future__ import annotations
 
 import argparse
+import logging
 import os
 import signal
 import sys
 import time
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from contextlib import ExitStack, closing, contextmanager
+from typing import Any
 
+from dibs.brokers import connect
+from dibs.brokers.contract import Broker, Queue, known_queues
+from dibs.brokers.move_contract import MoveItem
 from dibs.cli.arguments import DECLINED, add_json, add_yes, confirm_removal, print_json, print_table
 from dibs.cli.filters import suggesting_queues
+from dibs.cli.formatting import count
 from dibs.cli.padding import remove_padding
+from dibs.errors import BrokerError, DibsError, UsageError
+from dibs.model.names import is_family
+from dibs.model.url import mask
+from dibs.operations import audit
 from dibs.text.escaping import visible
-
-if TYPE_CHECKING:
-    from dibs.brokers.contract import Broker, Queue
-    from dibs.brokers.move_contract import MoveItem
-    from dibs.tools.harness.screen import Screen
-    from dibs.tools.move.mover import Mover
-    from dibs.tools.move.tally import MoveCounts
+from dibs.tools.harness.screen import Screen
+from dibs.tools.move.mover import Mover
+from dibs.tools.move.tally import STATES, MoveCounts
+from dibs.worker.loading import load_app
 
 #: Seconds that handing a batch over may take.
 _TIMEOUT = 30.0
 #: Seconds between two pictures of the bar, and how wide it is.
 _EVERY, _WIDTH = 0.1, 24
+_FLOWS_STAY = "Unfinished flows stay in {}. Keep a worker there until they have finished."
 
 _DESCRIPTION = """\
 Move ready, delayed and dead jobs to another broker. Producers and workers can
@@ -37,15 +44,16 @@ You can interrupt or kill the command at any time; run it again to continue. If
 a killed move may already have sent a job, the job is sent again and reported
 as "possibly twice".
 
-The exit code is 1 if the target refused a job. After an interrupt it is 130,
-or 0 with --follow.
+The exit code is 1 if the target refused a job, but not if a flow stays. After
+an interrupt it is 130, or 0 with --follow.
 """
 _EPILOG = """\
 moved:
   A job keeps its id, body, headers, options, attempts, due time and last
-  error. Pauses and cancel requests are copied too. Afterwards only the target
-  knows the job. A caller that waits for its result in the source gets an error
-  (SQLite, PostgreSQL) or waits until its timeout (RabbitMQ).
+  error. Cancel requests and the pauses of queues and tasks are copied too; the
+  pause of a limit's key is not. Afterwards only the target knows the job. A
+  caller that waits for its result in the source gets an error (SQLite,
+  PostgreSQL) or waits until its timeout (RabbitMQ).
   Schedules that were added at run time move with their queues. Of declared
   schedules, the pause and the last ticks are copied.
 
@@ -79,14 +87,15 @@ JSON output:
   refused         id, queue and why of each refused job
   error           the error that stopped the move, or null
 
-With --dry-run the output is an array with queue, ready, delayed, dead and
-running of each queue.
+With --dry-run the output is an array. Each queue has the ready, delayed and
+dead jobs that would move, and those that stay as running and in_flows.
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser("move", help="move jobs to another broker", description=_DESCRIPTION, epilog=_EPILOG)
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     parser.add_argument("source", metavar="FROM_URL", help="the source broker")
     parser.add_argument("target", metavar="TO_URL", help="the target broker")
     parser.add_argument(
@@ -114,26 +123,22 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Show what there is, ask, and carry it."""
-    from dibs.errors import BrokerError  # noqa: PLC0415
-    from dibs.tools.harness.screen import Screen  # noqa: PLC0415
-    from dibs.tools.move.mover import Mover  # noqa: PLC0415
-
     with _open(options) as (origin, target, declared):
         bar = _Bar(Screen(sys.stderr))
         types = {queue.name: queue for queue in declared}
         mover = Mover(origin, target, types=types, on_doubt=_tell_doubt, on_progress=bar.show)
         names = _names(options, origin, types)
         with suggesting_queues(origin, names, types):
-            found, running = mover.look(names)
+            found = mover.plan(names)
         if options.dry_run:
-            _show_plan(options, found, running)
+            _show_plan(options, origin, found)
             return 0
-        bar.total = sum(count or 0 for counts in found.values() for count in counts.values())
+        bar.total = sum(counts[state] or 0 for counts in found.values() for state in STATES)
         question = f"Move {', '.join(found) or 'nothing'} from {origin.location} to {target.location}?"
         if not confirm_removal(options, question, origin, found):
             return DECLINED
         error: BrokerError | None = None
-        with _stopping(mover):
+        with _recording(origin, target, mover.tally), _stopping(mover):
             try:
                 mover.run(names, waits=options.wait, follows=options.follow)
             except BrokerError as trouble:
@@ -146,12 +151,6 @@ def run(options: argparse.Namespace) -> int:
 @contextmanager
 def _open(options: argparse.Namespace) -> Iterator[tuple[Broker, Broker, list[Queue]]]:
     """Yield both brokers, in the app's namespace where one is named, and how its queues are to be made."""
-    import logging  # noqa: PLC0415
-    from contextlib import ExitStack, closing  # noqa: PLC0415
-
-    from dibs.brokers import connect  # noqa: PLC0415
-    from dibs.worker.loading import load_app  # noqa: PLC0415
-
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
     app = load_app(options.app) if options.app else None
     namespace = app.namespace if app is not None else ""
@@ -180,10 +179,6 @@ def _names(options: argparse.Namespace, origin: Broker, known: Collection[str]) 
     Raises:
         UsageError: none is named, and the source can't list them.
     """
-    from dibs.brokers.contract import known_queues  # noqa: PLC0415
-    from dibs.errors import UsageError  # noqa: PLC0415
-    from dibs.model.names import is_family  # noqa: PLC0415
-
     if options.queues:
         remove_padding(options, origin)
         return list(dict.fromkeys(options.queues))
@@ -202,6 +197,20 @@ def _names(options: argparse.Namespace, origin: Broker, known: Collection[str]) 
             file=sys.stderr,
         )
     return found
+
+
+@contextmanager
+def _recording(origin: Broker, target: Broker, tally: MoveCounts) -> Iterator[None]:
+    """Record the move in the audits of both brokers, however it ends."""
+    try:
+        yield
+    finally:
+        queues = sorted({queue for queue, _ in tally.moved + tally.arrived})
+        schedules = f", with {count(len(tally.schedules), 'schedule', 'schedules')}" if tally.schedules else ""
+        if queues or schedules:
+            for broker, details in ((origin, f"to {target.location}"), (target, f"from {origin.location}")):
+                with audit.acting("cli"):
+                    audit.record(broker, "move", queues, count=tally.total or None, details=details + schedules)
 
 
 @contextmanager
@@ -227,26 +236,25 @@ def _tell_doubt(pieces: Sequence[MoveItem]) -> None:
     sys.stderr.flush()
 
 
-def _show_plan(options: argparse.Namespace, found: dict[str, Any], running: dict[str, int | None]) -> None:
-    rows = [{"queue": queue, **counts, "running": running[queue]} for queue, counts in sorted(found.items())]
+def _show_plan(options: argparse.Namespace, origin: Broker, found: dict[str, dict[str, Any]]) -> None:
+    rows = [{"queue": queue, **counts} for queue, counts in sorted(found.items())]
     if options.json:
         print_json(rows)
+    elif any(row["in_flows"] for row in rows):
+        print_table(rows, "")
+        print(visible(_FLOWS_STAY.format(origin.location)))
     else:
-        print_table(rows, "no queues")
+        print_table([{name: row[name] for name in row if name != "in_flows"} for row in rows], "no queues")
 
 
 def _report(
     options: argparse.Namespace, origin: Broker, mover: Mover, names: Collection[str], error: Exception | None
 ) -> None:
     """Say what was done, what is left, and how to go on."""
-    from dibs.errors import DibsError  # noqa: PLC0415
-    from dibs.model.url import mask  # noqa: PLC0415
-
     tally = mover.tally
     try:
         left, running = mover.look(names)
-        flows = origin.flows.summary()
-        has_flows = bool(flows.unfinished_flows or flows.stalled_flows or flows.unread)
+        has_flows = mover.has_flows()
     except DibsError:  # the source is what is wrong
         left, running, has_flows = {}, {}, False
     rows = tally.rows(left)
@@ -275,13 +283,13 @@ def _report(
 
 
 def _remarks(origin: Broker, tally: MoveCounts, running: dict[str, int | None], *, has_flows: bool) -> Iterator[str]:
-    count = sum(each or 0 for each in running.values())
-    if count:
-        yield f"{count} running in {origin.location}: they stay with their workers. Run this again, or use --wait."
+    jobs = sum(each or 0 for each in running.values())
+    if jobs:
+        yield f"{jobs} running in {origin.location}: they stay with their workers. Run this again, or use --wait."
     elif None in running.values():
         yield f"{origin.location} cannot count running jobs. Run this again after its workers have stopped."
     if has_flows:
-        yield f"Unfinished flows stay in {origin.location}. Keep a worker there until they have finished."
+        yield _FLOWS_STAY.format(origin.location)
     if tally.schedules:
         yield f"Schedules moved: {len(tally.schedules)}"
     if tally.possibly_twice:

@@ -4,26 +4,34 @@ from __future__ import annotations
 
 import argparse
 import functools
+import itertools
 import re
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, NoReturn
 
 from dibs.cli.padding import ID_OPTIONS, QUEUE_OPTIONS
+from dibs.errors import BadOption
+from dibs.model.message import now_ms
 from dibs.model.url import mask
+from dibs.text.commands import shell
 from dibs.text.escaping import trimmed, visible
 
 #: The messages of `dibs send` are data. The dashboard's files are looked up as typed first.
 _VERBATIM = frozenset({"texts", "token", "password"})
+#: The most words of a time: Thu 24 Dec 2026 at 2 am CET.
+_TIME_WORDS = 8
 
 
 class Parser(argparse.ArgumentParser):
     """An `ArgumentParser` for values as people type and paste them. Its errors never show a password."""
 
-    def __init__(self, *, default_command: str = "", **settings: Any) -> None:
+    def __init__(self, **settings: Any) -> None:
         settings["formatter_class"] = argparse.RawDescriptionHelpFormatter
         super().__init__(**settings)
         self._may_intermix = True
-        self._default_command = default_command
+        #: The command that runs if the words name none.
+        self.default_command = ""
         self.commands: Mapping[str, Parser] = {}
         self._negative_number_matcher = re.compile(r"-\.?\d")  # before Python 3.14, -1e5 counts as an option
 
@@ -43,10 +51,11 @@ class Parser(argparse.ArgumentParser):
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
         """Parse the words, also if an option interrupts a list of arguments."""
-        if self._default_command and self._lacks_command(args):
-            args = [self._default_command, *args]
+        if self.default_command and self._lacks_command(args):
+            args = [self.default_command, *args]
         if args and args[0] not in self.commands:
             self._suggest_group(args[0])
+        self._suggest_quotes(args or [])
         # The plain way comes first: before Python 3.12 the intermixed way drops a leading "--".
         options, rest = super().parse_known_args(args, namespace)
         if not rest or not self._may_intermix:
@@ -63,6 +72,19 @@ class Parser(argparse.ArgumentParser):
         if meant := [f"'{group.prog} {word}'" for group in self.commands.values() if word in group.commands]:
             self.error(f"No command {word!r}. Did you mean {' or '.join(meant)}?")
 
+    def _suggest_quotes(self, words: Sequence[str]) -> None:
+        """Refuse a time or an age that the shell has split, such as `--from yesterday 2am`."""
+        metavars = {flag: action.metavar for action in self._actions for flag in action.option_strings}
+        for position, word in enumerate(words, 1):
+            flag, *value = word.split("=", 1)
+            value += itertools.takewhile(lambda each: each[:1] != "-", words[position : position + _TIME_WORDS])
+            if len(value) < 2:
+                continue
+            # After a complete age, a word such as "3d" may be a queue.
+            is_open = metavars.get(flag) == "TIME" or (metavars.get(flag) == "AGE" and value[0][-1:].isdigit())
+            if is_open and (meant := _join_time(value)):
+                self.error(f"A value with spaces needs quotes: {flag} {shell(meant)}")
+
     def _lacks_command(self, words: Sequence[str]) -> bool:
         if any(word in self.commands or word in {"-h", "--help"} for word in words):
             return False
@@ -72,6 +94,18 @@ class Parser(argparse.ArgumentParser):
         """Print the usage and the message, and exit with 2."""
         hint = "" if message.isprintable() else " (remove the invisible character, such as a Windows line end)"
         super().error(visible(mask(message)) + hint)
+
+
+def _join_time(words: Sequence[str]) -> str | None:
+    """Return the longest time or age that consists of the first two or more words."""
+    from dibs.model.typed_times import parse_time  # noqa: PLC0415 -- keeps `dibs --help` fast
+
+    for count in range(len(words), 1, -1):
+        text = " ".join(words[:count])
+        with suppress(BadOption):
+            parse_time(text, now=now_ms(), zone=None)
+            return text
+    return None
 
 
 def _cleaning(read: Callable[[str], Any], option: str) -> Callable[[str], Any]:

@@ -1,28 +1,26 @@
-"""`dibs pause` and `dibs resume`: stop and restart the jobs of queues or tasks."""
+"""`dibs pause`, and the code that it shares with `dibs resume`: stop and restart the jobs of queues or tasks."""
 
 from __future__ import annotations
 
 import argparse
 import sys
 import time
+from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
+from dibs.app import Dibs
+from dibs.brokers.contract import QueueInfo
+from dibs.cli.amounts import read_span
 from dibs.cli.arguments import add_broker, find_workers, open_app, read_queue, tell
+from dibs.cli.catching_up import catching_up
 from dibs.cli.filters import known_tasks, warn_if_unknown
-from dibs.cli.formatting import clock, read_span
+from dibs.cli.formatting import clock_seconds
 from dibs.errors import LedgerUnavailable, UsageError
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.names import check_queue_name
 from dibs.text.commands import command
 from dibs.text.escaping import visible
 from dibs.text.spelling import describe_unknown, full_task_name
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from dibs.app import Dibs
-    from dibs.ledger.snapshot import WorkerInfo
-    from dibs.model.pauses import PausedTask
 
 _DESCRIPTION = """\
 Stop all workers from starting the jobs of these queues, or of one task. Running
@@ -32,33 +30,30 @@ workers and the broker, until you run dibs resume
 The jobs of a paused task count as delayed. They use no attempt and no slot, and
 the other tasks of their queue run.
 """
-_RESUME = """\
-Let workers start the jobs of these queues, or of one task, again. On RabbitMQ,
-the jobs of a task can take 30 seconds to start.
-"""
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add both commands to the command line."""
-    pause = commands.add_parser("pause", help="pause queues or a task", description=_DESCRIPTION)
-    resume = commands.add_parser("resume", help="resume paused queues or a task", description=_RESUME)
-    for parser, is_pause in ((pause, True), (resume, False)):
-        parser.add_argument("queues", nargs="*", type=read_queue, metavar="QUEUE", help="queue names")
-        parser.add_argument("--task", metavar="TASK", help="a task instead of queues, by its full or short name")
-        if is_pause:
-            parser.add_argument(
-                "--for", dest="duration", type=read_span, metavar="AGE", help="resume the task after AGE: 30m, 2h"
-            )
-        add_broker(parser)
-        parser.set_defaults(run=run, is_pause=is_pause, duration=None)
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    add_options(parser, is_pause=True)
+
+
+def add_options(parser: argparse.ArgumentParser, *, is_pause: bool) -> None:
+    """Add the options of `dibs pause` or `dibs resume`."""
+    parser.add_argument("queues", nargs="*", type=read_queue, metavar="QUEUE", help="queue names")
+    parser.add_argument("--task", metavar="TASK", help="a task instead of queues, by its full or short name")
+    if is_pause:
+        parser.add_argument(
+            "--for", dest="duration", type=read_span, metavar="AGE", help="resume the task after AGE: 30m, 2h"
+        )
+    add_broker(parser)
+    parser.set_defaults(run=run, is_pause=is_pause, duration=None)
 
 
 def run(options: argparse.Namespace) -> int:
     """Do it, and say so for each."""
     if bool(options.queues) == (options.task is not None):
         raise UsageError("Name queues, or a task with --task" + (", but not both." if options.queues else "."))
-    if options.queues and options.duration is not None:
-        raise UsageError("--for needs --task. A queue stays paused until you resume it.")
     for name in options.queues:
         check_queue_name(name)
     with open_app(options) as app:
@@ -71,37 +66,58 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def describe(pause: PausedTask) -> str:
-    """Return a pause as a line for a terminal, with times in the local time zone."""
-    end = "" if pause.until is None else f" until {_time(pause.until)}"
-    return f"task {visible(pause.task)} is paused since {_time(pause.since)}{end}"
-
-
-def _time(ms: int) -> str:
-    return clock(ms).partition(".")[0]
-
-
 def _change_queues(app: Dibs, options: argparse.Namespace) -> None:
     names = list(dict.fromkeys(options.queues))
-    known = {info.name: info.is_paused for info in app.control.queues(*names, workers=())}
+    queues = app.control.queues(*names, workers=())
+    known = {info.name: info.is_paused for info in queues}
+    # An unused queue may be left from the same slip. Its pause must be able to end.
+    real = {info.name for info in queues if info.name in names and not (options.is_pause and _is_unused(app, info))}
+    _refuse_tasks(app, [name for name in names if name not in real], options)
+    if options.duration is not None:
+        raise UsageError("--for needs --task. A queue stays paused until you resume it.")
     for name in names:
         warn_if_unknown("queue", name, known)
         if options.is_pause:
             app.control.pause(name)
-            tell(f"paused {name}" + " (there is no such queue yet)" * (name not in known))
+            note = " (it was paused already)" if known.get(name) else ""
+            tell(f"paused {name}{note if name in known else ' (there is no such queue yet)'}")
         else:
             app.control.resume(name)
             tell(f"resumed {name}" if known.get(name) else f"{name} was not paused")
-        if name not in known:
-            _warn_if_task(app, name, options)
 
 
-def _warn_if_task(app: Dibs, name: str, options: argparse.Namespace) -> None:
-    tasks = _declared_tasks(app, find_workers(app) or [])
-    if (task := full_task_name(name, tasks)) in tasks:
-        verb = "pause" if options.is_pause else "resume"
-        meant = command(verb, task=task, app=options.app or None, url=options.url)
-        print(f"dibs: {name!r} is a task, and it was not {verb}d. Run: {meant}", file=sys.stderr)
+def _is_unused(app: Dibs, queue: QueueInfo) -> bool:
+    """Return whether the queue has no consumer and no job, not even a finished one. In doubt, it is used."""
+    if queue.name in app.queue_names or queue.consumers or queue.ready or queue.dead:
+        return False
+    try:
+        with catching_up(app.broker.ledger):
+            return not app.jobs(queue=queue.name, limit=1).jobs
+    except LedgerUnavailable:
+        return False
+
+
+def _refuse_tasks(app: Dibs, names: list[str], options: argparse.Namespace) -> None:
+    """Raise `UsageError` if one of these names of missing or unused queues is that of a task."""
+    if not names:
+        return
+    workers = find_workers(app) or []
+    queues = app.queue_names.union(*(worker.queues for worker in workers))
+    for name in names:
+        known = set[str]() if name in queues else _with_recorded_tasks(app, name, _declared_tasks(app, workers))
+        if any(f".{task}".endswith(f".{name}") for task in known):
+            verb, task = "pause" if options.is_pause else "resume", full_task_name(name, known)
+            duration = {"for": options.duration and f"{options.duration:.0f}s"}
+            meant = command(verb, task=task, **duration, app=options.app or None, url=options.url)
+            raise UsageError(f"{name!r} is a task, not a queue. Nothing was {verb}d. Run: {meant}")
+
+
+def _with_recorded_tasks(app: Dibs, name: str, known: set[str]) -> set[str]:
+    """Add the ledger's tasks to `known`, unless it has this name."""
+    if full_task_name(name, known) not in known:
+        with suppress(LedgerUnavailable), catching_up(app.broker.ledger):
+            return known_tasks(app, name, known)
+    return known
 
 
 def _declared_tasks(app: Dibs, workers: Iterable[WorkerInfo]) -> set[str]:
@@ -109,12 +125,14 @@ def _declared_tasks(app: Dibs, workers: Iterable[WorkerInfo]) -> set[str]:
 
 
 def _pause_task(app: Dibs, options: argparse.Namespace) -> None:
-    from dibs.tools.doctor.pauses import report_ignoring  # noqa: PLC0415
+    from dibs.tools.doctor.pauses import report_ignoring  # noqa: PLC0415 -- loads the checks of the doctor
 
     workers = find_workers(app) or []
     task = _find_task(app, options.task, _declared_tasks(app, workers))
     app.control.pause_task(task, duration=options.duration)
-    end = "" if options.duration is None else f" until {_time(round((time.time() + options.duration) * 1000))}"
+    end = ""
+    if options.duration is not None:
+        end = f" until {clock_seconds(round((time.time() + options.duration) * 1000))}"
     tell(f"paused task {visible(task)}{end}")
     for finding in report_ignoring(workers, [task]):
         tell(visible(f"{finding.what} {finding.why}"))
@@ -139,11 +157,7 @@ def _resume_task(app: Dibs, options: argparse.Namespace) -> None:
 
 def _find_task(app: Dibs, name: str, known: set[str]) -> str:
     """Return a task's full name. A misspelt name is refused, because the user would rely on its pause."""
-    from dibs.cli.catching_up import catching_up  # noqa: PLC0415
-
-    if full_task_name(name, known) not in known:
-        with suppress(LedgerUnavailable), catching_up(app.broker.ledger):
-            known = known_tasks(app, name, known)
+    known = _with_recorded_tasks(app, name, known)
     if (task := full_task_name(name, known)) not in known:
         advice = "" if app.tasks else " If it has no job yet, name the app with --app."
         raise UsageError(f"{describe_unknown('task', name, known)}{advice} Nothing was changed.")

@@ -7,31 +7,36 @@ import json
 import sys
 import time
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from msgspec import to_builtins
+
+from dibs.app import Dibs
+from dibs.cli.amounts import read_interval
 from dibs.cli.arguments import (
     add_broker,
     add_json,
     find_queues,
     open_app,
     print_json,
-    read_interval,
     read_queue,
     table,
 )
-from dibs.cli.pause import describe
+from dibs.cli.formatting import describe_pause
+from dibs.operations.forecast import forecast_queues
+from dibs.operations.status import gather_app_status
+from dibs.system.console import accepts_escapes
 from dibs.text.commands import command
 from dibs.text.spelling import did_you_mean
-
-if TYPE_CHECKING:
-    from dibs.app import Dibs
 
 #: Seconds between two looks, where nothing else is said.
 _INTERVAL = 2.0
 
 _DESCRIPTION = """\
 List the queues with their numbers of ready, running, delayed and dead jobs,
-and of consumers. "-" means that the broker cannot count it.
+and of consumers. "-" means that the broker cannot count it. The column
+"pending" appears while jobs wait for other jobs of their flow. On SQLite and
+PostgreSQL, "delayed" includes them.
 
 While jobs are ready, a forecast says when the queue will be empty, or how fast
 it grows, if its current rates continue. It needs about a minute of data.
@@ -43,6 +48,7 @@ _EPILOG = """\
 JSON output (an array; with --watch, one array per line):
   name, is_paused                the queue
   ready, running, delayed, dead  numbers of jobs, or null
+  pending                        jobs that wait for their inputs, or null
   consumers                      the number of consumers
   forecast                       trend (shrinks, grows, steady, empty, paused,
                                  no-worker or unknown), text, empty_in
@@ -51,11 +57,10 @@ JSON output (an array; with --watch, one array per line):
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser(
-        "queues", help="list queues with their job counts", description=_DESCRIPTION, epilog=_EPILOG
-    )
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     parser.add_argument(
         "names", nargs="*", type=read_queue, metavar="QUEUE", help="more queues to show (RabbitMQ cannot list them)"
     )
@@ -93,8 +98,6 @@ def _report_missing(app: Dibs, shown: set[str], options: argparse.Namespace) -> 
 
 def _watch(app: Dibs, names: Collection[str], options: argparse.Namespace) -> None:
     """Print it until somebody has seen enough: in place at a terminal, else one table below the other."""
-    from dibs.system.console import accepts_escapes  # noqa: PLC0415
-
     is_terminal = accepts_escapes(sys.stdout)
     is_first = True
     while True:
@@ -115,24 +118,22 @@ def _watch(app: Dibs, names: Collection[str], options: argparse.Namespace) -> No
 def _lines(app: Dibs, location: str, found: Sequence[dict[str, Any]]) -> list[str]:
     rows = [dict(row) for row in found]
     is_any_paused = any(row["is_paused"] for row in found)
+    is_any_pending = any(row["pending"] for row in found)
     # The other columns already show these.
     has_forecast = any(row["forecast"]["trend"] not in {"empty", "paused", "no-worker"} for row in found)
     for row in rows:
         is_paused, forecast = row.pop("is_paused"), row.pop("forecast")
+        if not is_any_pending:
+            del row["pending"]
         if is_any_paused:
             row["state"] = "paused" if is_paused else ""
         if has_forecast:
             row["forecast"] = forecast["text"]
-    return [location, *table(rows, "no queues"), *map(describe, app.control.paused_tasks())]
+    return [location, *table(rows, "no queues"), *map(describe_pause, app.control.paused_tasks())]
 
 
 def _read(app: Dibs, names: Collection[str]) -> list[dict[str, Any]]:
     """Return each queue's counts and forecast, as JSON values."""
-    from msgspec import to_builtins  # noqa: PLC0415
-
-    from dibs.client.forecast import forecast_queues  # noqa: PLC0415
-    from dibs.client.status import gather_app_status  # noqa: PLC0415
-
     status = gather_app_status(app, names)
     forecasts = forecast_queues(app.broker, status)
     return [to_builtins(queue) | {"forecast": to_builtins(forecasts[queue.name])} for queue in status.queues]

@@ -5,16 +5,16 @@ from __future__ import annotations
 import argparse
 import math
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from dibs.cli.arguments import LONGEST_WAIT, add_broker, open_app
+from dibs.brokers.contract import Broker
+from dibs.cli.amounts import LONGEST_WAIT, read_seconds
+from dibs.cli.arguments import add_broker, open_app
 from dibs.cli.formatting import pretty
 from dibs.errors import JobFailed
+from dibs.job import Job
 from dibs.process.threads import in_thread
 from dibs.text.escaping import ascii_json, visible
-
-if TYPE_CHECKING:
-    from dibs.brokers.contract import Broker
 
 _DESCRIPTION = """\
 Print the return value of a job as JSON. If there is none, the exit code gives
@@ -30,9 +30,10 @@ exit codes:
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser("result", help="print a job's result", description=_DESCRIPTION, epilog=_EPILOG)
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     parser.add_argument("id", metavar="ID", help="the job id")
     parser.add_argument(
         "--wait", nargs="?", type=_seconds, const=math.inf, default=0.0, metavar="SECONDS",
@@ -44,8 +45,6 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the result, or raise what there is instead: `main` has an exit code for each."""
-    from dibs.job import Job  # noqa: PLC0415
-
     with open_app(options) as app:
         app.job(options.id)  # tells an id that can't be one
         job: Job[bytes] = Job(options.id, _Plain(app.broker))
@@ -74,11 +73,9 @@ class _Plain:
 
 def _seconds(text: str) -> float:
     try:
-        seconds = float(text)
-    except ValueError:
-        raise argparse.ArgumentTypeError(
-            f"{text!r} is not a number of seconds. Write the ID before --wait."
-        ) from None
+        seconds = read_seconds(text)
+    except argparse.ArgumentTypeError as error:
+        raise argparse.ArgumentTypeError(f"{error} Write the ID before --wait.") from None
     if math.isnan(seconds) or seconds < 0:
         raise argparse.ArgumentTypeError(f"{text!r}: must be 0 seconds or more.")
     return seconds

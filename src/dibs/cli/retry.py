@@ -1,38 +1,52 @@
-"""`dibs retry`: start the jobs that wait for a retry now."""
+"""`dibs retry`: start delayed jobs now."""
 
 from __future__ import annotations
 
 import argparse
+import functools
+import sys
+from collections.abc import Callable
 from typing import Any
 
-from dibs.cli.arguments import add_broker, add_json, add_terms, open_app, print_json
+from dibs.app import Dibs
+from dibs.cli.arguments import add_broker, add_json, open_app, print_json
+from dibs.cli.catching_up import catching_up
 from dibs.cli.filters import add_error, known_tasks, resolve_task, warn_if_unknown, warn_of_tags
-from dibs.client.terms import parse_terms
+from dibs.cli.formatting import count
+from dibs.cli.job_filters import add_ids_or_terms, raise_if_unknown, separate_ids
 from dibs.errors import UsageError
+from dibs.ledger.job_info import JobInfo
+from dibs.operations.batches import SelectedJob
+from dibs.operations.limits import read_blockers
+from dibs.operations.retrying import retry
+from dibs.operations.waits import describe_remedy, find_pauses
 from dibs.text.commands import command
+from dibs.text.escaping import visible
 
 _DESCRIPTION = """\
-Start the jobs that wait for a retry now, as after an outage has ended. Each
-keeps its attempt number. Select them by filters, or with --all. --error refers
-to a job's last error.
+Start delayed jobs now, as after an outage has ended. Each keeps its attempt
+number. A job that you name by id may wait for a retry, a delay or a debounce.
+Filters and --all select only retries. --error refers to a job's last error.
 
-A job that was enqueued with a delay is not changed, nor is a job that waits
-for its paused task. For dead letters, use dibs dead replay
+Limits and pauses still apply. A job behind a paused key, task or queue does
+not count as retried, and the command says how to end that pause. For dead
+letters, use dibs dead replay
 
-RabbitMQ cannot take a job out of its delay, so the command fails there.
+On RabbitMQ, only a job with keys or in a flow can start early. For any other
+job, or an unknown id, the exit code is 2, after the rest has been retried.
 """
 _EPILOG = """\
 JSON output:
-  retried  the number of jobs
+  retried  the number of jobs whose delay has ended, and that no pause holds
+  paused   the number of selected jobs that stay behind a pause
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser(
-        "retry", help="start jobs that wait for a retry now", description=_DESCRIPTION, epilog=_EPILOG
-    )
-    add_terms(parser)
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
+    add_ids_or_terms(parser)
     parser.add_argument("-q", "--queue", metavar="QUEUE", help="only this queue")
     parser.add_argument("--task", metavar="TASK", help="only this task, by its full or short name")
     add_error(parser)
@@ -43,30 +57,77 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Do it, and print the number of jobs."""
+    """End the delays, and say which jobs still wait and why."""
+    suggest = functools.partial(command, app=options.app or None, url=options.url)
     with open_app(options) as app:
-        given = {name: getattr(options, name) for name in ("queue", "task", "error")}
-        filters: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
-        if options.terms:
-            filters["tags"] = parse_terms(options.terms)
-        if options.all == bool(filters):
-            raise UsageError(
-                "Select jobs by filter (TAG=VALUE, --queue, --task, --error), or with --all"
-                + (", but not both." if options.all else ".")
-            )
-        if app.broker.capabilities.counts_held:  # otherwise the refusal must not wait for the ledger
-            if options.task and options.task not in app.tasks:
-                filters["task"] = resolve_task(options.task, known_tasks(app, options.task))
-            if options.queue:
-                warn_if_unknown("queue", options.queue, app.queue_names | app.broker.ledger.queues())
-        retried = app.control.retry(all=options.all, **filters)
-        if not retried:
-            warn_of_tags(app, filters.get("tags", {}))
-    where = {"app": options.app or None, "url": options.url}
-    if options.json:
-        print_json({"retried": retried})
-    elif retried:
-        print(f"retried {retried}\nTo see whether they fail again: {command('errors', **where)}")
-    else:
-        print(f"No matching job waits for a retry. For dead letters, see: {command('dead', **where)}")
+        ids, tags = separate_ids(app, options.ids)
+        with catching_up(app.broker.ledger):
+            retries = retry(app.broker, ids, _read_filters(app, options, ids, tags), is_all=options.all)
+        named = app.broker.ledger.find(ids) if ids else {}
+        changed = {job.id for job in retries.changed}
+        ready = {job.id: SelectedJob.of(job) for job in named.values() if job.status == "ready"}
+        pauses = find_pauses(
+            app.broker, (ready | {job.id: job for job in retries.changed + retries.delayed}).values()
+        )
+        paused = set[str]().union(*pauses.values())
+        retried = len(changed - paused)
+        if options.json:
+            print_json({"retried": retried, "paused": len(paused)})
+        elif ids or changed or retries.delayed:
+            print(f"retried {retried}")
+            if retried and not ids:
+                print(f"To see whether they fail again: {suggest('errors')}")
+        else:
+            print(f"No matching job waits for a retry. For dead letters, see: {suggest('dead')}")
+        if not (changed or retries.delayed):
+            warn_of_tags(app, tags)
+        if ended := len(changed & paused):
+            _explain(f"Ended the delay of {count(ended, 'job', 'jobs')} that a pause still holds.")
+        for pause, held in pauses.items():
+            jobs = count(len(held), "job stays", "jobs stay")
+            _explain(f"{jobs} behind the pause of {pause.kind} {pause.name}. To end it: {pause.remedy(suggest)}")
+        for job in named.values():
+            if job.id not in paused:
+                _explain_job(app, job, suggest, is_changed=job.id in changed)
+        raise_if_unknown(app, [job_id for job_id in ids if job_id not in named])
+        retries.raise_if_refused(app.broker)
     return 0
+
+
+def _read_filters(app: Dibs, options: argparse.Namespace, ids: list[str], tags: dict[str, str]) -> dict[str, Any]:
+    given = {"queue": options.queue, "task": options.task, "error": options.error, "tags": tags or None}
+    filters = {name: value for name, value in given.items() if value is not None}
+    ways = [bool(ids), bool(filters), options.all].count(True)
+    if ways != 1:
+        raise UsageError(
+            "Select jobs by id, by filter (TAG=VALUE, --queue, --task, --error), or with --all"
+            + (", but only in one of these ways." if ways else ".")
+        )
+    if options.task and options.task not in app.tasks:
+        filters["task"] = resolve_task(options.task, known_tasks(app, options.task))
+    if options.queue:
+        warn_if_unknown("queue", options.queue, app.queue_names | app.broker.ledger.queues())
+    return filters
+
+
+def _explain_job(app: Dibs, job: JobInfo, suggest: Callable[..., str], *, is_changed: bool) -> None:
+    blockers = [blocker for blocker in read_blockers(app.broker, job) or () if blocker.reason != "turn"]
+    for blocker in blockers:
+        cause = f"limit {blocker.name}" if blocker.kind == "limit" else "its unique key"
+        _explain(f"Job {job.id} still waits for {cause}. {describe_remedy(blocker, suggest)}")
+    if is_changed or blockers:
+        return
+    if job.status == "pending" or job.reason == "dependency":
+        _explain(f"Job {job.id} waits for other jobs of its flow. To see them: {suggest('job', job.id)}")
+    elif job.status == "dead":
+        _explain(f"Job {job.id} is dead. To run it again: {suggest('dead replay', job.id, q=job.queue)}")
+    elif job.status == "delayed":
+        _explain(f"Job {job.id} stays delayed.")
+    else:
+        _explain(f"Job {job.id} has no delay: it is {job.status}.")
+
+
+def _explain(text: str) -> None:
+    """Write to stderr, because scripts read the answer."""
+    sys.stdout.flush()
+    print(f"dibs: {visible(text)}", file=sys.stderr)

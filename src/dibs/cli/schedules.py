@@ -46,8 +46,8 @@ that no worker has stored yet, and reports arguments that no longer fit.
 _EPILOG = """\
 statuses:
   overdue  a tick was not enqueued within ten seconds
-  failing  it keeps skipping, its last job failed or cannot run, or the rule or
-           the arguments are invalid; the error says which
+  failing  it keeps skipping, its last job failed or cannot run, a clock was set
+           back, or the rule or the call is invalid; the error says which
   asleep   no worker both declares the schedule and consumes its queue
   paused   there are no ticks until it is resumed
   active   none of these
@@ -88,11 +88,10 @@ only deletes one that is asleep.
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command and its verbs to the command line."""
-    parser = commands.add_parser(
-        "schedules", help="list, pause, run or remove schedules", description=_DESCRIPTION, epilog=_EPILOG
-    )
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help, options and verbs."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     parser.add_argument("--status", choices=STATUSES, metavar="STATUS", help="only schedules with this status")
     add_broker(parser)
     add_json(parser)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import argparse
 
+from dibs.brokers.schemes import SCHEMES
+from dibs.brokers.url import read
 from dibs.cli.arguments import add_broker, open_app
 from dibs.errors import UsageError
 
@@ -14,9 +16,9 @@ missing, so run it again after each upgrade. This command does not connect.
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser("schema", help="print the SQL for PostgreSQL's schema", description=_DESCRIPTION)
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
     parser.add_argument("--role", help="the role that gets the rights (default: the URL's user)")
     add_broker(parser)
     parser.set_defaults(run=run)
@@ -24,9 +26,6 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the SQL."""
-    from dibs.brokers.schemes import SCHEMES  # noqa: PLC0415
-    from dibs.brokers.url import read  # noqa: PLC0415
-
     with open_app(options) as app:
         address = read(app.url)
     if (write := SCHEMES[address.scheme].write_schema) is None:

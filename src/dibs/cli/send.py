@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import argparse
 import sys
-from typing import TYPE_CHECKING
 
+from dibs.app import Dibs
+from dibs.cli.amounts import read_seconds
 from dibs.cli.arguments import add_broker, has_terminal, open_app, read_queue, tell
 from dibs.cli.lines import read_lines
 from dibs.errors import DibsError, UsageError
+from dibs.model.options import Options
 from dibs.text.commands import command
 from dibs.text.escaping import trimmed
-
-if TYPE_CHECKING:
-    from dibs.app import Dibs
 
 #: Lines per commit or round trip.
 _BATCH = 500
@@ -36,13 +35,16 @@ examples:
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser("send", help="publish plain messages", description=_DESCRIPTION, epilog=_EPILOG)
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     parser.add_argument("queue", type=read_queue, metavar="QUEUE", help="the queue to publish to")
     parser.add_argument("texts", nargs="*", default=[], metavar="TEXT", help="message bodies")
     parser.add_argument("--stdin", action="store_true", help="send one message per line of standard input")
-    parser.add_argument("--delay", type=float, metavar="SECONDS", help="delay before the messages are delivered")
+    parser.add_argument(
+        "--delay", type=read_seconds, metavar="SECONDS", help="delay before the messages are delivered"
+    )
     add_broker(parser)
     parser.set_defaults(run=run, refuse=parser.error)
 
@@ -67,8 +69,6 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _send_lines(app: Dibs, options: argparse.Namespace) -> None:
-    from dibs.model.options import Options  # noqa: PLC0415
-
     if sys.stdin is None:
         raise UsageError("--stdin: standard input is closed.")
     sending = Options(queue=options.queue, delay=options.delay)

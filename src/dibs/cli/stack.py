@@ -5,15 +5,15 @@ from __future__ import annotations
 import argparse
 import datetime as dt
 import sys
-from typing import TYPE_CHECKING
+
+import msgspec
 
 from dibs.cli.arguments import add_broker, add_json, open_app, print_json
+from dibs.cli.catching_up import catching_up
 from dibs.cli.formatting import iso, span
+from dibs.ledger.stack import JobStack, format_stack
 from dibs.text.commands import command
 from dibs.text.escaping import visible
-
-if TYPE_CHECKING:
-    from dibs.ledger.stack import JobStack
 
 _DESCRIPTION = """\
 Show the Python stack of a running job, with the innermost call last. The
@@ -31,11 +31,10 @@ JSON output (times are in UTC):
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser(
-        "stack", help="show the Python stack of a running job", description=_DESCRIPTION, epilog=_EPILOG
-    )
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     parser.add_argument("id", metavar="ID", help="the job id")
     add_broker(parser)
     add_json(parser)
@@ -44,10 +43,6 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the stack, or why there is none."""
-    import msgspec  # noqa: PLC0415
-
-    from dibs.cli.catching_up import catching_up  # noqa: PLC0415
-
     with open_app(options) as app, catching_up(app.broker.ledger):
         stack = app.control.stack(options.id)
     next_step = command("cancel" if stack.frames else "job", stack.id, app=options.app, url=options.url)
@@ -61,8 +56,6 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _page(stack: JobStack) -> str:
-    from dibs.ledger.stack import format_stack  # noqa: PLC0415
-
     running = span((stack.at or 0) - (stack.started or 0))
     head = f"Job {stack.id} ({stack.task or 'no task'}) has been running for {running} on {stack.worker}."
     return "\n".join([head, *filter(None, [stack.note]), "", format_stack(stack.frames)])

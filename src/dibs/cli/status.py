@@ -5,18 +5,18 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from dibs.app import Dibs
+from dibs.brokers.faults import STORAGE
 from dibs.cli.arguments import add_broker, add_json, open_app, print_json, read_queue, require_queues
 from dibs.cli.formatting import count
 from dibs.errors import AccessRefused, BrokerError
 from dibs.model.names import check_queue_name
+from dibs.operations.status import StatusSnapshot, gather_app_status
+from dibs.system import sockets
 from dibs.text.escaping import visible
 from dibs.text.spelling import did_you_mean
-
-if TYPE_CHECKING:
-    from dibs.app import Dibs
-    from dibs.client.status import StatusSnapshot
 
 #: The exit code of `--check` where a queue has nobody.
 UNATTENDED = 9
@@ -47,11 +47,10 @@ executor.
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser(
-        "status", help="print a one-line health summary", description=_DESCRIPTION, epilog=_EPILOG
-    )
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     parser.add_argument("names", nargs="*", type=read_queue, metavar="QUEUE", help="only these queues")
     parser.add_argument(
         "--check", action="store_true",
@@ -64,9 +63,6 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print it, and tell by the exit code what is asked for."""
-    from dibs.client.status import gather_app_status  # noqa: PLC0415
-    from dibs.system import sockets  # noqa: PLC0415
-
     for name in options.names:
         check_queue_name(name)
     with open_app(options, timeout=_TIMEOUT + sockets.REFUSAL_DELAY) as app:
@@ -100,8 +96,6 @@ def _can_store(app: Dibs) -> bool:
 
 def _can_workers_store(snapshot: StatusSnapshot, wanted: set[str]) -> bool:
     """Tell whether the workers of these queues are free of lasting storage errors, and print those errors."""
-    from dibs.brokers.faults import STORAGE  # noqa: PLC0415
-
     workers = [worker for worker in snapshot.workers if not wanted or wanted.intersection(worker.queues)]
     failing = [worker for worker in workers if STORAGE in worker.errors]
     for worker in failing:

@@ -5,16 +5,17 @@ from __future__ import annotations
 import argparse
 import datetime as dt
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from msgspec import to_builtins
 
 from dibs.cli.arguments import add_broker, add_json, add_range, open_app, print_json, print_table, typed_range
+from dibs.cli.catching_up import catching_up
 from dibs.cli.formatting import clock, count, iso, span
+from dibs.ledger.task_sums import OTHER, TaskReport, TaskStats
+from dibs.model.ranges import Range
 from dibs.text.commands import command
 from dibs.text.escaping import visible
-
-if TYPE_CHECKING:
-    from dibs.ledger.task_sums import TaskReport, TaskStats
-    from dibs.model.ranges import Range
 
 _DESCRIPTION = """\
 Show the runs of each task in a range of time, the largest run time first.
@@ -42,11 +43,10 @@ _DEFAULT = 3600
 _MOST_TASKS, _MOST_RELEASES = 30, 10
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser(
-        "tasks", help="show run times and failures by task", description=_DESCRIPTION, epilog=_EPILOG
-    )
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     add_range(parser, "an hour before the end")
     parser.add_argument("--all", action="store_true", help=f"list every task, not only the first {_MOST_TASKS}")
     add_broker(parser)
@@ -56,8 +56,6 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the table."""
-    from dibs.cli.catching_up import catching_up  # noqa: PLC0415
-
     asked = typed_range(options, _DEFAULT)
     with open_app(options) as app, catching_up(app.broker.ledger):
         report = app.control.tasks(since=asked.since, until=asked.until)
@@ -81,8 +79,6 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _as_json(report: TaskReport) -> dict[str, Any]:
-    from msgspec import to_builtins  # noqa: PLC0415
-
     return {
         "from": iso(report.start, dt.UTC),
         "to": iso(report.end, dt.UTC),
@@ -129,8 +125,6 @@ def _remarks(report: TaskReport, options: argparse.Namespace) -> Iterator[str]:
 
 
 def _next_steps(report: TaskReport, shown: Range, options: argparse.Namespace) -> Iterator[str]:
-    from dibs.ledger.task_sums import OTHER  # noqa: PLC0415
-
     broker = {"app": options.app, "url": options.url}
     start, end = shown.as_typed()
     within = {"from": start, "to": end if options.end else None, **broker}

@@ -6,9 +6,13 @@ import argparse
 import shutil
 import sys
 
-from dibs.cli.arguments import add_broker, add_terms, open_app, read_interval
-from dibs.client.terms import parse_terms
+from dibs.cli.amounts import read_interval
+from dibs.cli.arguments import add_broker, add_terms, open_app
 from dibs.errors import UsageError
+from dibs.operations.tag_search import parse_terms
+from dibs.system.console import CAN_READ_KEYS
+from dibs.tools.top.cells import plain
+from dibs.tools.top.drawing import snapshot
 
 #: Seconds between two looks, where nothing else is said.
 _INTERVAL = 1.0
@@ -48,11 +52,10 @@ failures:
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser(
-        "top", help="watch queues, workers and failures live", description=_DESCRIPTION, epilog=_EPILOG
-    )
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     add_terms(parser)
     parser.add_argument(
         "--interval", type=read_interval, default=_INTERVAL, metavar="SECONDS",
@@ -64,15 +67,11 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Show it until the user quits, or once."""
-    from dibs.system.console import CAN_READ_KEYS  # noqa: PLC0415
-
     if not CAN_READ_KEYS:
         raise UsageError("dibs top needs Linux or macOS, so use dibs dashboard or dibs queues --watch.")
 
-    from dibs.tools.top.cells import plain  # noqa: PLC0415
-    from dibs.tools.top.drawing import snapshot  # noqa: PLC0415
-    from dibs.tools.top.live import Live, peek  # noqa: PLC0415
-    from dibs.tools.top.terminal import Terminal, can_be_drawn_on  # noqa: PLC0415
+    from dibs.tools.top.live import Live, peek  # noqa: PLC0415 -- needs Linux or macOS
+    from dibs.tools.top.terminal import Terminal, can_be_drawn_on  # noqa: PLC0415 -- needs Linux or macOS
 
     tags = parse_terms(options.terms)
     with open_app(options) as app:

@@ -6,6 +6,14 @@ import argparse
 import os
 import sys
 
+from dibs.cli.amounts import read_seconds
+from dibs.system.tether import follow_parent
+from dibs.worker.options import WorkerOptions
+from dibs.worker.supervisor.reload import run_reloading
+from dibs.worker.supervisor.report import configure_logging
+from dibs.worker.supervisor.supervisor import Supervisor
+from dibs.worker.supervisor.terminal import unstoppable
+
 _DESCRIPTION = """\
 Run a worker: one supervisor process, and executor processes that run the jobs.
 
@@ -32,9 +40,10 @@ examples:
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser("worker", help="run a worker", description=_DESCRIPTION, epilog=_EPILOG)
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     default = os.environ.get("DIBS_APP")
     parser.add_argument(
         "app",
@@ -79,7 +88,7 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     )
     parser.add_argument(
         "--grace",
-        type=float,
+        type=read_seconds,
         default=25.0,
         metavar="SECONDS",
         help="time for running jobs to finish at shutdown (default: 25)",
@@ -100,12 +109,7 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Run the worker."""
-    from dibs.worker.options import WorkerOptions  # noqa: PLC0415
-    from dibs.worker.supervisor.reload import run_reloading  # noqa: PLC0415
-    from dibs.worker.supervisor.report import configure_logging  # noqa: PLC0415
-    from dibs.worker.supervisor.supervisor import Supervisor  # noqa: PLC0415
-    from dibs.worker.supervisor.terminal import unstoppable  # noqa: PLC0415
-
+    follow_parent()
     if is_terminal := sys.stderr.isatty():
         sys.stderr = unstoppable(sys.stderr)
     configure_logging(options.app, options.url, as_json=options.log == "json")

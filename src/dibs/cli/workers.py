@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import argparse
 import time
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+import msgspec
 
 from dibs.cli.arguments import add_broker, add_json, open_app, print_json, print_table
 from dibs.cli.formatting import age, megabytes
 from dibs.ledger.slots import busy
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.text.escaping import visible
-
-if TYPE_CHECKING:
-    from dibs.ledger.snapshot import WorkerInfo
 
 _DESCRIPTION = """\
 List the running workers with their queues, slots, memory and version. "done"
@@ -37,9 +37,10 @@ JSON output (an array; times are milliseconds since 1970):
 """
 
 
-def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the command to the command line."""
-    parser = commands.add_parser("workers", help="list running workers", description=_DESCRIPTION, epilog=_EPILOG)
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the command's help and options."""
+    parser.description = _DESCRIPTION
+    parser.epilog = _EPILOG
     add_broker(parser)
     add_json(parser)
     parser.set_defaults(run=run)
@@ -47,8 +48,6 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the table."""
-    import msgspec  # noqa: PLC0415
-
     with open_app(options) as app:
         workers = app.control.workers()
         location = app.broker.location

@@ -1,1 +1,1 @@
-"""The app's side of a broker: its connection and its queues."""
+"""What enqueueing and waiting need: an app's connection, its queues, and the boundary of a public call."""

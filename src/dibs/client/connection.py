@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
+from typing import Protocol
 
 from dibs.brokers import connect, read
 from dibs.brokers.contract import Broker
@@ -18,6 +19,16 @@ from dibs.text.escaping import trimmed
 
 #: In seconds. SQLite counts its timeout in 31 bits of milliseconds.
 _LONGEST_HANDOVER = 24 * 86400.0
+
+
+class CommitCallback(Protocol):
+    """An `on_commit` callback that dibs has given to a connection of Django."""
+
+    has_run: bool
+
+    def __call__(self) -> None:
+        """Do the work that has waited for the commit."""
+        ...
 
 
 class LazyBroker:
@@ -100,6 +111,9 @@ class LazyBroker:
                 if self._broker is None:
                     self._broker = self._connect()
         return self._broker
+
+    def follow_commit(self, connection: object, callback: CommitCallback) -> None:
+        """Do nothing. A sandbox may run the callback itself, because a test's transaction never commits."""
 
     def create_default(self) -> bool:
         """Create the default file if that is the broker and is missing. Return whether this call created it.

@@ -8,8 +8,8 @@ connection if the broker can, because other transactions may hold all other conn
 from __future__ import annotations
 
 import functools
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Collection, Generator, Iterable, Iterator, Sequence
+from contextlib import closing, suppress
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
@@ -18,11 +18,13 @@ from dibs.errors import BrokerBusy, UnknownQueue, UsageError
 from dibs.model.message import Message
 from dibs.model.selection import EVERY, Selection
 from dibs.schedules.changes import Change, Put, apply
+from dibs.schedules.members import Member
 from dibs.schedules.records import Record
 
 if TYPE_CHECKING:
     from dibs.ledger.audit import AuditRecord
     from dibs.model.pauses import PausedTask
+    from dibs.outcome import DeadLetter
 
 T = TypeVar("T")
 
@@ -142,25 +144,36 @@ class DeferredBroker:
         """Resume a task after the commit."""
         self._transaction.defer(lambda: self._declared().resume_task(task), f"resume {task}")
 
-    def retry(self, ids: Sequence[str]) -> int:
-        """End the delay of these jobs after the commit, and return their number."""
-        if not ids:
-            return self._broker.retry(ids)  # it writes nothing, and a broker that cannot retry refuses it
+    def retry(self, ids: Sequence[str]) -> list[str]:
+        """End the delay of these delayed jobs after the commit, and return their ids."""
+        if not self._broker.capabilities.counts_held:
+            raise UsageError("RabbitMQ cannot promise to end a delay later. Call retry() outside the transaction.")
         self._transaction.defer(lambda: self._declared().retry(ids), f"retry {len(ids)} jobs")
-        return len(ids)
+        return list(ids)
 
     def record_action(self, record: AuditRecord) -> None:
         """Record an action after the commit, so that a rollback forgets both."""
-        from dibs.client import audit  # noqa: PLC0415 -- only operators need it
+        from dibs.ledger.audit import store_or_warn  # noqa: PLC0415 -- only operators need it
 
-        self._transaction.defer(lambda: audit.store(self._broker, record), f"audit {record.action}")
+        self._transaction.defer(lambda: store_or_warn(self._broker.record_action, record), f"audit {record.action}")
 
     def queues(self, names: Collection[str] = (), *, only: bool = False) -> list[QueueInfo]:
-        """See `Broker.queues`."""
         read = functools.partial(self._reader().queues, names, only=only)
         with suppress(BrokerBusy):  # a new queue must first be added to the list
             return _read_in(self._transaction, read)
         return read()
+
+    def each_dead(
+        self, queue: str, selection: Selection = EVERY, *, after: str | None = None
+    ) -> Generator[DeadLetter]:
+        """Yield the dead letters that match now."""
+        with closing(self._reader().each_dead(queue, selection, after=after)) as letters:
+            yield from iter(lambda: _read_in(self._transaction, lambda: next(letters, None)), None)
+
+    @property
+    def flows(self) -> _Flows:
+        """The reports on flows."""
+        return _Flows(self._reader, self._transaction)
 
     @property
     def ledger(self) -> _Ledger:
@@ -212,6 +225,16 @@ class _Ledger:
         setattr(self._broker().ledger, name, value)
 
 
+class _Flows:
+    def __init__(self, broker: Callable[[], Broker], transaction: FrameworkTransaction) -> None:
+        self._broker = broker
+        self._transaction = transaction
+
+    def __getattr__(self, name: str) -> Any:
+        member = getattr(self._broker().flows, name)
+        return lambda *values: _read_in(self._transaction, functools.partial(member, *values))
+
+
 class _Gate:
     def __init__(self, broker: Callable[[], Broker], transaction: FrameworkTransaction) -> None:
         self._broker = broker
@@ -223,8 +246,16 @@ class _Gate:
     def override(self, name: str, running: int | None) -> None:
         self._transaction.defer(lambda: self._broker().gate.override(name, running), f"limit {name}")
 
-    def override_rate(self, name: str, rate: float | None) -> None:
-        self._transaction.defer(lambda: self._broker().gate.override_rate(name, rate), f"limit {name}")
+    def override_rate(self, name: str, rate: float | None, per: int | None = None) -> None:
+        self._transaction.defer(lambda: self._broker().gate.override_rate(name, rate, per), f"limit {name}")
+
+    def resume(self, name: str, key: str | None = None) -> int:
+        report = _read_in(self._transaction, self._broker().gate.report)
+        limits = [limit for limit in report.limits if (limit.kind, limit.name) == ("limit", name)]
+        self._transaction.defer(lambda: self._broker().gate.resume(name, key), f"resume limit {name}")
+        if key is None:
+            return sum(limit.paused_keys for limit in limits)
+        return sum(each.label == key for limit in limits for each in limit.busiest if each.paused_until)
 
 
 class _Schedules:
@@ -234,6 +265,9 @@ class _Schedules:
 
     def read(self, name: str | None = None) -> list[Record]:
         return list(self._table(name).values())
+
+    def members(self) -> list[Member]:
+        return _read_in(self._transaction, self._broker().schedules.members)
 
     def change(self, changes: Sequence[Change]) -> None:
         names = {change.name for change in changes}

@@ -5,19 +5,24 @@ Type checkers take a placeholder for the result itself, so every use of it as a 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn, Protocol
 
 from dibs.errors import UsageError
 from dibs.model.codec import Unwritten
-
-if TYPE_CHECKING:
-    from dibs.job import Prepared
+from dibs.model.message import Message
 
 _OPERATORS = "add sub mul matmul truediv floordiv mod divmod pow lshift rshift and xor or"
 _OTHER_USES = (
     "bool str bytes format fspath hash eq ne lt le gt ge neg pos abs invert int float complex index round trunc "
     "floor ceil len iter reversed contains getitem setitem delitem"
 )
+
+
+class _Call(Protocol):
+    """The part of a `Prepared` that a placeholder reads."""
+
+    @property
+    def message(self) -> Message: ...
 
 
 class _NoAttribute(UsageError, AttributeError):
@@ -29,12 +34,12 @@ class Placeholder(Unwritten):
 
     __slots__ = ("_call", "_must_succeed")
 
-    def __init__(self, call: Prepared[Any], *, must_succeed: bool) -> None:
+    def __init__(self, call: _Call, *, must_succeed: bool) -> None:
         self._call = call
         self._must_succeed = must_succeed
 
     def __repr__(self) -> str:
-        return f"<{_name(self)} of job {self._call.id}>"
+        return f"<{_name(self)} of job {self._call.message.id}>"
 
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(name) if name.startswith("_") else _NoAttribute(_explain(self))
@@ -44,8 +49,8 @@ class Placeholder(Unwritten):
         return self
 
 
-def input_of(placeholder: Placeholder) -> tuple[Prepared[Any], bool]:
-    """Return the call of a placeholder, and whether it must succeed."""
+def input_of(placeholder: Placeholder) -> tuple[Any, bool]:
+    """Return the `Prepared` of a placeholder, and whether it must succeed."""
     return placeholder._call, placeholder._must_succeed  # noqa: SLF001 -- a public name would hide a mistake
 
 

@@ -1,4 +1,4 @@
-"""Tells a caller that waits for a result when its task is paused, or no worker consumes its queue or an input's.
+"""Tells a caller that waits for a result when a pause or a missing worker holds up its job, or an input of it.
 
 The broker is asked in a thread, so a silent broker cannot hold up a timeout. Callers share one answer per queue.
 """
@@ -9,7 +9,7 @@ import math
 import threading
 import time
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 
 from dibs.brokers.contract import Broker
@@ -23,8 +23,6 @@ TIMEOUT = 1.0
 _REUSE = 1.0
 #: Seconds before the same warning is logged again.
 _QUIET = 60.0
-#: The most levels of a flow that are searched for the job that holds it up.
-_MOST_LEVELS = 20
 
 
 class _Question:
@@ -88,16 +86,16 @@ def explain(broker: Broker, job_id: str, queue: str) -> str:
     queue = queue or inquiry.ask(("job", job_id), lambda: _find_queue(broker, job_id), deadline)
     if not queue:
         return ""
-    if answer := inquiry.ask(("queue", queue), lambda: _examine(broker, queue), deadline):
-        return answer
-    if inquiry.ask(("pauses", ""), lambda: "some" if broker.paused_tasks() else "", deadline) and (
-        answer := inquiry.ask(("pause", job_id), lambda: _find_pause(broker, job_id), deadline)
-    ):
-        return answer
+    own = inquiry.ask(("queues", queue), lambda: _examine(broker, [queue]), deadline)
+    if not own and inquiry.ask(("pauses", ""), lambda: "some" if broker.paused_tasks() else "", deadline):
+        own = inquiry.ask(("pause", job_id), lambda: _find_pause(broker, job_id), deadline)
+    if own:
+        deadline -= TIMEOUT / 2  # an async caller gives up at `TIMEOUT`, and would lose this answer
     if not inquiry.ask(("flows", ""), lambda: "some" if broker.flows.summary().pending_jobs else "", deadline):
-        return ""
-    other = inquiry.ask(("input", job_id), lambda: _find_input_queue(broker, job_id), deadline)
-    answer = other and inquiry.ask(("queue", other), lambda: _examine(broker, other), deadline)
+        return own
+    if own and not inquiry.ask(("fan-out", job_id), lambda: "yes" * _has_fanned_out(broker, job_id), deadline):
+        return own
+    answer = inquiry.ask(("inputs", job_id), lambda: _examine_inputs(broker, inquiry, job_id), deadline)
     return answer and f"The job waits for another job of its flow. {answer}"
 
 
@@ -115,35 +113,40 @@ def _find_queue(broker: Broker, job_id: str) -> str:
 
 def _find_pause(broker: Broker, job_id: str) -> str:
     found = broker.ledger.job(job_id)
-    if found is None or found.status == "running" or all(each.task != found.task for each in broker.paused_tasks()):
+    return "" if found is None or found.status == "running" else _name_paused(broker, [found.task])
+
+
+def _name_paused(broker: Broker, tasks: Collection[str | None]) -> str:
+    paused = [pause.task for pause in broker.paused_tasks() if pause.task in tasks]
+    return f"Task {paused[0]!r} in {broker.location} is paused." if paused else ""
+
+
+def _has_fanned_out(broker: Broker, job_id: str) -> bool:
+    """Tell whether a job only waits for its children, so that its own queue and task do not matter."""
+    found = broker.ledger.job(job_id) if broker.flows.awaited(job_id) else None
+    return found is not None and any(run.outcome == "fan-out" for run in found.runs)
+
+
+def _examine_inputs(broker: Broker, inquiry: _Inquiry, job_id: str) -> str:
+    """Say why no worker takes one of the jobs that a pending job waits for, directly or not."""
+    awaited = broker.flows.awaited(job_id)
+    if not awaited:
         return ""
-    return f"Task {found.task!r} in {broker.location} is paused."
+    queues = sorted({queue for queue, _ in awaited})
+    answer = inquiry.ask(("queues", "\n".join(queues)), lambda: _examine(broker, queues), math.inf)
+    return answer or _name_paused(broker, {task for _, task in awaited})
 
 
-def _find_input_queue(broker: Broker, job_id: str) -> str:
-    """Return the queue of a job that holds up a pending job, directly or not."""
-    for _ in range(_MOST_LEVELS):
-        if (links := broker.flows.links(job_id)) is None:
-            break
-        inputs = {each.status: each.id for each in links.waits_for.first}
-        if "ready" in inputs:
-            return _find_queue(broker, inputs["ready"])
-        if "pending" not in inputs:
-            break
-        job_id = inputs["pending"]
-    return ""
-
-
-def _examine(broker: Broker, queue: str) -> str:
-    info = next((info for info in broker.queues([queue]) if info.name == queue), None)
-    place = f"Queue {queue!r} in {broker.location}"
-    if info is not None and info.is_paused:
-        return f"{place} is paused."
-    if info is not None and info.consumers:
-        return ""
-    if not broker.capabilities.is_shared:
-        return f"{place} has no consumer. Call app.drain() to run its jobs."
-    # On RabbitMQ, a worker without a free slot is not subscribed.
-    if any(queue in worker.queues for worker in broker.ledger.workers()):
-        return ""
-    return f"{place} has no consumer. Start a worker, and check that it uses the same broker and this queue."
+def _examine(broker: Broker, queues: Collection[str]) -> str:
+    """Name one of these queues that is paused or has no worker."""
+    infos = [info for info in broker.queues(queues) if info.name in queues]
+    for info in infos:
+        if info.is_paused:
+            return f"Queue {info.name!r} in {broker.location} is paused."
+    unserved = set(queues) - {info.name for info in infos if info.consumers}
+    advice = "Call app.drain() to run its jobs."
+    if unserved and broker.capabilities.is_shared:
+        # On RabbitMQ, a worker without a free slot is not subscribed.
+        unserved -= {queue for worker in broker.ledger.workers() for queue in worker.queues}
+        advice = "Start a worker, and check that it uses the same broker and this queue."
+    return f"Queue {min(unserved)!r} in {broker.location} has no consumer. {advice}" if unserved else ""

@@ -1,7 +1,7 @@
-"""Who may look, and who may write: logins, sessions and proofs that a form came from a page of ours.
+"""Access control: logins, sessions, and protection against forms from other sites.
 
-A session is a signed cookie, so any process that was given the same secret knows it, also after a restart. A form
-carries the visitor's own random cookie, which no other site can read or set; a browser also says where it comes from.
+A session is a signed cookie, so every process with the same secret accepts it, also after a restart. A form
+carries the visitor's own random cookie, which no other site can read or set. The browser also reports its origin.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from dibs.text.escaping import trimmed
 #: Seconds for which a login is good.
 SESSION = 12 * 3600
 _LEAST_TOKEN, _LEAST_PASSWORD = 16, 8
-#: Of a token, a user or a password, in characters.
+#: The maximum length of a token, a user or a password, in characters.
 _LONGEST_SECRET = 1_000_000
 
 
@@ -44,7 +44,7 @@ def _check_header(name: str, *, has_token: bool) -> None:
 
 
 class Access:
-    """What somebody has to know to look. Without a secret everybody may who can reach the dashboard.
+    """The credentials of the dashboard. Without a secret, every client that can reach it has access.
 
     Args:
         token: a secret that lets in by itself.
@@ -83,16 +83,16 @@ class Access:
         self.user_header = user_header and user_header.lower()
         self._secret = secret
         login = f"{user or ''}\n{secret or ''}".encode("utf-8", "surrogatepass")
-        # Slow on purpose: whoever gets hold of a cookie must not find the password behind it by trying.
+        # Slow on purpose: a stolen cookie must not allow guessing the password.
         self._key = hashlib.scrypt(login, salt=b"dibs dashboard", n=2**14, r=8, p=1) if self.is_guarded else b""
 
     @property
     def is_guarded(self) -> bool:
-        """Whether something has to be known."""
+        """Whether a login is required."""
         return self._secret is not None
 
     def knows(self, user: str, secret: str) -> bool:
-        """Tell whether a login is right; takes the same time however wrong it is."""
+        """Tell whether a login is correct. The comparison takes constant time."""
         fits_user = _equal(trimmed(user), trimmed(self.user or ""))
         fits_secret = _equal(trimmed(secret), trimmed(self._secret or ""))
         return fits_secret and (fits_user or self.user is None) and self.is_guarded
@@ -103,7 +103,7 @@ class Access:
         return f"{body}.{self._sign(body)}"
 
     def admits(self, session: str | None, authorization: str | None) -> bool:
-        """Tell whether a request may look: by its cookie, or (for programs) by the token as its bearer."""
+        """Tell whether a request is authorized: by its cookie, or (for programs) by a bearer token."""
         if not self.is_guarded:
             return True
         if (token := self._bearer(authorization)) is not None:
@@ -126,15 +126,15 @@ class Access:
 
 
 def refusal(headers: Mapping[str, str], visitor: str | None, token: str | None) -> str | None:
-    """Return why a form is not to be believed; None: it came from a page of ours.
+    """Return why a form is refused, or None if it came from a page of this dashboard.
 
     Args:
         headers: the request's.
         visitor: its visitor cookie.
-        token: what the form carried.
+        token: the form's token.
     """
     origin, site = headers.get("origin"), headers.get("sec-fetch-site")
-    # No page can say of itself that it is of the same origin. A proxy may name another host than the browser did.
+    # A page cannot forge this header. A proxy may name another host than the browser did.
     is_own = site == "same-origin" or origin is None or urlsplit(origin).netloc == headers.get("host")
     if site in {"cross-site", "same-site"} or not is_own:
         return "It came from another site's page."
@@ -146,7 +146,7 @@ def refusal(headers: Mapping[str, str], visitor: str | None, token: str | None) 
 
 
 def is_loopback(host: str) -> bool:
-    """Tell whether a host, as a browser names it, is this machine itself."""
+    """Tell whether a browser's `Host` header names this machine."""
     try:
         name = urlsplit(f"//{host}").hostname or ""
     except ValueError:

@@ -1,24 +1,27 @@
-"""What buttons do: one table from a button's name to the change that it makes, and what is asked first."""
+"""The actions of the buttons: a table from each button's name to its change and its confirmation."""
 
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple, cast
 
-from dibs.client.limits import reset_limit, set_limit
-from dibs.client.search import DeadFilters
+from dibs.brokers.flows.contract import Change
 from dibs.control import RetryFilters
 from dibs.dashboard.page import BadQuery
 from dibs.dashboard.pages.jobs import AGES
 from dibs.dashboard.source import DataSource
 from dibs.model.message import now_ms
+from dibs.model.typed_amounts import parse_rate, parse_seconds
+from dibs.operations import audit, reach
+from dibs.operations.limits import reset_limit, set_limit
+from dibs.operations.search import DeadFilters
 from dibs.text.rates import format_period
 
-#: Of a number in a form, at the most: times in ms have 13.
+#: The most digits of a number in a form. Times in ms have 13.
 _DIGITS = 15
-_FILTER_WORDS = {
+_FILTER_LABELS = {
     "task": "of task",
     "tags": "with tags",
     "reason": "with reason",
@@ -28,7 +31,7 @@ _FILTER_WORDS = {
 
 
 class Form(NamedTuple):
-    """What a form carried, by name. A letter is `queue<TAB>id`, as job ids are told apart in their queue alone."""
+    """The fields of a form. A dead letter is `queue<TAB>id`, because a job id is unique only within its queue."""
 
     fields: Mapping[str, Sequence[str]]
 
@@ -48,7 +51,7 @@ class Form(NamedTuple):
         return (self.fields.get(name) or [""])[0]
 
     def letters(self) -> dict[str, frozenset[str]]:
-        """Return the letters that were ticked, by queue."""
+        """Return the selected letters, by queue."""
         found: dict[str, set[str]] = {}
         for value in self.fields.get("letter", ()):
             queue, tab, job_id = value.partition("\t")
@@ -67,40 +70,35 @@ class Form(NamedTuple):
             raise BadQuery(f"The form field {name!r} is not a number: {value!r:.40}.")
         return int(value)
 
-    def amount(self, name: str) -> float:
-        """Return a field that must be a number, which may have a fraction. Raises `BadQuery` otherwise."""
-        typed = self.one(name)
-        try:
-            return float(typed)
-        except ValueError as error:
-            raise BadQuery(f"The form field {name!r} is not a number: {typed!r:.40}.") from error
-
 
 class Confirmation(NamedTuple):
-    """What is asked before something is done."""
+    """The question that is shown before an action."""
 
     text: str
-    #: Fields that the answer carries besides those of the form: what the question was about.
+    #: Fields that the answer carries besides those of the form. They record the subject of the question.
     about: Mapping[str, int] = MappingProxyType({})
     #: A side effect to know about before answering.
     warning: str = ""
     #: The label and the initial value of a number to enter. Without an initial value, the field may stay empty.
     number: tuple[str, float | None] | None = None
-    allows_fractions: bool = False
+    #: The number is a duration or a rate, which may be typed with its unit.
+    allows_units: bool = False
     #: Explains the number.
     hint: str = ""
+    #: Says how many other jobs the action changes.
+    others: str = ""
 
 
 class Action(NamedTuple):
-    """One thing that a button does."""
+    """The action of one button."""
 
-    #: Does it, and returns how many it was done to.
+    #: Makes the change, and returns how many items it changed.
     act: Callable[[DataSource, Form], int]
-    #: What is said afterwards: of one, of none, of many.
-    said: str
-    #: What is asked before; None: nothing.
+    #: The message afterwards. It must fit any count.
+    message: str
+    #: Builds the confirmation. None: the action needs none.
     question: Callable[[DataSource, Form], Confirmation] | None = None
-    #: The word on the button that does it.
+    #: The label of the confirming button.
     verb: str = ""
     #: The field for the rest of the button's value.
     subject: str = "queue"
@@ -121,12 +119,13 @@ def _ask_pause_task(_: DataSource, form: Form) -> Confirmation:
         f"Pause task {form.one('name')}?",
         warning="Its jobs wait and lose no attempt. Running jobs finish, and the other tasks of its queue go on.",
         number=("Minutes", None),
-        hint="Leave it empty to pause the task until you resume it.",
+        allows_units=True,
+        hint="You can also write 2h or 1 day. Leave it empty to pause the task until you resume it.",
     )
 
 
 def _pause_task(source: DataSource, form: Form) -> int:
-    seconds = form.number("number") * 60 if form.optional("number") else None
+    seconds = parse_seconds(form.one("number"), unit=60) if form.optional("number") else None
     source.control.pause_task(form.one("name"), duration=seconds)
     return 1
 
@@ -142,7 +141,7 @@ def _retry(source: DataSource, form: Form) -> int:
     return source.control.retry(all=not filters, **cast("RetryFilters", filters))  # it refuses any other filter
 
 
-def _by_name(change: Callable[[DataSource, str], object], said: str, question: str = "", verb: str = "") -> Action:
+def _by_name(change: Callable[[DataSource, str], object], message: str, question: str = "", verb: str = "") -> Action:
     """Return an action on one schedule or limit. In `question`, `{}` stands for its name."""
 
     def act(source: DataSource, form: Form) -> int:
@@ -152,7 +151,7 @@ def _by_name(change: Callable[[DataSource, str], object], said: str, question: s
     def ask(_: DataSource, form: Form) -> Confirmation:
         return Confirmation(question.format(form.one("name")))
 
-    return Action(act, said, ask if question else None, verb, subject="name")
+    return Action(act, message, ask if question else None, verb, subject="name")
 
 
 def _ask_limit(source: DataSource, form: Form) -> Confirmation:
@@ -172,25 +171,41 @@ def _set_limit(source: DataSource, form: Form) -> int:
 
 def _ask_rate(source: DataSource, form: Form) -> Confirmation:
     name = form.one("name")
-    rates = {each.name: (each.rate, each.per) for each in source.limits.get().limits if each.rate}
-    rate, per = rates.get(name, (1.0, None))
+    rate, per = _find_rate(source, name)
     return Confirmation(
         f"Change the rate of {name}?",
         warning="The rate applies to all workers at once, and survives deployments until you reset it.",
         number=(f"Starts per {format_period(per)}, per key", int(rate) if rate == int(rate) else rate),
-        allows_fractions=True,
+        allows_units=True,
     )
 
 
 def _set_rate(source: DataSource, form: Form) -> int:
-    set_limit(source.broker, form.one("name"), rate=form.amount("number"))
+    name, typed = form.one("name"), parse_rate(form.one("number"))
+    _, per = _find_rate(source, name)
+    if per is None and typed.period is not None:
+        raise BadQuery(f"The period of limit {name!r} is unknown. Enter a bare number, which counts in that period.")
+    set_limit(source.broker, name, rate=typed.starts if per is None else typed.per(per / 1000), per=per)
     return 1
 
 
-def _ask_cancel(_: DataSource, form: Form) -> Confirmation:
+def _find_rate(source: DataSource, name: str) -> tuple[float, int | None]:
+    """Return a limit's rate, and its period in ms if that is known."""
+    rates = {each.name: (each.rate, each.per) for each in source.limits.get().limits if each.rate}
+    return rates.get(name, (1.0, None))
+
+
+def _ask_purge(source: DataSource, form: Form) -> Confirmation:
+    queue = form.one("queue")
+    others = reach.as_sentence("purge", source.reach_of_purge(queue))
+    return Confirmation(f"Delete all waiting jobs in queue {queue} permanently?", others=others)
+
+
+def _ask_cancel(source: DataSource, form: Form) -> Confirmation:
     # Also for a waiting job: it may start before the answer.
     warning = "If the job is running, other jobs of its executor may be restarted."
-    return Confirmation(f"Cancel job {form.one('id')}?", warning=warning)
+    others = reach.as_sentence("cancel", reach.of_jobs(source.broker, "cancel", [form.one("id")]))
+    return Confirmation(f"Cancel job {form.one('id')}?", warning=warning, others=others)
 
 
 def _cancel(source: DataSource, form: Form) -> int:
@@ -202,6 +217,7 @@ def _replay(source: DataSource, form: Form) -> int:
     letters = form.letters()
     if not letters:
         raise BadQuery("No dead letter is selected. Select at least one and try again.")
+    _count_others(source, "replay", letters.values())
     return sum(source.control.replay(ids, queue=queue) for queue, ids in letters.items())
 
 
@@ -209,29 +225,41 @@ def _drop(source: DataSource, form: Form) -> int:
     letters = form.letters()
     if not letters:
         raise BadQuery("No dead letter is selected. Select at least one and try again.")
+    _count_others(source, "drop", letters.values())
     return sum(source.control.drop(ids, queue=queue) for queue, ids in letters.items())
 
 
 def _replay_all(source: DataSource, form: Form) -> int:
-    rate = form.amount("number") if form.optional("number") else None
+    rate = parse_rate(form.one("number")).per(1) if form.optional("number") else None
     parts = _asked_about(source, form)
+    _count_others(source, "replay", (ids for ids, _ in parts))
     if rate is not None and len(parts) > 1:  # a call for each queue would multiply the rate
-        all_ids = frozenset[str]().union(*(ids for ids, _ in parts))
+        all_ids = _united(ids for ids, _ in parts)
         parts = [(all_ids, _filters(source, form, form.number("asked")))]
     return sum(source.control.replay(ids, per_second=rate, **filters) for ids, filters in parts)
 
 
 def _drop_all(source: DataSource, form: Form) -> int:
-    return sum(source.control.drop(ids, **filters) for ids, filters in _asked_about(source, form))
+    parts = _asked_about(source, form)
+    _count_others(source, "drop", (ids for ids, _ in parts))
+    return sum(source.control.drop(ids, **filters) for ids, filters in parts)
+
+
+def _count_others(source: DataSource, change: Change, parts: Iterable[frozenset[str]]) -> None:
+    audit.count_others(change, lambda: reach.of_jobs(source.broker, change, _united(parts)))
+
+
+def _united(parts: Iterable[frozenset[str]]) -> frozenset[str]:
+    return frozenset[str]().union(*parts)
 
 
 def _asked_about(source: DataSource, form: Form) -> list[tuple[frozenset[str], DeadFilters]]:
-    """Return the letters that the question was about, by queue: others may have died while somebody thought.
+    """Return the letters that the confirmation named, by queue. More jobs may have died since it was shown.
 
-    By their ids and the filters: on RabbitMQ several letters may have one id.
+    They are selected by ids and filters, because on RabbitMQ several letters may have one id.
 
     Raises:
-        BadQuery: one is among them that was not there, as its worker's clock is behind, or it says no time.
+        BadQuery: they include a newer letter, whose worker's clock is behind or which has no time.
     """
     asked, count = form.number("asked"), form.number("count")
     found = _fitting(source, form, asked)
@@ -269,48 +297,48 @@ def _fitting(source: DataSource, form: Form, asked: int) -> dict[str, frozenset[
 
 
 def _queues(source: DataSource, form: Form) -> list[str]:
-    """Return the queue that is meant, or all that have dead letters."""
+    """Return the selected queue, or else all queues that have dead letters."""
     named = form.optional("queue")
     return [named] if named else [queue.name for queue in source.board().queues if queue.dead]
 
 
-def _ticked(verb: str) -> Callable[[DataSource, Form], Confirmation]:
-    def ask(source: DataSource, form: Form) -> Confirmation:
-        letters = form.letters()
-        text = f"{verb} {_letters(sum(map(len, letters.values())))}?"
-        return Confirmation(text, warning=source.describe_namespaces(letters))
-
-    return ask
+def _ask_drop(source: DataSource, form: Form) -> Confirmation:
+    letters = form.letters()
+    text = f"Drop {_letters(sum(map(len, letters.values())))}?"
+    others = reach.of_jobs(source.broker, "drop", _united(letters.values()))
+    return Confirmation(text, warning=source.describe_namespaces(letters), others=reach.as_sentence("drop", others))
 
 
 def _letters(count: int) -> str:
     return f"{count:,} dead letter{'s' if count != 1 else ''}"
 
 
-def _all_fitting(verb: str) -> Callable[[DataSource, Form], Confirmation]:
+def _all_fitting(change: Change) -> Callable[[DataSource, Form], Confirmation]:
     def ask(source: DataSource, form: Form) -> Confirmation:
         asked = now_ms()
         filters = _filters(source, form, asked)
         counts = {queue: source.count_dead_before(queue, filters, asked) for queue in _queues(source, form)}
         count, queues = sum(counts.values()), [queue for queue in counts if counts[queue]]
-        text = f"{verb} {_letters(count)} {_describe_filters(source, form)}?"
-        return Confirmation(text, {"asked": asked, "count": count}, source.describe_namespaces(queues))
+        text = f"{change.capitalize()} {_letters(count)} {_describe_filters(source, form)}?"
+        others = reach.of_search(source.broker, change, lambda: _united(_fitting(source, form, asked).values()))
+        warning = source.describe_namespaces(queues)
+        return Confirmation(text, {"asked": asked, "count": count}, warning, others=reach.as_sentence(change, others))
 
     return ask
 
 
 def _ask_replay_all(source: DataSource, form: Form) -> Confirmation:
-    return _all_fitting("Replay")(source, form)._replace(
-        number=("Jobs per second", None), allows_fractions=True, hint="Leave it empty to replay them all at once."
+    return _all_fitting("replay")(source, form)._replace(
+        number=("Jobs per second", None), allows_units=True, hint="Leave it empty to replay them all at once."
     )
 
 
 def _describe_filters(source: DataSource, form: Form) -> str:
     queue = form.optional("queue")
-    given = {name: form.optional(name) for name in _FILTER_WORDS}
+    given = {name: form.optional(name) for name in _FILTER_LABELS}
     if given["error"] and (group := source.error_group(given["error"])):
         given["error"] += f" ({group.exception or group.reason} in {group.task or 'plain messages'})"
-    parts = [f"{words} {given[name]}" for name, words in _FILTER_WORDS.items() if given[name]]
+    parts = [f"{label} {given[name]}" for name, label in _FILTER_LABELS.items() if given[name]]
     return ", ".join([f"of queue {queue}" if queue else "of all queues", *parts])
 
 
@@ -321,7 +349,7 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
         "purge": Action(
             lambda source, form: source.purge(form.one("queue")),
             "{n} waiting jobs deleted.",
-            lambda _, form: Confirmation(f"Delete all waiting jobs in queue {form.one('queue')} permanently?"),
+            _ask_purge,
             "Delete jobs",
         ),
         "cancel": Action(
@@ -332,10 +360,16 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
             subject="id",
         ),
         "replay": Action(_replay, "{n} replayed."),
-        "drop": Action(_drop, "{n} dropped.", _ticked("Drop"), "Drop permanently"),
+        "drop": Action(_drop, "{n} dropped.", _ask_drop, "Drop permanently"),
         "replay-all": Action(_replay_all, "{n} replayed.", _ask_replay_all, "Replay", subject="error"),
-        "drop-all": Action(_drop_all, "{n} dropped.", _all_fitting("Drop"), "Drop permanently", subject="error"),
-        "retry": Action(_retry, "{n} waiting retries start now.", _ask_retry, "Retry now", subject="error"),
+        "drop-all": Action(_drop_all, "{n} dropped.", _all_fitting("drop"), "Drop permanently", subject="error"),
+        "retry": Action(
+            _retry,
+            "{n} waiting retries start now. Pauses and limits still apply.",
+            _ask_retry,
+            "Retry now",
+            subject="error",
+        ),
         "pause-task": Action(_pause_task, "Task paused.", _ask_pause_task, "Pause task", subject="name"),
         "resume-task": _by_name(
             lambda source, name: source.control.resume_task(name),
@@ -345,6 +379,9 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
         "set-rate": Action(_set_rate, "Rate changed.", _ask_rate, "Set rate", subject="name"),
         "reset-limit": _by_name(
             lambda source, name: reset_limit(source.broker, name), "Limit reset to the values in the code."
+        ),
+        "resume-limit": _by_name(
+            lambda source, name: source.control.resume_limit(name), "No key of this limit is paused now."
         ),
         "pause-schedule": _by_name(lambda source, name: source.schedules.pause(name), "Schedule paused."),
         "resume-schedule": _by_name(lambda source, name: source.schedules.resume(name), "Schedule resumed."),
@@ -361,9 +398,21 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
 )
 
 
-def said(did: str | None, count: str | None) -> str | None:
-    """Return what is said of an action that was done; None where the address was made up."""
-    action = ACTIONS.get(did or "")
-    if action is None:
+def carry_out(name: str, source: DataSource, form: Form) -> dict[str, object]:
+    """Run an action inside `acting`, and return the query from which `message_for` makes its message."""
+    did: dict[str, object] = {"did": name, "n": ACTIONS[name].act(source, form)}
+    others = audit.others(name.removesuffix("-all"))
+    return did if others == 0 else did | {"others": others or "unknown"}
+
+
+def message_for(did: str | None, count: str | None, others: str | None) -> str | None:
+    """Return the message for a completed action, or None if the address names no action."""
+    if did is None or did not in ACTIONS:
         return None
-    return action.said.replace("{n}", count if count and count.isdecimal() and len(count) < 10 else "?")
+    number = _read_count(count)
+    message = ACTIONS[did].message.replace("{n}", "?" if number is None else str(number))
+    return f"{message} {reach.as_sentence(did.removesuffix('-all'), _read_count(others or '0'))}".rstrip()
+
+
+def _read_count(text: str | None) -> int | None:
+    return int(text) if text and text.isdecimal() and len(text) < 10 else None

@@ -2,25 +2,34 @@
 
 from __future__ import annotations
 
-from pathlib import Path
+import functools
+import hashlib
+from importlib import resources
+from pathlib import PurePosixPath
 
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
 from starlette.responses import Response
-from starlette.staticfiles import StaticFiles
-from starlette.types import Scope
 
 #: Python asks the system for these. The Windows registry often has text/plain for scripts, which browsers refuse.
 _TYPES = {".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml"}
 
 
-class StaticAssets(StaticFiles):
-    """The files in `static/`, with media types that do not depend on the machine."""
+async def serve_asset(request: Request) -> Response:
+    """Return a file of `static/`, or raise `HTTPException`."""
+    name = request.path_params["name"]
+    content = _read_assets().get(name)
+    if content is None:
+        raise HTTPException(404)
+    return Response(content, media_type=_TYPES.get(PurePosixPath(name).suffix))
 
-    def __init__(self) -> None:
-        super().__init__(directory=Path(__file__).parent / "static")
 
-    async def get_response(self, path: str, scope: Scope) -> Response:
-        """Return a file, or raise `HTTPException`."""
-        response = await super().get_response(path, scope)
-        if response.status_code == 200 and (media_type := _TYPES.get(Path(path).suffix)):
-            response.headers["content-type"] = media_type
-        return response
+def fingerprint_assets() -> str:
+    """Return a fingerprint of the files, so that browsers can cache them indefinitely."""
+    return hashlib.sha256(b"".join(content for _, content in sorted(_read_assets().items()))).hexdigest()[:12]
+
+
+@functools.cache
+def _read_assets() -> dict[str, bytes]:
+    folder = resources.files("dibs.dashboard").joinpath("static")  # it may be in a zip file
+    return {file.name: file.read_bytes() for file in folder.iterdir()}

@@ -1,7 +1,7 @@
 """Charts as SVG: bars and lines over time. Values in, markup out.
 
-They are drawn in a box of fixed units that is stretched to the room that there is, so no text stands inside: words
-and axes stand around them in the template. Nothing that a stranger wrote is put in unescaped: the parts are numbers.
+They are drawn in a box of fixed units that is stretched to the available space, so they contain no text: the
+template adds the labels and axes. Their parts are numbers, so no untrusted text is inserted unescaped.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from dibs.ledger.statistics import MINUTE
 #: The box: units per column, and its height.
 _STEP, _HEIGHT = 10, 100
 _GAP = 2
-#: A bar is at least so high, that one job among a million is seen.
+#: The minimum height of a bar, so that one job among a million is visible.
 _LEAST = 2.5
 #: The share of a chart's width that the name of a release needs, and the most characters of it that are shown.
 _LABEL_ROOM, _LABEL_LENGTH = 0.3, 12
@@ -34,20 +34,20 @@ class Series(NamedTuple):
     #: Its class in the style sheet: a colour that means something.
     kind: str
     name: str
-    #: None: nobody knows.
+    #: None: unknown.
     values: Sequence[float | None]
 
     @property
     def is_there(self) -> bool:
-        """Whether there is anything to be seen of it."""
+        """Whether it has a visible value."""
         return any(self.values)
 
 
 class Chart(NamedTuple):
-    """A drawn chart and what stands beside it."""
+    """A drawn chart and its labels."""
 
     svg: Markup
-    #: What the top of the box is.
+    #: The value at the top of the box.
     top: float
     #: Five times along the axis, the oldest first.
     times: list[str]
@@ -88,8 +88,8 @@ def bars(
     Args:
         axis: the columns.
         series: from the bottom up.
-        summary: what somebody is told who can't see it.
-        say: what each column is about, in words.
+        summary: the description for screen readers.
+        say: the description of each column.
         is_duration: the values are ms.
     """
     sums = [sum(one.values[place] or 0 for one in series) for place in range(len(axis.starts))]
@@ -113,7 +113,7 @@ def bars(
 def lines(
     axis: Axis, series: Sequence[Series], *, summary: str, say: Sequence[str], is_duration: bool = False
 ) -> Chart:
-    """Draw a line per series with the area below the first one. What nobody knows is a gap."""
+    """Draw a line per series with the area below the first one. Unknown values leave a gap."""
     known = [value for one in series for value in one.values if value is not None]
     top = (_nice_duration if is_duration else nice)(max(known, default=0))
     parts = []
@@ -164,7 +164,7 @@ def _nice_duration(ms: float) -> float:
 
 
 def _stretches(values: Sequence[float | None]) -> list[list[tuple[int, float]]]:
-    """Part the values at the gaps, with their places."""
+    """Split the values at the gaps, and keep their positions."""
     found: list[list[tuple[int, float]]] = [[]]
     for place, value in enumerate(values):
         if value is None:
@@ -179,9 +179,9 @@ def _frame(parts: Sequence[str], starts: Sequence[int], summary: str, say: Seque
     grid = "".join(f'<line class="grid" x1="0" x2="{width}" y1="{y}" y2="{y}"/>' for y in (0, 50, 100))
     columns = Markup("").join(
         Markup('<rect class="column" x="{}" y="0" width="{}" height="{}"><title>{}  {}</title></rect>').format(
-            place * _STEP, _STEP, _HEIGHT, minute(start), words
+            place * _STEP, _STEP, _HEIGHT, minute(start), text
         )
-        for place, (start, words) in enumerate(zip(starts, say, strict=True))
+        for place, (start, text) in enumerate(zip(starts, say, strict=True))
     )
     drawn = Markup(grid + "".join(parts))  # noqa: S704 -- numbers
     return Markup('<svg viewBox="0 0 {} {}" preserveAspectRatio="none" role="img" aria-label="{}">{}{}</svg>').format(

@@ -42,7 +42,7 @@ class Axis(NamedTuple):
 
 
 class Totals(NamedTuple):
-    """What happened in all columns."""
+    """The totals of all columns."""
 
     done: int
     retried: int
@@ -56,7 +56,7 @@ class Totals(NamedTuple):
 
     @property
     def outcomes(self) -> int:
-        """How many runs came to something."""
+        """How many runs had an outcome."""
         return self.done + self.retried + self.dead + self.cancelled
 
     @property
@@ -88,7 +88,7 @@ class Columns:
         return [sum(getattr(minute, kind) for minute in place) for place in self._places]
 
     def ended(self) -> list[int]:
-        """Return how many runs came to anything in each column."""
+        """Return how many runs had an outcome in each column."""
         kinds = [self.counts(kind) for kind in ("done", "retried", "dead", "cancelled")]
         return [sum(column) for column in zip(*kinds, strict=True)]
 
@@ -104,14 +104,14 @@ class Columns:
         ]
 
     def depths(self) -> list[float | None]:
-        """Return how many jobs waited; None: nobody counted."""
+        """Return how many jobs waited, or None if they were not counted."""
         return [
             sum(minute.depth or 0 for minute in place) if any(minute.depth is not None for minute in place) else None
             for place in self._places
         ]
 
     def totals(self) -> Totals:
-        """Return what happened in all of it."""
+        """Return the totals of all columns."""
         minutes = self._minutes
         done, retried, dead, cancelled = (sum(self.counts(kind)) for kind in ("done", "retried", "dead", "cancelled"))
         return Totals(

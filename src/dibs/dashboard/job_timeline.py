@@ -24,7 +24,7 @@ class Part(NamedTuple):
     #: In percent of the whole timeline.
     left: float
     width: float
-    is_told: bool
+    has_label: bool
     run: RunInfo | None
 
 

@@ -1,20 +1,16 @@
-"""What is public: the dashboard of an app as an ASGI application."""
+"""The public entry point: the dashboard of an app as an ASGI application."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from starlette.applications import Starlette
 
+from dibs.app import Dibs
 from dibs.dashboard.access import Access
 from dibs.dashboard.auth_middleware import Cookies
 from dibs.dashboard.site import Site
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.suggestions import Target
 from dibs.errors import BadOption
-
-if TYPE_CHECKING:
-    from starlette.applications import Starlette
-
-    from dibs.app import Dibs
 
 
 def dashboard(
@@ -37,7 +33,8 @@ def dashboard(
         user, password: a login, instead of the token. The password needs at least 8 characters.
         is_guarded: the surrounding application authenticates users, so the dashboard needs no login.
         read_only: disable all actions.
-        hide_arguments: hide the arguments, tags, headers and results of jobs, and disable the search by tag.
+        hide_arguments: hide the arguments, tags, headers, checkpoints, snooze reasons and results of jobs, and
+            disable the search by tag.
         polling: pages ask for updates every two seconds, for a server or proxy that cannot keep a stream open.
         import_path: the app as `module:app`, for the commands that pages suggest.
 
@@ -66,13 +63,13 @@ def make_site(
     is_local: bool = False,
     target: Target | None = None,
 ) -> Site:
-    """Return what serves the dashboard of `app`.
+    """Return the site that serves the dashboard of `app`.
 
     Args:
         app: whose queues are shown.
-        access: who may come in.
+        access: the credentials that it requires.
         read_only, hide_arguments, polling: see `dashboard`.
-        is_local: answer only to who names this machine itself.
+        is_local: answer only requests whose host is this machine.
         target: for the commands that pages suggest.
     """
     return Site(

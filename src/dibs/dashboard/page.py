@@ -1,4 +1,4 @@
-"""What a page is, and the address of one that somebody looks at."""
+"""The definition of a page, and the query in its address."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from dibs.dashboard.source import DataSource
 from dibs.errors import UsageError
 from dibs.text.escaping import trimmed
 
-#: What a page's template is given.
+#: The variables of a page's template.
 Shown = dict[str, Any]
 
 
 class Query(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """What may stand in a page's address behind the question mark. Each page has its own."""
+    """The query parameters of a page. Each page has its own."""
 
     def but(self, **changes: Any) -> str:
-        """Return it as text for a link, with some of it changed."""
+        """Return the query string for a link, with some parameters changed."""
         fields = {**msgspec.to_builtins(self), **changes}
         given = {name: value for name, value in fields.items() if value not in (None, "", False)}
         return f"?{urlencode(given)}" if given else "?"
@@ -31,7 +31,7 @@ class PageSpec(NamedTuple):
 
     path: str
     title: str
-    #: As the bar at the top has it.
+    #: Its label in the navigation bar.
     short: str
     template: str
     query: type[Query]
@@ -39,7 +39,7 @@ class PageSpec(NamedTuple):
 
 
 class BadQuery(UsageError):
-    """An address asks for what there is not."""
+    """An address has an invalid query."""
 
 
 def read_name(typed: str) -> str:
@@ -48,7 +48,7 @@ def read_name(typed: str) -> str:
 
 
 def read_query(kind: type[Query], pairs: Iterable[tuple[str, str]]) -> Query:
-    """Return what stands in an address. Fields of a form that were left empty count for nothing.
+    """Parse the query of an address. Empty form fields are ignored.
 
     Raises:
         BadQuery: it has a name or a value that this page does not know.

@@ -20,9 +20,9 @@ from dibs.errors import BadOption
 if TYPE_CHECKING:
     from dibs.app import Dibs
 
-#: More connections than viewers: pages and files are asked for too.
+#: More connections than viewers, because pages and files are requested too.
 _CONNECTIONS = VIEWERS + 100
-#: Seconds that a request may take to end once the server is to.
+#: Seconds that a request may take to finish at shutdown.
 _GRACE = 3
 
 
@@ -41,11 +41,11 @@ class DashboardServer:
         target: Target,
         root_path: str = "",
     ) -> None:
-        """Listen, so that a port that is taken is known before anything else.
+        """Listen at once, so that a port that is in use fails before anything else starts.
 
         Raises:
-            BadOption: everybody who reaches the address could look, or `root_path` is invalid.
-            OSError: it can't be listened on; the text says why.
+            BadOption: the address would be open to the network without a login, or `root_path` is invalid.
+            OSError: the address cannot be bound.
         """
         is_local = is_loopback(f"[{host}]" if ":" in host else host)
         if not is_local and not access.is_guarded:
@@ -72,7 +72,7 @@ class DashboardServer:
             self._app,
             ws="none",
             access_log=False,  # addresses have job ids and the names of tasks in them
-            log_level="error",  # who sends garbage gets 400, and no line of the log
+            log_level="error",  # a malformed request gets 400, and is not logged
             server_header=False,
             limit_concurrency=_CONNECTIONS,
             timeout_graceful_shutdown=_GRACE,
@@ -83,14 +83,14 @@ class DashboardServer:
 
 
 class _Uvicorn(uvicorn.Server):
-    """Sends viewers away when it is to end: else it would wait for pages that stay open."""
+    """Disconnects the viewers at shutdown, which would otherwise wait for open pages."""
 
     def __init__(self, config: uvicorn.Config, on_exit: Callable[[], None]) -> None:
         super().__init__(config)
         self._on_exit = on_exit
 
     def handle_exit(self, sig: int, frame: FrameType | None) -> None:
-        """Begin to end."""
+        """Start the shutdown."""
         self._on_exit()
         super().handle_exit(sig, frame)
 

@@ -16,11 +16,9 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response, StreamingResponse
 from starlette.routing import Mount, Route
 
-from dibs.client.audit import acting
-from dibs.client.terms import is_term
 from dibs.dashboard.access import Access, refusal
-from dibs.dashboard.actions import ACTIONS, Confirmation, Form, said
-from dibs.dashboard.assets import StaticAssets
+from dibs.dashboard.actions import ACTIONS, Confirmation, Form, carry_out, message_for
+from dibs.dashboard.assets import serve_asset
 from dibs.dashboard.auth_middleware import AuthMiddleware, Cookies
 from dibs.dashboard.page import read_name, read_query
 from dibs.dashboard.pages import PAGES
@@ -35,26 +33,28 @@ from dibs.metrics.exposition import CONTENT_TYPE, render
 from dibs.metrics.families import of_queues, of_workers
 from dibs.metrics.limits import of_limits
 from dibs.model.message import now_ms
+from dibs.operations.audit import acting
+from dibs.operations.tag_search import is_term
 from dibs.text.spelling import full_task_name
 
-#: A form has so many bytes at the most: some hundred letters that were ticked.
+#: The largest form in bytes: enough for some hundred selected dead letters.
 _FORM_BYTES = 256 * 1024
 _FORM_FIELDS = 2000
-#: Seconds that a page waits for the broker; then it says so, and goes on by itself.
+#: Seconds that a page waits for the broker. It then shows the reason, and keeps trying.
 _TIMEOUT = 8.0
 #: Seconds that a scrape waits for the ledger, the limits and the schedules.
 _SCRAPE_TIMEOUT = 3.0
-#: Threads that ask the broker: one is the poller's and a scrape takes three, which leaves some for pages.
+#: Threads that call the broker: one for the poller and three for a scrape, which leaves some for pages.
 _THREADS = 6
-#: From so many addresses somebody may try to log in at a time.
+#: The most addresses with a login attempt in progress.
 _GUESTS = 32
-#: In an address, these say what was done; they are no part of what is looked at.
-_DID = ("did", "n")
+#: The query parameters that report an action. They do not change the view.
+_DID = ("did", "n", "others")
 _ERRORS = {400: "Bad request", 403: "Not allowed", 404: "Page not found", 405: "Method not allowed"}
 
 
 class Site:
-    """All that answers requests."""
+    """The ASGI application's routes and their shared state."""
 
     def __init__(
         self,
@@ -75,10 +75,9 @@ class Site:
         self._ages = QueueAges(now_ms())
         self._renderer = Renderer(source, is_read_only=is_read_only, has_login=access.is_guarded, target=target)
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="dibs-dashboard")
-        #: From where somebody tries to log in at this moment.
+        #: The addresses with a login attempt in progress.
         self._guests: set[str] = set()
         self.watch = Broadcaster(self._renderer.regions, source.why_late, self._threads)
-        static = StaticAssets()
         self.app = Starlette(
             routes=[
                 *(Route(path, self._page, methods=["GET"]) for path in PAGES),
@@ -88,7 +87,7 @@ class Site:
                 Route("/login", self._show_login, methods=["GET"]),
                 Route("/login", self._log_in, methods=["POST"]),
                 Route("/logout", self._log_out, methods=["POST"]),
-                Mount("/static", static),
+                Mount("/static", routes=[Route("/{name}", serve_asset, methods=["GET"])]),
             ],
             middleware=[
                 Middleware(AuthMiddleware, access=access, cookies=cookies, is_local=is_local, refuse=self._refuse)
@@ -111,7 +110,7 @@ class Site:
             if self._is_polling:
                 return Response(await self.watch.poll_once(view), media_type="text/event-stream")
             return self._stream(view)
-        did = said(request.query_params.get("did"), request.query_params.get("n"))
+        did = message_for(*map(request.query_params.get, _DID))
         more = {"token": self._cookies.visitor(request), "did": did}
         try:
             asked = self._in_thread(lambda: self._renderer.page(view, **more))
@@ -147,7 +146,7 @@ class Site:
         return RedirectResponse(f"{root}/jobs?{urlencode(query)}", 303)
 
     async def _metrics(self, request: Request) -> Response:
-        """Tell Prometheus how queues and workers are."""
+        """Serve the metrics of queues and workers to Prometheus."""
         del request
         try:
             board = await asyncio.wait_for(self._in_thread(self._source.board), _TIMEOUT)
@@ -194,10 +193,10 @@ class Site:
             return self._ask(request, form, question, action.verb)
         origin = request.client.host if request.client else None
         actor = acting("dashboard", user=request.scope.get("dibs.user"), origin=origin)
-        count = await self._in_thread(actor(lambda: action.act(self._source, form)))
+        did = await self._in_thread(actor(lambda: carry_out(name, self._source, form)))
         self._source.forget()
         back = _back(form)
-        more = urlencode({"did": name, "n": count})
+        more = urlencode(did)
         return RedirectResponse(f"{_root(request)}{back}{'&' if '?' in back else '?'}{more}", 303)
 
     async def _show_stack(self, request: Request, form: Form, job_id: str) -> Response:
@@ -208,7 +207,7 @@ class Site:
             return HTMLResponse(self._renderer.message("stack.html", _root(request), **more))
 
     def _ask(self, request: Request, form: Form, question: Confirmation, verb: str) -> Response:
-        """Return the page that asks whether somebody is sure."""
+        """Return the page that asks for confirmation."""
         kept = [(name, value) for name, values in form.fields.items() for value in values if name != "token"]
         html = self._renderer.message(
             "confirm.html",
@@ -255,7 +254,9 @@ class Site:
         if not self._access.knows(user, secret):
             self._guests.add(guest)
             try:
-                await asyncio.sleep(1.0)  # a guess a second from each address: who guesses keeps nobody else out
+                await asyncio.sleep(
+                    1.0
+                )  # one guess a second per address, so that an attacker locks no other user out
             finally:
                 self._guests.remove(guest)
             return self._login_page(request, "Login failed. Check your credentials.", 403)
@@ -280,7 +281,7 @@ class Site:
         )
         return HTMLResponse(html, status)
 
-    # What goes wrong
+    # Errors
 
     def _refuse(self, request: Request, status: int, text: str) -> Response:
         return self._error(request, status, text)
@@ -294,10 +295,10 @@ class Site:
 
     async def _on_disconnect(self, request: Request, error: Exception) -> Response:
         del request, error
-        return Response(status_code=400)  # nobody is there to read it
+        return Response(status_code=400)  # the client has disconnected
 
     async def _on_fault(self, request: Request, error: Exception) -> Response:
-        del error  # whoever runs the application logs it
+        del error  # the ASGI server logs it
         return self._error(request, 500, "Internal error. See the dashboard's log.")
 
     def _error(self, request: Request, status: int, text: str, headers: Mapping[str, str] | None = None) -> Response:
@@ -329,7 +330,7 @@ def _back(form: Form) -> str:
 
 
 def _checked(back: str) -> str:
-    """Return the address of a page of ours; the overview's where it is none."""
+    """Return the address if it is a page of this dashboard, or else that of the overview."""
     try:
         parts = urlsplit(back)
     except ValueError:

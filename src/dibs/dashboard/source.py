@@ -1,45 +1,44 @@
-"""What the dashboard asks, and of whom: the one place where it meets broker and ledger.
+"""The dashboard's only access to the broker and the ledger.
 
-Everything here blocks, and is called in threads. It keeps samples of the queues' depths, and slow answers.
+Every call blocks, and is made in a thread. `caches.py` has the state that is kept between requests.
 """
 
 from __future__ import annotations
 
 import datetime as dt
-import threading
-import time
-from collections import deque
-from collections.abc import Callable, Collection, Hashable, Iterator
-from contextlib import closing, contextmanager
-from typing import TYPE_CHECKING, Any, TypeVar, Unpack
+from collections.abc import Callable, Collection, Hashable, Iterable
+from contextlib import closing
+from typing import TYPE_CHECKING, TypeVar, Unpack
 
 import msgspec
 
-from dibs.brokers.contract import Broker, CancelAnswer
-from dibs.client import audit
-from dibs.client.flow_place import FlowPlace, read_place
-from dibs.client.forecast import forecast_queues
-from dibs.client.limits import read_limits
-from dibs.client.schedules import Schedules
-from dibs.client.search import DeadFilters, JobFilters, select_dead
-from dibs.client.status import StatusSnapshot, gather_app_status
-from dibs.client.tag_hints import explain_no_match
-from dibs.client.terms import parse_search
+from dibs.brokers.contract import Broker, CancelAnswer, PurgeState
+from dibs.brokers.gate import KeyInfo
 from dibs.control import Control
-from dibs.errors import BadOption, BrokerBusy, BrokerError
-from dibs.functions.function import signature_of
+from dibs.dashboard.caches import CountCache, DepthSamples, FirstRead, TaskNames
+from dibs.errors import BadOption
+from dibs.functions.annotations import signature_of
 from dibs.ledger.audit import AuditRecord
 from dibs.ledger.error_report import ErrorGroup
 from dibs.ledger.forecast import Forecast
 from dibs.ledger.job_info import JobInfo, Page
 from dibs.ledger.ledger import Ledger
 from dibs.ledger.releases import Release
-from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRuns
+from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.metrics.schedules import measure_schedules
 from dibs.model.message import now_ms
 from dibs.model.pauses import PausedTask
 from dibs.model.ranges import Range
-from dibs.process.cache import Cached
+from dibs.operations import audit, reach
+from dibs.operations.flow_place import FlowPlace, read_place
+from dibs.operations.forecast import forecast_queues
+from dibs.operations.limits import find_fanned_out, read_limits
+from dibs.operations.schedules import Schedules
+from dibs.operations.search import DeadFilters, JobFilters, select_dead
+from dibs.operations.status import StatusSnapshot, gather_app_status
+from dibs.operations.tag_hints import explain_no_match
+from dibs.operations.tag_search import parse_search
+from dibs.process.cache import Cached, CachedByKey
 from dibs.text.namespaces import describe_namespaces
 
 if TYPE_CHECKING:
@@ -47,27 +46,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: Seconds for which a count of the queues is good enough: pages that are asked for together share one.
-_FRESH = 0.5
-#: A million jobs take long to count. Where it took more than so many seconds it is done at the side, for a twentieth
-#: of the time at the most, and pages show the count before, unless that is so old.
-_LONG, _SHARE, _STALE = 0.02, 20.0, 10.0
-#: Seconds that a call waits for another one that asks the same. One may take minutes, and there are few threads.
-_TIMEOUT = 2.0
-#: Depth is kept by the minute for so many of them.
-_MINUTES = 60
-#: Seconds for which the names of the recorded tasks are reused, if listing them took long.
-_TASKS_FRESH = 30.0
 #: The most answers that `history` keeps.
 _ANSWERS = 64
-
-
-class _Answer:
-    """The cached result of a query. Each caller replaces `read`, because a range such as "3h" moves with time."""
-
-    def __init__(self, read: Callable[[], Any]) -> None:
-        self.read = read
-        self.cached = Cached(lambda: self.read())  # noqa: PLW0108 -- must look up the current `read`
 
 
 class DataSource:
@@ -76,23 +56,11 @@ class DataSource:
     def __init__(self, app: Dibs, *, hides_arguments: bool) -> None:
         self.hides_arguments = hides_arguments
         self._app = app
-        self._lock = threading.Lock()
-        #: The last board, if there is one. When something is changed from here another list takes this one's place:
-        #: what a look finds that began before is not to be shown.
-        self._last: list[StatusSnapshot] = []
-        #: Until when it is good enough, as `time.monotonic` says, and how long it took.
-        self._fresh_until = 0.0
-        self._took = 0.0
-        self._is_counting = False
-        #: The ledger was read to its end once; until then, how many records were, and how many there are.
-        self._is_caught_up = False
-        self._reading = (0, 0)
-        self._catching_up = threading.Lock()
-        #: The last count of each minute in which somebody looked.
-        self._depths: deque[tuple[int, dict[str, int]]] = deque(maxlen=_MINUTES)
-        self._recorded_tasks: frozenset[str] = frozenset()
-        self._tasks_fresh_until = 0.0
-        self._answers: dict[Hashable, _Answer] = {}
+        self._first_read = FirstRead()
+        self._board = CountCache(self._read_board, self.why_late)
+        self._depths = DepthSamples()
+        self._recorded_tasks = TaskNames()
+        self._answers = CachedByKey(size=_ANSWERS)
         self.limits = Cached(lambda: read_limits(app.broker, app._gating.limits))  # noqa: SLF001
         #: The time of the read, and all schedules.
         self.schedule_list = Cached(lambda: (now_ms(), list(app.schedules)))
@@ -131,44 +99,23 @@ class DataSource:
             LedgerUnavailable: the broker keeps no ledger.
             BrokerBusy: another thread is reading it.
         """
-        ledger = self._app.broker.ledger
-        if not self._is_caught_up:
-            with self._alone(self._catching_up):
-                ledger.on_progress = self._note_reading
-                try:
-                    ledger.refresh()
-                finally:
-                    ledger.on_progress = None
-                self._is_caught_up = True
+        self._first_read.complete(self.broker.ledger)
 
     def why_late(self, seconds: float) -> str:
-        """Return why there has been no answer for so many seconds."""
-        read, total = self._reading
-        if self._is_caught_up or read >= total:
-            return f"The broker has not answered for {seconds:.0f} seconds."
-        return f"Reading the ledger for the first time: {read / total:.0%} of {total:,} records."
+        """Return the reason to show when a request has waited for `seconds`."""
+        return self._first_read.why_late(seconds)
 
     def board(self) -> StatusSnapshot:
-        """Return how the queues are, or were a moment ago.
+        """Return a recent status of the queues and workers.
 
         Raises:
-            BrokerBusy: another call has been asking for some seconds.
+            BrokerBusy: another thread has been reading it for some seconds.
         """
-        with self._alone(self._lock):
-            board = next(iter(self._last), None)
-            late = time.monotonic() - self._fresh_until
-            if board is not None and (late < 0 or (self._is_counting and late < _STALE)):
-                return board
-            if board is not None and self._took > _LONG and late < _STALE:
-                self._is_counting = True
-                threading.Thread(target=self._count, name="dibs-dashboard-count", daemon=True).start()
-                return board
-            return self._look()
+        return self._board.get()
 
     def forget(self) -> None:
-        """Have the next `board` ask anew: something was changed. Waits for nobody."""
-        self._last, self._answers = [], {}
-        for cached in (self.limits, self.schedule_list, self.schedule_metrics):
+        """Discard the cached answers after a change. Does not wait for running reads."""
+        for cached in (self._board, self._answers, self.limits, self.schedule_list, self.schedule_metrics):
             cached.forget()
 
     def ready_since(self, board: StatusSnapshot) -> dict[str, int]:
@@ -177,26 +124,14 @@ class DataSource:
         return self.ledger.ready_since(names) if names and not board.no_ledger else {}
 
     def minutes(self, since: int) -> list[Minute]:
-        """Return what the ledger recorded by minute and queue, with the depths that were seen from here."""
-        told = [] if self.board().no_ledger else self.ledger.minutes(since)
-        minutes = {(minute.start, minute.queue): minute for minute in told}
-        seen = [(start, depths) for start, depths in tuple(self._depths) if start >= since - MINUTE]
-        for start, depths in seen:
-            for queue, depth in depths.items():
-                known = minutes.get((start, queue)) or Minute(start=start, queue=queue)
-                minutes[start, queue] = msgspec.structs.replace(known, depth=depth)
-        return sorted(minutes.values(), key=lambda minute: minute.start)
+        """Return the ledger's statistics by minute and queue, with the depths that this dashboard has sampled."""
+        recorded = [] if self.board().no_ledger else self.ledger.minutes(since)
+        return self._depths.merge_into(recorded, since)
 
     def history(self, key: Hashable, read: Callable[[], T]) -> T:
         """Return the result of a query of the ledger. A slow one is reused for a while by calls with the same key."""
         self._catch_up()
-        answers = self._answers
-        if key not in answers and len(answers) >= _ANSWERS:
-            answers.clear()
-        answer = answers.setdefault(key, _Answer(read))
-        answer.read = read
-        result: T = answer.cached.get()
-        return result
+        return self._answers.get(key, read)
 
     def error_group(self, id: str) -> ErrorGroup | None:  # noqa: A002 -- the word of the API
         """Return a group of errors, or None if it has no failure in the last 30 days."""
@@ -211,11 +146,14 @@ class DataSource:
 
     def forecasts(self, board: StatusSnapshot) -> dict[str, Forecast]:
         """Return the forecast of each queue."""
-        if self._catching_up.locked():  # the page of queues must work while the ledger is read
+        if self._first_read.is_running:  # the page of queues must work while the ledger is read
             board = msgspec.structs.replace(board, no_ledger=self.why_late(0))
         if board.no_ledger or not any(queue.ready and queue.consumers for queue in board.queues):
             return forecast_queues(self.broker, board)
-        states = tuple((queue.name, not queue.ready, queue.is_paused, not queue.consumers) for queue in board.queues)
+        states = tuple(
+            (queue.name, not queue.ready, not queue.pending, queue.is_paused, not queue.consumers)
+            for queue in board.queues
+        )
         return self.history(("forecasts", states), lambda: forecast_queues(self.broker, board))
 
     def paused_tasks(self) -> dict[str, PausedTask]:
@@ -234,7 +172,7 @@ class DataSource:
         return PastRuns([], since) if self.board().no_ledger else self.ledger.runs(since, limit=limit)
 
     def failures(self, *, limit: int) -> list[Failure]:
-        """Return how jobs failed last that are dead or not over yet, the latest first."""
+        """Return the latest failures of dead and unfinished jobs, newest first."""
         return [] if self.board().no_ledger else self.ledger.failures(limit=limit)
 
     def tasks(self) -> list[str]:
@@ -243,15 +181,12 @@ class DataSource:
 
     def all_tasks(self) -> list[str]:
         """Return `tasks`, and the tasks of all recorded jobs."""
-        began = time.monotonic()
-        if began >= self._tasks_fresh_until and not self.board().no_ledger:
-            self._recorded_tasks = self.ledger.tasks()
-            ended = time.monotonic()
-            self._tasks_fresh_until = ended + _TASKS_FRESH * (ended - began > _LONG)
-        return sorted(self._recorded_tasks.union(self.tasks()))
+        if self._recorded_tasks.is_expired and not self.board().no_ledger:
+            self._recorded_tasks.refresh(self.ledger.tasks)
+        return sorted(self._recorded_tasks.names.union(self.tasks()))
 
     def parameters(self, task: str | None) -> list[str]:
-        """Return how a task's arguments are called, in their order; none where the app doesn't have it."""
+        """Return the names of a task's positional parameters, or none if the app does not have the task."""
         known = self._app.tasks.get(task or "")
         found = signature_of(known.function).parameters.values() if known else ()
         return [one.name for one in found if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD)]
@@ -277,7 +212,7 @@ class DataSource:
         return explain_no_match(self.parse_tags(line) or {}, self._app.jobs)
 
     def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
-        """Return one job, without what is to be hidden."""
+        """Return one job, without hidden fields."""
         found = None if self.board().no_ledger else self.ledger.job(id)
         if found is None and id != id.strip():
             return self.job(id.strip())
@@ -288,17 +223,29 @@ class DataSource:
         whole = self.ledger.job(job.id) if self.hides_arguments else None  # the tags tell whether it is in one
         return read_place(self.broker, whole or job)
 
+    def fanned_out(self, keys: Iterable[KeyInfo]) -> set[str]:
+        """Call `find_fanned_out`, unless that would wait for the first read of the ledger."""
+        return set() if self._first_read.is_running else find_fanned_out(self.broker, keys)
+
     def _redact(self, job: JobInfo) -> JobInfo:
         if not self.hides_arguments:
             return job
-        return msgspec.structs.replace(job, body=None, result=None, tags={}, headers={})
+        return msgspec.structs.replace(
+            job, body=None, result=None, tags={}, headers={}, checkpoints={}, snooze_reason=None
+        )
 
     def purge(self, queue: str) -> int:
-        """Delete what is ready in a queue, and what is delayed where the broker can."""
-        count = self.control.purge(queue, state="ready")
-        if self.broker.capabilities.counts_held:
-            count += self.control.purge(queue, state="delayed")
-        return count
+        """Delete a queue's ready jobs, and its delayed jobs if the broker can."""
+        audit.count_others("purge", lambda: self.reach_of_purge(queue))
+        return sum(self.control.purge(queue, state=state) for state in self._purged_states())
+
+    def reach_of_purge(self, queue: str) -> int | None:
+        """Count the other jobs that `purge` would cancel."""
+        return reach.of_purge(self.broker, queue, self._purged_states())
+
+    def _purged_states(self) -> list[PurgeState]:
+        # Pending jobs count as delayed. They go first, or the purge of their inputs would cancel or release them.
+        return ["delayed", "ready"] if self.broker.capabilities.counts_held else ["ready"]
 
     def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:
         """Cancel jobs."""
@@ -319,39 +266,9 @@ class DataSource:
         with closing(self.broker.each_dead(queue, select_dead((), filters))) as letters:
             return frozenset(each.message.id for each in letters if each.died is None or each.died < time)
 
-    @contextmanager
-    def _alone(self, lock: threading.Lock) -> Iterator[None]:
-        if not lock.acquire(timeout=_TIMEOUT):
-            raise BrokerBusy(self.why_late(_TIMEOUT))
-        try:
-            yield
-        finally:
-            lock.release()
-
-    def _note_reading(self, read: int, total: int) -> None:
-        self._reading = (read, total)
-
-    def _count(self) -> None:
-        """Look at the side. Should that fail, whoever asks next looks for themselves, and is told why."""
-        try:
-            self._look()
-        except BrokerError:
-            self.forget()
-        finally:
-            self._is_counting = False
-
-    def _look(self) -> StatusSnapshot:
-        began, last = time.monotonic(), self._last
+    def _read_board(self) -> StatusSnapshot:
         board = gather_app_status(self._app, read_ledger=self._read_queue_names)
-        depths = {queue.name: queue.ready + (queue.delayed or 0) for queue in board.queues}
-        start = board.at - board.at % MINUTE
-        if self._depths and self._depths[-1][0] == start:
-            self._depths.pop()
-        self._depths.append((start, depths))
-        last[:] = [board]
-        ended = time.monotonic()
-        self._took = ended - began
-        self._fresh_until = ended + min(max(_FRESH, _SHARE * self._took), _STALE / 2)
+        self._depths.add(board.at, board.queues)
         return board
 
     def _read_queue_names(self) -> None:

@@ -1,7 +1,7 @@
-"""Who ran what when: runs laid out in lanes, a lane per slot that was busy, for the template to draw.
+"""The timeline of runs: each worker's runs in lanes, one lane per busy slot, for the template to draw.
 
-Nobody records which slot ran a job. A worker's runs are put into as few lanes as they fit into, which come to the
-slots that it used. Runs too short to be seen are drawn together, where one follows on another. A short failed
+The slot of a run is not recorded. A worker's runs are packed into as few lanes as possible, which equals the number
+of slots that it used. Consecutive runs that are too short to see are drawn as one bar. A short failed
 run is drawn too wide, so its height makes up for that: it is the share of such failures among the runs nearby.
 """
 
@@ -17,23 +17,23 @@ from dibs.ledger.slots import running
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import PastRun, PastRuns
 
-#: At most so many workers, and lanes of each, are drawn.
+#: The most workers that are drawn, and the most lanes of each.
 _WORKERS, _LANES = 12, 16
 #: In pixels: a worker's name, a lane with its gap, the gap between workers.
 _HEAD, LANE, _FOOT = 20, 16, 8
-#: A bar shows its name where so many percent are there for each character, or so many in all.
+#: A bar shows its name if it has this width per character, or this total width, in percent.
 _CHARACTER, _NAMED = 0.55, 12.0
-#: A bar of less than so many percent is not told apart from one beside it.
+#: A bar below this width in percent is merged with its neighbours.
 _NARROW = 0.25
-#: The shortest run's bar in percent: what has no width is not drawn at all.
+#: The smallest width of a bar in percent. A bar without width would be invisible.
 _THIN = 0.2
-#: Bars that are never drawn together with others: a line leads on from one whose worker died.
+#: The bars that are never merged with others. A line leads from a lost run to the next one.
 _ALONE = frozenset({"lost", "running"})
-#: In so many steps does the window move.
+#: The window advances in this many steps.
 _STEPS = 150
 #: In pixels: a bar, and the lowest mark of a failure.
 _HEIGHT, _LOWEST = 13, 2
-#: The share of failures is counted in columns of so many percent.
+#: The share of failures is counted in columns of this width in percent.
 _COLUMN = 2.0
 _FAILED = frozenset({"retry", "dead"})
 
@@ -63,7 +63,7 @@ class Bar(NamedTuple):
 
     @property
     def key(self) -> str:
-        """What tells it from the other bars, as long as it is drawn."""
+        """A key that identifies the bar for as long as it is drawn."""
         return f"{self.id[-12:]} {self.started} {self.attempt}"
 
 
@@ -81,7 +81,7 @@ class Band(NamedTuple):
 
 
 class Connector(NamedTuple):
-    """From a run that was lost to the one that came instead of it."""
+    """A link from a lost run to the run that replaced it."""
 
     x1: float
     y1: float
@@ -90,7 +90,7 @@ class Connector(NamedTuple):
 
 
 class Timeline(NamedTuple):
-    """All that is to be drawn."""
+    """Everything that the template draws."""
 
     since: int
     until: int
@@ -117,13 +117,13 @@ def lay_out(past: PastRuns, workers: Sequence[WorkerInfo], *, span: int, now: in
     """Lay out the runs of the last `span` ms.
 
     Args:
-        past: those that ended in that time.
-        workers: who lives, with what they run.
+        past: the runs that ended in that time.
+        workers: the live workers, with their running jobs.
         span: in ms.
         now: in ms since 1970.
     """
     step = max(span // _STEPS, 1)
-    now = -(-now // step) * step  # so that the picture moves now and then, not with every look
+    now = -(-now // step) * step  # so that the picture moves in steps, and not at every update
     since = now - span
     stretches = list(_stretch(past.runs))
     # A snapshot may still show a run that has ended. An attempt's number repeats after a replay or an interruption.
@@ -141,9 +141,9 @@ def lay_out(past: PastRuns, workers: Sequence[WorkerInfo], *, span: int, now: in
 
 
 def _stretch(runs: Sequence[PastRun]) -> Iterator[_Stretch]:
-    """Yield what past runs come to. Those that were lost with a worker end together.
+    """Yield the past runs as they are drawn. Runs that were lost with the same worker end together.
 
-    On RabbitMQ the end of each is told as the time when its next run began, which may have waited for a free slot.
+    On RabbitMQ, a lost run ends at the start of the job's next run, which may have waited for a free slot.
     """
     ends: dict[str | None, list[int]] = {}
     for run in sorted(runs, key=lambda run: run.ended):
@@ -239,9 +239,9 @@ def _scale_failures(lanes: list[list[Bar]], veil: float) -> list[list[Bar]]:
 
 
 def _merge(bars: Iterable[Bar]) -> list[Bar]:
-    """Return the bars of a lane with those drawn as one that are too narrow to be told apart.
+    """Return the bars of a lane, with those merged that are too narrow to distinguish.
 
-    Each outcome has its own, so that a failure among many that are done is seen. Whose worker died stays by itself.
+    Only bars of one outcome are merged, so that a single failure stays visible. Lost runs are never merged.
     """
     merged: list[Bar] = []
     places: dict[str, int] = {}
@@ -266,7 +266,7 @@ def _merge(bars: Iterable[Bar]) -> list[Bar]:
 
 
 def _link(bars: Iterable[Bar]) -> list[Connector]:
-    """Lead from each run that its worker did not survive to the next one of the same job."""
+    """Link each lost run to the next run of the same job."""
     by_job: dict[str, list[Bar]] = {}
     for bar in bars:
         by_job.setdefault(bar.id, []).append(bar)

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import datetime as dt
-import hashlib
 import time
 from collections.abc import Mapping
-from importlib import resources
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 
+from dibs.dashboard.assets import fingerprint_assets
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.pages import PAGES
 from dibs.dashboard.ranges import PRESETS, BadRange
@@ -20,13 +19,13 @@ from dibs.dashboard.suggestions import Target
 from dibs.dashboard.wording import FILTERS
 from dibs.dashboard.zones import showing
 
-#: Blocks of a template whose names begin so are sent while somebody looks.
+#: Template blocks whose names have this prefix are updated while the page is open.
 LIVE = "live"
 _LAYOUT = "layout.html"
 
 
 class PageView(NamedTuple):
-    """What somebody looks at: two who look at the same thing have the same value."""
+    """A page with its query. Viewers of the same content have equal values."""
 
     path: str
     query: Query
@@ -42,14 +41,14 @@ class PageView(NamedTuple):
 
 
 class Renderer:
-    """Makes HTML. Asks the source, so it blocks; may be shared between threads."""
+    """Renders HTML. It reads from the source, so it blocks. Thread-safe."""
 
     def __init__(self, source: DataSource, *, is_read_only: bool, has_login: bool, target: Target) -> None:
         self._source = source
         self._environment = Environment(
             loader=PackageLoader("dibs.dashboard"),
             autoescape=True,
-            auto_reload=False,  # an upgrade under a running dashboard changes templates, and not what fills them
+            auto_reload=False,  # an upgrade under a running dashboard changes the templates, but not the loaded code
             undefined=StrictUndefined,
             trim_blocks=True,
             lstrip_blocks=True,
@@ -61,7 +60,7 @@ class Renderer:
             "hides_arguments": source.hides_arguments,
             "pages": [page for page in PAGES.values() if page.path not in {"/job", "/schedule"}],
             "target": target,
-            "stamp": _stamp(),
+            "stamp": fingerprint_assets(),
         }
         self._environment.globals["presets"] = list(PRESETS)
         self._environment.globals["parts"] = self._environment.get_template("parts.html").module
@@ -70,21 +69,21 @@ class Renderer:
         """Return a whole page.
 
         Raises:
-            BrokerError: the broker can't be asked.
+            BrokerError: the broker is unavailable.
         """
         with showing(view.zone):
             name, shown = self._look(view)
             return self._environment.get_template(name).render(self._context(view, shown), gone=None, **more)
 
     def page_without(self, view: PageView, why: str, **more: Any) -> str:
-        """Return a page that says why the broker can't be asked. Asks nobody."""
+        """Return a page that explains why the broker is unavailable. Does not call the broker."""
         return self._environment.get_template("gone.html").render(self._context(view, {}), gone=why, **more)
 
     def regions(self, view: PageView) -> dict[str, str]:
         """Return the live blocks of a page by name.
 
         Raises:
-            BrokerError: the broker can't be asked.
+            BrokerError: the broker is unavailable.
         """
         regions: dict[str, str] = {}
         with showing(view.zone):
@@ -95,7 +94,7 @@ class Renderer:
         return regions
 
     def message(self, name: str, root: str, **more: Any) -> str:
-        """Return a page that only says something: an error, a question, the login."""
+        """Return a page without data from the broker: an error, a confirmation or the login."""
         return self._environment.get_template(name).render(self._fixed, root=root, **more)
 
     def _look(self, view: PageView) -> tuple[str, Shown]:
@@ -123,11 +122,3 @@ def _render(template: Template, block: str, context: dict[str, Any]) -> str:
 
 def _is_live(block: str) -> bool:
     return block.startswith(LIVE)
-
-
-def _stamp() -> str:
-    """Return what changes when a file of the package does, so that browsers may keep the files for good."""
-    digest = hashlib.sha256()
-    for file in sorted(resources.files("dibs.dashboard").joinpath("static").iterdir(), key=lambda file: file.name):
-        digest.update(file.read_bytes())
-    return digest.hexdigest()[:12]

@@ -1,6 +1,6 @@
-"""Has pages live: asks for what viewers look at, once for all who look at the same, and hands on what changed.
+"""Keeps pages live: renders each open view once for all its viewers, and sends them the changes.
 
-While nobody looks it does nothing. Nothing piles up for a slow viewer: it gets the newest state when it can take it.
+Without viewers it does nothing. Nothing piles up for a slow viewer: it gets the newest state when it is ready.
 """
 
 from __future__ import annotations
@@ -18,40 +18,40 @@ from dibs.dashboard.view import PageView
 from dibs.errors import BrokerUnavailable, DibsError
 from dibs.model.backoff import Backoff
 
-#: Seconds from one look to the next, and at the most while the broker can't be asked.
+#: Seconds between updates, and the longest interval while the broker is unavailable.
 _PERIOD, _TIMEOUT = 1.0, 5.0
-#: Seconds after which a viewer that there is nothing to tell is told that.
+#: Seconds without a change after which a viewer gets a keep-alive.
 _HEARTBEAT = 15.0
-#: Seconds without an answer after which viewers are told so.
+#: Seconds without an answer from the broker after which viewers get a notice.
 _SILENCE = 5.0
-#: So many may look on at the same time.
+#: The most concurrent viewers.
 VIEWERS = 200
 
 _log = logging.getLogger("dibs.dashboard")
 
 
 class PageUpdate(msgspec.Struct, frozen=True):
-    """What is new to a viewer."""
+    """The changes that a viewer has not received yet."""
 
     #: Live blocks that changed, by name.
     regions: dict[str, str] = {}
-    #: Why the broker can't be asked; None: it can.
+    #: Why the broker is unavailable, or None.
     gone: str | None = None
 
 
 class _Screen:
-    """What all who look at one view have seen."""
+    """The state that all viewers of one view share."""
 
     def __init__(self) -> None:
         self.viewers = 0
         self.version = 0
-        #: By name: in which version it changed last, and to what.
+        #: By name: the version of its last change, and its content.
         self.regions: dict[str, tuple[int, str]] = {}
         self.gone: str | None = None
         self.changed = asyncio.Event()
 
     def take(self, regions: dict[str, str], gone: str | None) -> None:
-        """Take in what was seen, and wake the viewers if it is new."""
+        """Store the newest state, and wake the viewers if it has changed."""
         fresh = {name: html for name, html in regions.items() if self.regions.get(name, (0, None))[1] != html}
         if not fresh and gone == self.gone and self.version:
             return
@@ -62,7 +62,7 @@ class _Screen:
         self.changed = asyncio.Event()
 
     def since(self, version: int) -> PageUpdate:
-        """Return what a viewer who has seen that version has not."""
+        """Return the changes since that version."""
         return PageUpdate({name: html for name, (at, html) in self.regions.items() if at > version}, self.gone)
 
 
@@ -81,20 +81,20 @@ class Broadcaster:
 
     @property
     def is_full(self) -> bool:
-        """Whether no more viewers are taken in."""
+        """Whether further viewers are refused."""
         return sum(screen.viewers for screen in self._screens.values()) >= VIEWERS
 
     @property
     def is_idle(self) -> bool:
-        """Whether nobody looks, so nothing is done."""
+        """Whether there are no viewers, so that nothing is polled."""
         return not self._screens and self._poller is None
 
     def close(self) -> None:
-        """Send all viewers away. Call it in the event loop."""
+        """Disconnect all viewers. Call it in the event loop."""
         self._closing.set()
 
     async def follow(self, view: PageView) -> AsyncGenerator[PageUpdate | None, None]:
-        """Yield what is new, all of it first; None now and then, while nothing is."""
+        """Yield the whole state, and then its changes. Yield None at intervals while nothing changes."""
         screen = self._screens.setdefault(view, _Screen())
         screen.viewers += 1
         self._start()
@@ -127,7 +127,7 @@ class Broadcaster:
         return encode(update) + b"event: poll\ndata: 2000\n\n"
 
     async def _wait(self, changed: asyncio.Event) -> bool:
-        """Wait until something changed; tell whether it did before a sign of life is due."""
+        """Wait for a change. Return False if a keep-alive is due first."""
         waits = [asyncio.ensure_future(event.wait()) for event in (changed, self._closing)]
         try:
             done, _ = await asyncio.wait(waits, timeout=_HEARTBEAT, return_when=asyncio.FIRST_COMPLETED)
@@ -152,16 +152,16 @@ class Broadcaster:
                     while not (await asyncio.wait([asked], timeout=_SILENCE))[0]:
                         screen.take({}, self._why_late(loop.time() - began))
                     regions, gone = await asked
-                except BrokerUnavailable as error:  # to ask for the others would take as long again, each
+                except BrokerUnavailable as error:  # each of the other views would take as long to fail
                     for each in self._screens.values():
                         each.take({}, str(error))
                     is_gone = True
                     break
                 finally:
-                    asked.cancel()  # or asyncio logs the error of a look whose viewers have left
+                    asked.cancel()  # or asyncio logs the error of an update whose viewers have left
                 screen.take(regions, gone)
                 is_gone = is_gone or gone is not None
-            # Looking may take up to half of the time: a slow broker is asked less often.
+            # Polling takes at most half of the time, so a slow broker is polled less often.
             took = loop.time() - began
             failures = failures + 1 if is_gone else 0
             await asyncio.sleep(max(backoff.delay_after(failures + 1) - took, took))
@@ -173,13 +173,13 @@ class Broadcaster:
             raise
         except DibsError as error:
             return {}, str(error)
-        except Exception:  # noqa: BLE001 -- a fault of ours: this view stands still, the others go on, and the log has it
+        except Exception:  # noqa: BLE001 -- a bug: it is logged, and only this view stops updating
             _log.exception("page could not be rendered page=%s", view.path)
             return {}, "This page could not be rendered. See the dashboard's log."
 
 
 def encode(news: PageUpdate | None) -> bytes:
-    """Return news as a server-sent event; a comment where there are none."""
+    """Return an update as a server-sent event, or a comment if there is none."""
     if news is None:
         return b": still here\n\n"
     data: Any = {"regions": news.regions, "gone": news.gone}

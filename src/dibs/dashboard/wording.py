@@ -1,4 +1,4 @@
-"""Numbers, times and strangers' text, as a page shows them: Jinja filters, all pure."""
+"""Jinja filters that format numbers, times and untrusted text. All are pure."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import Any
 
 from markupsafe import Markup, escape
 
-from dibs.client.terms import format_tags
 from dibs.dashboard.zones import local
 from dibs.ledger.audit import describe_action, describe_source, describe_user
 from dibs.model.message import now_ms
 from dibs.model.raised import gist
 from dibs.model.selection import exact_pattern
+from dibs.operations.tag_search import format_tags
 from dibs.schedules.records import to_ms
 from dibs.schedules.status import format_rule, format_time
 from dibs.system.dates import LAST_MS
@@ -23,7 +23,7 @@ from dibs.text.rates import format_rate
 
 #: Longest text that a page shows of an error, an argument or a result, in characters.
 LONGEST = 64 * 1024
-#: What a job's place in its life is called on a page, with the sign that stands for it beside its colour.
+#: The label of each state on a page, with the symbol that is shown beside its colour.
 SIGNS = {
     "pending": "◌",
     "delayed": "◷",
@@ -46,12 +46,12 @@ SIGNS = {
     "overdue": "◷",
     "failing": "✕",
 }
-#: In seconds, the longest first, each with the unit that its rest is told in.
+#: In seconds, the longest first, each with the unit of its remainder.
 _UNITS = ((86_400, "d", 3_600, "h"), (3_600, "h", 60, "min"), (60, "min", 1, "s"))
 
 
 def number(value: float | None) -> str:
-    """Return a count with its thousands apart; a dash where nobody can count."""
+    """Return a count with thousands separators, or a dash if it is unknown."""
     return "–" if value is None else f"{value:,.0f}".replace(",", "\u202f")
 
 
@@ -105,7 +105,7 @@ def minute(ms: int, now: int | None = None) -> str:
 
 
 def moment(ms: int | None, now: int | None = None) -> Markup:
-    """Return a time as an element that says it in full to machines, and to who hovers over it."""
+    """Return a time as an element that has the full value in an attribute and in its tooltip."""
     if ms is None:
         return Markup('<span class="none">–</span>')
     ms = min(ms, LAST_MS)
@@ -142,7 +142,7 @@ def status(value: str) -> Markup:
 
 
 def clip(text: str, limit: int = LONGEST) -> str:
-    """Return `text` with its middle left out where it is long: the head says where, the tail says what."""
+    """Shorten a long `text` in the middle: the start of a traceback has the place, and its end the error."""
     if len(text) <= limit:
         return text
     half = limit // 2
@@ -150,13 +150,13 @@ def clip(text: str, limit: int = LONGEST) -> str:
 
 
 def gist_of(error: str | None) -> str:
-    """Return what an error says in one line: what was raised."""
+    """Return the line of an error that names the exception."""
     return " ".join(gist(error or "")[:300].split())
 
 
 def pretty(data: bytes) -> str:
     """Return JSON with its lines indented, other text as it is, and other bytes as Python writes them."""
-    if len(data) > 4 * LONGEST:  # to indent it all would take longer than anybody wants to read
+    if len(data) > 4 * LONGEST:  # indenting it all would be slow, and most of it is not shown
         return clip(data[:LONGEST].decode("utf-8", "replace") + data[-LONGEST:].decode("utf-8", "replace"))
     try:
         text = json.dumps(json.loads(data), ensure_ascii=False, indent=2)
@@ -169,12 +169,12 @@ def pretty(data: bytes) -> str:
 
 
 def whole(text: str) -> str:
-    """Return text from JSON such that a page can carry it: that may have half a character, as where it was cut."""
+    """Return text from JSON in a form that can be encoded. Truncated text may end in half a surrogate pair."""
     return text.encode("utf-8", "backslashreplace").decode()
 
 
 def short_id(value: str) -> Markup:
-    """Return a job id of which the part that tells jobs apart is seen first: a UUID's last twelve signs."""
+    """Return a job id that shows its distinguishing part first: the last twelve characters of a UUID."""
     if len(value) == 36 and value.count("-") == 4:
         return Markup('<span class="dim">{}…</span>{}').format(value[:8], value[-12:])
     return escape(value if len(value) <= 40 else value[:39] + "…")

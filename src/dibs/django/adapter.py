@@ -17,6 +17,8 @@ from django.tasks.signals import task_finished
 from dibs import CurrentJob, DeadJob, DibsError, JobFailed
 from dibs.django.application import AnyTask, DjangoApp
 from dibs.django.calls import (
+    add_checkpoints,
+    checkpoint_annotations,
     copy_task,
     dibs_priority,
     ended_annotations,
@@ -58,7 +60,6 @@ class TasksApp(DjangoApp):
         )(self._report_death)
 
     def reconfigure(self) -> None:
-        """See `DjangoApp.reconfigure`."""
         super().reconfigure()
         self._sender = None
 
@@ -79,10 +80,12 @@ class TasksApp(DjangoApp):
     def _add(self, task: Task) -> None:
         options = options_of(task.func)
         function = _stand_in(task)
-        function.__annotations__ = ended = ended_annotations(task)
+        ended = ended_annotations(task)
         # A decorator may supply arguments, so the signature that it shows counts only if dibs needs it.
-        if not hasattr(task.func, "__wrapped__") or ended or _NEED_SIGNATURE & options.keys():
-            vars(function)["__signature__"] = plain_signature(task)
+        is_enforced = not hasattr(task.func, "__wrapped__") or ended or _NEED_SIGNATURE & options.keys()
+        signature = plain_signature(task) if is_enforced else inspect.signature(function)
+        vars(function)["__signature__"] = add_checkpoints(signature, task)
+        function.__annotations__ = ended | checkpoint_annotations(task)
         if task.backend != self.alias:
             options.pop("schedule", None)
         buried = (self.config.arguments.get("defaults", {}) | options).get("bury_on", ())
@@ -92,6 +95,7 @@ class TasksApp(DjangoApp):
         queue = task.queue_name if is_allowed else main_queue(queues)
         priority = dibs_priority(task.priority)
         added = self.task(function, name=task.module_path, queue=queue, priority=priority, **options)
+        added._has_priority = bool(task.priority)  # noqa: SLF001 -- Django cannot tell 0 from no priority
         added.signature.shown = plain_signature(task)
 
     def find(self, name: str) -> AnyTask | None:

@@ -27,7 +27,7 @@ from dibs.django.config import (
     read_config,
     settings_module,
 )
-from dibs.django.connections import ConnectionScope, close_before_drop
+from dibs.django.connections import ConnectionScope, close_before_drop, refuse_save_in_atomic
 from dibs.django.databases import login_of, url_of
 from dibs.django.discovery import import_by_name, repeat_failure
 from dibs.django.options import options_of
@@ -50,13 +50,16 @@ class DjangoApp(Dibs):
         self.awaits_settings = are_settings_loading()
         #: The part of the settings that the app got if `settings.py` needed more than hooks.
         self.early_config: Config | None = None
-        self.transactions = self._transactions = AtomicBlocks(lambda: self.config.database, self._is_shared)
+        self.transactions = self._transactions = AtomicBlocks(
+            lambda: self.config.database, self._is_shared, self._follow_commit
+        )
         #: The commit callback of each Django task that was enqueued in an open transaction. A rollback discards it.
         self.uncommitted: WeakValueDictionary[str, Any] = WeakValueDictionary()
         self._accepts_schedules = True
         self._postponed: list[Callable[[], object]] = []
         self._configure(Config() if self.awaits_settings else self._read_config())
         self.around(ConnectionScope)
+        self._hooks.before_save.append(refuse_save_in_atomic)
 
     def load_settings(self) -> None:
         """Read the settings if the app was created without them."""
@@ -143,17 +146,14 @@ class DjangoApp(Dibs):
         return super().on_dead(**options)(function)
 
     def consumer(self, queue: str, **options: Any) -> Any:
-        """See `Dibs.consumer`."""
         self.load_settings()
         return super().consumer(queue, **options)
 
     def queue(self, name: str, **options: Any) -> None:
-        """See `Dibs.queue`."""
         self.load_settings()
         super().queue(name, **options)
 
     def use(self, url: str | None = None, **options: Any) -> None:
-        """See `Dibs.use`."""
         self.load_settings()
         super().use(url, **options)
         if is_test_run() and scheme_of(self.url).is_database:
@@ -167,7 +167,7 @@ class DjangoApp(Dibs):
         calls = list(prepared)
         members = calls
         if check_calls(calls)[1]:
-            from dibs.client.flows import Batch  # noqa: PLC0415 -- only flows need it
+            from dibs.flows.graph import Batch  # noqa: PLC0415 -- only flows need it
 
             members = Batch(calls).members  # which refuses a bad flow before the commit
         ids = [call.message.id for call in members]
@@ -199,16 +199,17 @@ class DjangoApp(Dibs):
             log.error("enqueue failed after the transaction had committed job=%s task=%s", job.id, job.task)
 
     def enqueue_in(self, connection: object, prepared: Iterable[Prepared[Any]]) -> list[Job[Any]]:
-        """See `Dibs.enqueue_in`."""
         self._prepare_broker()
         return super().enqueue_in(connection, prepared)
+
+    def _follow_commit(self, connection: object, callback: Any) -> None:
+        self._connection.follow_commit(connection, callback)
 
     def _is_shared(self) -> bool:
         return self.config.is_shared and scheme_of(self.url).is_database
 
     @property
     def broker(self) -> Any:
-        """See `Dibs.broker`."""
         self._prepare_broker()
         return super().broker
 

@@ -10,7 +10,8 @@ from django.core import checks
 from django.db.models.signals import post_migrate
 
 from dibs import DibsError
-from dibs.django.checks import check_project, check_schedules
+from dibs.django.checkpoints import supply_checkpoints
+from dibs.django.checks import check_annotations, check_project, check_schedules
 from dibs.django.config import HAS_BACKPORT, entries, is_dibs, read_config
 from dibs.django.database_checks import check_databases
 from dibs.django.discovery import discover
@@ -37,9 +38,11 @@ class DibsConfig(AppConfig):
         """Register the checks and the tasks."""
         checks.register(check_project, "dibs")
         checks.register(check_schedules, "dibs_schedules")  # slower, so most of `manage.py dibs` skips it
+        checks.register(check_annotations, "dibs_annotations")  # a worker and the doctor report these themselves
         checks.register(check_databases, checks.Tags.database)
         post_migrate.connect(_create_tables, sender=self)
         protect_error_reports()
+        supply_checkpoints()
         app_for("default")
         all_apps()  # `settings.py` may have created some
         discover()

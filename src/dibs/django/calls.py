@@ -24,10 +24,11 @@ from django.tasks import Task
 from django.utils import timezone
 from django.utils.json import normalize_json
 
-from dibs import Ended
-from dibs.model.codec import Unwritten
+from dibs import BadTask, Checkpoint, Ended, Prepared
+from dibs.model.codec import PREPARED_CALL, Unwritten
+from dibs.model.headers import OF_DJANGO_CALL
 
-_PRIORITY, _RUN_AFTER, _KEYWORDS = "django-priority", "django-run-after", "django-keywords"
+_PRIORITY, _RUN_AFTER, _KEYWORDS = OF_DJANGO_CALL
 _ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False)
 _FIELDS = [field.name for field in dataclasses.fields(Task)]
 
@@ -47,7 +48,9 @@ def round_trip_around(value: Any) -> tuple[Any, bool]:
     except TypeError:
         if isinstance(value, Unwritten):
             return value, True
-        if not isinstance(value, Mapping | list | tuple) or not _has_placeholder(value):
+        if _contains(value, Prepared):
+            raise TypeError(f"Unsupported value: {PREPARED_CALL}.") from None
+        if not _contains(value, Unwritten):
             raise
     if isinstance(value, Mapping):
         keys = round_trip(dict.fromkeys(value))
@@ -55,13 +58,13 @@ def round_trip_around(value: Any) -> tuple[Any, bool]:
     return [round_trip_around(item)[0] for item in value], True
 
 
-def _has_placeholder(root: Any) -> bool:
+def _contains(root: Any, kind: type) -> bool:
     pending, seen = [root], set()
     for value in pending:
         if isinstance(value, Mapping | list | tuple) and id(value) not in seen:
             seen.add(id(value))
             pending += value.values() if isinstance(value, Mapping) else value
-    return any(isinstance(value, Unwritten) for value in pending)
+    return any(isinstance(value, kind) for value in pending)
 
 
 def dibs_priority(priority: int) -> int:
@@ -116,23 +119,53 @@ def restore_arguments(
 
 
 def plain_signature(task: Task) -> inspect.Signature:
-    """Return the signature of `enqueue`: without the context, and without annotations, which Django ignores."""
-    return inspect.Signature([each.replace(annotation=each.empty) for each in _parameters(task)])
+    """Return the signature of `enqueue`: without the context and the checkpoints, and without annotations."""
+    parameters = [each for each in _parameters(task) if not isinstance(each.default, Checkpoint)]
+    return inspect.Signature([each.replace(annotation=each.empty) for each in parameters])
+
+
+def add_checkpoints(signature: inspect.Signature, task: Task) -> inspect.Signature:
+    """Return a signature with the task's checkpoints added."""
+    added = [
+        each.replace(annotation=each.empty) for each in _parameters(task) if isinstance(each.default, Checkpoint)
+    ]
+    if any(each.kind is not each.KEYWORD_ONLY for each in added):
+        return inspect.Signature(_parameters(task))  # dibs refuses this one, and says why
+    return inspect.Signature(sorted([*signature.parameters.values(), *added], key=lambda each: each.kind))
+
+
+def checkpoint_annotations(task: Task) -> dict[str, Any]:
+    """Return the annotations of the checkpoints, which restore their values. Raise `BadTask` if one is undefined."""
+    found = {}
+    for parameter in _parameters(task):
+        if isinstance(parameter.default, Checkpoint) and parameter.annotation is not parameter.empty:
+            try:
+                found[parameter.name] = _resolve(parameter, task, include_extras=True)
+            except Exception as error:  # an annotation is an expression, and may raise anything
+                raise BadTask(
+                    f"The annotation of checkpoint {parameter.name!r} of task {task.module_path} can't be resolved: "
+                    f"{error}. Define or import its names above the task, not under TYPE_CHECKING."
+                ) from error
+    return found
 
 
 def ended_annotations(task: Task) -> dict[str, Any]:
-    """Return the annotations that name `Ended`, which is the only type that a Django task gets back from JSON."""
+    """Return the annotations that name `Ended`, which is the only type that a Django task's arguments get back."""
     found = {}
     for parameter in _parameters(task):
         if re.search(r"\bEnded\b", str(parameter.annotation)):
-            holder = SimpleNamespace(__annotations__={"hint": parameter.annotation})
             with suppress(Exception):  # an annotation is an expression, which Django never evaluates
-                hints = [typing.get_type_hints(holder, inspect.unwrap(task.func).__globals__)["hint"]]
+                hints = [_resolve(parameter, task)]
                 for hint in hints:
                     hints += typing.get_args(hint)
                 if any((typing.get_origin(hint) or hint) is Ended for hint in hints):
                     found[parameter.name] = hints[0]
     return found
+
+
+def _resolve(parameter: inspect.Parameter, task: Task, *, include_extras: bool = False) -> Any:
+    holder = SimpleNamespace(__annotations__={"hint": parameter.annotation})
+    return typing.get_type_hints(holder, inspect.unwrap(task.func).__globals__, include_extras=include_extras)["hint"]
 
 
 def _parameters(task: Task) -> list[inspect.Parameter]:

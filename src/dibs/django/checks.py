@@ -76,6 +76,13 @@ def check_schedules(**_: object) -> Iterator[checks.CheckMessage]:
             )
 
 
+def check_annotations(**_: object) -> Iterator[checks.CheckMessage]:
+    """Report the parameters of tasks whose annotation does not work."""
+    for task in (task for app in all_apps() for task in app.tasks.values()):
+        for found in task.signature.find_bad_annotations():
+            yield checks.Warning(f"{found.what} {found.why}", hint=found.fix, id="dibs.W012")
+
+
 def check_backend(alias: str) -> Iterator[checks.CheckMessage]:
     """Check the settings of one alias."""
     config = read_config(alias)

@@ -8,7 +8,9 @@ import logging
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import Any
+from weakref import WeakSet
 
 from asgiref.sync import AsyncToSync, ThreadSensitiveContext, sync_to_async
 from django.core.cache import caches
@@ -16,7 +18,7 @@ from django.db import connections
 from django.db.backends.signals import connection_created
 from django.dispatch import receiver
 
-from dibs import CurrentJob, Dibs, JobCancelled, JobTimeout
+from dibs import CurrentJob, Dibs, JobCancelled, JobTimeout, UsageError
 from dibs.django.caches import borrow_caches, return_caches
 from dibs.django.config import is_test_run
 from dibs.django.transactions import IN_ERROR, IN_TRANSACTION, read_status
@@ -25,6 +27,18 @@ log = logging.getLogger("dibs.worker")
 
 #: The main thread's connections in a test run, by alias.
 _test_connections: dict[str, Any] = {}
+#: The run's `ConnectionScope._spared`. Each job has a context of its own, so nothing resets this.
+_SPARED: ContextVar[dict[Any, int]] = ContextVar("dibs-django-spared")
+
+
+class _ThreadConnections(threading.local):
+    """The connections that a thread has opened or borrowed. `connections.all()` takes several µs for each alias."""
+
+    def __init__(self) -> None:
+        self.used: WeakSet[Any] = WeakSet()
+
+
+_this_thread = _ThreadConnections()
 
 
 class ConnectionScope:
@@ -32,7 +46,9 @@ class ConnectionScope:
 
     def __init__(self, _: CurrentJob) -> None:
         #: The connections in a transaction of the caller of `app.drain()`, and those of a test, which may block them.
-        self._spared: list[Any] = []
+        #: Each has the number of its `atomic()` blocks that were open before the run.
+        self._spared: dict[Any, int] = {}
+        _SPARED.set(self._spared)
         self._borrowed: list[Any] = []
         self._caches: dict[str, Any] = {}
 
@@ -46,9 +62,10 @@ class ConnectionScope:
             for connection in self._borrowed:  # another connection would not see the test's rows
                 connection.inc_thread_sharing()
                 connections[connection.alias] = connection
+                _this_thread.used.add(connection)
         for connection in connections.all(initialized_only=True):
             if _has_transaction(connection) or connection in _test_connections.values():
-                self._spared.append(connection)
+                self._spared[connection] = len(connection.atomic_blocks)
             else:
                 connection.queries_log.clear()
                 connection.close_if_unusable_or_obsolete()
@@ -96,6 +113,19 @@ class ConnectionScope:
         caches.close_all()
 
 
+def refuse_save_in_atomic() -> None:
+    """Raise `UsageError` if the run has an open `atomic()` block on this thread. A rollback would skip its work."""
+    __tracebackhide__ = True
+    for connection in _this_thread.used:
+        is_inside = connection.atomic_blocks and len(connection.atomic_blocks) > _SPARED.get({}).get(connection, 0)
+        if is_inside and connection in connections.all(initialized_only=True):  # `_release` may have discarded it
+            raise UsageError(
+                f"A checkpoint cannot be saved inside transaction.atomic() on database {connection.alias!r}: after "
+                "a rollback, the job would skip that work. Save after the block. No decorator or around hook may "
+                "wrap this task in atomic()."
+            )
+
+
 def _has_transaction(connection: Any) -> bool:
     """Tell whether a transaction is open. Django does not know about one that a raw BEGIN started."""
     if connection.in_atomic_block or read_status(connection) in {IN_TRANSACTION, IN_ERROR}:
@@ -122,7 +152,8 @@ def _close_and_call(app: Dibs, call: Callable[..., object], /, *args: Any, **kwa
 
 
 @receiver(connection_created)
-def _note_test_connection(connection: Any, **_: object) -> None:
+def _note_connection(connection: Any, **_: object) -> None:
+    _this_thread.used.add(connection)
     is_main = threading.current_thread() is threading.main_thread()
     if is_main and is_test_run() and connection in connections.all(initialized_only=True):
         _test_connections[connection.alias] = connection

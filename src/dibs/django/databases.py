@@ -13,7 +13,7 @@ from django.db import connections
 from django.db.utils import load_backend
 
 from dibs import BadOption
-from dibs.brokers.postgres_options import LIBPQ
+from dibs.brokers.postgres.url_options import LIBPQ
 
 #: The `OPTIONS` that concern dibs' connections. The others are for Django, its backend or its driver.
 _FOR_LIBPQ = LIBPQ - {"client_encoding"}

@@ -12,8 +12,9 @@ from typing import Any, NamedTuple
 from django.tasks import Task, TaskResult, TaskResultStatus
 from django.tasks.base import TaskError
 
-from dibs import JobInfo
+from dibs import JobInfo, RunInfo
 from dibs.django.calls import project_time, restore_arguments, restore_task
+from dibs.django.checkpoints import checkpoints_of
 
 _STATUSES = {
     "pending": TaskResultStatus.READY,
@@ -97,17 +98,19 @@ def read_result(declared: Task, alias: str, info: JobInfo) -> Result:
     call = None if info.body is None else _read_body(info.body)
     arguments = (None, None) if call is None else restore_arguments(*call, info.headers)
     result = new_result(task, info.id, info.enqueued_at, *arguments)
-    runs = [(run.worker, run.started_at) for run in info.runs]
-    if "fan-out" in (outcomes := [run.outcome for run in info.runs]):
+    attempts = attempts_of(task, info)
+    runs = [(run.worker, run.started_at) for run in attempts]
+    if "fan-out" in (outcomes := [run.outcome for run in attempts]):
         del runs[outcomes.index("fan-out") + 1 :]  # recording the filled-in result does not call the task
     elif info.status == "running":
         runs.append((info.worker, info.started_at))
     starts = [project_time(start) for _, start in runs if start is not None] or [None]
+    first_start = project_time(info.runs[0].started_at) if info.runs else None  # it may have been handed over
     update(
         result,
         status=_STATUSES[info.status],
-        started_at=starts[0],
-        last_attempted_at=starts[-1],
+        started_at=first_start or starts[0],
+        last_attempted_at=starts[-1] or first_start,
         worker_ids=[worker or "" for worker, _ in runs],
         errors=read_errors(info),
     )
@@ -117,6 +120,12 @@ def read_result(declared: Task, alias: str, info: JobInfo) -> Result:
         missing = _NotKept(info.note or "The return value is not kept.")
         update(result, _return_value=missing if info.result is None else json.loads(info.result))
     return result
+
+
+def attempts_of(task: Task, info: JobInfo) -> list[RunInfo]:
+    """Return the runs that Django counts as attempts. With checkpoints, an interrupted run continues in the next."""
+    is_resumed = bool(checkpoints_of(task.func))
+    return [run for run in info.runs if not (is_resumed and run.outcome == "interrupted")]
 
 
 def _read_body(body: bytes) -> tuple[list[Any], dict[str, Any]] | None:

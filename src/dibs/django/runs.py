@@ -17,12 +17,13 @@ from django.tasks import Task, TaskContext, TaskResultStatus
 from django.tasks.signals import task_finished, task_started
 from django.utils import timezone
 
-from dibs import CurrentJob, DeadJob, DibsError, JobCancelled, JobInfo, JobTimeout, RunInfo
+from dibs import Checkpoint, CurrentJob, DeadJob, DibsError, JobCancelled, JobInfo, JobTimeout, RunInfo
 from dibs.brokers.url import scheme_of
+from dibs.current import watch_here
 from dibs.django.application import DjangoApp
 from dibs.django.calls import project_time, restore_arguments, restore_task, round_trip_around
 from dibs.django.privacy import protect_private_jobs
-from dibs.django.results import FANNED_OUT, BadReturnValue, new_result, read_errors, task_error, update
+from dibs.django.results import FANNED_OUT, BadReturnValue, attempts_of, new_result, read_errors, task_error, update
 
 #: Each job has a context of its own, so nothing resets this.
 CURRENT_RUN: ContextVar[TaskRun | None] = ContextVar("dibs-django-run", default=None)
@@ -60,7 +61,8 @@ class TaskRun:
     def start(self, args: Sequence[Any], kwargs: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
         """Send `task_started`, and return the arguments of the function."""
         given, named = restore_arguments(args, kwargs, self._headers)
-        update(self.result, args=given, kwargs=named)
+        shown = {name: value for name, value in named.items() if not isinstance(value, Checkpoint)}
+        update(self.result, args=given, kwargs=shown)
         if self.task.func.__module__ not in sys.modules:  # its import failed after it had registered the task
             import_module(self.task.func.__module__)
         # Only the ledger knows the runs of killed workers. RabbitMQ's is too costly to read for every job.
@@ -73,7 +75,7 @@ class TaskRun:
         """Add the earlier runs. Only a task that can see them pays for reading the ledger."""
         info = self._read_record() if self.task.takes_context else None
         if info is not None and len(info.runs) >= max(1, self.result.attempts - 1):  # RabbitMQ's ledger may lag
-            workers = [run.worker or "" for run in info.runs] + [self._job.worker]
+            workers = [run.worker or "" for run in attempts_of(self.task, info)] + [self._job.worker]
             started_at = project_time(info.runs[0].started_at) or self.result.started_at
             update(self.result, worker_ids=workers, errors=read_errors(info), started_at=started_at)
         elif error := self._job.last_error:
@@ -96,6 +98,8 @@ class TaskRun:
         return value
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if error is None and (watch := watch_here()) is not None and watch.is_handed_over:
+            return  # the task has caught `JobInterrupted`, but the job continues
         if isinstance(error, asyncio.CancelledError) and (info := self._read_record()) and info.cancel_asked:
             error = JobCancelled("The job was cancelled.")
         if error is not None:

@@ -25,12 +25,16 @@ _OUTAGES = (BrokerUnavailable, BrokerBusy, HandoverUncertain)
 #: libpq's PQTRANS_INTRANS and PQTRANS_INERROR.
 IN_TRANSACTION, IN_ERROR = 2, 3
 
+#: Shows a connection's new callback to a test's sandbox, which may run it without a commit.
+_Follow = Callable[[Any, "_Callback"], None]
+
 
 class AtomicBlocks:
     """The transactions that one app follows."""
 
-    def __init__(self, database: Callable[[], str | None], is_shared: Callable[[], bool]) -> None:
+    def __init__(self, database: Callable[[], str | None], is_shared: Callable[[], bool], follow: _Follow) -> None:
         self._database = database
+        self._follow = follow
         self._is_shared = is_shared
 
     def open(self) -> AtomicBlock | None:
@@ -42,7 +46,7 @@ class AtomicBlocks:
             _rescue_callbacks(connection)
             _forget_after_failures(connection)
         if self not in connection.dibs_transactions:
-            connection.dibs_transactions[self] = AtomicBlock(connection, self._is_shared)
+            connection.dibs_transactions[self] = AtomicBlock(connection, self._is_shared, self._follow)
         transaction: AtomicBlock = connection.dibs_transactions[self]
         return transaction
 
@@ -72,8 +76,9 @@ class AtomicBlock:
     Only Django holds the callbacks, so they disappear here when a rollback discards them.
     """
 
-    def __init__(self, connection: Any, is_shared: Callable[[], bool]) -> None:
+    def __init__(self, connection: Any, is_shared: Callable[[], bool], follow: _Follow) -> None:
         self.connection = connection
+        self._follow = follow
         self._is_shared = is_shared
         self._numbers = itertools.count()
         self._writes: WeakValueDictionary[int, _Callback] = WeakValueDictionary()
@@ -135,6 +140,7 @@ class AtomicBlock:
     def _add(self, callback: _Callback, ids: Collection[str]) -> _Callback:
         self._jobs.update(dict.fromkeys(ids, callback))
         self.connection.on_commit(callback)
+        self._follow(self.connection, callback)
         return callback
 
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from contextvars import Context, copy_context
 from queue import SimpleQueue
 from threading import Event
@@ -14,6 +16,8 @@ import msgspec
 
 from dibs.brokers.contract import Broker, Consumer, DrainCheck
 from dibs.client.gating import Gating
+from dibs.execution.drain_reconciling import DrainReconciling
+from dibs.execution.drain_reruns import Reruns
 from dibs.execution.exits import exit_child, is_from_signal
 from dibs.execution.hooks import Hooks
 from dibs.execution.lifespan import Lifespan
@@ -25,6 +29,7 @@ from dibs.model.deaths import with_follow_ups
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import Cancelled, Dead, FannedOut, Outcome, Released, RetryIn, Run
 from dibs.process.readable import is_readable
+from dibs.schedules.members import Member
 from dibs.system.forks import PID
 
 #: For a broker that pushes: seconds of silence before its queues are counted, and the longest wait for a counted job.
@@ -33,18 +38,30 @@ _SILENCE, _TIMEOUT = 0.1, 10.0
 _POLL = 0.002
 
 
-def drain(broker: Broker, queues: Sequence[str], runner: Runner, hooks: Hooks, gating: Gating) -> list[Outcome]:
-    """Run the ready jobs of these queues and return their outcomes. See `Dibs.drain`."""
+class _Interrupting(Unwatched):
+    """The watch for `Sandbox.interrupts`."""
+
+    def save(self, header: Callable[[], str] | None) -> bool:
+        """Hand the job over if a value has changed."""
+        return header is not None
+
+
+def drain(
+    broker: Broker, queues: Sequence[str], runner: Runner, hooks: Hooks, gating: Gating, *, catalog: bytes = b""
+) -> list[Outcome]:
+    """Run the ready jobs of these queues and return their outcomes. See `Dibs.drain`.
+
+    With a `catalog`, the waiting jobs are reconciled too. A sandbox needs none, because its code does not change.
+    """
     stop = Event()
+    work = functools.partial(_drain, broker, queues, runner, hooks, gating, catalog=catalog, stop=stop)
     if not _has_running_loop():
-        return _drain(broker, queues, runner, hooks, gating, stop=stop)
+        return work()
     gate: SimpleQueue[bool] = SimpleQueue()
     with ThreadPoolExecutor(1, thread_name_prefix="dibs-drain") as thread:
         try:
             # The pool does not wait for a thread whose start Ctrl-C interrupted, so no job may run before the gate.
-            outcomes = thread.submit(
-                lambda: _drain(broker, queues, runner, hooks, gating, stop=stop) if gate.get() else []
-            )
+            outcomes = thread.submit(lambda: work() if gate.get() else [])
             gate.put(True)
             while not outcomes.done():
                 time.sleep(_POLL)  # a wait for a lock misses a signal that comes just before it, or to another thread
@@ -63,34 +80,57 @@ def _has_running_loop() -> bool:
 
 
 def _drain(
-    broker: Broker, queues: Sequence[str], runner: Runner, hooks: Hooks, gating: Gating, *, stop: Event
+    broker: Broker,
+    queues: Sequence[str],
+    runner: Runner,
+    hooks: Hooks,
+    gating: Gating,
+    *,
+    catalog: bytes,
+    stop: Event,
 ) -> list[Outcome]:
     lifespan = Lifespan(hooks.on_start, hooks.on_stop)
-    consumer = gating.consume(broker, queues, limit=1)
+    member = Member(started=now_ms(), queues=tuple(queues), catalog=catalog, is_burst=True)
+    opened = ExitStack()
+
+    def connect() -> tuple[Consumer, DrainReconciling | None]:
+        opened.close()
+        consumer = opened.enter_context(closing(gating.consume(broker, queues, limit=1)))
+        if not catalog:
+            return consumer, None
+        return consumer, opened.enter_context(closing(DrainReconciling(consumer, runner, member)))
+
     context = copy_context()  # each job gets a copy, with the variables that the start hooks set
-    try:
-        with asyncio.Runner() as loop:
-            loop.run(lifespan.start(), context=context)
-            outcomes = []
-            expected: set[str] = set()
-            try:
-                while not stop.is_set():
-                    if delivery := _next(broker, consumer, queues):
-                        outcome = _run(runner, hooks, loop, context, consumer, delivery=delivery)
-                        outcomes.append(_comparable(outcome))
-                        expected.discard(delivery.message.id)
-                        expected.update(message.id for message in _ready_after(outcome))
-                    elif expected:  # the broker may still be storing them, and `close` waits for that
-                        expected.clear()
-                        consumer.close()
-                        consumer = gating.consume(broker, queues, limit=1)
-                    else:
-                        break
-            finally:
-                loop.run(lifespan.stop(), context=context)
-            return outcomes
-    finally:
-        consumer.close()
+    with opened, asyncio.Runner() as loop:
+        consumer, reconciling = connect()
+        loop.run(lifespan.start(), context=context)
+        outcomes = []
+        reruns = Reruns()
+        expected: set[str] = set()
+        try:
+            while not stop.is_set():
+                if reconciling is not None and not broker.capabilities.pushes_deliveries:
+                    reconciling.catch_up()
+                if delivery := _next(broker, consumer, queues, reconciling):
+                    watch = _new_watch(broker)
+                    message, outcome = _run(runner, hooks, loop, context, consumer, delivery=delivery, watch=watch)
+                    reruns.count(message, outcome)
+                    outcomes.append(_comparable(outcome))
+                    expected.discard(message.id)
+                    expected.update(ready.id for ready in _ready_after(outcome))
+                elif expected:  # the broker may still be storing them, and `close` waits for that
+                    expected.clear()
+                    consumer, reconciling = connect()
+                else:
+                    break
+        finally:
+            loop.run(lifespan.stop(), context=context)
+        return outcomes
+
+
+def _new_watch(broker: Broker) -> Unwatched:
+    """Return the watch for one run. Only the broker of a sandbox has `interrupts`."""
+    return _Interrupting() if getattr(broker, "interrupts", False) else Unwatched()
 
 
 def _ready_after(outcome: Outcome) -> Sequence[Message]:
@@ -101,15 +141,23 @@ def _ready_after(outcome: Outcome) -> Sequence[Message]:
     return outcome.follow_ups if isinstance(outcome, Dead) else ()
 
 
-def _next(broker: Broker, consumer: Consumer, queues: Sequence[str]) -> Delivery | None:
+def _next(
+    broker: Broker, consumer: Consumer, queues: Sequence[str], reconciling: DrainReconciling | None
+) -> Delivery | None:
     """Return the next ready delivery; None when the queues are empty."""
     is_pushed = broker.capabilities.pushes_deliveries
     deadline = time.monotonic() + _TIMEOUT
     is_empty = not is_pushed
     check = DrainCheck(broker, queues)
     while True:
+        is_reconciling = reconciling is not None and reconciling.poll()
         if received := consumer.receive(1):
             return received[0]
+        if reconciling is not None and is_reconciling:
+            reconciling.wait()
+            deadline, is_empty = time.monotonic() + _TIMEOUT, not is_pushed
+            check.reset()
+            continue
         if is_readable(consumer, _SILENCE if is_pushed else 0.0):
             continue
         if received := consumer.receive(1):
@@ -123,32 +171,44 @@ def _next(broker: Broker, consumer: Consumer, queues: Sequence[str]) -> Delivery
 
 
 def _run(
-    runner: Runner, hooks: Hooks, loop: asyncio.Runner, context: Context, consumer: Consumer, *, delivery: Delivery
-) -> Outcome:
+    runner: Runner,
+    hooks: Hooks,
+    loop: asyncio.Runner,
+    context: Context,
+    consumer: Consumer,
+    *,
+    delivery: Delivery,
+    watch: Unwatched,
+) -> tuple[Message, Outcome]:
+    """Run and settle a job. Return its message with the newest checkpoints, and its outcome."""
     outcome: Outcome = Released()
-    started = now_ms()
+    started, begun = now_ms(), None
     try:
         if any(asked.receipt == delivery.receipt for asked in consumer.cancelled()):
             outcome = Cancelled()
         elif not isinstance(begun := runner.begin(delivery.message), Call):
             outcome = begun
         elif begun.is_async:
-            outcome = _run_async(loop, begun, context.copy())
+            outcome = _run_async(loop, begun, watch, context.copy())
         else:
-            outcome = context.copy().run(begun.run, Unwatched(), passing=(KeyboardInterrupt,))
+            outcome = context.copy().run(begun.run, watch, passing=(KeyboardInterrupt,))
         if isinstance(outcome, Dead):
             outcome = with_follow_ups(outcome, delivery.message, hooks.on_dead)
+        elif isinstance(outcome, Released):
+            consumer.note([(delivery, Note(interrupted=Run(started, now_ms())))])
     except (KeyboardInterrupt, SystemExit):
         consumer.note([(delivery, Note(interrupted=Run(started, now_ms())))])
         raise
     finally:
+        if isinstance(begun, Call) and begun.saver is not None:
+            delivery = msgspec.structs.replace(delivery, message=begun.saver.message)
         consumer.settle([(delivery, outcome)])
     if (entry := describe_failure(delivery.message, outcome)) is not None:
         write(entry)
-    return outcome
+    return delivery.message, outcome
 
 
-def _run_async(loop: asyncio.Runner, call: Call, context: Context) -> Outcome:
+def _run_async(loop: asyncio.Runner, call: Call, watch: Unwatched, context: Context) -> Outcome:
     pid = PID.get()
     running: asyncio.Task[Outcome] | None = None
 
@@ -157,7 +217,7 @@ def _run_async(loop: asyncio.Runner, call: Call, context: Context) -> Outcome:
         if running is not None:
             return await running
         running = asyncio.current_task()
-        return await call.arun(Unwatched(), passing=(KeyboardInterrupt,))
+        return await call.arun(watch, passing=(KeyboardInterrupt,))
 
     while True:
         try:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -14,12 +14,15 @@ from dibs.errors import BadArguments
 from dibs.model import codec
 from dibs.model.deaths import DeathHandler
 from dibs.model.headers import user_headers
+from dibs.model.lazy_types import lazy_type
 from dibs.model.message import Message
 from dibs.text import notices
 
 if TYPE_CHECKING:
     from dibs.functions.function import Signature
     from dibs.task import AnyTask
+else:
+    Signature = lazy_type("dibs.functions.function", "Signature")
 
 Send = Callable[[Sequence[Message]], Merged]
 
@@ -94,6 +97,8 @@ class Hooks:
         self.on_stop: list[Callable[[], Any]] = []
         self.on_enqueue: list[Callable[[dict[str, Any]], object] | TakesCall] = []
         self.on_dead: list[DeathHandler] = []
+        #: Called by each `Checkpoint.save`, on its thread. One that raises refuses the save.
+        self.before_save: list[Callable[[], None]] = []
         self.integrations: dict[str, Integration] = {}
         #: Outermost first.
         self.arounds: list[Around] = []
@@ -126,9 +131,15 @@ class Hooks:
         arounds = [each.hook for each in self.arounds[len(self.integrations) :]]
         return [str(name_of(hook)) for hook in (*self.on_start, *self.on_stop, *arounds)]
 
-    def add_headers(self, message: Message, task: AnyTask | None = None) -> Message:
-        """Return a job's message with the headers of `on_enqueue`. Its own headers win. `task` may be unknown."""
-        headers = codec.decode(codec.encode(user_headers(message.headers))) if message.headers else {}
+    def add_headers(
+        self, message: Message, task: AnyTask | None = None, inherited: Mapping[str, Any] | None = None
+    ) -> Message:
+        """Return a job's message with the headers of `on_enqueue`. Its own headers win. `task` may be unknown.
+
+        The hooks can change or remove the headers that a child has `inherited`.
+        """
+        given = {**inherited, **message.headers} if inherited else message.headers
+        headers = codec.decode(codec.encode(user_headers(given))) if given else {}
         for hook in self.on_enqueue:
             try:
                 if isinstance(hook, TakesCall):

@@ -9,7 +9,8 @@ from typing import Any
 
 from dibs.errors import BadTask
 from dibs.execution.hooks import TakesCall, name_of
-from dibs.functions.function import is_async, signature_of
+from dibs.functions.annotations import signature_of
+from dibs.functions.function import is_async
 
 Hook = Callable[[], Any]
 

@@ -16,14 +16,17 @@ from dibs.errors import BadArguments, BadTask, ResultPending
 from dibs.execution.around import await_inside, call_inside
 from dibs.execution.exits import exit_child, is_success
 from dibs.execution.hooks import Hooks
-from dibs.execution.lazy import DecoratedBody, is_unevaluated
+from dibs.execution.unfinished_work import DecoratedBody, is_unevaluated
 from dibs.job import Prepared
 from dibs.model import codec
+from dibs.model.checkpoints import after_snooze
+from dibs.model.headers import SNOOZE_REASON
 from dibs.model.keys import read_keys
-from dibs.model.message import Message, now_ms
-from dibs.model.options import Policy, find_pause
-from dibs.model.paths import find_unwritable, format_path
+from dibs.model.message import Message, now_ms, without_headers
+from dibs.model.options import Policy, find_pause, find_snooze
 from dibs.model.raised import CLASS_LINE, error_class
+from dibs.model.results import describe_too_large
+from dibs.model.value_paths import find_unwritable, format_path
 from dibs.outcome import (
     LOG_LINES,
     RESULT_BYTES,
@@ -33,6 +36,7 @@ from dibs.outcome import (
     FannedOut,
     JobTimeout,
     Outcome,
+    Released,
     Retry,
     RetryIn,
     Run,
@@ -40,22 +44,21 @@ from dibs.outcome import (
 )
 from dibs.system.forks import PID
 from dibs.system.identity import host_name
-from dibs.text.escaping import visible
 from dibs.text.logformat import FORMAT, one_line
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
+    from dibs.execution.saving import Saver
     from dibs.functions.function import Signature
+    from dibs.functions.keys import KeyRule
 
-#: The number of characters shown of a result that is too large to keep.
-_SHOWN = 200
 #: Seconds that a drained job waits for another job, which another process may be running.
 _TIMEOUT = 5.0
 #: For a private job. The detailed error could reveal the result.
 _OF_PRIVATE = "it has no JSON form."
 _UNEVALUATED = "task returned work that was never evaluated; finish it inside the task type=%s job=%s task=%s"
-_NO_LIMIT = "Retry(pause_limit=True) paused nothing, because the job has no limit. %s job=%s task=%s"
+_NO_LIMIT = "pause_limit=True paused nothing, because the job has no limit. %s job=%s task=%s"
 _NO_RETRIES = "Retry did not retry the job, because it has retries=0. %s job=%s task=%s"
 _NOT_KEPT = "result is not kept: %s job=%s task=%s"
 _UNSTARTED = (
@@ -69,6 +72,7 @@ class Unwatched:
 
     keeps_log = False
     is_cancelled = False
+    is_handed_over = False
 
     @property
     def worker(self) -> str:
@@ -89,6 +93,11 @@ class Unwatched:
 
     def is_lost(self) -> bool:
         """Return False."""
+        return False
+
+    def save(self, header: Callable[[], str] | None) -> bool:
+        """Return False. The checkpoints are stored with the outcome."""
+        del header
         return False
 
     def progress(self, done: float, total: float | None, note: str) -> None:
@@ -134,9 +143,13 @@ class Call(msgspec.Struct, frozen=True):
     #: Set if `around` hooks wrap the run.
     hooks: Hooks | None = None
     #: Returns the outcome of a result that has placeholders. None for a consumer.
-    fan_out: Callable[[Message, Any], FannedOut] | None = None
+    fan_out: Callable[[Message, Any, KeyRule | None], FannedOut] | None = None
     #: None for a consumer.
     signature: Signature | None = None
+    #: Tells which keys a fan-out keeps.
+    key_rule: KeyRule | None = None
+    #: Set if the task has checkpoints.
+    saver: Saver | None = None
 
     def run(self, watch: Watch, *, passing: tuple[type[BaseException], ...] = ()) -> Outcome:
         """Run a plain function and return its outcome.
@@ -151,6 +164,8 @@ class Call(msgspec.Struct, frozen=True):
         started, pid = now_ms(), PID.get()
         if self.body is not None:
             self.body.begin()
+        if self.saver is not None:
+            self.saver.watch = watch
         try:
             if self.hooks is None:
                 result = watch.call(self.function, self.args, self.kwargs)
@@ -169,6 +184,8 @@ class Call(msgspec.Struct, frozen=True):
         if PID.get() != pid:
             exit_child(None)
         run = Run(started, now_ms(), watch.lines())
+        if watch.is_handed_over:  # otherwise half a job could count as done
+            return Released()
         if result is None and self.body is None:  # most jobs
             return Done(b"null", None, run)
         if type(result) not in codec.SCALARS and inspect.isawaitable(result):
@@ -190,6 +207,8 @@ class Call(msgspec.Struct, frozen=True):
         started, pid = now_ms(), PID.get()
         if self.body is not None:
             self.body.begin()
+        if self.saver is not None:
+            self.saver.watch = watch
         try:
             if self.hooks is None:
                 result = await self.function(*self.args, **self.kwargs)
@@ -213,6 +232,8 @@ class Call(msgspec.Struct, frozen=True):
         if PID.get() != pid:
             exit_child(None)
         run = _over(watch, started)
+        if watch.is_handed_over:
+            return Released()
         if inspect.iscoroutine(result):
             why = "returned a coroutine that was never awaited, so it never ran. Write `return await …`."
             return self._never_ran(result, why, run)
@@ -223,21 +244,13 @@ class Call(msgspec.Struct, frozen=True):
         __tracebackhide__ = True
         if type(result) in codec.SCALARS or type(result) is _FanOut:
             return result
-        try:
-            codec.encode(result)
-        except BadArguments:
-            return result
-        except codec.HasPlaceholder:
-            pass
-        else:
-            return result
-        return self._prepare_children(result)
+        return self._prepare_children(result) if codec.has_placeholder(result) else result
 
     def _prepare_children(self, result: Any) -> _FanOut:
         __tracebackhide__ = True
         if self.fan_out is None:
             raise BadTask("A consumer cannot return the output of a prepared call. Enqueue the call instead.")
-        return _FanOut(self.fan_out(self.message, result))
+        return _FanOut(self.fan_out(self.message, result, self.key_rule))
 
     def _fan_out(self, watch: Watch, result: Any, run: Run) -> Outcome:
         """Return the outcome of a run without `around` hooks whose result has placeholders."""
@@ -268,8 +281,6 @@ class Call(msgspec.Struct, frozen=True):
             data = None
         if data is None:  # outside the handler, so that the traceback of a failure shows only its own cause
             return self._fan_out(watch, result, run)
-        if type(result) is Prepared:
-            run = self._warn(_UNEVALUATED, "Prepared", run)
         if len(data) <= RESULT_BYTES:
             return Done(data, None, run)
         reason, note = describe_too_large(data, is_private=self.message.is_private)
@@ -279,7 +290,9 @@ class Call(msgspec.Struct, frozen=True):
         parts, is_private = list(find_unwritable(result)), self.message.is_private
         where = f" It is at {format_path('result', parts[0][0], hides_keys=False)}." if parts and parts[0][0] else ""
         reason = _OF_PRIVATE if is_private else clip_error(f"{error}{where}")
-        if lazy := [type(value).__name__ for _, value in parts if is_unevaluated(value)]:
+        if any(type(value) is Prepared for _, value in parts):
+            run = self._warn(_UNEVALUATED, "Prepared", run)
+        elif lazy := [type(value).__name__ for _, value in parts if is_unevaluated(value)]:
             run = self._warn(_UNEVALUATED, lazy[0], run)
             reason += (
                 "" if is_private else f" The work in this {lazy[0]} was not finished; finish it inside the task."
@@ -303,6 +316,8 @@ class Call(msgspec.Struct, frozen=True):
         run = _over(watch, started)
         if watch.is_cancelled:
             return Cancelled(run)
+        if watch.is_handed_over:
+            return Released()
         outcome = self._done(watch, None, run) if is_success(error) else self.judge(error, run)
         if self.hooks is not None and isinstance(outcome, Dead):
             for integration in self.hooks.integrations.values():
@@ -318,17 +333,21 @@ class Call(msgspec.Struct, frozen=True):
         return Dead("failed", f"{name} {why}", run=run)
 
     def judge(self, error: BaseException, run: Run | None = None) -> Outcome:
-        """Decide between a retry and a dead letter after an exception."""
-        policy, message = self.policy, self.message
-        verdict, text = policy.judge(error, message.attempt), _describe(error)
+        """Decide between a snooze, a retry and a dead letter after an exception."""
+        policy, message = self.policy, self.message if self.saver is None else self.saver.message
         pause = find_pause(error)
         if pause is not None and not ((keys := read_keys(message.headers)) and keys.limit):
             pause, run = None, run and self._warn(_NO_LIMIT, "Give the task a limit=.", run)
+        if (snooze := find_snooze(error)) is not None:
+            again = after_snooze(message, str(snooze))
+            return RetryIn(self._delay_of(snooze), again, run, pause is not None, is_snooze=True)
+        verdict, text = policy.judge(error, message.attempt), _describe(error)
         if isinstance(error, Retry) and not policy.retries and pause is None:  # Django's default
             run = run and self._warn(_NO_RETRIES, "Set retries= on the task.", run)
         if not isinstance(verdict, Retry):
             return Dead(verdict, text, run=run, pause=0 if pause is None else self._delay_of(pause))
-        return RetryIn(self._delay_of(pause or verdict), message.after_failure(text), run, pause is not None)
+        again = without_headers(message, SNOOZE_REASON).after_failure(text)
+        return RetryIn(self._delay_of(pause or verdict), again, run, pause is not None)
 
     def _delay_of(self, retry: Retry) -> float:
         return self.policy.backoff.delay_after(self.message.attempt) if retry.delay is None else retry.delay
@@ -336,15 +355,6 @@ class Call(msgspec.Struct, frozen=True):
     def judge_overtime(self) -> Outcome:
         """Return the outcome of a run that exceeds its time limit."""
         return self.judge(JobTimeout(overtime_text(self.policy.timeout or 0.0)))
-
-
-def describe_too_large(result: bytes, *, is_private: bool) -> tuple[str, str]:
-    """Return why a result is not kept, and the note that is stored in its place."""
-    reason = f"{len(result)} bytes of JSON; the limit is {RESULT_BYTES}."
-    note = f"The result is not kept: {reason}"
-    if not is_private:
-        note += f" It begins: {visible(result[: _SHOWN * 4].decode('utf-8', 'replace')[:_SHOWN])}"
-    return reason, note
 
 
 def overtime_text(timeout: float) -> str:

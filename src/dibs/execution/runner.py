@@ -4,27 +4,38 @@ from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from typing import Any, NoReturn
+from copy import deepcopy
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import msgspec
 
 from dibs.errors import BadArguments, BadTask
 from dibs.execution.around import check_arounds
 from dibs.execution.hooks import Hooks, blame, name_of
-from dibs.execution.lazy import DecoratedBody
-from dibs.execution.outdated_limits import OutdatedLimits
-from dibs.execution.run import Call, describe_too_large
+from dibs.execution.revising import revise, revise_delivered
+from dibs.execution.run import Call
+from dibs.execution.saving import Saver
+from dibs.execution.unfinished_work import DecoratedBody
 from dibs.functions.function import Unreadable
 from dibs.functions.listener import Listener
-from dibs.model.headers import FLOW, OWN_TAGS, TAGS
+from dibs.model.checkpoints import count_snoozes, start_over
+from dibs.model.covering import find_deadlock
+from dibs.model.headers import CHECKPOINT, FLOW, SNOOZE_REASON, STARTED
 from dibs.model.keys import KEYS
 from dibs.model.message import Message, now_ms
 from dibs.model.options import Policy
-from dibs.outcome import RESULT_BYTES, Dead, Done, FannedOut, Outcome, RetryIn, clip_error
+from dibs.model.results import done_with
+from dibs.model.starts import bury_lost_run, has_start_mark
+from dibs.outcome import Dead, FannedOut, Outcome, RetryIn, clip_error
 from dibs.task import AnyTask, Task
 
+if TYPE_CHECKING:
+    from dibs.functions.keys import KeyRule
+    from dibs.schedules.catalog import DerivedOptions
+
+_Loaded = tuple[AnyTask, DecoratedBody | None]
 #: The shortest and the longest delay, in seconds, before a job of an unknown task is delivered again.
 _UNKNOWN_WAITS = (1.0, 60.0)
 
@@ -38,7 +49,7 @@ class Runner:
         listeners: Mapping[str, Listener],
         hooks: Hooks,
         *,
-        fan_out: Callable[[Message, Any], FannedOut],
+        fan_out: Callable[[Message, Any, KeyRule | None], FannedOut],
         find_task: Callable[[str], object] | None,
         default_policy: Policy,
         unknown_task_limit: float,
@@ -55,14 +66,17 @@ class Runner:
         self._unknown_task_limit = unknown_task_limit
         #: The tasks whose modules are completely imported.
         self._loaded = {name: (task, DecoratedBody.of(task.function)) for name, task in tasks.items()}
-        self._limits = OutdatedLimits(task._key_rule for task in tasks.values())  # noqa: SLF001
+        #: Called with each task that is loaded later.
+        self.on_load: Callable[[AnyTask], None] = lambda _: None
+        #: See `Standing.overruled`.
+        self.overruled: Mapping[str, DerivedOptions] = {}
         self._loading = threading.RLock()
         self._listener_bodies = {queue: DecoratedBody.of(listener.function) for queue, listener in listeners.items()}
 
-    def begin(self, message: Message) -> Call | Outcome:  # noqa: PLR0911 -- one for each reason not to call
+    def begin(self, message: Message) -> Call | Outcome:
         """Return the call that a message asks for, or its outcome if there is nothing to call."""
-        if message.expires is not None and (late := now_ms() - message.expires) > 0:
-            return _expired(message, late / 1000)
+        if (message.expires is not None or STARTED in message.headers) and (dead := _too_late(message)):
+            return dead
         if message.task is None:
             return self._begin_plain(message)
         if FLOW in message.headers and (outcome := _without_call(message)) is not None:
@@ -71,48 +85,98 @@ class Runner:
         if not isinstance(loaded, tuple):
             return loaded
         task, body = loaded
+        rule = task._key_rule  # noqa: SLF001 -- not part of the public interface
+        saver, must_requeue = None, False
         try:
             args, kwargs = task.signature.decode(message.body)
-            rule = task._key_rule  # noqa: SLF001 -- not part of the public interface
-            keyed = self._limits.update(message, rule, (args, kwargs)) if KEYS in message.headers else None
-            if keyed is None and rule is not None:
-                keyed = rule.complete(message, (args, kwargs))
-            if keyed is not None:
-                return RetryIn(0.0, keyed)  # it must wait for the keys that its producer did not know
+            if rule is not None or task._select_tags is not None or KEYS in message.headers:  # noqa: SLF001
+                message, must_requeue = revise_delivered(message, task, (args, kwargs), self.overruled.get(task.name))
+            if task.signature.checkpoints:
+                if CHECKPOINT not in message.headers:  # a broker looks for saved values only if the job has it
+                    message, must_requeue = start_over(message), True
+                saver = Saver(message, task.signature, self._hooks.before_save)
+                kwargs |= saver.arguments
+            if must_requeue:
+                return _requeue(message)
         except Unreadable as error:
             return Dead("unreadable", clip_error(str(error)))
         except BadArguments as error:
             return Dead("bad-arguments", clip_error(str(error)))
-        if task._select_tags is not None and (TAGS not in message.headers or OWN_TAGS in message.headers):  # noqa: SLF001
-            # The producer did not know the task's tags. A requeue stores them, but the job might expire meanwhile.
-            with suppress(BadArguments):  # a tag over the limit must not stop a job that was accepted
-                message = _keep_own_tags(message, task._tagged(message, args, kwargs))  # noqa: SLF001
-            is_complete = message.tags and OWN_TAGS not in message.headers
-            if is_complete and not message.is_private and message.expires is None:
-                return RetryIn(0.0, message)
         policy = task.policy.overridden_by(message.headers) if message.headers else task.policy
         hooks = self._hooks if self._hooks.arounds and task.name not in self._hooks.integration_tasks else None
         return Call(
-            message, task.function, args, kwargs, policy, task.is_async, body, hooks, self._fan_out, task.signature
+            message,
+            task.function,
+            args,
+            kwargs,
+            policy,
+            task.is_async,
+            body,
+            hooks,
+            self._fan_out,
+            task.signature,
+            rule,
+            saver,
         )
 
-    def _load(self, message: Message, name: str) -> tuple[AnyTask, DecoratedBody | None] | Call | Outcome:
+    def needs_start_mark(self, message: Message, begun: Call | Outcome) -> bool:
+        """Tell whether the broker must be asked for a start mark before this result of `begin` is used.
+
+        A death such as an expiry needs it too, or it would hide a lost run whose mark is not in the message.
+        """
+        if isinstance(begun, Call):
+            return begun.policy.on_crash == "bury"
+        task = self._tasks.get(message.task or "") if isinstance(begun, Dead) else None
+        return task is not None and task.policy.on_crash == "bury" and not has_start_mark(message)
+
+    def revise_waiting(self, messages: Iterable[Message], missing: Iterable[str] = ()) -> list[Message]:
+        """Return those of the waiting jobs that must change to follow their tasks. First load the `missing` tasks.
+
+        A job that causes an error is left out. Its delivery meets the same error, and reports it.
+        """
+        for name in missing:
+            with suppress(Exception, SystemExit):
+                self._load_task(name)
+        changed = []
+        for message in messages:
+            with suppress(Exception, SystemExit):
+                revised = self._revise(message)
+                if revised is not message and not find_deadlock(revised):
+                    changed.append(revised)
+        return changed
+
+    def _revise(self, message: Message) -> Message:
+        if message.task is None or (FLOW in message.headers and _without_call(message) is not None):
+            return message
+        loaded = self._loaded.get(message.task) or self._load_task(message.task)
+        if loaded is None:
+            return message
+        task, _ = loaded
+        needs_arguments = task._key_rule is not None or task._select_tags is not None  # noqa: SLF001
+        return revise(message, task, task.signature.decode(message.body) if needs_arguments else ((), {}))
+
+    def _load(self, message: Message, name: str) -> _Loaded | Call | Outcome:
         """Return a task that was not registered at the start, or what becomes of its message."""
-        with self._loading:  # a task is registered before the rest of its module is imported
+        with self._loading:
             if name not in self._tasks and self._is_plain(message):
                 return self._begin_plain(message)
             try:
-                task = self._tasks.get(name) or self._find(name)
-                if task is None:
-                    return self._unknown(message, name)
-                task.signature.resolve()
+                return self._load_task(name) or self._unknown(message, name)
             except BaseException as error:  # noqa: BLE001 -- an import may raise anything; it fails only this job
                 policy = self._default_policy.overridden_by(message.headers)
                 return Call(
                     message, _raise, (error,), {}, policy, is_async=False, hooks=self._hooks.only_integrations()
                 )
+
+    def _load_task(self, name: str) -> _Loaded | None:
+        with self._loading:  # a task is registered before the rest of its module is imported
+            task = self._tasks.get(name) or self._find(name)
+            if task is None:
+                return None
+            task.signature.resolve()
             if task.name not in self._loaded:
                 self._loaded[task.name] = task, DecoratedBody.of(task.function)
+                self.on_load(task)
             return self._loaded[task.name]
 
     def _find(self, name: str) -> AnyTask | None:
@@ -149,8 +213,6 @@ class Runner:
             )
         given = message
         if message.headers or message.properties:  # the function's changes must not reach a retry
-            from copy import deepcopy  # noqa: PLC0415 -- few need it
-
             headers, properties = deepcopy(message.headers), deepcopy(message.properties)
             given = msgspec.structs.replace(message, task=None, headers=headers, properties=properties)
         return Call(
@@ -181,27 +243,30 @@ class Runner:
         return RetryIn(delay, msgspec.structs.replace(message, unknown_since=since, error=clip_error(text), due=None))
 
 
+def _too_late(message: Message) -> Dead | None:
+    """Return the outcome of a job that has lost its only run, or has expired."""
+    if has_start_mark(message):
+        return bury_lost_run()
+    if message.expires is not None and (late := now_ms() - message.expires) > 0:
+        return _expired(message, late / 1000)
+    return None
+
+
 def _without_call(message: Message) -> Outcome | None:
     """Return the outcome of a flow's member whose task must not be called."""
     from dibs.model.flows import problem_of, result_of  # noqa: PLC0415 -- only flows need it
 
-    if (result := result_of(message)) is not None:  # it has fanned out, and its children are done
-        if len(result) <= RESULT_BYTES:
-            return Done(result)
-        return Done(None, describe_too_large(result, is_private=message.is_private)[1])
+    if (result := result_of(message)) is not None:  # a fan-out that version 0.3.0 has released
+        return done_with(result, is_private=message.is_private)
     if problem := problem_of(message):
         return Dead("bad-arguments", clip_error(f"{problem} A replay cannot change this. Enqueue the flow again."))
     return None
 
 
-def _keep_own_tags(received: Message, tagged: Message) -> Message:
-    """Let the tags that a schedule's call set win over those from the arguments."""
-    if OWN_TAGS not in received.headers:
-        return tagged
-    headers = dict(tagged.headers)
-    own = names if isinstance(names := headers.pop(OWN_TAGS), list) else []
-    headers[TAGS] = {name: text for name, text in tagged.tags.items() if name not in own} | received.tags
-    return msgspec.structs.replace(tagged, headers=headers)
+def _requeue(message: Message) -> Outcome:
+    """Return the outcome of a job that has got keys, tags or checkpoints here. It must wait for its keys."""
+    deadlock = find_deadlock(message)
+    return Dead("bad-arguments", deadlock) if deadlock else RetryIn(0.0, message)
 
 
 def _raise(error: BaseException) -> NoReturn:
@@ -213,7 +278,17 @@ def _raise(error: BaseException) -> NoReturn:
 
 def _expired(message: Message, late: float) -> Dead:
     """Return the outcome of a job that expired `late` seconds ago."""
+    if SNOOZE_REASON in message.headers:
+        return Dead(
+            "expired", f"Expired {late:.1f} s before it could run after snooze {count_snoozes(message.headers)}."
+        )
     if message.error is None:
+        if FLOW in message.headers:
+            return Dead(
+                "expired",
+                f"Expired {late:.1f} s before it could start. In a flow, expires= counts from prepare(), so it "
+                "includes the wait for inputs, as well as that for keys and a worker.",
+            )
         if KEYS in message.headers:
             return Dead("expired", "Expired while it waited for its unique key, its limit or a worker.")
         return Dead("expired", f"Expired {late:.1f} s before a worker was free to start it.")

@@ -9,7 +9,8 @@ from __future__ import annotations
 import datetime as dt
 import enum
 import functools
-from collections.abc import Callable, Iterator, Mapping
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, MappingView
 from contextlib import suppress
 from typing import Any
 
@@ -18,9 +19,10 @@ from msgspec import inspect as shapes
 
 from dibs.functions.samples import MOST_COLUMNS, has_zone_rules, pick_samples
 from dibs.model.codec import SCALARS
+from dibs.model.decoders import is_decoded_as_list
 from dibs.model.numpy_scalars import from_numpy, is_numpy_scalar
-from dibs.model.paths import Path, field_names, format_path
 from dibs.model.textual import OneOf, is_textual
+from dibs.model.value_paths import Path, field_names, format_path
 
 _TEXT = frozenset((str,))
 _SEQUENCES = (list, tuple, set, frozenset)
@@ -29,7 +31,6 @@ _RECORDS = (shapes.StructType, shapes.DataclassType, shapes.TypedDictType, shape
 _MOST_PATHS = 5
 
 _ANNOTATE = "Annotate each such value with its exact type, as in `when: datetime` or `amounts: dict[int, Decimal]`."
-_OUTPUT = "To pass the result of a prepared call, write task.prepare(...).output."
 _CONVERT = "Convert the value to the annotated type, or change the annotation."
 _DECLARE = "Declare the data as fields of the annotated class, or do not pass it."
 _ZONE = "If the task needs the zone, pass its name too; otherwise pass the time in UTC."
@@ -190,12 +191,12 @@ def _type_change(sent: Any, received: Any, shape: _Shape, role: str = "value") -
     is_base64 = isinstance(sent, bytes | bytearray | memoryview) and arriving is str
     change = f"a {role} of type {kind.__name__} will arrive as {arriving.__name__}{' in base64' * is_base64}"
     if _is_open(shape):
-        return change, _OUTPUT if (kind.__module__, kind.__name__) == ("dibs.job", "Prepared") else _ANNOTATE
+        return change, _ANNOTATE
     if isinstance(sent, str) and isinstance(received, bytes | bytearray):
         return f"a {role} of type {kind.__name__} will be decoded as base64", _CONVERT
     if kind is not arriving and (sent is None or received is None):
         return change, _CONVERT
-    if type(plain) in (*SCALARS, dict, *_SEQUENCES):
+    if type(plain) in (*SCALARS, dict, range, deque, *_SEQUENCES) or isinstance(sent, MappingView):
         return None
     if _field_names(kind) is not None or hasattr(kind, "__missing__"):
         return change, _CONVERT
@@ -263,9 +264,8 @@ def find_unknown_class(hint: Any) -> str | None:
     for shape in pending:
         if isinstance(shape, shapes.CustomType):
             kind: Any = shape.cls
-            if not (
-                kind is object or hasattr(kind, "model_validate_json") or is_textual(kind) or is_numpy_scalar(kind)
-            ):
+            is_known = kind is object or hasattr(kind, "model_validate_json") or is_decoded_as_list(kind)
+            if not (is_known or is_textual(kind) or is_numpy_scalar(kind)):
                 return str(getattr(kind, "__qualname__", kind))
         elif shape is not None and id(shape) not in seen:  # a type may contain itself
             seen.add(id(shape))

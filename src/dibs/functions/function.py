@@ -5,24 +5,26 @@ It is imported on demand, because `inspect` would add a sixth to the time of `im
 
 from __future__ import annotations
 
-import functools
 import inspect
 import os
 import sys
 import typing
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from copy import deepcopy
 from types import UnionType
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from dibs.checkpoint import Checkpoint
 from dibs.errors import BadArguments, BadOption, BadTask
+from dibs.functions.annotations import BadAnnotation, describe_type, find_problem, resolve_all, signature_of
 from dibs.functions.module import MAIN, name_program
-from dibs.model import codec, textual
-from dibs.model.codec import ENCODER, SCALARS, HasPlaceholder, contains_nan, no_json_form, one_line
-from dibs.model.numpy_scalars import is_numpy_scalar, to_numpy
-from dibs.model.paths import find_unwritable, format_path
-from dibs.process.lazy import LazyProperty
+from dibs.model import codec
+from dibs.model.codec import ENCODER, SCALARS, HasPlaceholder, contains_nan, one_line
+from dibs.model.decoders import from_json, make_decoder
+from dibs.model.value_paths import find_unwritable, format_path
+from dibs.process.lazy_property import LazyProperty
 from dibs.text import migration_hints, notices
 
 if TYPE_CHECKING:
@@ -37,6 +39,8 @@ if TYPE_CHECKING:
 _Kind = inspect.Parameter
 #: Takes the positional and keyword arguments of a call, and returns some of them by name.
 Selector = Callable[[Sequence[Any], Mapping[str, Any]], dict[str, Any]]
+#: An enqueue issues a warning, which tests show. A worker logs it, because `-W error` must not fail its job.
+_Warn = Callable[[str], None]
 
 
 class Unreadable(Exception):
@@ -60,16 +64,28 @@ class _Body(msgspec.Struct, forbid_unknown_fields=True):
 class Signature:
     """Checks, encodes and decodes the calls of one task."""
 
-    def __init__(self, function: Callable[..., Any], name: str, *, is_private: bool = False) -> None:
+    def __init__(
+        self, function: Callable[..., Any], name: str, *, is_private: bool = False, is_lenient: bool = False
+    ) -> None:
         self._function = function
         self._name = name
         #: The keys of a private task's dicts are data, which no message may show.
         self._is_private = is_private
+        #: `annotations="warn"`, and the decoders of the parameters that have had their warning.
+        self._is_lenient = is_lenient
+        self._misfits: set[msgspec.json.Decoder[Any]] = set()
+        #: The errors of the annotations that `_hints` lacks.
+        self._unresolved: dict[str, Exception] = {}
         self._is_result_checked = False
         try:
             self._signature = signature_of(function)
         except (TypeError, ValueError) as error:
             raise BadTask(f"{function!r} can't be task {name}: {error}. Wrap it in your own function.") from None
+        #: The defaults of the parameters that are checkpoints. These parameters are not part of any call.
+        self.checkpoints = _find_checkpoints(self._signature, name)
+        if self.checkpoints:
+            others = [p for p in self._signature.parameters.values() if p.name not in self.checkpoints]
+            self._signature = self._signature.replace(parameters=others)
         #: The parameters by which hooks see the arguments. Those of a decorated Django task are not enforced.
         self.shown = self._signature
         parameters = self._signature.parameters.values()
@@ -150,7 +166,7 @@ class Signature:
                     "Ended. Annotate it, as in Ended[int] or list[Ended[Any]], or pass .output for the result itself."
                 )
             return data, value
-        received = self._decode_one(name, decoder, data)
+        received = self._decode_one(name, decoder, data, notices.warn)
         if type(value) not in SCALARS or self._takes_bytes:
             self._warn_of_change(name, value, received)
         return data, received
@@ -195,12 +211,12 @@ class Signature:
         """
         if 1 not in self._fitting:
             raise BadTask(f"{self._name}{self._signature} must take one argument, the {kind.__name__}.")
-        vars(self)["_hints"] = {self._names(1)[0]: kind}
+        vars(self)["_hints"] = (self._hints if self.checkpoints else {}) | {self._names(1)[0]: kind}
 
     def _read_own(self, body: bytes, args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[Any]:
         """Return the values that a worker will decode from a body that was just encoded, in order."""
         try:
-            values, named = self._decode_values(body)
+            values, named = self._decode_values(body, notices.warn)
         except BadArguments:
             self._blame_text_form(args, kwargs)
             raise
@@ -232,16 +248,8 @@ class Signature:
 
     def _check_result_annotation(self) -> None:
         """Warn before the first job if its result could not be read afterwards."""
-        hint, problem = self._hints.get("return", Any), None
-        if hint not in (Any, type(None), typing.NoReturn, typing.Never, *_SURE):
-            from dibs.functions.changes import find_unknown_class  # noqa: PLC0415 -- see `_changes`
-
-            try:
-                if unknown := find_unknown_class(self._result_decoder.type):
-                    problem = f"type {unknown} has no JSON form"
-            except BadTask as error:
-                problem = one_line(typing.cast("Exception", error.__cause__))
-        if problem is not None:
+        hint = self._hints.get("return", Any)
+        if not self._is_lenient and (problem := find_problem(hint)) is not None:
             notices.warn(
                 f"The result of task {self._name} is annotated {hint!r}, which cannot be restored from JSON: "
                 f"{problem}. job.result() may raise ResultNotKept. Annotate the result with one supported type, or "
@@ -287,6 +295,12 @@ class Signature:
         return args, kwargs
 
     def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> inspect.BoundArguments:
+        for name in self.checkpoints:
+            if name in kwargs:
+                raise BadArguments(
+                    f"Parameter {name!r} of task {self._name} is a checkpoint, so a job takes no argument for it. "
+                    "To choose where a job starts, add another parameter."
+                )
         try:
             return self._signature.bind(*args, **kwargs)
         except TypeError as error:
@@ -308,6 +322,27 @@ class Signature:
             return None
         return None if found.kwargs else found.args
 
+    def new_checkpoints(self) -> dict[str, Any]:
+        """Return the checkpoints for a call without a job."""
+        return {name: Checkpoint(deepcopy(default.value)) for name, default in self.checkpoints.items()}
+
+    def encode_checkpoint(self, name: str, value: Any, *, is_checked: bool) -> bytes:
+        """Return the JSON of a saved value, or raise `BadArguments`. `is_checked` skips the annotation."""
+        try:
+            data = codec.encode(value)
+        except (BadArguments, HasPlaceholder) as error:
+            cause = error if isinstance(error, BadArguments) else "The output of a prepared call cannot be saved."
+            raise BadArguments(f"Parameter {name!r} of task {self._name}: {cause}") from None
+        if not is_checked:
+            restored = self.decode_checkpoint(name, data)
+            if type(value) not in SCALARS or self._takes_bytes:
+                self._warn_of_change(name, value, restored)
+        return data
+
+    def decode_checkpoint(self, name: str, data: bytes) -> Any:
+        """Return a saved value as its annotation says, or raise `BadArguments`."""
+        return self._decode_one(name, self._decoders[name], msgspec.Raw(data))
+
     def decode_result(self, result: bytes) -> Any:
         """Return what the function returned, from its JSON, as its annotation says; without one as it comes.
 
@@ -319,25 +354,27 @@ class Signature:
         try:
             return decoder.decode(result)
         except Exception as error:  # a type's own validation runs here, and may raise anything
+            if self._is_lenient:
+                return codec.decode(result)
             raise BadArguments(f"The result of task {self._name}: {one_line(error)}.") from error
 
-    def _decode_values(self, body: bytes) -> tuple[list[Any], dict[str, Any]]:
+    def _decode_values(self, body: bytes, warn: _Warn = notices.log) -> tuple[list[Any], dict[str, Any]]:
         """Decode each value by its parameter's annotation, without checking that they form a valid call."""
         try:
             body.decode()  # the decoder does not check raw values for valid UTF-8
             raw = _BODY_DECODER.decode(body)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise Unreadable(one_line(error)) from None
-        return self.decode_each(raw.args, raw.kwargs)
+        return self.decode_each(raw.args, raw.kwargs, warn)
 
     def decode_each(
-        self, args: Sequence[msgspec.Raw | None], kwargs: Mapping[str, msgspec.Raw | None]
+        self, args: Sequence[msgspec.Raw | None], kwargs: Mapping[str, msgspec.Raw | None], warn: _Warn = notices.log
     ) -> tuple[list[Any], dict[str, Any]]:
         """Decode the JSON of each argument. None, for one that is not known yet, becomes `...`."""
         decoders, names = self._decoders, self._names(len(args))
         return (
-            [self._decode_one(name, decoders[name], value) for name, value in zip(names, args, strict=True)],
-            {key: self._decode_one(key, decoders[self._keyword(key)], value) for key, value in kwargs.items()},
+            [self._decode_one(name, decoders[name], value, warn) for name, value in zip(names, args, strict=True)],
+            {key: self._decode_one(key, decoders[self._keyword(key)], value, warn) for key, value in kwargs.items()},
         )
 
     def resolve(self) -> None:
@@ -348,28 +385,69 @@ class Signature:
         """
         _ = self._decoder_at_once
 
+    def find_bad_annotations(self) -> Sequence[BadAnnotation]:
+        """Return the parameters whose annotation cannot be resolved or has no JSON form."""
+        return self._bad_annotations
+
+    @LazyProperty
+    def _bad_annotations(self) -> Sequence[BadAnnotation]:
+        return tuple(self._check_annotations())
+
+    def _check_annotations(self) -> Iterator[BadAnnotation]:
+        try:
+            hints = {name: self._hint_of(name) for name in (*self._signature.parameters, *self.checkpoints)}
+        except BadTask as error:
+            yield BadAnnotation(str(error), "The task can be neither enqueued nor run.", "Correct the annotation.")
+            return
+        for name, hint in hints.items():
+            if name in self._unresolved:
+                problem = f"cannot be resolved: {one_line(self._unresolved[name])}"
+            elif (cause := find_problem(hint)) is not None:
+                problem = f"cannot be restored from JSON: {cause}"
+            else:
+                continue
+            why, fix = "A value of that type is refused.", "Annotate the type that is really passed."
+            if self._is_lenient and name not in self.checkpoints:
+                why = "Its argument arrives as plain JSON."
+            elif name not in self.checkpoints:
+                fix += ' Until then, the task option annotations="warn" passes the argument as plain JSON.'
+            yield BadAnnotation(f"The annotation of parameter {name!r} of task {self._name} {problem}.", why, fix)
+
     @LazyProperty
     def _decoders(self) -> dict[str, msgspec.json.Decoder[Any]]:
         """A decoder per parameter; made at the first call, when names used in annotations exist."""
-        hints = self._hints
-        return {
-            name: self._decoder(f"Parameter {name!r}", hints.get(name, Any)) for name in self._signature.parameters
-        }
+        names = (*self._signature.parameters, *self.checkpoints)
+        return {name: self._decoder(name, self._hint_of(name)) for name in names}
+
+    def _hint_of(self, name: str) -> Any:
+        """Return the type of a parameter's argument, or that of its saved value."""
+        hint = self._hints.get(name, Any)
+        if (typing.get_origin(hint) or hint) is not Checkpoint:
+            if name in self.checkpoints and hint is not Any:
+                raise BadTask(f"Parameter {name!r} of task {self._name} must be annotated as in Checkpoint[int].")
+            return hint
+        if name not in self.checkpoints:
+            raise BadTask(f"Parameter {name!r} of task {self._name} needs a default, as in `= Checkpoint(0)`.")
+        return next(iter(typing.get_args(hint)), Any)
 
     @LazyProperty
     def _result_decoder(self) -> msgspec.json.Decoder[Any]:
         """The decoder of the result, which a worker never needs."""
-        return self._decoder("The result", self._hints.get("return", Any))
+        return self._decoder("return", self._hints.get("return", Any))
 
     @LazyProperty
     def _hints(self) -> dict[str, Any]:
-        try:
-            return typing.get_type_hints(_annotated(self._function), include_extras=True)
-        except Exception as error:  # an annotation is an expression, and may raise anything
-            raise BadTask(
-                f"The annotations of task {self._name} can't be resolved: {error}. Import what they name at run "
-                "time, not under TYPE_CHECKING."
-            ) from error
+        hints, self._unresolved = resolve_all(self._function)
+        for name, error in self._unresolved.items():
+            if self._enforces(name):
+                raise BadTask(
+                    f"The annotations of task {self._name} can't be resolved: {error} (in {name!r}). Import what "
+                    "they name at run time, not under TYPE_CHECKING."
+                ) from error
+        return hints
+
+    def _enforces(self, name: str) -> bool:
+        return not self._is_lenient or name in self.checkpoints
 
     @LazyProperty
     def _sure_types(self) -> tuple[Any, ...] | None:
@@ -387,14 +465,17 @@ class Signature:
             body = msgspec.defstruct(
                 "Body", [("args", args), ("kwargs", dict[str, msgspec.Raw], {})], forbid_unknown_fields=True
             )
-            return msgspec.json.Decoder(body, dec_hook=_from_json)
+            return msgspec.json.Decoder(body, dec_hook=from_json)
         except Exception:  # noqa: BLE001 -- see `_decoder`; each was accepted by itself
             return None
 
-    def _decoder(self, what: str, hint: Any) -> msgspec.json.Decoder[Any]:
+    def _decoder(self, name: str, hint: Any) -> msgspec.json.Decoder[Any]:
         try:
-            return msgspec.json.Decoder(textual.merge_unions(hint), dec_hook=_from_json)
+            return make_decoder(hint)
         except Exception as error:  # msgspec looks into the type, and so may run code of the type's own
+            if not self._enforces(name):
+                return make_decoder(Any)
+            what = "The result" if name == "return" else f"Parameter {name!r}"
             raise BadTask(
                 f"{what} of task {self._name} is annotated {hint!r}, which has no JSON form: {error}"
             ) from error
@@ -416,11 +497,24 @@ class Signature:
             raise BadArguments(f"{self._name}{self._signature} has no parameter {key!r}.")
         return self._others
 
-    def _decode_one(self, name: str, decoder: msgspec.json.Decoder[Any], value: msgspec.Raw | None) -> Any:
+    def _decode_one(
+        self, name: str, decoder: msgspec.json.Decoder[Any], value: msgspec.Raw | None, warn: _Warn = notices.log
+    ) -> Any:
+        if value is None:
+            return ...
         try:
-            return ... if value is None else decoder.decode(value)
+            return decoder.decode(value)
         except Exception as error:  # a type's own validation runs here, and may raise anything
-            raise BadArguments(f"Parameter {name!r} of task {self._name}: {one_line(error)}.") from error
+            if self._enforces(name):
+                raise BadArguments(f"Parameter {name!r} of task {self._name}: {one_line(error)}.") from error
+        plain = codec.decode(bytes(value))
+        if decoder not in self._misfits:
+            warn(
+                f"Parameter {name!r} of task {self._name} is annotated {inspect.formatannotation(decoder.type)}, but "
+                f"got a value of type {describe_type(plain)}. It is passed as plain JSON. Correct the annotation."
+            )
+            self._misfits.add(decoder)  # only now, so that `-W error` refuses every such call
+        return plain
 
     def _blame(self, bound: inspect.BoundArguments) -> None:
         """Raise for the first parameter whose value has no JSON form."""
@@ -439,6 +533,15 @@ class Signature:
                 raise BadArguments(text) from None
 
 
+def _find_checkpoints(signature: inspect.Signature, task: str) -> dict[str, Checkpoint[Any]]:
+    found = {p.name: p.default for p in signature.parameters.values() if isinstance(p.default, Checkpoint)}
+    for name, default in found.items():
+        if signature.parameters[name].kind is not _Kind.KEYWORD_ONLY:
+            raise BadTask(f"The checkpoint {name!r} of task {task} must be keyword-only. Put `*,` before it.")
+        default._is_default = True  # noqa: SLF001 -- not part of the public interface
+    return found
+
+
 def _fitting(parameters: Sequence[inspect.Parameter]) -> range:
     positional = [p for p in parameters if p.kind in (_Kind.POSITIONAL_ONLY, _Kind.POSITIONAL_OR_KEYWORD)]
     if any(p.kind is _Kind.KEYWORD_ONLY and p.default is _Kind.empty for p in parameters):
@@ -453,42 +556,6 @@ def _is_plain_json(hint: Any) -> bool:
     for each in hints:
         hints += typing.get_args(each)
     return all((typing.get_origin(each) or each) in _PLAIN_JSON for each in hints)
-
-
-def _from_json(kind: type, value: Any) -> Any:
-    if kind is object:  # as `Any` is written where that is banned
-        return value
-    validate = getattr(kind, "model_validate_json", None)
-    if callable(validate):  # from JSON, where a strict model takes a date's text
-        return validate(msgspec.json.encode(value))
-    if textual.is_textual(kind):
-        return textual.parse(kind, value)
-    if is_numpy_scalar(kind):
-        return to_numpy(kind, value)
-    raise no_json_form(kind, dir(kind))
-
-
-def signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    """Return the signature, also if an annotation names a class that is not defined yet."""
-    options: dict[str, Any] = {}
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format  # noqa: PLC0415 -- new in Python 3.14
-
-        options["annotation_format"] = Format.FORWARDREF
-    return inspect.signature(function, **options)
-
-
-def _annotated(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Return the function that has the annotations: that of a partial or decorator, or an object's `__call__`."""
-    while True:
-        is_routine = inspect.isroutine(function)  # true of all that has `__get__`, as a partial has in Python 3.14
-        wrapped = getattr(function, "__wrapped__", None)  # as `inspect.signature` follows it
-        if isinstance(function, functools.partial):
-            function = function.func
-        elif wrapped is not None and not (is_routine and getattr(function, "__annotations__", None)):
-            function = wrapped
-        else:
-            return function if is_routine else type(function).__call__
 
 
 def is_async(function: Callable[..., Any]) -> bool:

@@ -7,6 +7,8 @@ which the app computes them again after the hooks. The draft is removed before t
 from __future__ import annotations
 
 import hashlib
+import json
+from collections.abc import Iterable
 from typing import Any
 
 import msgspec
@@ -52,10 +54,9 @@ class KeyParts(msgspec.Struct, frozen=True):
 
     def _describe(self, scope: str, parts: Parts, headers: dict[str, Any]) -> tuple[str, str]:
         texts = [(name, text or to_json(Normalizer().convert(headers.get(name)))) for name, text in parts]
-        array = ",".join([to_json(self.namespace), to_json(scope), *(text for _, text in texts)])
         label = PRIVATE if self.is_private else ", ".join(f"{name}={text}" for name, text in texts)
         shown = label if len(label) <= MAX_LABEL else label[: MAX_LABEL - 1] + "…"
-        return hashlib.sha256(f"[{array}]".encode()).hexdigest()[:32], shown
+        return _digest(self.namespace, scope, (text for _, text in texts)), shown
 
 
 class _Draft(msgspec.Struct, frozen=True):
@@ -67,6 +68,25 @@ class _Draft(msgspec.Struct, frozen=True):
 def to_json(value: Any) -> str:
     """Return the JSON of a normalized value."""
     return msgspec.json.encode(value).decode()
+
+
+def limit_key_of(namespace: str, limit: str, label: str) -> str:
+    """Return the `Keys.limit_key` that has this label, or "" if the label does not show all its values."""
+    texts, rest = [], label
+    try:
+        while rest:
+            rest = rest.partition("=")[2]
+            _, end = json.JSONDecoder().raw_decode(rest)
+            texts.append(rest[:end])
+            rest = rest[end:]
+        return Keys(limit=limit, by=_digest(namespace, limit, texts)).limit_key
+    except (ValueError, RecursionError):
+        return ""
+
+
+def _digest(namespace: str, scope: str, texts: Iterable[str]) -> str:
+    array = ",".join([to_json(namespace), to_json(scope), *texts])
+    return hashlib.sha256(f"[{array}]".encode()).hexdigest()[:32]
 
 
 def with_draft(message: Message, **fields: KeyParts | list[str]) -> Message:

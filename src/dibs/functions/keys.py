@@ -15,8 +15,8 @@ from dibs.functions.normalizer import Normalizer
 from dibs.header import Header, name_of
 from dibs.limit import Limit, Sources, Unique, check_names
 from dibs.model import codec
-from dibs.model.headers import SCHEDULE
-from dibs.model.keys import MAX_KEY_BYTES, Keys, Terms, read_keys, with_keys
+from dibs.model.key_names import KeyNames, may_name
+from dibs.model.keys import MAX_KEY_BYTES, Keys, Terms, with_keys
 from dibs.model.message import Message
 
 _Arguments = tuple[Sequence[Any], Mapping[str, Any]]
@@ -39,6 +39,10 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
     limit: Limit | None = None
     select_by: Selector | None = None
     select_fair: Selector | None = None
+    names: KeyNames = KeyNames()
+    #: `covers_children=` of the two options.
+    unique_covers: bool | None = None
+    limit_covers: bool | None = None
     #: From `using(key=...)`.
     own_key: Any = None
 
@@ -51,15 +55,24 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             select = self.signature.select_all if names is None else self._select("unique", names)
             rule = replace(rule, select_unique=select, skips=option._skips)  # noqa: SLF001
             rule = replace(rule, debounce=option._debounce, max_wait=option._max_wait)  # noqa: SLF001
+            rule = replace(rule, unique_covers=option._covers_children)  # noqa: SLF001
+            sources = self.signature._signature.parameters if names is None else names  # noqa: SLF001
+            rule = replace(rule, names=KeyNames(tuple(map(name_of, sources))))
         if isinstance(limit, Limit):
-            by = limit._parameters  # noqa: SLF001
-            rule = replace(rule, limit=limit, select_by=self._select("by", by) if by else None)
+            by, covers = limit._parameters, limit._covers_children  # noqa: SLF001
+            rule = replace(rule, limit=limit, select_by=self._select("by", by) if by else None, limit_covers=covers)
+            rule = replace(rule, names=replace(rule.names, by=tuple(map(name_of, by)) if by else None))
         elif limit is not None:
             raise BadOption(f'limit={limit!r:.80}: must be one Limit, as in limit=Limit("supplier-api", running=2).')
         if rule.select_unique is not None:
             rule._refuse_order("unique=")  # noqa: SLF001 -- of this class
         if fair is not None:
-            rule = replace(rule, select_fair=self._select("fair", check_names("fair=", fair)))
+            turns = check_names("fair=", fair)
+            rule = replace(
+                rule,
+                select_fair=self._select("fair", turns),
+                names=replace(rule.names, fair=tuple(map(name_of, turns))),
+            )
         return rule
 
     @property
@@ -81,32 +94,54 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             self._refuse_order("using(key=...)")
         return replace(self, own_key=normal)
 
-    def apply(self, message: Message, given: _Arguments, decoded: _Arguments | None = None) -> Message:
-        """Return a new call's message with its keys. A call with placeholders needs `decoded`."""
+    def apply(self, message: Message, given: _Arguments) -> Message:
+        """Return a new call's message with its keys."""
         needs_arguments = self.select_by or self.select_fair or (self.select_unique and self.own_key is None)
-        if decoded is None:
-            decoded = self.signature.decode(message.body) if needs_arguments else given
-        parts = self._find_parts(message, Keys(), given, decoded)
-        message = self._add(message, Keys(), parts)
-        return with_draft(message, keys=parts) if parts.has_headers else message
+        decoded = self.signature.decode(message.body) if needs_arguments else given
+        return self._add_new(message, self._find_parts(message, given, decoded))
 
-    def complete(self, message: Message, decoded: _Arguments) -> Message | None:
-        """Return a received message with the keys that its producer left out, or None if it has all.
+    def apply_known(self, message: Message, given: _Arguments, decoded: _Arguments, *, lacks_tags: bool) -> Message:
+        """Return the message of a call that waits, without the keys that have a placeholder.
 
-        Existing keys stay. Otherwise two versions of a task would requeue each other's jobs forever.
+        An executor completes and requeues a job that lacks keys or tags. That delivery must not use a start of a
+        rate, so the limit is left out too, unless the job would lose its place in an order.
         """
-        keys = read_keys(message.headers) or Keys()
-        if (
-            (keys.unique or self.select_unique is None)
-            and (keys.limit or self.limit is None)
-            and (keys.fair or self.select_fair is None)
-        ):
-            return None
-        return self._add(
-            message,
-            replace(keys, is_late=SCHEDULE not in message.headers),
-            self._find_parts(message, keys, decoded, decoded),
+        parts = self._find_parts(message, given, decoded)
+        lacks_keys = (self.select_unique and parts.unique is None) or (self.select_fair and parts.fair is None)
+        if (lacks_keys or lacks_tags) and self.terms is not None and not self.terms.is_ordered:
+            parts = replace(parts, by=None)
+        return self._add_new(message, parts)
+
+    def matches(self, keys: Keys) -> bool:
+        """Tell whether these keys fit this rule's options and parameters. This is much cheaper than `revise`."""
+        return (
+            keys.limit == (self.limit.name if self.limit else "")
+            and (not keys.is_undeclared or keys.own_terms == self.terms)
+            and (keys.skips, keys.debounce, keys.max_wait) == (self.skips, self.debounce, self.max_wait)
+            and self.names.fit(keys)
         )
+
+    def revise(self, message: Message, stored: Keys, decoded: _Arguments) -> Keys:
+        """Return the keys that this rule gives to a stored job. A key from `using(key=...)` stays."""
+        parts = self._find_parts(message, decoded, decoded)
+        keys = stored
+        if stored.has_own_key or _may_be_set(stored.unique_label, parts.unique):
+            keys = replace(keys, skips=self.skips, debounce=self.debounce, max_wait=self.max_wait)
+            parts = replace(parts, unique=None)
+        elif parts.unique is None:
+            keys = replace(keys.with_unique_of(Keys()), follows="", is_member=False)
+        if not self.debounce:
+            keys = replace(keys, first_call=0, called=0, called_seq=0, is_replay=False)
+        if self.limit is None or self.limit.name != stored.limit:
+            keys = keys.without_limit()
+        elif _may_be_set(stored.by_label, parts.by):
+            keys = keys.with_limit(stored.limit, self.limit._terms)  # noqa: SLF001
+            parts = replace(parts, by=None)
+        if _may_be_set(stored.fair_label, parts.fair):
+            parts = replace(parts, fair=None)
+        else:
+            keys = replace(keys, fair="", fair_label="")
+        return self._fill(keys, parts, message)
 
     def _refuse_order(self, option: str) -> None:
         if self.limit is not None and self.terms is not None and self.terms.is_ordered:
@@ -133,28 +168,48 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
 
         return select_with_headers
 
-    def _find_parts(self, message: Message, keys: Keys, given: _Arguments, decoded: _Arguments) -> KeyParts:
-        """Return the parts of those keys that `keys` lacks."""
+    def _find_parts(self, message: Message, given: _Arguments, decoded: _Arguments) -> KeyParts:
         unique: Parts | None = None if self.own_key is None else [("key", to_json(self.own_key))]
-        if unique is None and self.select_unique is not None and not keys.unique:
+        if unique is None and self.select_unique is not None:
             unique = _parts(self.select_unique, given, decoded)
         by = None
-        if self.limit is not None and not keys.limit:
+        if self.limit is not None:
             by = _parts(self.select_by, given, decoded) if self.select_by else []
-        fair = _parts(self.select_fair, given, decoded) if self.select_fair and not keys.fair else None
+        fair = _parts(self.select_fair, given, decoded) if self.select_fair else None
         return KeyParts(self.namespace, self.task, self.is_private or message.is_private, unique, by, fair)
 
-    def _add(self, message: Message, keys: Keys, parts: KeyParts) -> Message:
+    def _add_new(self, message: Message, parts: KeyParts) -> Message:
+        keys = self._fill(Keys(), parts, message)
+        if keys.is_gated:
+            message = with_keys(message, keys)
+        return with_draft(message, keys=parts) if parts.has_headers else message
+
+    def _fill(self, keys: Keys, parts: KeyParts, message: Message) -> Keys:
         if parts.unique is not None:
             keys = replace(keys, skips=self.skips, debounce=self.debounce, max_wait=self.max_wait)
+            may_look_own = parts.is_private or (bool(parts.unique) and parts.unique[0][0] == "key")
+            if may_look_own or keys.is_derived:
+                keys = replace(keys, is_derived=may_look_own and self.own_key is None)
         if parts.by is not None and self.limit is not None:
             keys = keys.with_limit(self.limit.name, self.limit._terms)  # noqa: SLF001
-        keys = parts.fill(keys, message.headers)
-        return with_keys(message, keys) if keys.is_gated else message
+        return parts.fill(keys, message.headers)
 
 
-def _parts(select: Selector, given: _Arguments, decoded: _Arguments) -> Parts:
-    """Return the arguments as the task receives them. A set counts as given, since it may arrive as a list."""
+def _may_be_set(label: str, parts: Parts | None) -> bool:
+    """Tell whether a stored key may have these parts, with a set that has arrived as a list in another order.
+
+    Such a key cannot be computed again, so it stays.
+    """
+    if not label or not parts or not any("[" in (text or "") for _, text in parts):
+        return False
+    return may_name(label, tuple(name for name, _ in parts))
+
+
+def _parts(select: Selector, given: _Arguments, decoded: _Arguments) -> Parts | None:
+    """Return the arguments as the task receives them, or None if one has a placeholder.
+
+    A set counts as given, since it may arrive as a list.
+    """
     parts: Parts = []
     for (name, sent), received in zip(select(*given).items(), select(*decoded).values(), strict=True):
         if isinstance(sent, Header) and name == repr(sent):
@@ -166,6 +221,8 @@ def _parts(select: Selector, given: _Arguments, decoded: _Arguments) -> Parts:
             parts.append(
                 (name, to_json(value if normalizer.has_set or sent is received else normalizer.convert(received)))
             )
+        except codec.HasPlaceholder:
+            return None
         except BadArguments:
             if sent is not received:
                 raise

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from dibs.model.codec import SCALARS
-from dibs.model.paths import field_names
+from dibs.model.value_paths import field_names
 
 #: A shorter list is compared item by item.
 _FEWEST_ITEMS = 16

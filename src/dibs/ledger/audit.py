@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import datetime as dt
+from collections.abc import Callable
 
 import msgspec
 
+from dibs.errors import DibsError
 from dibs.model.message import to_datetime
+from dibs.model.values import Value
+from dibs.text import notices
 
 #: Ms for which a record is kept, and the most records of a namespace.
 KEEP, MOST_RECORDS = 30 * 86_400_000, 50_000
@@ -14,7 +18,7 @@ KEEP, MOST_RECORDS = 30 * 86_400_000, 50_000
 _NAMED = 3
 
 
-class AuditRecord(msgspec.Struct, frozen=True, kw_only=True):
+class AuditRecord(msgspec.Struct, Value, frozen=True, kw_only=True):
     """One action of an operator: when, what, how many, who and from where."""
 
     #: In ms since 1970, by the clock of the machine that acted.
@@ -23,7 +27,7 @@ class AuditRecord(msgspec.Struct, frozen=True, kw_only=True):
     action: str
     #: The names of the queues, tasks, limits or schedules, or the ids of the jobs; the first twenty of them.
     targets: tuple[str, ...] = ()
-    #: The filters or the new values, as text. It never has the value of a tag.
+    #: The filters or the new values, and how many other jobs it changes, as text. It never has the value of a tag.
     details: str = ""
     #: The number of jobs or dead letters. None if the action has no such number, or was interrupted.
     count: int | None = None
@@ -44,6 +48,14 @@ class AuditRecord(msgspec.Struct, frozen=True, kw_only=True):
     def acted_at(self) -> dt.datetime:
         """`at` as an aware datetime."""
         return to_datetime(self.at)
+
+
+def store_or_warn(store: Callable[[AuditRecord], None], record: AuditRecord) -> None:
+    """Call `store`, and log a warning if it fails. The action is done by then, so it must not seem to have failed."""
+    try:
+        store(record)
+    except DibsError as error:
+        notices.log(f"The action ({record.action}) was carried out, but may be missing from the audit. {error}")
 
 
 def describe_action(record: AuditRecord) -> str:

@@ -7,12 +7,13 @@ import datetime as dt
 import msgspec
 
 from dibs.model.message import to_datetime
+from dibs.model.values import Value
 
 #: A group began with a release if it was first seen at most this many ms after it.
 _WITH_RELEASE = 10 * 60_000
 
 
-class ErrorGroup(msgspec.Struct, frozen=True, kw_only=True):
+class ErrorGroup(msgspec.Struct, Value, frozen=True, kw_only=True):
     """The failures of one task with the same exception class at the same line of the application.
 
     Failures without a traceback, and those of private jobs, are grouped by task and reason. Integer times are ms
@@ -82,7 +83,7 @@ class ErrorGroup(msgspec.Struct, frozen=True, kw_only=True):
         return self.released is not None and self.began - self.released <= _WITH_RELEASE
 
 
-class ErrorReport(msgspec.Struct, frozen=True, kw_only=True):
+class ErrorReport(msgspec.Struct, Value, frozen=True, kw_only=True):
     """The result of `app.control.errors`. Integer times are ms since 1970."""
 
     #: The group with the most failures comes first.

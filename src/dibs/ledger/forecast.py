@@ -6,16 +6,18 @@ from typing import Literal
 
 import msgspec
 
+from dibs.model.values import Value
 
-class Forecast(msgspec.Struct, frozen=True, kw_only=True):
-    """What happens to a queue's ready jobs if its current rates continue."""
+
+class Forecast(msgspec.Struct, Value, frozen=True, kw_only=True):
+    """What happens to a queue's ready and pending jobs if its current rates continue."""
 
     queue: str
     #: With measured rates: "shrinks", "grows" or "steady". Without: "empty", "paused", "no-worker" or "unknown".
     trend: Literal["shrinks", "grows", "steady", "empty", "paused", "no-worker", "unknown"]
     #: The answer in words, such as "empty in 14 min". "" for an empty queue.
     text: str
-    #: Seconds until no job is ready. None unless the queue shrinks.
+    #: Seconds until no job is ready or pending. None unless the queue shrinks.
     empty_in: float | None = None
     #: Jobs per second that are enqueued. None if they were not measured.
     arriving: float | None = None

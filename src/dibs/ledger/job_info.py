@@ -12,6 +12,7 @@ from dibs.errors import BadOption
 from dibs.model import raised
 from dibs.model.message import to_datetime
 from dibs.model.selection import TagFilter
+from dibs.model.values import Value
 from dibs.outcome import Run
 
 #: The state of a job. It is "pending" while it waits for other jobs of its flow.
@@ -33,7 +34,7 @@ def body_note(size: int) -> str:
     return f"The body has {size} bytes; the ledger keeps at most {BODY_BYTES}."
 
 
-class Progress(msgspec.Struct, frozen=True):
+class Progress(msgspec.Struct, Value, frozen=True):
     """The progress that a job has reported. `dict(progress)` has its fields."""
 
     done: float
@@ -42,7 +43,7 @@ class Progress(msgspec.Struct, frozen=True):
     note: str = ""
 
     def __iter__(self) -> Iterator[tuple[str, float | str | None]]:
-        """Yield each field's name and value. FastAPI encodes an unknown class with `dict()`."""
+        """Yield each field's name and value."""
         return iter(msgspec.structs.asdict(self).items())
 
 
@@ -55,9 +56,11 @@ class Note(msgspec.Struct, frozen=True):
     log: list[str] | None = None
     #: A run that was cut off and has no outcome. It is added to the job's history and costs no attempt.
     interrupted: Run | None = None
+    #: The job's new header `CHECKPOINT`, which the delivery's message has too. None if unchanged.
+    checkpoint: str | None = None
 
 
-class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
+class RunInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     """One finished run of a job. Integer times are ms since 1970."""
 
     attempt: int
@@ -87,10 +90,11 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
         return raised.error_class(self.error)
 
 
-class JobInfo(msgspec.Struct, frozen=True, kw_only=True):
+class JobInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     """The ledger's record of a job. Integer times are ms since 1970.
 
-    In a list of jobs, `body`, `headers`, `result`, `note`, `cancel_asked`, `runs` and `log` are empty.
+    In a list of jobs, `body`, `headers`, `result`, `note`, `cancel_asked`, `runs`, `log`, `checkpoints`, `snoozes`
+    and `snooze_reason` are empty.
     """
 
     id: str
@@ -136,6 +140,12 @@ class JobInfo(msgspec.Struct, frozen=True, kw_only=True):
     runs: list[RunInfo] = []
     #: The last lines that the job logged.
     log: list[str] = []
+    #: The last stored value of each checkpoint, as plain JSON by parameter. Empty if private, done or cancelled.
+    checkpoints: dict[str, Any] = {}
+    #: How often the job has snoozed since it was enqueued or replayed.
+    snoozes: int = 0
+    #: The reason of the last snooze, which may be "". None if it has not snoozed, or has been retried since.
+    snooze_reason: str | None = None
 
     @property
     def enqueued_at(self) -> dt.datetime | None:
@@ -216,7 +226,7 @@ class Backlog(msgspec.Struct, frozen=True):
     is_cut: bool = False
 
 
-class Page(msgspec.Struct, frozen=True):
+class Page(msgspec.Struct, Value, frozen=True):
     """One page of a list of jobs."""
 
     #: Newest first.

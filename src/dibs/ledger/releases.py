@@ -10,12 +10,13 @@ import msgspec
 
 from dibs.ledger.statistics import MINUTE
 from dibs.model.message import to_datetime
+from dibs.model.values import Value
 
 #: A return to an earlier release that lasts less than this is an old worker's restart during a deployment.
 _SHORTEST_RETURN = 5 * MINUTE
 
 
-class Release(msgspec.Struct, frozen=True, kw_only=True):
+class Release(msgspec.Struct, Value, frozen=True, kw_only=True):
     """A change of the application's release."""
 
     #: The value of `DIBS_RELEASE`.

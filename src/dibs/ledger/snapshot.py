@@ -5,9 +5,10 @@ from __future__ import annotations
 import msgspec
 
 from dibs.ledger.job_info import Progress
+from dibs.model.values import Value
 
 
-class Running(msgspec.Struct, frozen=True, kw_only=True):
+class Running(msgspec.Struct, Value, frozen=True, kw_only=True):
     """A job that an executor runs or is about to run."""
 
     id: str
@@ -19,7 +20,7 @@ class Running(msgspec.Struct, frozen=True, kw_only=True):
     progress: Progress | None = None
 
 
-class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
+class ExecutorInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     """One executor of a worker."""
 
     pid: int
@@ -36,7 +37,7 @@ class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
     held: int = 0
 
 
-class WorkerInfo(msgspec.Struct, frozen=True, kw_only=True):
+class WorkerInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     """A worker's latest report. Times are ms since 1970."""
 
     #: `host:pid`, as in the record of a run.

@@ -7,9 +7,11 @@ import datetime as dt
 import msgspec
 
 from dibs.model.message import to_datetime
+from dibs.model.values import Value
+from dibs.text.logformat import one_line
 
 
-class StackFrame(msgspec.Struct, frozen=True):
+class StackFrame(msgspec.Struct, Value, frozen=True):
     """One call on a stack."""
 
     file: str
@@ -20,7 +22,7 @@ class StackFrame(msgspec.Struct, frozen=True):
     code: str = ""
 
 
-class JobStack(msgspec.Struct, frozen=True, kw_only=True):
+class JobStack(msgspec.Struct, Value, frozen=True, kw_only=True):
     """The Python stack of a running job, or the reason why there is none."""
 
     id: str
@@ -50,6 +52,7 @@ class JobStack(msgspec.Struct, frozen=True, kw_only=True):
 def format_stack(frames: list[StackFrame]) -> str:
     """Return frames in the format of a traceback."""
     return "Stack (most recent call last):\n" + "\n".join(
-        f'  File "{frame.file}", line {frame.line}, in {frame.function}' + f"\n    {frame.code}" * bool(frame.code)
+        f'  File "{one_line(frame.file)}", line {frame.line}, in {one_line(frame.function)}'
+        + f"\n    {frame.code}" * bool(frame.code)
         for frame in frames
     )

@@ -20,7 +20,7 @@ class Minute(msgspec.Struct, frozen=True, kw_only=True):
     retried: int = 0
     dead: int = 0
     cancelled: int = 0
-    #: The number of runs that ended, and their total duration in ms.
+    #: The number of runs that ended, including snoozes, and their total duration in ms.
     runs: int = 0
     ran: int = 0
     #: The number of first runs among them, their total wait and their longest wait, in ms. A wait starts when the job

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from dibs.ledger.statistics import MINUTE, Minute
+from dibs.model.checkpoints import has_run_before
 from dibs.model.message import Delivery
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn
 
@@ -41,7 +42,7 @@ class MinuteSums:
 
         Args:
             queue: the job's queue.
-            outcome: "done", "retry", "dead" or "cancelled".
+            outcome: "done", "retry", "dead", "cancelled", or "snooze", of which only the run counts.
             at: when the outcome was recorded.
             started, ended: the times of the run. None if there was no run.
             since: the earliest time at which the job could have started. None if unknown, or if the job ran before.
@@ -52,7 +53,8 @@ class MinuteSums:
         sums = self._sums.get(key)
         if sums is None:
             sums = self._sums[key] = Sums()
-        setattr(sums, KINDS[outcome], getattr(sums, KINDS[outcome]) + 1)
+        if outcome != "snooze":
+            setattr(sums, KINDS[outcome], getattr(sums, KINDS[outcome]) + 1)
         if started is None or ended is None:
             return
         sums.runs += 1
@@ -84,7 +86,7 @@ class MinuteSums:
             if kind is Done:
                 sums.done += 1
             else:
-                sums.retried += kind is RetryIn
+                sums.retried += isinstance(outcome, RetryIn) and not outcome.is_snooze
                 sums.dead += kind is Dead
                 sums.cancelled += kind is Cancelled
             if run is None:
@@ -93,7 +95,8 @@ class MinuteSums:
             sums.runs += 1
             if run.ended > started:  # the clock may have been set back
                 sums.ran += run.ended - started
-            since = message.due or message.enqueued
+            headers = message.headers
+            since = message.due or (None if headers and has_run_before(headers, started) else message.enqueued)
             if since is not None and message.attempt == 1 and not message.crashes:
                 waited = started - since
                 sums.waits += 1

@@ -9,6 +9,7 @@ import msgspec
 
 from dibs.ledger.releases import Release
 from dibs.model.message import to_datetime
+from dibs.model.values import Value
 
 #: Stands for the jobs without a task's name, and for the tasks that exceed the limit of a period.
 OTHER = "(other)"
@@ -16,7 +17,7 @@ OTHER = "(other)"
 _BITS = 4
 
 
-class TaskStats(msgspec.Struct, frozen=True, kw_only=True):
+class TaskStats(msgspec.Struct, Value, frozen=True, kw_only=True):
     """The runs of one task in a range of time. Durations are seconds."""
 
     task: str
@@ -38,7 +39,7 @@ class TaskStats(msgspec.Struct, frozen=True, kw_only=True):
     change: float | None = None
 
 
-class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
+class TaskReport(msgspec.Struct, Value, frozen=True, kw_only=True):
     """The result of `app.control.tasks`. Integer times are ms since 1970."""
 
     #: The range, rounded outwards to the stored periods. `end` is exclusive.

@@ -53,7 +53,7 @@ class TaskTally:
             if type(outcome) is Done and (run := outcome.run) is not None and first <= run.started <= run.ended:
                 durations[delivery.message.task].append(run.ended - run.started)
             elif not isinstance(outcome, Released) and (run := outcome.run) is not None:
-                is_failed = isinstance(outcome, (RetryIn, Dead))
+                is_failed = isinstance(outcome, Dead) or (isinstance(outcome, RetryIn) and not outcome.is_snooze)
                 self.add(delivery.message.task, run.started + skew, run.ended + skew, is_failed=is_failed, now=now)
 
     def take(self) -> SumsByStart:

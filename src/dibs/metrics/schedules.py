@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from dibs.brokers.contract import Broker
-from dibs.client.schedule_report import describe
 from dibs.metrics.exposition import Family, Sample
 from dibs.model.message import now_ms
+from dibs.operations.schedule_report import describe
 from dibs.schedules.info import ScheduleInfo
 from dibs.schedules.records import to_ms
 from dibs.schedules.status import due_time, status_of
@@ -19,7 +19,7 @@ def measure_schedules(broker: Broker) -> list[Family]:
         return []
     declared = [record for record in broker.schedules.read() if record.definition.is_declared]
     # On RabbitMQ, asking the ledger would make every worker index every job.
-    return of_schedules(describe(broker if broker.capabilities.is_ledger_exact else None, declared, {}))
+    return of_schedules(describe(broker, declared, {}, reads_ledger=broker.capabilities.is_ledger_exact))
 
 
 def of_schedules(schedules: Sequence[ScheduleInfo]) -> list[Family]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from dibs.metrics.exposition import Family, Sample
+from dibs.model.checkpoints import has_run_before
 from dibs.model.message import Delivery
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, RetryIn
 
@@ -79,27 +80,34 @@ class OutcomeCounters:
         self._spreads: dict[tuple[str, str], tuple[Spread, Spread]] = {}
 
     def count(self, outcomes: Iterable[tuple[Delivery, Outcome]]) -> None:
-        """Count a batch: what was put off without a run, or given back, came to nothing."""
+        """Count a batch. Releases and requeues without a run do not count, and of a snooze only the run does."""
         series = self._series
         for delivery, outcome in outcomes:
             kind = type(outcome)
+            is_counted = True
+            if type(outcome) is RetryIn:
+                if outcome.run is None:
+                    continue
+                is_counted = not outcome.is_snooze
             message = delivery.message
             found = series.get((message.queue, message.task, kind))
             if found is None:
-                if kind not in _NAMES or (isinstance(outcome, RetryIn) and outcome.run is None):
+                if kind not in _NAMES:
                     continue
                 found = self._new(message.queue, message.task, kind)
             run = outcome.run  # type: ignore[union-attr]  # `Released`, which has none, is not in `_NAMES`
+            found.count += is_counted
             if run is None:
-                if kind is not RetryIn:
-                    found.count += 1
                 continue
-            found.count += 1
             started = run.started
             found.duration.add(run.ended - started)
-            if message.attempt == 1 and not message.crashes and message.enqueued is not None:
+            if message.attempt != 1 or message.crashes or message.enqueued is None:
+                continue
+            if not (message.headers and has_run_before(message.headers, started)):
                 found.ready_since = since = message.due or message.enqueued
                 found.wait.add(started - since)
+            elif message.due:
+                found.ready_since = message.due
 
     def _new(self, queue: str, task: str | None, kind: type[Outcome]) -> _Series:
         """Return a series that is kept under its own name, or the one of all unknown tasks."""
@@ -127,6 +135,7 @@ class OutcomeCounters:
                 [
                     Sample({"queue": queue, "task": _label(task), "outcome": _NAMES[kind]}, one.count)
                     for (queue, task, kind), one in series
+                    if one.count
                 ],
             ),
             Family(

@@ -9,9 +9,10 @@ import msgspec
 from dibs.errors import BadOption
 from dibs.model.amounts import FINITE, check_number, check_seconds
 from dibs.model.message import LONGEST_DELAY
+from dibs.model.values import Value
 
 
-class Backoff(msgspec.Struct, frozen=True, kw_only=True):
+class Backoff(msgspec.Struct, Value, frozen=True, kw_only=True):
     """Exponential backoff with a ceiling and equal jitter. All durations in seconds.
 
     With the defaults, eight retries spread over about an hour.

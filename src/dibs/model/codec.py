@@ -7,23 +7,27 @@ from __future__ import annotations
 
 import datetime as dt
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, MappingView
 from typing import Any
 
 import msgspec
 
 from dibs.errors import BadArguments, BadOption, MessageTooLarge
 from dibs.model.headers import PREFIX
-from dibs.model.limits import HEADER_BYTES, find_amqp_change
 from dibs.model.numpy_scalars import from_numpy, is_numpy_scalar
+from dibs.model.sizes import HEADER_BYTES, find_amqp_change
 from dibs.model.textual import is_textual
 
 #: Values of these types come back from JSON as they were, without an annotation.
 SCALARS = frozenset((str, int, float, bool, type(None)))
 #: Headers with so much JSON cannot fit in any encoding. They are refused before their exact size is counted.
 _HOPELESS_HEADER_BYTES = 16 * HEADER_BYTES
+#: A longer range is refused, because it takes no memory until it is converted.
+_LONGEST_RANGE = 1_000_000
 #: Attributes of the rows and query sets of SQLAlchemy, Django, peewee and similar libraries.
 _ORM_ATTRIBUTES = frozenset(("id", "pk", "_meta", "_sa_instance_state", "_sa_class_manager", "values_list"))
+PREPARED_CALL = "a prepared call has no JSON form. To run it and use its result, write task.prepare(...).output"
 _HAS_NAN = "The value contains NaN or infinity, which have no JSON form."
 
 
@@ -31,6 +35,10 @@ class Unwritten:
     """The base of a placeholder for another job's result. Only `encode_with` can write it."""
 
     __slots__ = ()
+
+
+class CallMark:
+    """Each prepared call has this class in a field, so that it cannot be encoded."""
 
 
 class HasPlaceholder(BadOption):
@@ -56,6 +64,15 @@ def encode(value: Any) -> bytes:
     if has_nan:
         raise BadArguments(_HAS_NAN)
     return data
+
+
+def has_placeholder(value: Any) -> bool:
+    """Tell whether a value needs `encode_with`."""
+    try:
+        encode(value)
+    except (BadArguments, HasPlaceholder) as error:
+        return isinstance(error, HasPlaceholder)
+    return False
 
 
 def encode_with(value: Any, write: Callable[[Unwritten], str]) -> bytes:
@@ -178,19 +195,27 @@ def _to_json(value: Any) -> Any:
     """Convert a value that msgspec does not support into one that it does."""
     if isinstance(value, Unwritten):
         raise HasPlaceholder(
-            f"{value!r} is a placeholder, so it cannot be part of a key, a tag, a header or a plain message: these "
-            "must be known at the enqueue. Use a parameter that has a plain value, or enqueue this call from a task "
-            "that receives the result."
+            f"{value!r} is a placeholder, so it cannot be part of using(...), a header or a plain message: these "
+            "must be known at the enqueue. For a key or a tag, pass it as an argument, and name that parameter in "
+            "the task's unique= or tags=."
         )
+    if value is CallMark:
+        raise TypeError(PREPARED_CALL)
     if callable(getattr(value, "model_dump", None)) and not isinstance(value, type):
         return _dump(value)
     if (plain := from_numpy(value)) is not value:
         return plain
+    if isinstance(value, dt.datetime) and value != value:  # noqa: PLR0124 -- pandas' NaT is a datetime of the year 1
+        raise TypeError("NaT has no JSON form. Use None for a missing time")
     for kind, to_plain in _PLAIN:
         if isinstance(value, kind):
             return to_plain(value)
     if is_textual(type(value)):
         return str(value)
+    if isinstance(value, Iterator):  # a call is encoded more than once
+        raise TypeError(f"type {type(value).__qualname__} has no JSON form. Convert it with list()")
+    if isinstance(value, range) and not value[_LONGEST_RANGE:]:
+        return list(value)
     raise no_json_form(type(value), dir(value))
 
 
@@ -252,7 +277,7 @@ def _leaves(value: Any) -> Iterator[Any]:
                 yield leaf
 
 
-#: Types that libraries such as pendulum subclass, each with the conversion to its plain form.
+#: Types that libraries such as pendulum subclass, and collections that msgspec lacks, each with its conversion.
 _PLAIN: tuple[tuple[type, Callable[[Any], Any]], ...] = (
     (str, str.__str__),
     (int, int.__int__),
@@ -261,6 +286,8 @@ _PLAIN: tuple[tuple[type, Callable[[Any], Any]], ...] = (
     (dt.date, dt.date.isoformat),
     (dt.time, dt.time.isoformat),
     (dt.timedelta, dt.timedelta.__pos__),
+    (MappingView, list),
+    (deque, list),
 )
 ENCODER = msgspec.json.Encoder(enc_hook=_to_json)
 _ANY = msgspec.json.Decoder()

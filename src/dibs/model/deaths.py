@@ -16,10 +16,11 @@ from dibs.model.codec import ENCODER
 from dibs.model.headers import ON_DEAD, user_headers
 from dibs.model.message import Message, enqueue_time, new_id, now_ms, to_datetime
 from dibs.model.raised import error_class
+from dibs.model.values import Value
 from dibs.outcome import Dead
 
 
-class DeadJob(msgspec.Struct, frozen=True, kw_only=True):
+class DeadJob(msgspec.Struct, Value, frozen=True, kw_only=True):
     """A job or a plain message that became a dead letter: the argument of an `on_dead` task."""
 
     id: str

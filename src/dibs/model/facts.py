@@ -200,6 +200,16 @@ class PostgresFacts(msgspec.Struct, frozen=True, kw_only=True):
     holders: list[SnapshotHolder] = []
 
 
+class Unreconciled(msgspec.Struct, frozen=True, kw_only=True):
+    """A task whose waiting jobs may not follow its declaration yet. See `dibs.brokers.reconciling`."""
+
+    task: str
+    #: The ordered limit that starts no job meanwhile, or "".
+    held_limit: str = ""
+    #: No pass can reach the jobs, as in RabbitMQ's delay queues. If False, a pass is due or under way.
+    is_unreachable: bool = False
+
+
 class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """All facts about a broker. Collecting them changes nothing."""
 
@@ -210,6 +220,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     store: StoreFacts | None = None
     rabbitmq: ServerFacts | None = None
     postgres: PostgresFacts | None = None
+    unreconciled: list[Unreconciled] = []
     #: The checks that were skipped, each with its reason.
     not_asked: list[str] = []
     #: Whether queues, jobs and workers can be queried without creating anything.

@@ -21,6 +21,8 @@ from dibs.model.headers import FLOW, TAGS
 from dibs.model.keys import read_keys, with_keys
 from dibs.model.message import Message
 from dibs.model.raised import raised_in
+from dibs.model.results import done_with
+from dibs.outcome import RESULT_BYTES, Done
 
 __all__ = [
     "FIRST_VERSION",
@@ -34,6 +36,7 @@ __all__ = [
     "check_count",
     "check_size",
     "death_detail",
+    "finish",
     "inputs_of",
     "known_arguments",
     "membership_of",
@@ -92,6 +95,10 @@ class InputEnd(msgspec.Struct, frozen=True, gc=False):
 
 class _Unusable(Exception):
     """A job cannot get its arguments."""
+
+
+class _TooLarge(_Unusable):
+    """The results of a job's inputs are too large together."""
 
 
 class _Inputs(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -193,9 +200,25 @@ def release(message: Message, ends: Iterable[InputEnd], now: int) -> Message:
         return message
     due = now + inputs.delay if inputs.delay else message.due
     try:
-        return replace(message, body=_fill_all(body, inputs, ends), due=due)
+        return replace(message, body=_fill_all(_write(body.args, body.kwargs, body.result), inputs, ends), due=due)
     except _Unusable as error:
         return with_problem(replace(message, due=due), str(error))
+
+
+def finish(message: Message, ends: Iterable[InputEnd]) -> Done | None:
+    """Return the outcome of a fan-out whose inputs have ended. For any other job, return None without reading `ends`.
+
+    The work is done, so a result that is missing or too large is no failure. It is only not kept.
+    """
+    body = _read(message, b'"result"')
+    if body is None or body.inputs is None or not body.result:
+        return None
+    try:
+        return done_with(_fill_all(bytes(body.result), body.inputs, ends), is_private=message.is_private)
+    except _TooLarge:
+        return Done(None, f"The result is not kept: over {MOST_BYTES} bytes of JSON; the limit is {RESULT_BYTES}.")
+    except _Unusable as error:
+        return Done(None, f"The result is not kept. {'A child has no result.' if message.is_private else error}")
 
 
 def with_problem(message: Message, problem: str) -> Message:
@@ -210,8 +233,8 @@ def problem_of(message: Message) -> str:
     return "" if body is None else body.problem
 
 
-def _fill_all(body: _Body, inputs: _Inputs, ends: Iterable[InputEnd]) -> bytes:
-    first, *pieces = _write(body.args, body.kwargs, body.result).split(f'"{_opening(inputs.marker)}'.encode())
+def _fill_all(json: bytes, inputs: _Inputs, ends: Iterable[InputEnd]) -> bytes:
+    first, *pieces = json.split(f'"{_opening(inputs.marker)}'.encode())
     by_job, parts, size = {end.job: end for end in ends}, [first], len(first)
     for piece in pieces:
         if size > MOST_BYTES:
@@ -221,7 +244,7 @@ def _fill_all(body: _Body, inputs: _Inputs, ends: Iterable[InputEnd]) -> bytes:
         parts += value, rest
         size += len(value) + len(rest)
     if size > MOST_BYTES:
-        raise _Unusable(
+        raise _TooLarge(
             f"With the results of its inputs, the job's arguments have over {MOST_BYTES} bytes. Let the inputs store "
             "large values elsewhere and return their names, or combine the results in several levels."
         )

@@ -17,6 +17,16 @@ TAGS = "dibs-tags"
 TIMEOUT = "dibs-timeout"
 #: The number of retries of this job, instead of its task's.
 RETRIES = "dibs-retries"
+#: Marks a call from `using(debounce=0)`.
+NO_DEBOUNCE = "dibs-no-debounce"
+#: Until when the pause of its task has delayed a job on RabbitMQ, in ms since 1970.
+SET_ASIDE = "dibs-set-aside"
+#: The checkpoints of a job whose task has any. See `dibs.model.checkpoints`.
+CHECKPOINT = "dibs-checkpoint"
+#: The attempt that a job with `on_crash="bury"` has started. Other values are void. See `dibs.model.starts`.
+STARTED = "dibs-started"
+#: How often the job has snoozed, and the reason of its last snooze, unless it has failed since. That may be "".
+SNOOZES, SNOOZE_REASON = "dibs-snoozes", "dibs-snooze-reason"
 #: Marks a job of `on_dead`, so that its death triggers nothing, even in a worker that does not know its task.
 ON_DEAD = "dibs-on-dead"
 #: A schedule's job: the schedule's name, the tick in ms since 1970, and the ms until the following tick.
@@ -25,8 +35,12 @@ SCHEDULE, TICK, TICK_DISTANCE = "dibs-schedule", "dibs-tick", "dibs-tick-distanc
 ORIGIN = "dibs-origin"
 #: The names of the tags that the call set. The job still lacks the tags from its arguments.
 OWN_TAGS = "dibs-own-tags"
+#: The names of the tags that the call turned off with None.
+TAGS_OFF = "dibs-tags-off"
 #: The header and the tag of a flow's member. See `dibs.model.flows`.
 FLOW = "dibs-flow"
+#: They describe one call of a Django task. See `dibs.django.calls`.
+OF_DJANGO_CALL = ("django-priority", "django-run-after", "django-keywords")
 
 #: The tag of a flow does not count.
 MAX_TAGS = 16

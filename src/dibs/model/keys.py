@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Mapping
 from types import MappingProxyType
-from typing import Annotated, Any
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from dibs.errors import BadOption
 from dibs.model.amounts import check_integer, check_number
 from dibs.model.headers import FLOW
-from dibs.model.message import Message
+from dibs.model.message import Message, without_headers
 
 KEYS = "dibs-keys"
 #: Only in a prepared call. See `dibs.functions.key_parts`.
@@ -30,7 +30,7 @@ MAX_RUNNING = 1_000_000_000
 MIN_RATE, MAX_RATE, MAX_BURST = 0.000_001, 1_000_000_000, 1_000_000_000
 #: In ms: the default period of a rate, and the longest period, pause or wait.
 SECOND, LONGEST = 1000, 400 * 86_400_000
-NO_RATES: Mapping[str, float] = MappingProxyType({})
+NO_RATES: Mapping[str, RateOverride] = MappingProxyType({})
 #: The JSON of a key that is given by hand may be as large as the arguments, from which other keys are made.
 MAX_KEY_BYTES = 512 * 1024 * 1024
 #: The most queues in which one job waits. Its headers must fit one AMQP frame.
@@ -78,12 +78,24 @@ def running_of(declared: Declared) -> int:
     return declared if isinstance(declared, int) else declared.running
 
 
-def override(declared: Declared, running: int | None, rate: float | None) -> Terms:
+class RateOverride(NamedTuple):
+    """A rate that was set by hand."""
+
+    starts: float
+    #: The limit's period at that time, in ms. If it was unknown, the starts count in any period that the limit has.
+    per: int | None = None
+
+    def starts_in(self, per: int) -> float:
+        """Return the starts in `per` ms."""
+        return self.starts * per / self.per if self.per and self.per != per else self.starts
+
+
+def override(declared: Declared, running: int | None, rate: RateOverride | None) -> Terms:
     """Return the terms with the values that were set by hand. An ordered key runs one job whatever the number."""
     terms = to_terms(declared)
     if running is not None and not terms.is_ordered:
         terms = replace(terms, running=running)
-    return terms if rate is None else replace(terms, rate=rate)
+    return terms if rate is None else replace(terms, rate=rate.starts_in(terms.per))
 
 
 class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -93,6 +105,8 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     unique: _Digest = ""
     #: The key for people, as in `customer_id=7`.
     unique_label: _Label = ""
+    #: The task derived the key, although its label could be that of `using(key=...)`.
+    is_derived: bool = False
     #: `while_running="skip"`: a call that meets a running job is dropped.
     skips: bool = False
     #: In ms: how long the job waits after its last call, and at most after its first. 0 if it is not debounced.
@@ -100,6 +114,10 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     max_wait: _Wait = 0
     #: The time of a debounced job's first call, in ms since 1970; 0 if it did not wait, like the job of a schedule.
     first_call: Annotated[int, msgspec.Meta(ge=0, le=2**53)] = 0
+    #: The time of the call whose arguments a debounced job has; 0 if it is unknown.
+    called: Annotated[int, msgspec.Meta(ge=0, le=2**53)] = 0
+    #: On SQL, that call's `seq` if a worker has given it its key. It orders the calls of one ms.
+    called_seq: int = 0
     #: A debounced job that was replayed, and has not had a call since.
     is_replay: bool = False
     #: The id of the job that enqueued this one with its own key. The call is never merged into that job.
@@ -133,6 +151,11 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
         return bool(self.unique or self.limit or self.fair)
 
     @property
+    def has_own_key(self) -> bool:
+        """Whether the call may have set the unique key. Versions up to 0.3.0 do not write `is_derived`."""
+        return not self.is_derived and (self.unique_label == PRIVATE or self.unique_label.startswith("key="))
+
+    @property
     def limit_key(self) -> str:
         """The key that jobs of this limit and value share, or "". It never equals a unique key."""
         return self.limit and f"{self.limit}:{self.by}"
@@ -143,10 +166,18 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
         return Terms(running=self.running, rate=self.rate, per=self.per, burst=self.burst, is_ordered=self.is_ordered)
 
     def terms(
-        self, declared: Mapping[str, Declared], overrides: Mapping[str, int], rates: Mapping[str, float] = NO_RATES
+        self,
+        declared: Mapping[str, Declared],
+        overrides: Mapping[str, int],
+        rates: Mapping[str, RateOverride] = NO_RATES,
     ) -> Terms:
         """Return the terms that count for a limited job. `overrides` and `rates` have the values set by hand."""
         return override(declared.get(self.limit) or self.own_terms, overrides.get(self.limit), rates.get(self.limit))
+
+    def with_unique_of(self, other: Keys) -> Keys:
+        """Return the keys with the unique key of `other` and its options."""
+        keys = replace(self, unique=other.unique, unique_label=other.unique_label, is_derived=other.is_derived)
+        return replace(keys, skips=other.skips, debounce=other.debounce, max_wait=other.max_wait)
 
     def with_limit(self, name: str, terms: Terms) -> Keys:
         """Return the keys with this limit, whose `by` the caller must fill in."""
@@ -191,6 +222,13 @@ def with_keys(message: Message, keys: Keys) -> Message:
     if keys.unique and FLOW in message.headers:
         keys = replace(keys, is_member=True)
     return replace(message, headers={**message.headers, KEYS: to_header(keys)})
+
+
+def replace_keys(message: Message, keys: Keys) -> Message:
+    """Return the message with these keys, or as a plain job if none of them is set."""
+    if keys.is_gated:
+        return with_keys(message, keys)
+    return without_headers(message, KEYS)
 
 
 def to_header(keys: Keys) -> Any:

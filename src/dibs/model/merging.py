@@ -7,14 +7,26 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from dibs.model.headers import PREFIX, SCHEDULE, TICK, TICK_DISTANCE
+from dibs.model.checkpoints import Saved, read_saved, start_over
+from dibs.model.headers import (
+    CHECKPOINT,
+    NO_DEBOUNCE,
+    OF_DJANGO_CALL,
+    PREFIX,
+    SCHEDULE,
+    SNOOZE_REASON,
+    SNOOZES,
+    STARTED,
+    TICK,
+    TICK_DISTANCE,
+)
 from dibs.model.keys import KEYS, LONGEST, Keys, read_keys, with_keys
-from dibs.model.message import Message, now_ms
+from dibs.model.message import Message, now_ms, without_headers
 from dibs.text import notices
 
 #: The beginnings of the headers that differ from call to call by design: those of dibs, and those of tracing.
 _INCIDENTAL = (
-    *(PREFIX, "django-priority", "django-run-after", "django-keywords"),
+    *(PREFIX, *OF_DJANGO_CALL),
     *("traceparent", "tracestate", "baggage", "sentry-trace", "b3", "x-b3-", "uber-trace-id", "uberctx-"),
     *("x-datadog-", "x-amzn-trace-id", "x-cloud-trace-context", "elastic-apm-traceparent", "newrelic", "ot-tracer-"),
 )
@@ -29,12 +41,15 @@ DroppedHeader = tuple[str, str]
 def start_debounce(call: Message) -> Message:
     """Return a call that is enqueued now, due when its debounce ends. A delayed call counts as made at its time.
 
-    A member of a flow does not wait, because no call is merged into it.
+    A member of a flow does not wait, because no call is merged into it. A call with `debounce=0` counts as
+    having used up `max_wait`, so no later call postpones its job.
     """
     if not is_debounced(call) or (keys := read_keys(call.headers)) is None or keys.is_member:
         return call
     now = now_ms()
-    called = max(call.due or 0, now)
+    keys, called = replace(keys, called=now), max(call.due or 0, now)
+    if NO_DEBOUNCE in call.headers:
+        return with_keys(call, replace(keys, first_call=max(1, called - keys.max_wait)))
     return with_keys(replace(call, due=min(called + keys.debounce, now + LONGEST)), replace(keys, first_call=called))
 
 
@@ -51,6 +66,8 @@ def bring_forward(waiting: Message, call: Message) -> Message:
     and headers. The job's limit key and `fair` value can change with them.
 
     A retry keeps its time. Otherwise frequent calls would use up its attempts within one short outage.
+
+    A job with checkpoints starts over, because the call may be about an item that it has passed. See `restarts`.
     """
     due = None if waiting.due is None or call.due is None else min(waiting.due, call.due)
     if is_debounced(call) and (keys := read_keys(call.headers)) and (before := read_keys(waiting.headers)):
@@ -59,6 +76,8 @@ def bring_forward(waiting: Message, call: Message) -> Message:
         waiting = _take_over(
             waiting, call, replace(keys, first_call=first, follows=before.follows, queues=before.queues)
         )
+    elif restarts(waiting.headers, call):
+        waiting = start_over(waiting)
     return replace(
         waiting,
         due=waiting.due if waiting.attempt > 1 or waiting.crashes else due,
@@ -67,28 +86,72 @@ def bring_forward(waiting: Message, call: Message) -> Message:
     )
 
 
+def restarts(waiting: Mapping[str, Any], call: Message) -> bool:
+    """Tell whether a call resets the checkpoints of the job with these headers. With "skip", it wants no new run."""
+    return CHECKPOINT in waiting and not (read_keys(call.headers) or Keys()).skips
+
+
+def count_older_call(waiting: Message, call: Message) -> Message:
+    """Merge a debounced call that arrives after a newer one. It changes the job only if it has `debounce=0`."""
+    own, keys = read_keys(waiting.headers), read_keys(call.headers)
+    if NO_DEBOUNCE not in call.headers or own is None or keys is None:
+        return waiting
+    return bring_forward(waiting, with_keys(waiting, replace(own, first_call=keys.first_call)))
+
+
 def shares_content(keys: Keys) -> bool:
     """Tell whether a job takes part in the rule that keeps a key from running with older arguments than before.
 
     Before a job of a debounced key starts, all waiting jobs of the key get the newest content among them. A call is
     newer than any job, and a job that comes back from a run is no newer than one that waited meanwhile.
 
-    A member keeps its own arguments. A replay and a job that arrived without keys have an unknown age, so they
-    neither give nor take.
+    A member keeps its own arguments. A replay has an unknown age, so it neither gives nor takes. See also
+    `is_debounced_late`.
     """
-    came_without_keys = keys.is_late and not keys.first_call
-    return bool(keys.debounce) and not (keys.is_member or keys.is_replay or came_without_keys)
+    return bool(keys.debounce) and not (keys.is_member or keys.is_replay)
+
+
+def is_debounced_late(keys: Keys) -> bool:
+    """Tell whether a job's producer did not debounce it, and so may need each of its calls to run.
+
+    Such a job is not merged and gives no content. It takes only that of a call that was enqueued after it.
+    That ends with `count_as_call`.
+    """
+    return bool(keys.debounce) and keys.is_late and not keys.first_call
+
+
+def count_as_call(stored: Message, revised: Message) -> Message:
+    """Return a job that has got a debounced key as if its producer had debounced it. Its time stays."""
+    before, keys = read_keys(stored.headers) or Keys(), read_keys(revised.headers) or Keys()
+    is_new = keys.unique != before.unique or is_debounced_late(keys)
+    if not (is_new and shares_content(keys)) or stored.attempt > 1 or stored.crashes:
+        return revised
+    enqueued = stored.enqueued or 1
+    postponed = (stored.due or 0) - before.debounce if before.first_call else 0  # producers of 0.3.0 omit `called`
+    first_call = keys.first_call or max(enqueued, stored.due or 0)
+    return with_keys(revised, replace(keys, first_call=first_call, called=keys.called or max(enqueued, postponed)))
 
 
 def refresh(waiting: Message, newest: Message) -> Message:
-    """Return a job with the content of a newer one of its key. It keeps its id, its attempt and its times."""
+    """Return a job with the content of a newer one of its key. It keeps its id, attempt, times and snoozes.
+
+    It starts over with the other's epoch, unless it already has that. Otherwise two jobs that snooze in turns would
+    reset each other for ever. A start mark stays with its job.
+    """
     own, keys = read_keys(waiting.headers) or Keys(), read_keys(newest.headers) or Keys()
-    keys = replace(keys, first_call=own.first_call, follows=own.follows, queues=own.queues)
-    return _take_over(waiting, newest, keys)
+    keys = replace(keys, first_call=own.first_call, is_late=own.is_late, follows=own.follows, queues=own.queues)
+    of_runs = SNOOZES, SNOOZE_REASON, STARTED
+    taken = without_headers(_take_over(waiting, newest, keys), *of_runs)
+    kept = {name: waiting.headers[name] for name in of_runs if name in waiting.headers}
+    if CHECKPOINT in taken.headers:
+        saved, epoch = read_saved(waiting.headers), read_saved(newest.headers).epoch or newest.id
+        kept[CHECKPOINT] = (saved if (saved.epoch or waiting.id) == epoch else Saved(epoch=epoch)).encode()
+    return replace(taken, headers=taken.headers | kept)
 
 
 def mark_replay(dead: Message) -> Message:
-    """Return a job that is replayed. See `shares_content`."""
+    """Return a job that is replayed. It keeps its checkpoints, but not its snoozes. See also `shares_content`."""
+    dead = without_headers(dead, SNOOZES, SNOOZE_REASON)
     keys = read_keys(dead.headers) if is_debounced(dead) else None
     return dead if keys is None else with_keys(dead, replace(keys, is_replay=True))
 
@@ -97,7 +160,8 @@ def _take_over(waiting: Message, call: Message, keys: Keys) -> Message:
     """Return the job with the call's content. It remains the job of its own tick, or of none."""
     headers = {name: value for name, value in call.headers.items() if name not in _OF_TICK}
     headers |= {name: waiting.headers[name] for name in _OF_TICK if name in waiting.headers}
-    return with_keys(replace(waiting, body=call.body, headers=headers), keys)
+    taken = with_keys(replace(waiting, body=call.body, headers=headers), keys)
+    return start_over(taken) if CHECKPOINT in headers or CHECKPOINT in waiting.headers else taken
 
 
 def mark_follow_up(call: Message, running: Message) -> Message:

@@ -11,6 +11,7 @@ from typing import Any, Protocol, overload
 import msgspec
 
 from dibs.model.headers import read_tags
+from dibs.model.values import Value
 from dibs.system.forks import PerProcess
 
 #: The middle of the range, which leaves room on both sides.
@@ -29,7 +30,7 @@ _FETCHED = 64
 
 
 # A message is never part of a cycle, so the garbage collector can skip it.
-class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+class Message(msgspec.Struct, Value, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """A job as the broker stores it, or a plain message from any program."""
 
     #: The payload. A job's is `{"args": [...], "kwargs": {...}}` in JSON.
@@ -129,6 +130,14 @@ class Delivery(msgspec.Struct, frozen=True, kw_only=True):
     #: The number of redeliveries; None if there were some, but the broker does not count them. With
     #: `Capabilities.counts_deaths` each one means that a worker died; otherwise requeues count too.
     returns: int | None = 0
+
+
+def without_headers(message: Message, *names: str) -> Message:
+    """Return the message without these headers."""
+    if message.headers.keys().isdisjoint(names):
+        return message
+    headers = {name: value for name, value in message.headers.items() if name not in names}
+    return msgspec.structs.replace(message, headers=headers)
 
 
 class _Clock(Protocol):

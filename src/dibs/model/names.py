@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from uuid import UUID
 
 from dibs.errors import BadName
 from dibs.text.notices import warn
@@ -79,13 +80,13 @@ def check_task_name(name: str) -> str:
     return check_name(name, "task", TASK_NAME_BYTES)
 
 
-def check_id(job_id: str) -> str:
-    """Return `job_id` if every broker can carry it.
+def check_id(job_id: str | UUID) -> str:
+    """Return `job_id` as text, if every broker can carry it.
 
     Raises:
         BadName: empty, over 200 bytes or with control characters.
     """
-    return check_name(job_id, "job id", ID_BYTES)
+    return check_name(str(job_id) if isinstance(job_id, UUID) else job_id, "job id", ID_BYTES)
 
 
 def check_name(name: str, what: str, limit: int) -> str:

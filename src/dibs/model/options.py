@@ -23,7 +23,7 @@ from dibs.model.headers import RETRIES, TICK_DISTANCE, TIMEOUT
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, LONGEST_DELAY, Message, new_id, now_ms
 from dibs.model.names import check_id, check_queue_name
 from dibs.model.numpy_scalars import from_numpy
-from dibs.outcome import Bury, JobTimeout, Retry
+from dibs.outcome import Bury, JobTimeout, Retry, Snooze
 from dibs.text import migration_hints
 from dibs.text.spelling import did_you_mean
 
@@ -60,18 +60,27 @@ class TaskOptions(TypedDict, total=False):
     keep: float | dt.timedelta
     #: Keep arguments, tags, headers, results and errors out of the ledger. A dead letter still has them.
     private: bool
+    #: "warn" passes an argument that does not fit its annotation as plain JSON, and warns. Default: "enforce".
+    annotations: Literal["enforce", "warn"]
+    #: "bury" makes a job a dead letter if its run loses its process or its grace period. Default: "rerun".
+    on_crash: Literal["rerun", "bury"]
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
-    """The time limit of a run, and what follows a failure."""
+    """The rules of a run: its arguments, its time limit, and what follows a failure."""
 
     retries: int = 8
     backoff: Backoff = Backoff()
     retry_on: ErrorKinds | None = None
     bury_on: ErrorKinds = ()
     timeout: float | None = None
+    annotations: Literal["enforce", "warn"] = "enforce"
+    on_crash: Literal["rerun", "bury"] = "rerun"
 
     def __post_init__(self) -> None:
+        for name, choices in (("annotations", ("enforce", "warn")), ("on_crash", ("rerun", "bury"))):
+            if (value := getattr(self, name)) not in choices:
+                raise BadOption(f"{name}={value!r:.80}: must be {choices[0]!r} or {choices[1]!r}.")
         retries = check_integer("retries", self.retries, 0, math.inf, "0 (run once) or more")
         force_setattr(self, "retries", min(retries, sys.maxsize))
         if self.timeout is not None:
@@ -110,6 +119,13 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
         return Retry() if self.retry_on is None or _is_all(error, self.retry_on) else "failed"
 
 
+def find_snooze(error: BaseException) -> Snooze | None:
+    """Return the longest `Snooze` in an exception or its group, or None if that has anything else."""
+    if not _is_all(error, Snooze):
+        return None
+    return max((part for part in _parts(error) if isinstance(part, Snooze)), key=lambda part: part.delay or 0.0)
+
+
 def find_pause(error: BaseException) -> Retry | None:
     """Return the `Retry` in an exception or its group that asks to pause the job's limit."""
     return next((part for part in _parts(error) if isinstance(part, Retry) and part._pauses_limit), None)  # noqa: SLF001
@@ -138,7 +154,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
                 "use delay=."
             )
         if self.id is not None:
-            check_id(self.id)
+            force_setattr(self, "id", check_id(self.id))
         for name in ("queue", "id", "private"):
             if type(value := getattr(self, name)) not in _PLAIN:
                 force_setattr(self, name, from_numpy(value))
@@ -221,7 +237,7 @@ def _parts(error: BaseException) -> Iterator[BaseException]:
             yield from _parts(one)
 
 
-def _is_all(error: BaseException, kinds: ErrorKinds) -> bool:
+def _is_all(error: BaseException, kinds: ErrorKinds | type[Snooze]) -> bool:
     """Tell whether an error is of these kinds, or a group of nothing else."""
     if isinstance(error, kinds):
         return True

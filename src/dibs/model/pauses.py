@@ -6,11 +6,17 @@ import datetime as dt
 from collections.abc import Iterable, Mapping
 
 import msgspec
+from msgspec.structs import replace
 
-from dibs.model.message import Delivery, to_datetime
+from dibs.model.headers import SET_ASIDE
+from dibs.model.message import Delivery, Message, to_datetime
+from dibs.model.values import Value
+
+#: In ms. A broker starts a delay a moment after it was computed.
+_DELAY_SLACK = 1000
 
 
-class PausedTask(msgspec.Struct, frozen=True, kw_only=True):
+class PausedTask(msgspec.Struct, Value, frozen=True, kw_only=True):
     """A task whose jobs do not start. Integer times are ms since 1970."""
 
     task: str
@@ -57,3 +63,17 @@ def next_check(pause: PausedTask, now: int, longest: float) -> int:
     """Return until when a stopped job is delayed: for `longest` seconds, or until the pause ends."""
     latest = now + round(longest * 1000)
     return latest if pause.until is None else min(latest, pause.until)
+
+
+def mark_set_aside(message: Message, until: int) -> Message:
+    """Return a due job that its task's pause is about to delay. See `without_pause_delay`."""
+    return replace(message, headers={**message.headers, SET_ASIDE: until})
+
+
+def without_pause_delay(message: Message) -> Message:
+    """Return a job for another broker, in which resuming its task would not end the delay of the pause."""
+    until = message.headers.get(SET_ASIDE)
+    if not isinstance(until, int):
+        return message
+    headers = {name: value for name, value in message.headers.items() if name != SET_ASIDE}
+    return replace(message, headers=headers, due=message.due if (message.due or 0) > until + _DELAY_SLACK else None)

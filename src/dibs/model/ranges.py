@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from dibs.errors import BadOption
 from dibs.model.typed_times import WallTime, parse_time
+from dibs.model.zone_names import format_zone
 
 _DAY = dt.timedelta(days=1)
 
@@ -38,11 +39,12 @@ class Range(NamedTuple):
         """Return the range with its zone: "from 2026-12-24 02:00 to 03:00 CET (UTC+01:00)"."""
         end = self.until.astimezone(self.zone)
         if not self.start:
-            return f"up to {end.date()} {_clock(end)} {_zone(end)}"
+            return f"up to {end.date()} {_clock(end)} {format_zone(end)}"
         start = self.since.astimezone(self.zone)
-        first_zone = "" if _zone(start) == _zone(end) else f" {_zone(start)}"
+        is_repeated = _ms(start.replace(tzinfo=self.zone, fold=0)) != self.start  # the clocks went back
+        first_zone = "" if format_zone(start) == format_zone(end) and not is_repeated else f" {format_zone(start)}"
         last_day = "" if start.date() == end.date() else f"{end.date()} "
-        return f"from {start.date()} {_clock(start)}{first_zone} to {last_day}{_clock(end)} {_zone(end)}"
+        return f"from {start.date()} {_clock(start)}{first_zone} to {last_day}{_clock(end)} {format_zone(end)}"
 
     def as_typed(self) -> tuple[str, str]:
         """Return values for `--from` and `--to` that mean this range on any day and in any zone."""
@@ -55,9 +57,9 @@ def read_range(
 ) -> Range:
     """Return the range between two typed times. It ends now at the latest.
 
-    A time without a day is the latest such time that is past. If the other end has a day or a time of day, it is the
-    nearest such time that gives a range. A day without a time counts in full. A time that occurred twice, because the
-    clocks went back, is read so that the range includes both.
+    A time without a day is the latest such time that is past, and before an end that has a day. An end that fits
+    many days is the first such time after the start. A day without a time counts in full. A time that occurred twice,
+    because the clocks went back, is read so that the range includes both.
 
     Args:
         start, end: the typed times. None or "" if one is not given.
@@ -73,20 +75,29 @@ def read_range(
     if first is None:
         until = min(now, _resolve(last, now, is_end=True))
         return Range(0 if default is None else max(0, until - int(default * 1000)), until, zone)
-    has_last_day = isinstance(last, WallTime) and last.day is not None
-    since = _resolve(first, min(now, _resolve(last, now, is_end=True) - 1) if has_last_day else now, is_end=False)
-    if isinstance(first, WallTime) and isinstance(last, WallTime) and last.day is None:
-        day = _day_of(since, last.zone)
-        last = last._replace(day=day if _readings(last, day)[-1] > since else day + _DAY)
-    until = _resolve(last, now, is_end=True)
+    latest = now
+    if isinstance(first, WallTime) and first.day is None and isinstance(last, WallTime) and last.day is not None:
+        latest = min(now, _resolve(last, now, is_end=True) - 1)
+    since = _resolve(first, latest, is_end=False)
     if since > now:
         raise BadOption(f"{start!r} is in the future. It is now {_moment(now, zone)}.")
+    if isinstance(last, WallTime) and last.repeats != "never":
+        last = _first_after(last, since)
+    until = _resolve(last, now, is_end=True)
     if since >= until:
         raise BadOption(
             f"The range must start before it ends, but it starts at {_moment(since, zone)} and ends at "
             f"{_moment(until, zone)}."
         )
     return Range(since, min(until, now), zone)
+
+
+def _first_after(end: WallTime, since: int) -> WallTime:
+    """Return an end that repeats, on the first day that puts it after the start."""
+    day = _day_of(since, end.zone)
+    while not end.fits(day) or (end.clock is not None and _readings(end, day)[-1] <= since):
+        day += _DAY
+    return end._replace(day=day)
 
 
 def _resolve(time: int | WallTime, latest: int, *, is_end: bool) -> int:
@@ -131,16 +142,11 @@ def _day_of(ms: int, zone: dt.tzinfo | None) -> dt.date:
 
 def _moment(ms: int, zone: dt.tzinfo | None) -> str:
     moment = dt.datetime.fromtimestamp(ms / 1000, dt.UTC).astimezone(zone)
-    return f"{moment.date()} {_clock(moment)} {_zone(moment)}"
+    return f"{moment.date()} {_clock(moment)} {format_zone(moment)}"
 
 
 def _clock(moment: dt.datetime) -> str:
     return f"{moment:%H:%M:%S}".removesuffix(":00")
-
-
-def _zone(moment: dt.datetime) -> str:
-    offset, name = str(dt.timezone(moment.utcoffset() or dt.timedelta())), moment.tzname() or ""
-    return f"{name} ({offset})" if name[:1].isalpha() and name != offset else offset
 
 
 def _iso(moment: dt.datetime) -> str:

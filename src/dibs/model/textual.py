@@ -5,7 +5,6 @@ from __future__ import annotations
 import abc
 import os
 import sys
-import types
 import typing
 from contextlib import suppress
 from typing import Any, ClassVar
@@ -50,16 +49,12 @@ def parse(kind: Any, text: Any) -> Any:
         raise ValueError(f"Invalid {kind.__name__}") from None  # the original message shows the argument
 
 
-def merge_unions(hint: Any) -> Any:
-    """Return the annotation with `OneOf` for each union of textual classes. With `str` in it, text stays text."""
-    origin, given = typing.get_origin(hint), typing.get_args(hint)
-    parts = [merge_unions(part) for part in given]
-    if origin in (typing.Union, types.UnionType):
-        origin = typing.Union
-        members: list[Any] = [str] * (str in parts) + [part for part in parts if is_textual(part)]
-        if len(members) > 1:
-            merged: Any = abc.ABCMeta("OneOf", (OneOf,), {"members": members})
-            for member in members:
-                merged.register(getattr(member, "__origin__", member))
-            parts = [merged, *(part for part in parts if part not in members)]
-    return hint if parts == list(given) else origin[tuple(parts)]
+def merge_members(parts: list[Any]) -> list[Any]:
+    """Return the members of a union with `OneOf` for its textual classes. With `str` among them, text stays text."""
+    members: list[Any] = [str] * (str in parts) + [part for part in parts if is_textual(part)]
+    if len(members) <= 1:
+        return parts
+    merged: Any = abc.ABCMeta("OneOf", (OneOf,), {"members": members})
+    for member in members:
+        merged.register(getattr(member, "__origin__", member))
+    return [merged, *(part for part in parts if part not in members)]

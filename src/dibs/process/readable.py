@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dibs.system.polling import HasDescriptor, poll_for
+from dibs.system.pollable import HasDescriptor
+from dibs.system.polling import poll_for
 
 
 def is_readable(source: HasDescriptor | int, seconds: float | None) -> bool:

@@ -14,12 +14,16 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.model.headers import ORIGIN, OWN_TAGS, TAGS
+from dibs.model.key_names import KeyNames
 from dibs.model.keys import KEYS, PRIVATE, Keys, read_keys, to_header
+from dibs.model.merging import is_debounced_late
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY
 from dibs.schedules.records import Definition
 
 #: The entries of `Origin.own` that are not names of options.
 _KEY, _TAG = "key", "tag="
+#: The declaration of a task without keys and tags.
+PLAIN = ""
 
 
 class DerivedOptions(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -47,6 +51,21 @@ class TaskEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, g
     #: In ms.
     debounce: int = 0
     max_wait: int = 0
+    #: Whether the limit is ordered.
+    is_ordered: bool = False
+    #: See `dibs.brokers.reconciling`. None for a worker of dibs 0.3, which does not reconcile.
+    declaration: str | None = None
+    key_names: KeyNames = KeyNames()
+
+    def fits(self, keys: Keys | None) -> bool:
+        """Tell whether a job's keys look as if this task gave them. Only an executor can be sure."""
+        keys = keys or Keys()
+        return (
+            (keys.limit, keys.is_ordered, keys.skips) == (self.limit_name, self.is_ordered, self.skips)
+            and (keys.debounce, keys.max_wait) == (self.debounce, self.max_wait)
+            and self.key_names.fit(keys)
+            and not is_debounced_late(keys)
+        )
 
 
 class Catalog(msgspec.Struct, frozen=True, kw_only=True):
@@ -120,7 +139,7 @@ def _infer_origin(definition: Definition, task: TaskEntry, queues: frozenset[str
         "priority": template.priority != task.priority,
         "keep": template.keep != task.keep,
         "expires": definition.expires not in {None, task.expires},
-        _KEY: keys.unique_label.startswith("key=") or keys.unique_label == PRIVATE,
+        _KEY: keys.has_own_key,
     }
     own = [name for name in is_own if is_own[name]]
     own += [_TAG + name for name in template.tags if name not in task.selection.tags]
@@ -139,7 +158,7 @@ def _present_keys(keys: Keys | None, origin: Origin, task: TaskEntry) -> Keys | 
         keys = replace(keys, skips=task.skips, unique_label=PRIVATE if task.is_private else keys.unique_label)
         keys = replace(keys, debounce=task.debounce, max_wait=task.max_wait)
     else:
-        keys = replace(keys, unique="", unique_label="", skips=False, debounce=0, max_wait=0)
+        keys = keys.with_unique_of(Keys())
     if not present.limit or stored.limit != present.limit:
         keys = keys.without_limit()
     elif task.is_private and keys.by_label:

@@ -7,13 +7,14 @@ from typing import Literal
 
 import msgspec
 
+from dibs.model.values import Value
 from dibs.schedules.records import TickStatus
 from dibs.schedules.rules import Cron, Every
 
 ScheduleStatus = Literal["overdue", "failing", "asleep", "paused", "active"]
 
 
-class TickInfo(msgspec.Struct, frozen=True, kw_only=True):
+class TickInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     """One tick of a schedule, or one call of `schedules.run`."""
 
     #: The scheduled time, in UTC.
@@ -27,7 +28,7 @@ class TickInfo(msgspec.Struct, frozen=True, kw_only=True):
     is_manual: bool = False
 
 
-class ScheduleInfo(msgspec.Struct, frozen=True, kw_only=True):
+class ScheduleInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     """A schedule at one moment."""
 
     name: str

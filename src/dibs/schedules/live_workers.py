@@ -28,11 +28,14 @@ class LiveWorkers:
     def find_obstacle(self, definition: Definition) -> str | None:
         """Return why no worker would run a job of this schedule."""
         queue, task = definition.template.queue, definition.template.task or ""
-        if not (catalogs := self._consumers_of(queue)):
+        if not self._consumers_of(queue):
             return stalls.unserved(queue)
-        if all(catalog and catalog.is_complete and task not in catalog.tasks for catalog in catalogs):
-            return stalls.unknown_task(task, queue)
-        return None
+        return stalls.unknown_task(task, queue) if self.lacks_task(definition) else None
+
+    def lacks_task(self, definition: Definition) -> bool:
+        """Return whether the schedule's queue has workers, and certainly none of them has its task."""
+        catalogs, task = self._consumers_of(definition.template.queue), definition.template.task
+        return bool(catalogs) and all(each and each.is_complete and task not in each.tasks for each in catalogs)
 
     def is_stranded(self, definition: Definition, *, queue: str, task: str | None) -> bool:
         """Return whether a waiting job has a queue or a task that neither its schedule nor any worker still uses.

@@ -9,10 +9,12 @@ from __future__ import annotations
 import datetime as dt
 import sys
 from abc import ABC, abstractmethod
+from collections.abc import Iterator
 from typing import Literal, get_args
 
 from dibs.errors import BadOption
 from dibs.model.amounts import FINITE, check_number
+from dibs.model.values import Value, shown_fields
 
 CatchUp = Literal["last", "none", "all"]
 
@@ -21,7 +23,7 @@ MILLISECOND = dt.timedelta(milliseconds=1)
 _SHORTEST, _LONGEST = dt.timedelta(seconds=1), dt.timedelta(days=36_525)
 
 
-class Rule(ABC):
+class Rule(Value, ABC):
     """The times at which a schedule ticks, and how it treats missed and overlapping ticks."""
 
     def __init__(self, catch_up: CatchUp, overlap: bool) -> None:
@@ -50,7 +52,7 @@ class Rule(ABC):
         Raises:
             BadOption: `moment` is not an aware datetime, or the tick is outside the years 1 to 9999.
         """
-        if not isinstance(moment, dt.datetime) or moment.utcoffset() is None:
+        if not isinstance(moment, dt.datetime) or moment.tzinfo is None or moment.utcoffset() is None:
             raise BadOption(f"after({moment!r}) needs a datetime with a time zone, such as datetime.now(UTC).")
         try:
             return self._after(moment.astimezone(dt.UTC))
@@ -61,6 +63,10 @@ class Rule(ABC):
         catch_up = "" if self._catch_up == "last" else f", catch_up={self._catch_up!r}"
         overlap = ", overlap=True" if self._overlap else ""
         return f"{type(self).__name__}({self._format_arguments()}{catch_up}{overlap})"
+
+    def __iter__(self) -> Iterator[tuple[str, object]]:
+        """Yield each property's name and value. FastAPI tries `dict(rule)` before `vars(rule)`, which is private."""
+        return iter(shown_fields(self).items())
 
     def __eq__(self, other: object) -> bool:
         return repr(self) == repr(other) if isinstance(other, Rule) else NotImplemented

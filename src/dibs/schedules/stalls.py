@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import itertools
 
-from dibs.schedules.records import Record
+from msgspec.structs import replace
 
-KINDS = ("skipping", "unserved", "unknown-task", "refused")
+from dibs.schedules.records import Record, to_moment
+from dibs.schedules.rules import Cron, Every
+
+KINDS = ("skipping", "unserved", "unknown-task", "refused", "clock")
 
 #: A slow job may skip a few ticks. A stall begins at this number of skips in a row, or after this time in ms.
 _SKIPS, _SKIPPING_FOR = 5, 600_000
+#: A clock may be so many ms behind the workers' clocks without a report.
+_CLOCK_SKEW = 10_000
 
 
 def find_skipping(record: Record) -> str | None:
@@ -25,6 +30,20 @@ def find_skipping(record: Record) -> str | None:
     return (
         f"skipping: Every tick is skipped, because job {waiting[-1].job_id(record.name)} has not ended. "
         "Resume its queue if that is paused. Otherwise cancel the job, give the task a timeout, or allow overlap."
+    )
+
+
+def find_silence(record: Record, rule: Cron | Every, now: int) -> str | None:
+    """Return why the rule's next tick will get no job, if it was decided while a clock was ahead."""
+    position, soon = record.position.rewind(now), now + _CLOCK_SKEW
+    if position.cursor <= soon and not position.used:
+        return None
+    following = position.tick_after(rule, position.cursor)
+    if following <= replace(position, used=()).tick_after(rule, soon):
+        return None
+    return (
+        f"clock: No tick before {to_moment(following):%Y-%m-%d %H:%M:%S} UTC, because a clock was set back or the "
+        "machines' clocks differ. Earlier ticks count as handled. Check the clocks, and run it by hand meanwhile."
     )
 
 

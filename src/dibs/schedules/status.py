@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime as dt
 from typing import get_args
 
+from dibs.model.zone_names import AMBIGUOUS_NAMES, format_zone
 from dibs.schedules.info import ScheduleInfo, ScheduleStatus
 from dibs.schedules.records import to_moment, to_ms
 from dibs.schedules.rules import MILLISECOND, Cron
@@ -54,7 +55,9 @@ def format_rule(schedule: ScheduleInfo) -> str | None:
 def format_time(moment: dt.datetime, schedule: ScheduleInfo) -> str:
     """Return a time in the rule's zone, or in UTC if this machine lacks that zone."""
     zone = dt.UTC if schedule.rule is None else (schedule.next_at or schedule.rule.after(moment)).tzinfo
-    return f"{moment.astimezone(zone):%a %Y-%m-%d %H:%M:%S %Z}"
+    local = moment.astimezone(zone)
+    name = format_zone(local) if local.tzname() in AMBIGUOUS_NAMES else local.tzname()
+    return f"{local:%a %Y-%m-%d %H:%M:%S} {name}"
 
 
 def due_time(schedule: ScheduleInfo, tick: dt.datetime) -> int:

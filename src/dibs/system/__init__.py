@@ -9,8 +9,10 @@ from the rest of dibs.
     files, mounts, locks     private and durable files, their file systems, and locks that end with their process
     synced_folders           the folders of OneDrive, iCloud Drive and the like
     polling, fifos           wake-ups within a process and between processes
+    pollable                 the types of what `polling` waits for
     waits                    long waits that Ctrl-C can interrupt
     children, parent         a supervisor's side of a child process, and the child's side
+    tether                   a worker that stops with the program that runs it
     forking                  children that another child forks
     sockets, permits, loops  the channels between those two, and reading one from any event loop
     signals, state           signals, and the kernel's state that a job can change

@@ -14,8 +14,10 @@ from dibs.brokers.memory.engine import MemoryEngine
 from dibs.brokers.memory.session import MemoryWorkerSession, OrderedJobTable
 from dibs.brokers.pacing import interval_us
 from dibs.brokers.sql.consumer import SqlConsumer
-from dibs.brokers.sql.job_table import CLAIMED, QueueHead
+from dibs.brokers.sql.job_table import QueueHead
+from dibs.brokers.sqlite.tables.job_table import CLAIMED
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.states import READY
 from dibs.model.headers import FLOW
 from dibs.model.keys import read_keys
 from dibs.model.message import Delivery, Message
@@ -25,7 +27,7 @@ from dibs.testing.history import RecordedJob
 #: As a number of jobs to claim: all. The gate adds to it, so `sys.maxsize` would overflow in SQLite.
 _ALL = 2**32
 # Served by the index of the ids.
-_READY = f"SELECT {CLAIMED} FROM dibs_jobs WHERE id = ? AND +state = 0"  # noqa: S608 -- of constants
+_READY = f"SELECT {CLAIMED} FROM dibs_jobs WHERE id = ? AND +state = {READY}"  # noqa: S608 -- of constants
 
 
 class AwaitingConsumer(SqlConsumer):
@@ -38,7 +40,6 @@ class AwaitingConsumer(SqlConsumer):
         super().__init__(session, queues, prefix="")
 
     def receive(self, limit: int) -> list[Delivery]:
-        """See `Consumer.receive`."""
         with self._session.read():
             job, status = self._awaited.read()
             if status not in ("ready", "pending"):

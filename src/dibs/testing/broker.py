@@ -16,12 +16,13 @@ from dibs.brokers.memory.engine import MemoryEngine
 from dibs.brokers.sql import workers
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sql.gate import choosing, merges
-from dibs.brokers.sql.gate.table import GateTable
 from dibs.brokers.sql.ledger import SqlLedger
 from dibs.brokers.sql.ownership import Ownership
 from dibs.brokers.sql.rows import NewJobs
+from dibs.brokers.sqlite.tables.job_table import JOBS
 from dibs.errors import ResultPending
 from dibs.ledger.job_info import Ending
+from dibs.model.headers import SNOOZE_REASON
 from dibs.model.merging import is_debounced
 from dibs.model.message import Message, now_ms
 from dibs.system.thread_locks import is_held
@@ -39,6 +40,7 @@ class Observer(Protocol):
     """The part of the sandbox's worker that a broker calls."""
 
     is_eager: bool
+    interrupts: bool
     transactions: WatchedConnections
 
     def on_send(self, jobs: Sequence[RecordedJob]) -> None:
@@ -60,6 +62,16 @@ class SandboxBroker(SqlBroker):
         self._ledger = _Ledger(self, self._ownership, observer)
         self._observer = observer
         self._awaited: RecordedJob | None = None
+
+    @property
+    def interrupts(self) -> bool:
+        """Whether a drain of this broker hands a job over at each new checkpoint."""
+        return self._observer.interrupts
+
+    @property
+    def commit_advice(self) -> str:
+        """What to add to `UnknownJob` for a job that was enqueued in a transaction."""
+        return self._observer.transactions.advice()
 
     def send(self, messages: Sequence[Message]) -> Merged:
         """Store messages. In eager mode, run them too.
@@ -137,7 +149,7 @@ class SandboxBroker(SqlBroker):
     def _has_startable(self, queues: Collection[str], now: int) -> bool:
         """Ask the gate in a trial, because choosing an expired job takes it out of its line."""
         database = self.engine.database
-        choose = functools.partial(choosing.choose, database.connection, GateTable(), queues, "", limit=1, now=now)
+        choose = functools.partial(choosing.choose, database.connection, JOBS.gate, queues, "", limit=1, now=now)
         with database.write(is_trial=True):
             choice = choose()
         if choice.jobs or choice.is_cut:
@@ -185,11 +197,15 @@ class _Ledger(SqlLedger):
 
     def _timed_cause(self, job_id: str) -> str:
         """Return what a ready job waits for, if only the clock can end the wait; otherwise ""."""
+        is_drained = self._observer.is_eager and not self._broker.count_consumers()
         for blocker in self._broker.gate.blockers(job_id):
             if blocker.reason in {"rate", "pause"}:
                 return f"the {blocker.reason} of limit {blocker.name!r}"
             if blocker.behind and (first := self._broker.find(blocker.behind)) and first.read().status == "delayed":
                 return f"the delayed job {blocker.behind}, which is before it in the order"
+            for holder in filter(None, map(self._broker.find, [*blocker.holders, blocker.behind or ""])):
+                if holder.read().status == "pending" and is_drained:
+                    return f"the children of job {holder.message.id}, which keeps its key"
         return ""
 
     def _pending(self, recorded: RecordedJob) -> ResultPending:
@@ -198,6 +214,7 @@ class _Ledger(SqlLedger):
             why = "Its task is paused. Call app.control.resume_task()."
         elif status == "delayed":
             cause = "retry" if job.attempt > 1 else "debounce" if is_debounced(job) else "delay"
+            cause = "snooze" if SNOOZE_REASON in job.headers else cause
             why = f"It waits for its {cause}. Call the sandbox's advance()."
         elif status == "pending":
             why = "It waits for other jobs of its flow. Call the sandbox's drain(), or advance() for a delay."

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import datetime as dt
-import functools
 import inspect
 from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
@@ -12,11 +11,12 @@ import msgspec
 
 from dibs.app import Dibs
 from dibs.errors import BadArguments, BadTask
-from dibs.functions.function import Signature, signature_of
+from dibs.functions.function import Signature
 from dibs.ledger.job_info import Status
 from dibs.model.flows import known_arguments
 from dibs.model.headers import FLOW, user_headers
 from dibs.model.message import Message, to_datetime
+from dibs.model.values import Value
 from dibs.task import Task
 from dibs.testing.history import RecordedJob
 
@@ -30,7 +30,7 @@ class DjangoTask(Protocol):
         ...
 
 
-class EnqueuedJob(msgspec.Struct, frozen=True, kw_only=True):
+class EnqueuedJob(msgspec.Struct, Value, frozen=True, kw_only=True):
     """A job or a plain message in a `Sandbox`, at the time of the call that returned it."""
 
     id: str
@@ -44,6 +44,8 @@ class EnqueuedJob(msgspec.Struct, frozen=True, kw_only=True):
     priority: int
     #: The end of its delay or backoff, if it has one.
     due_at: dt.datetime | None
+    #: The time limit of a run in seconds, from the call or its task. None without a limit, and for a plain message.
+    timeout: float | None
     headers: dict[str, Any]
     tags: dict[str, str]
     #: The encoded arguments, or the body of a plain message.
@@ -68,6 +70,7 @@ def describe(app: Dibs, job: RecordedJob) -> EnqueuedJob:
         queue=message.queue,
         priority=message.priority,
         due_at=to_datetime(message.due),
+        timeout=task.policy.overridden_by(message.headers).timeout if task else None,
         headers=user_headers(message.headers),
         tags=message.tags,
         body=message.body,
@@ -88,7 +91,7 @@ def name_arguments(
     app: Dibs, task: str, args: Sequence[Any], kwargs: Mapping[str, Any], *, with_defaults: bool
 ) -> dict[str, Any]:
     """Return the arguments of a complete or partial call by name. Those of `**kwargs` keep their own names."""
-    signature = _signature(app, task)
+    signature = app.get_task(task).signature.shown
     try:
         bound = signature.bind_partial(*args, **kwargs)
     except TypeError as error:
@@ -99,13 +102,6 @@ def name_arguments(
     for name, value in bound.arguments.items():
         named |= value if signature.parameters[name].kind is inspect.Parameter.VAR_KEYWORD else {name: value}
     return named
-
-
-def _signature(app: Dibs, name: str) -> inspect.Signature:
-    """Return a task's signature. `dibs.django` registers wrappers that accept any arguments."""
-    if (task := getattr(app, "django_tasks", {}).get(name)) is None:
-        return signature_of(app.get_task(name).function)
-    return signature_of(functools.partial(task.func, None) if task.takes_context else task.func)
 
 
 def name_of_task(task: object) -> str:

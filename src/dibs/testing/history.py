@@ -9,7 +9,7 @@ import msgspec
 
 from dibs.brokers.memory.database import Database
 from dibs.brokers.sql.changes import Changes
-from dibs.brokers.tables.queries import DUE, PENDING, STALLED
+from dibs.brokers.tables.states import DUE, PENDING, STALLED
 from dibs.brokers.tables.tags import read_headers
 from dibs.ledger.job_info import Status
 from dibs.model.headers import FLOW
@@ -85,6 +85,13 @@ class RecordedJob:
             error=None if self.message.is_private or is_stalled else error,
         )
         return JobState(message, "ready" if status == "delayed" and (due or 0) <= now_ms() else status)
+
+    def is_removed(self) -> bool:
+        """Tell whether the job was deleted without being done or cancelled, as by a purge or a drop."""
+        with self._database.read():
+            return self.final_status is None and bool(
+                self._last_row or (not self._find(_STORED) and self._find(_DELETED))
+            )
 
     def take_over(self, call: Message) -> None:
         """Note the arguments and headers of a debounced call that was merged into this job."""

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from dibs.app import APPS, Dibs
 from dibs.brokers.contract import Broker
-from dibs.client.connection import LazyBroker
+from dibs.client.connection import CommitCallback, LazyBroker
 from dibs.model import message
 from dibs.testing.clock import Clock
 from dibs.testing.worker import InlineWorker
@@ -61,6 +61,9 @@ class _SandboxConnection(LazyBroker):
     def broker(self) -> Broker:
         self._worker.flush()
         return self._worker.broker_of(self._app)
+
+    def follow_commit(self, connection: object, callback: CommitCallback) -> None:
+        self._worker.transactions.django.follow(connection, callback)
 
     def use(self, url: str | None, *, may_create: bool | None, timeout: float) -> None:
         """Configure the app for the time after the sandbox."""

@@ -33,20 +33,30 @@ class Sandbox:
     Args:
         eager: the initial value of `eager`.
         failures: the initial value of `failures`.
+        interrupts: the initial value of `interrupts`.
+        in_test_transaction: the initial value of `in_test_transaction`.
     """
 
-    def __init__(self, *, eager: bool = False, failures: Failures = "report") -> None:
+    def __init__(
+        self,
+        *,
+        eager: bool = False,
+        failures: Failures = "report",
+        interrupts: bool = False,
+        in_test_transaction: bool = False,
+    ) -> None:
         self.failures = failures
-        self._worker = InlineWorker(is_eager=eager)
+        self._worker = InlineWorker(is_eager=eager, interrupts=interrupts, in_test_transaction=in_test_transaction)
         self._clock = Clock()
         self._exits: ExitStack | None = None
 
     def __enter__(self) -> Self:
         if self._exits is not None:
             raise UsageError("This sandbox is already open. Create another Sandbox() to nest them.")
-        self._worker, self._clock, self._exits = InlineWorker(is_eager=self.eager), Clock(), ExitStack()
+        self._worker, self._clock, self._exits = self._new_worker(), Clock(), ExitStack()
         self._exits.enter_context(isolated(self._worker, self._clock))
         self._exits.callback(self._worker.transactions.close)
+        self._exits.enter_context(self._worker.transactions.django.watching())
         return self
 
     def __exit__(self, *raised: object) -> None:
@@ -55,7 +65,7 @@ class Sandbox:
             return
         with exits:
             jobs = self._failed_jobs()
-        self._worker = InlineWorker(is_eager=self.eager)  # frees the databases, although a test may keep the sandbox
+        self._worker = self._new_worker()  # frees the databases, although a test may keep the sandbox
         if jobs and self.failures == "raise" and raised[0] is None:
             reports = [f"Job {job.id} of task {job.task} failed:\n{job.error}" for job in jobs[:_LISTED]]
             raise AssertionError("\n".join(reports))
@@ -91,6 +101,31 @@ class Sandbox:
         self._worker.is_eager = value
 
     @property
+    def interrupts(self) -> bool:
+        """Whether each `Checkpoint.save` that changes a value hands the job over. Assign to it at any time.
+
+        The job then continues in a new run, as after a deployment, so one test resumes it at every point.
+        """
+        return self._worker.interrupts
+
+    @interrupts.setter
+    def interrupts(self, value: bool) -> None:
+        self._worker.interrupts = value
+
+    @property
+    def in_test_transaction(self) -> bool:
+        """Whether the test runs inside a transaction that is never committed. Assign to it before the first enqueue.
+
+        A job then counts as committed when the application's own outermost block commits: an `atomic()` block in
+        Django's `TestCase`, or a SQLAlchemy session or savepoint. Outside such a block, it counts at once.
+        """
+        return self._worker.transactions.in_test_transaction
+
+    @in_test_transaction.setter
+    def in_test_transaction(self, value: bool) -> None:
+        self._worker.transactions.in_test_transaction = value
+
+    @property
     def now(self) -> dt.datetime:
         """The time on dibs' clock, in UTC. Assign an aware datetime to choose when the test starts.
 
@@ -107,7 +142,7 @@ class Sandbox:
     def enqueued(self, task: AnyTask | DjangoTask | str | None = None) -> list[EnqueuedJob]:
         """Return the jobs that were enqueued in the sandbox, oldest first, including those that have ended.
 
-        A retry, or a call that was merged into a unique job, adds nothing.
+        A retry, or a call that was merged into a unique job, adds nothing. A purged or dropped job is left out.
 
         Args:
             task: a task or its name. Default: all tasks, and plain messages.
@@ -135,14 +170,19 @@ class Sandbox:
         if len(lines) > _LISTED:
             lines[_LISTED:] = [f"and {len(lines) - _LISTED} more"]
         found = "\n  ".join(["Found:", *lines]) if lines else "There are no jobs."
-        raise AssertionError(f"{format_call(name, args, kwargs)} was not enqueued. {found}")
+        advice = self._worker.transactions.advice()
+        raise AssertionError(f"{format_call(name, args, kwargs)} was not enqueued.{advice} {found}")
 
     def drain(self) -> list[Outcome]:
         """Run the ready jobs of all apps, and the jobs that they enqueue. Return the outcomes in order.
 
         A job's exception is not raised here. It causes a retry or a dead letter, as in a worker.
+
+        Raises:
+            UsageError: a job gets no further under `interrupts`, or keeps snoozing without a delay.
         """
         self._check_open()
+        self._worker.transactions.warn()
         return self._worker.drain()
 
     def advance(self, duration: float | dt.timedelta, *, run: bool = True) -> list[Outcome]:
@@ -156,8 +196,10 @@ class Sandbox:
         Raises:
             BadOption: the duration is invalid.
             UsageError: a job keeps booking its next run by the real clock, which the sandbox does not move.
+                See also `drain`.
         """
         self._check_open()
+        self._worker.transactions.warn()
         end = self._clock.after(duration)
         add_scheduled_apps(self._worker)
         with closing(Ticker(self._worker)) as ticker:
@@ -180,14 +222,20 @@ class Sandbox:
             outcomes += self._worker.drain()
         return outcomes
 
+    def _new_worker(self) -> InlineWorker:
+        return InlineWorker(
+            is_eager=self.eager, interrupts=self.interrupts, in_test_transaction=self.in_test_transaction
+        )
+
     def _find(self, task: object) -> list[tuple[Dibs, EnqueuedJob]]:
         self._check_open()
         if isinstance(task, str) and not any(task in app.tasks for app in APPS.all()):
             raise UnknownTask(f"No app has a task {task!r}. Pass the task itself, or import its module first.")
         name = None if task is None else name_of_task(task)
         self._worker.flush()
-        history = self._worker.history.copy()
-        return [(app, describe(app, job)) for app, job in history if name in {None, job.message.task}]
+        self._worker.transactions.warn()
+        history = [(app, job) for app, job in self._worker.history.copy() if name in {None, job.message.task}]
+        return [(app, describe(app, job)) for app, job in history if not job.is_removed()]
 
     def _failed_jobs(self) -> list[Message]:
         return [] if self.failures == "ignore" else self._worker.failed_jobs()

@@ -1,6 +1,7 @@
 """`enqueue_in` inside a sandbox: holds jobs back until the caller's transaction commits.
 
 Nothing is written to the caller's database. On SQLite, the connection's trace callback reports commits and rollbacks.
+A test's own transaction never commits. With `in_test_transaction`, the commit of the application's block counts.
 """
 
 from __future__ import annotations
@@ -11,28 +12,68 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from dibs.brokers.postgres.caller_kind import is_postgres
 from dibs.brokers.sqlite import caller_transaction
+from dibs.testing.django_blocks import DjangoBlocks, is_in_test_case
+from dibs.testing.sqlalchemy_blocks import SqlAlchemyBlocks
+from dibs.text import notices
 
 if TYPE_CHECKING:
     from dibs.brokers.postgres.commit_listener import CommitListener
 
 Action = Callable[[], object]
 
+_ADVICE = (
+    " Jobs wait for the commit of an outer transaction. If the test never commits it, use "
+    "Sandbox(in_test_transaction=True), or set dibs_sandbox.in_test_transaction = True."
+)
+
 
 class WatchedConnections:
     """The connections that were given to `enqueue_in`. Thread-safe."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, in_test_transaction: bool) -> None:
+        self.in_test_transaction = in_test_transaction
+        self.django = DjangoBlocks(self._on_inner_commit)
+        self._sqlalchemy = SqlAlchemyBlocks(self._on_inner_commit)
+        #: For each commit that did not count, whether its jobs still wait.
+        self._held: list[Callable[[], bool]] = []
+        self._has_warned = False
         self._tracers: dict[sqlite3.Connection, _Tracer] = {}
         self._listener: CommitListener | None = None
         self._committed: deque[Action] = deque()
         self._lock = threading.RLock()
 
-    def on_commit(self, given: object, action: Action) -> None:
+    def on_commit(self, given: Any, action: Action) -> None:
         """Run `action` in the first `flush` after the commit. Raises `UsageError` as `enqueue_in` does."""
+        action = _Once(action)  # the outer transaction may commit after all
+        self._on_real_commit(given, action)
+        commit = _Once(lambda: self._committed.append(action))
+        if is_in_test_case(given):
+            given.on_commit(commit)
+            self.django.follow(given, commit)
+        else:
+            self._sqlalchemy.follow(given, commit)
+
+    def advice(self) -> str:
+        """Return sentences to append to an error if jobs wait for a commit that may never come; otherwise ""."""
+        return _ADVICE if any(is_waiting() for is_waiting in self._held) else ""
+
+    def warn(self) -> None:
+        """Log the advice, at most once."""
+        if not self._has_warned and (advice := self.advice()):
+            self._has_warned = True
+            notices.log(f"the sandbox does not have all jobs yet.{advice}")
+
+    def _on_inner_commit(self, commit: Action, is_waiting: Callable[[], bool]) -> None:
+        if self.in_test_transaction:
+            commit()
+        else:
+            self._held.append(is_waiting)
+
+    def _on_real_commit(self, given: object, action: Action) -> None:
         if is_postgres(given):
             self._listen().add(given, action)
             return
@@ -56,6 +97,7 @@ class WatchedConnections:
 
     def close(self) -> None:
         """Stop tracing and listening."""
+        self._sqlalchemy.close()
         if self._listener is not None:
             self._listener.close()
         for connection in self._tracers:
@@ -68,6 +110,17 @@ class WatchedConnections:
         with self._lock:
             self._listener = self._listener or CommitListener(self._committed.append)
             return self._listener
+
+
+class _Once:
+    def __init__(self, action: Action) -> None:
+        self._action = action
+        self.has_run = False
+
+    def __call__(self) -> None:
+        if not self.has_run:
+            self.has_run = True
+            self._action()
 
 
 class _Tracer:

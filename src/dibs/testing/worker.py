@@ -35,9 +35,10 @@ _IS_INSIDE = ContextVar("dibs-inside-sandbox-worker", default=False)
 class InlineWorker:
     """Owns the brokers of the apps that a test has used. Thread-safe."""
 
-    def __init__(self, *, is_eager: bool) -> None:
+    def __init__(self, *, is_eager: bool, interrupts: bool, in_test_transaction: bool) -> None:
         self.is_eager = is_eager
-        self.transactions = WatchedConnections()
+        self.interrupts = interrupts
+        self.transactions = WatchedConnections(in_test_transaction=in_test_transaction)
         self._rebookings = Rebookings()
         self.brokers: dict[Dibs, SandboxBroker] = {}
         #: All jobs, oldest first.

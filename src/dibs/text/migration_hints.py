@@ -15,9 +15,13 @@ R = TypeVar("R")
 #: Maps space-separated names to their replacement.
 Advice = Mapping[str, str]
 
+_INSTEAD_OF_SUBCLASSES = "a decorator below @app.task, or the hooks @app.around and @app.on_dead"
 TASK_ATTRIBUTES: Advice = {
-    "delay send defer": "task.enqueue(...)",
-    "apply_async send_with_options schedule enqueue_in enqueue_at": (
+    "send defer": "task.enqueue(...)",
+    "delay_on_commit apply_async_on_commit": (
+        "task.enqueue(...), with the option 'on_commit' or 'database' in Django's TASKS"
+    ),
+    "send_with_options schedule enqueue_in enqueue_at": (
         "task.enqueue(...), or with options task.using(delay=5).enqueue(...)"
     ),
     "s si signature then": (
@@ -25,7 +29,8 @@ TASK_ATTRIBUTES: Advice = {
         "app.enqueue_many([task.prepare(...), ...]) enqueues a group"
     ),
     "map starmap": "app.enqueue_many([task.prepare(...), ...])",
-    "apply run": "task(...) to call it in this process",
+    "run": "task(...) to call it in this process",
+    "apply": "task(...) to call it in this process, or task.enqueue(...).result() in a test's Sandbox(eager=True)",
     "retry": "raise dibs.Retry(...)",
     "request": "dibs.current_job()",
 }
@@ -41,6 +46,17 @@ APP_ATTRIBUTES: Advice = {
     "chain chord pipeline": "other.enqueue(task.prepare(...).output), or a list of outputs for a callback",
     "group": "app.enqueue_many([task.prepare(...), ...])",
     "AsyncResult fetch_job": "app.job(id)",
+    "Task": _INSTEAD_OF_SUBCLASSES,
+}
+CONTROL_ATTRIBUTES: Advice = {
+    "revoke terminate": "app.control.cancel(id)",
+    "inspect": 'app.control.workers(), app.control.queues() or app.jobs(status="running")',
+}
+#: These names mean something else in a call of Celery's `apply_async` than in a task's options.
+APPLY_ASYNC_OPTIONS: Advice = {
+    "priority": "task.using(priority=...).enqueue(...), where 9 is first. With Celery on Redis, 0 is first",
+    "time_limit soft_time_limit": "task.using(timeout=...).enqueue(...). Its JobTimeout is not an Exception",
+    "retry retry_policy": "Dibs(handover_timeout=...), which limits how long an enqueue waits for the broker",
 }
 _OPTIONS: Advice = {
     "delay countdown": "task.using(delay=...).enqueue(...)",
@@ -49,7 +65,8 @@ _OPTIONS: Advice = {
     "priority at_front": "task.using(priority=...).enqueue(...)",
     "expires ttl max_age": "task.using(expires=...).enqueue(...)",
     "id task_id job_id": "task.using(id=...).enqueue(...)",
-    "keep result_ttl ignore_result": "@app.task(keep=...)",
+    "keep result_ttl": "@app.task(keep=...)",
+    "ignore_result": "no option, or keep=0 to forget a job as soon as it is done",
     "args kwargs": "task.enqueue(*args, **kwargs)",
     "retries max_retries retry retry_kwargs": "@app.task(retries=...)",
     "timeout time_limit soft_time_limit job_timeout": "@app.task(timeout=...)",
@@ -64,15 +81,19 @@ _OPTIONS: Advice = {
         "@app.task(backoff=Backoff(first=..., limit=...))"
     ),
     "rate_limit": '@app.task(limit=Limit("name", rate=10, per=60))',
+    "base task_cls": _INSTEAD_OF_SUBCLASSES,
     "bind": "dibs.current_job() inside the task",
-    "acks_late reject_on_worker_lost": "no option: a job is always acknowledged after it is done",
+    "acks_late reject_on_worker_lost": (
+        'no option: a job is acknowledged after it is done. With on_crash="bury", a crash does not repeat it'
+    ),
     "broker broker_url backend": "Dibs(url): one URL serves jobs and results",
 }
 
 
-def advise(keywords: Iterable[str]) -> str:
+def advise(keywords: Iterable[str], special: Advice | None = None) -> str:
     """Return a sentence, with a leading space, for each of these refused keywords that has a replacement."""
-    return "".join(f" Instead of {name}=, use {way}." for name in keywords if (way := _find(name, _OPTIONS)))
+    ways = {name: _find(name, special or {}) or _find(name, _OPTIONS) for name in keywords}
+    return "".join(f" Instead of {name}=, use {way}." for name, way in ways.items() if way)
 
 
 def explain_attributes(advice: Advice) -> Callable[[R], R]:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from dibs.text.escaping import amount
 
+_DAY_MS = 86_400_000
 #: In ms, the longest first.
-_UNITS = (("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000), ("second", 1000))
+_UNITS = (("day", _DAY_MS), ("hour", 3_600_000), ("minute", 60_000), ("second", 1000))
 
 
 def format_period(per: int | None) -> str:
@@ -17,5 +18,10 @@ def format_period(per: int | None) -> str:
 
 
 def format_rate(rate: float, per: int | None) -> str:
-    """Return a rate, as in "5,000 per hour"."""
-    return f"{amount(rate)} per {format_period(per)}"
+    """Return a rate, as in "5,000 per hour". Less than one start per period is shown in a longer period."""
+    if per is None or not 0 < rate < 1:
+        return f"{amount(rate)} per {format_period(per)}"
+    for unit, size in reversed(_UNITS):
+        if (starts := round(rate * size / per, 6)) >= 1:
+            return f"{amount(starts)} per {unit}"
+    return f"1 per {amount(per / rate / _DAY_MS)} days"

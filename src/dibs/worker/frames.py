@@ -19,6 +19,7 @@ from dibs.ledger.stack import StackFrame
 from dibs.model.deaths import DeathHandler
 from dibs.model.message import Message
 from dibs.outcome import Outcome, Reason
+from dibs.schedules.catalog import DerivedOptions, TaskEntry
 
 _LENGTH = struct.Struct(">I")
 _NO_LENGTH = bytes(4)
@@ -63,6 +64,10 @@ class Stop(msgspec.Struct, frozen=True, tag=3, array_like=True):
     """To an executor: no more jobs will follow. Run the stop hooks and exit."""
 
 
+class HandOver(msgspec.Struct, frozen=True, tag=14, array_like=True):
+    """To an executor: the worker is stopping, so each run must end at its next checkpoint."""
+
+
 class Ready(msgspec.Struct, frozen=True, tag=4, array_like=True):
     """From an executor: the app is imported and the start hooks have run."""
 
@@ -87,6 +92,7 @@ class Ready(msgspec.Struct, frozen=True, tag=4, array_like=True):
     logs_outcomes: bool = False
     #: See `Address.setting`.
     setting: str = ""
+    unknown_task_limit: float = 3600.0
 
 
 class StartFailed(msgspec.Struct, frozen=True, tag=5, array_like=True):
@@ -101,6 +107,26 @@ class Finished(msgspec.Struct, frozen=True, tag=6, array_like=True):
 
     number: int
     outcome: Outcome
+
+
+class StartRequest(msgspec.Struct, frozen=True, tag=15, array_like=True):
+    """From an executor: a job with `on_crash="bury"` waits in its slot until its start mark is stored."""
+
+    number: int
+
+
+class StartAnswer(msgspec.Struct, frozen=True, tag=16, array_like=True):
+    """To an executor: the answer to a `StartRequest`."""
+
+    number: int
+    #: The outcome to report without calling the task. None if the job may start.
+    instead: Outcome | None
+
+
+class Starting(msgspec.Struct, frozen=True, tag=17, array_like=True):
+    """From an executor: after a `StartAnswer`, it calls the task now."""
+
+    number: int
 
 
 class TimerStarted(msgspec.Struct, frozen=True, tag=7, array_like=True):
@@ -138,7 +164,7 @@ class CancelRuns(msgspec.Struct, frozen=True, tag=11, array_like=True):
 
 
 class ProgressFrame(msgspec.Struct, frozen=True, tag=12, array_like=True):
-    """From an executor: a run's progress and log."""
+    """From an executor: a run's progress, log or checkpoints."""
 
     number: int
     note: Note
@@ -204,14 +230,45 @@ class LoginAnswer(msgspec.Struct, frozen=True, tag=52, array_like=True):
     error: str = ""
 
 
+class Revise(msgspec.Struct, frozen=True, tag=60, array_like=True):
+    """To an executor: the arguments of `Runner.revise_waiting`. It needs no slot."""
+
+    number: int
+    messages: list[Message]
+    missing: list[str]
+
+
+class Revised(msgspec.Struct, frozen=True, tag=61, array_like=True):
+    """From an executor: the jobs of that request that have changed."""
+
+    number: int
+    messages: list[Message]
+
+
+class Overruled(msgspec.Struct, frozen=True, tag=62, array_like=True):
+    """To an executor: the current value of `Standing.overruled`."""
+
+    tasks: dict[str, DerivedOptions]
+
+
+class TasksLoaded(msgspec.Struct, frozen=True, tag=63, array_like=True):
+    """From an executor: tasks that the catalog of `Ready` lacks."""
+
+    tasks: dict[str, TaskEntry]
+
+
 Frame = (
     Setup
     | Start
     | Keep
     | Stop
+    | HandOver
     | Ready
     | StartFailed
     | Finished
+    | StartRequest
+    | StartAnswer
+    | Starting
     | TimerStarted
     | Overdue
     | RecycleRequest
@@ -227,6 +284,10 @@ Frame = (
     | LoginSocket
     | LoginBegun
     | LoginAnswer
+    | Revise
+    | Revised
+    | Overruled
+    | TasksLoaded
 )
 
 

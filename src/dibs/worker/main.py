@@ -66,6 +66,7 @@ def _load(line: SupervisorLine, template: Template | None) -> Executor:
         app = import_app(setup, line)
         for task in app.tasks.values():
             task.signature.resolve()
+            task.signature.find_bad_annotations()  # cached, so that the executors of a template do not repeat it
         if template is not None:
             template.serve()
         return Executor(line, app, setup, isolation, leftovers)

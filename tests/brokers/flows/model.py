@@ -26,6 +26,12 @@ def random_records(seed, size=10):
     return records
 
 
+def fan_out(job, children, flow="f"):
+    """Return the record of a job that waits for any end of these new jobs."""
+    new = tuple(Record(child, flow, 1, "ready", 1) for child in children)
+    return Record(job, flow, 2, "pending", 1, inputs=tuple((child, False, False) for child in children), children=new)
+
+
 def batches(records, seed):
     dice = random.Random(seed)
     while records:

@@ -3,6 +3,7 @@
 import sqlite3
 from contextlib import closing
 
+import msgspec
 import pytest
 
 from dibs.brokers.flows import reading, records, statements
@@ -58,7 +59,7 @@ def test_a_job_is_ready_once_when_its_inputs_are_done(table):
     last = table.apply([end("m0", detail="too large")])
 
     assert (jobs(first.ready), jobs(first.pending)) == (["m0", "m1"], ["total"])
-    assert (halfway.ready, [step.progress for step in halfway.progressed]) == ([], [Progress(1, 2)])
+    assert (halfway.ready, [step.awaited for step in halfway.progressed]) == ([], [1])
     assert (jobs(last.ready), last.before, last.finished_runs) == (
         ["total"],
         {"m0": "released", "total": "pending"},
@@ -82,15 +83,25 @@ def test_a_death_stalls_a_long_chain_and_a_replay_continues_it(table):
     assert {cause for _, cause in death.stalled} == {Cause("0", "task", "failed: Oops")}
     assert told.detail == "dependency: It depends on job 0 (task), which is dead: failed: Oops"
     assert (len(replay.pending), jobs(replay.ready)) == (1500, ["0"])
-    assert len(table.unfinished_inputs(["1500"])) == 1500
-    assert table.unfinished_inputs(["cleanup"]) == []
+    assert len(table.unfinished(["1500"])) == 1501
+    assert table.unfinished(["cleanup"]) == [("cleanup", "released", 1)]
+
+
+def test_a_cancel_can_travel_along_a_chain_in_parts(table):
+    table.apply([member("0"), *(member(str(number + 1), str(number)) for number in range(5))])
+
+    first = table.apply([end("0", "cancelled")], most_skips=2)
+    second = table.apply([end("3", "cancelled")], most_skips=2)
+
+    assert (jobs(first.skipped), jobs(first.overdue)) == (["1", "2"], ["3"])
+    assert (jobs(second.skipped), second.overdue) == (["4", "5"], [])
 
 
 def test_a_cancel_reaches_unfinished_and_stalled_inputs_only(table):
     table.apply([*map(member, "abc"), member("stalled", "b"), member("last", "a", "stalled", "c")])
     table.apply([end("a"), end("b", "dead")])
 
-    assert sorted(table.unfinished_inputs(["last", "unknown"])) == ["c", "stalled"]
+    assert sorted(job for job, _, _ in table.unfinished(["last", "unknown"])) == ["c", "last", "stalled"]
 
 
 def test_a_record_without_a_version_does_not_bring_back_a_forgotten_job(table):
@@ -124,6 +135,19 @@ def test_a_ready_job_follows_its_inputs_until_it_is_taken(holding):
     assert holding.count_waiting() == {("pending", "q"): 1, ("ready", "q"): 1}
 
 
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_replay_is_noticed_in_either_order_and_a_dump_keeps_the_cleared_expiry(holding, order):
+    call = msgspec.msgpack.encode(Message(body=b"{}", queue="q", id="b", expires=5))
+    holding.apply([member("a"), msgspec.structs.replace(member("b", "a"), data=call)])
+    assert holding.apply([member("a", version=2)]).replayed == []  # a retry
+
+    effects = holding.apply([Record("a", "f", 3, "dead", 2), member("a", version=4)][::order])
+    holding.clear_expiry(holding.waiting_for(effects.replayed))
+
+    ((_, dumped),) = holding.dump(5)
+    assert records.read_call(dumped.data).expires is None
+
+
 def test_results_beyond_the_limit_are_not_read(table, monkeypatch):
     monkeypatch.setattr(reading, "MOST_BYTES", 3000)
     table.apply([*batch(4), *(end(f"m{number}", result=b"1" * 2000) for number in range(4))])
@@ -143,7 +167,7 @@ def test_links_count_all_neighbours_and_list_the_dead_ones_first(table):
     assert links.waits_for.counts == [Count("task", "dead", 1), Count("task", "done", 29)]
     assert [job.id for job in links.waits_for.first] == ["m29", *(f"m{number}" for number in range(19))]
     assert table.links("m3").needed_by.first == [LinkedJob("total", "task", "dead")]
-    assert table.steps(["total"])["total"].progress == Progress(30, 30, "1 dead")
+    assert table.progress(["total"])["total"] == Progress(30, 30, "1 dead")
     assert table.summary() == FlowSummary(stalled_flows=1, stalled_jobs=1, causes=[links.cause])
 
 
@@ -194,9 +218,8 @@ def test_only_the_summaries_read_a_whole_table(connection):
     for name, text in vars(statements).items():
         if name.isupper() and isinstance(text, str) and text.split()[0] in {"SELECT", "WITH", "DELETE"}:
             plan = connection.execute(f"EXPLAIN QUERY PLAN {text}", [None] * text.count("?"))
-            if any(
-                row[3].startswith("SCAN") and row[3].split()[1] not in {"json_each", "above", "below"} for row in plan
-            ):
+            derived = {"json_each", "above", "below", *["edge"] * (") AS edge" in text)}
+            if any(row[3].startswith("SCAN") and row[3].split()[1] not in derived for row in plan):
                 scanning.add(name)
 
     assert scanning == {"SUMMARY", "SOME_CAUSES", "COUNT_STEPS"}

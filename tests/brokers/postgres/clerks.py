@@ -110,6 +110,15 @@ def race(world, first, action, rival):
         return future.result(TIMEOUT)
 
 
+def outlast_transactions(world):
+    """Wait for the transactions that are open now, in the databases of other tests too.
+
+    When one of them ends, the next claim reads all rows that are newer than it, which spoils a count of work.
+    """
+    ((now,),) = world.sql("SELECT pg_current_xact_id()::text")
+    until(lambda: world.sql("SELECT 1 WHERE pg_snapshot_xmin(pg_current_snapshot()) > %s::xid8", [now]))
+
+
 def messages(count=1, **fields):
     fields = {"body": b"[]", "queue": "q", "task": "t", "enqueued": now_ms(), "keep": HOUR} | fields
     return [Message(**{"id": new_id(fields["enqueued"])} | fields) for _ in range(count)]

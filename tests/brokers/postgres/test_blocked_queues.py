@@ -8,6 +8,8 @@ from dibs import Dibs, Limit
 from dibs.brokers.postgres import depths
 from dibs.brokers.tables.history import Begun
 
+pytestmark = pytest.mark.everyday
+
 LISTED = "SELECT name FROM dibs.dibs_blocked_queues"
 
 

@@ -18,6 +18,8 @@ from tests.support.proxy import Proxy
 from tests.support.waiting import TIMEOUT, until
 from tests.support.worlds_postgres import PostgresWorld
 
+pytestmark = pytest.mark.everyday
+
 SETTINGS = "SELECT name, setting FROM pg_settings WHERE name NOT LIKE 'plpgsql.%'"
 WAITING = "SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
 

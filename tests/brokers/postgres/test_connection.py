@@ -14,6 +14,8 @@ from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.errors import ConnectionLost, Refused
 from tests.support.proxy import Proxy
 
+pytestmark = pytest.mark.everyday
+
 ADD = "INSERT INTO dibs_queues (name) VALUES (?)"
 NAMES = "SELECT name FROM dibs_queues ORDER BY name"
 SETTINGS = "SELECT current_setting('transaction_isolation'), current_setting('synchronous_commit')"

@@ -15,7 +15,7 @@ from tests.brokers.postgres.consumers import hold, long_lease_fixture  # noqa: F
 from tests.support.postgres_node import programs
 from tests.support.waiting import job
 
-pytestmark = pytest.mark.usefixtures("long_lease")
+pytestmark = [pytest.mark.usefixtures("long_lease"), pytest.mark.everyday]
 
 TABLES = "SELECT oid::regclass::text FROM pg_class WHERE relnamespace = 'dibs'::regnamespace AND relkind = 'r'"
 

@@ -1,5 +1,7 @@
 """Dead letters are counted and selected by their group without a lookup for each of them."""
 
+import pytest
+
 from dibs.model.error_groups import kind_of
 from dibs.model.message import now_ms
 from dibs.model.selection import Selection
@@ -7,6 +9,8 @@ from tests.brokers.sql.test_error_counts import die
 from tests.conformance.test_errors import listed, report
 from tests.support.errors import traceback_of
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.everyday
 
 _LETTERS = 300
 _LOOKUPS = "SELECT sum(idx_scan) FROM pg_stat_user_indexes"

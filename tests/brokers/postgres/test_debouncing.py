@@ -8,6 +8,8 @@ from dibs import Limit, Unique
 from tests.brokers.postgres.gate_races import open_shop_fixture, race_fixture  # noqa: F401
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.everyday
+
 AT_ONCE = Unique(by="key", debounce=0.001)
 
 
@@ -79,3 +81,19 @@ def test_a_job_that_has_got_another_limit_key_since_the_choice_waits_for_that_ke
     assert got == []
     shop.end(holder)
     assert shop.start(job)
+
+
+@pytest.mark.parametrize("last", ["final", "autosave"])
+def test_a_call_without_debounce_starts_the_job_at_its_commit(open_shop, postgres_world, last):
+    shop = open_shop()
+    index = shop.task("index", unique=Unique(by="key", debounce=3600))
+    job = index.enqueue(1, "draft")
+
+    with postgres_world.connect(autocommit=False) as caller:
+        shop.app.enqueue_in(caller, [index.using(debounce=0).prepare(1, "final")])
+        if last == "autosave":
+            index.enqueue(1, last)
+        assert shop.starts_nothing()
+        caller.commit()
+
+    assert shop.start(job).message.json()["args"] == [1, last]

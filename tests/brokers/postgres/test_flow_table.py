@@ -9,8 +9,10 @@ from dibs.brokers.flows import records
 from dibs.brokers.flows.records import Record
 from dibs.brokers.flows.table import FlowTable
 from dibs.brokers.tables import schema
-from tests.brokers.flows.model import batches, random_records
+from tests.brokers.flows.model import batches, fan_out, random_records
 from tests.brokers.postgres.clerks import new_clerk_fixture  # noqa: F401
+
+pytestmark = pytest.mark.everyday
 
 TABLES = ["dibs.dibs_flows", "dibs.dibs_steps", "dibs.dibs_inputs"]
 
@@ -27,7 +29,9 @@ def in_order(effects):
 
 def answers(table, jobs):
     ends = {job: sorted(each, key=repr) for job, each in table.ends_of(jobs).items()}
-    return ends, sorted(table.unfinished_inputs(jobs[-2:])), table.links(jobs[5]), table.summary()
+    reach = [table.reach(change, jobs[2:5]) for change in ("cancel", "purge", "drop", "replay")]
+    walks = sorted(table.unfinished(jobs[-2:])), sorted(table.waiting_for(jobs[:2])), table.awaited(jobs[-1])
+    return ends, reach, walks, table.links(jobs[5]), table.summary()
 
 
 def test_random_flows_have_the_same_effects_and_answers_as_on_sqlite(new_clerk):
@@ -84,14 +88,19 @@ def test_no_statement_reads_other_members_whatever_the_statistics_say(postgres_w
         postgres_world.sql(f"ALTER TABLE {name} SET (autovacuum_enabled = off)")
     postgres_world.sql(f"VACUUM ANALYZE {', '.join(TABLES)}")
     with clerk.changing():
-        table.apply(batch("large", 1500))
+        table.apply([fan_out("large", [f"large{number}" for number in range(1500)], flow="large")])
     if is_analyzed:
         postgres_world.sql(f"ANALYZE {', '.join(TABLES)}")
     steps = {
         "enqueue": lambda: table.apply(batch("small", 2)),
         "end in the large flow": lambda: table.apply([records.following("large7", "done", 2)]),
         "links in the large flow": lambda: table.links("large7"),
-        "inputs": lambda: table.unfinished_inputs(["small"]),
+        "inputs": lambda: table.awaited("small"),
+        "reach": lambda: table.reach("cancel", ["large8"]),
+        "dependents": lambda: table.waiting_for(["large8"]),
+        "mark": lambda: table.mark_cancelled(["large"]),
+        "nested fan-out": lambda: table.apply([fan_out("large9", ["child"], flow="large")]),
+        "progress": lambda: table.progress(["large"]),
         "stall": lambda: table.apply([records.following(job, "dead", 2) for job in ("small0", "small1")]),
         "links": lambda: table.links("small"),
         "summary": table.summary,

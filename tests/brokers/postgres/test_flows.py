@@ -19,6 +19,8 @@ from tests.conformance.flowing import Mill
 from tests.support.drivers import DRIVERS, connect
 from tests.support.waiting import receive
 
+pytestmark = pytest.mark.everyday
+
 COUNTS = "SELECT " + ", ".join(f"(SELECT count(*) FROM dibs.dibs_{name})" for name in ("flows", "steps", "inputs"))
 ONE = Done(b"1")
 

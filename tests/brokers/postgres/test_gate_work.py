@@ -1,6 +1,8 @@
 """What unique and limited jobs cost on PostgreSQL, in round trips and pages."""
 
 import math
+from itertools import pairwise
+from statistics import median
 
 import pytest
 
@@ -10,8 +12,11 @@ from dibs.brokers.postgres.worker_session import PostgresWorkerSession
 from dibs.brokers.sql import pruner, recorder, scheduler
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.gate import merges
+from tests.brokers.postgres.clerks import outlast_transactions
 from tests.brokers.postgres.gate_races import HOUR, open_shop_fixture, race_fixture  # noqa: F401
 from tests.support.waiting import receive
+
+pytestmark = pytest.mark.everyday
 
 _TABLES = ("dibs.dibs_calls", "dibs.dibs_states", "dibs.dibs_waiting")
 _ENTRIES = "SELECT sum(pg_stat_get_tuples_returned(oid)) FROM pg_class WHERE relnamespace = 'dibs'::regnamespace"
@@ -103,6 +108,7 @@ def test_no_step_reads_other_jobs_though_the_statistics_date_from_empty_tables(s
     shop.app.control.purge("default", "delayed")
     postgres_world.sql(f"VACUUM (ANALYZE, TRUNCATE false) {', '.join(_TABLES)}")  # the pages stay
     fill()
+    outlast_transactions(postgres_world)
     job = shop.skipping.enqueue(1)
     shop.skipping.using(id="call").enqueue(1)
     start()
@@ -138,11 +144,11 @@ def test_an_old_snapshot_does_not_slow_limited_jobs(shop, session, postgres_worl
 
     def pages_of_a_job():
         shop.app.enqueue_many(task.prepare("key") for _ in range(8))
-        run(shop, 1)
-        before = total(postgres_world, _PAGES, session.connection, connection_of(shop))
-        for _ in range(7):
+        totals = []
+        for _ in range(8):
             run(shop, 1)
-        return (total(postgres_world, _PAGES, session.connection, connection_of(shop)) - before) / 7
+            totals.append(total(postgres_world, _PAGES, session.connection, connection_of(shop)))
+        return median(after - before for before, after in pairwise(totals))  # see outlast_transactions
 
     with postgres_world.connect() as old:
         old.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")

@@ -14,22 +14,16 @@ from dibs.model.message import now_ms
 from dibs.outcome import Dead, Done, RetryIn, Run
 from tests.brokers.postgres.clerks import HOUR, ids, messages, new_clerk_fixture  # noqa: F401
 
+pytestmark = pytest.mark.everyday
+
 ODD, ESCAPED = "a\0\udc80é\\u0000", "a\\x00\\udc80é\\u0000"
 
 
-def test_no_statement_of_the_default_job_table_is_inherited():
-    methods = {name for name, _ in inspect.getmembers(JobTable, inspect.isfunction)}
+def test_the_job_table_inherits_no_statement():
+    methods = {name for name, _ in inspect.getmembers(JobTable, inspect.isfunction) if name[0] != "_"}
 
     # `reschedule` runs the engine's own statements, and `claim_plain` has none.
-    # Only the default `claim` and `settle` call the last three.
-    assert methods - vars(PostgresJobTable).keys() == {
-        "now",
-        "claim_plain",
-        "reschedule",
-        "read_ready",
-        "finish",
-        "drop_large_bodies",
-    }
+    assert methods - vars(PostgresJobTable).keys() == {"now", "claim_plain", "reschedule"}
     assert "rescheduling" in vars(PostgresJobTable)
 
 

@@ -6,10 +6,16 @@ import pytest
 
 from dibs.brokers.sql import cancels
 from dibs.brokers.sql.transitions import Transaction
+from dibs.brokers.tables import queries
+from dibs.ledger.job_info import JobSelection
+from dibs.model.headers import TAGS
 from dibs.model.message import now_ms
+from dibs.model.selection import TagFilter
 from dibs.outcome import Dead, Done, Released, RetryIn
-from tests.brokers.postgres.clerks import HOUR, messages, new_clerk_fixture  # noqa: F401
+from tests.brokers.postgres.clerks import HOUR, messages, new_clerk_fixture, outlast_transactions  # noqa: F401
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.everyday
 
 MANY = 4000
 #: With this many jobs, each index has as many levels as with `MANY`.
@@ -35,7 +41,7 @@ def live_one_life(clerk, count=1, *, is_delayed=False):
 def cost_of_a_life(clerk, **options):
     for _ in range(2):  # the bookmark passes the earlier jobs
         live_one_life(clerk, **options)
-    return clerk.work(lambda: live_one_life(clerk, **options))
+    return min(clerk.work(lambda: live_one_life(clerk, **options)) for _ in range(3))  # see outlast_transactions
 
 
 @pytest.mark.parametrize("is_delayed", [False, True])
@@ -96,6 +102,7 @@ def test_no_step_reads_other_jobs_though_the_statistics_date_from_empty_tables(p
         live_one_life(clerk, earlier)  # the tables keep their pages, so the planner takes them for sparse
     postgres_world.sql(f"VACUUM ANALYZE {', '.join(TABLES)}")
     add_bystanders(clerk, SOME)
+    outlast_transactions(postgres_world)
 
     costs = cost_of_each_step(clerk, new_clerk())
 
@@ -113,3 +120,12 @@ def test_the_tables_stop_growing_when_jobs_are_pruned(postgres_world, new_clerk)
         sizes += postgres_world.sql("SELECT sum(pg_relation_size(name)) FROM unnest(%s::text[]) AS name", [TABLES])[0]
 
     assert sizes[-1] < 2 * sizes[0]
+
+
+def test_a_search_by_tag_and_state_grows_linearly_before_the_tables_have_statistics(new_clerk):
+    clerk = new_clerk()
+    clerk.send(messages(SOME, headers={TAGS: {"shop": "1"}}))
+    selection = JobSelection(statuses=frozenset({"ready"}), tags=(TagFilter("shop", "1"),))
+
+    assert queries.jobs(clerk.connection, selection, limit=1).jobs
+    assert clerk.work(lambda: queries.jobs(clerk.connection, selection, limit=1)) < 100 * SOME

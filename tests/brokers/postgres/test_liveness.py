@@ -16,7 +16,7 @@ from tests.support.proxy import Proxy
 from tests.support.remote import RemoteConsumer
 from tests.support.waiting import job, receive, until
 
-pytestmark = pytest.mark.usefixtures("long_lease")
+pytestmark = [pytest.mark.usefixtures("long_lease"), pytest.mark.everyday]
 
 
 def end_first_lease(world):

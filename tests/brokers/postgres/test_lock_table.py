@@ -9,6 +9,8 @@ from dibs import Dibs, Limit
 from tests.brokers.postgres.test_wakeups import heard_before_a_last_word, listener  # noqa: F401
 from tests.support.waiting import job
 
+pytestmark = [pytest.mark.long, pytest.mark.sweep]
+
 LOCKS = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()"
 KEYED = [{"unique": True}, {"limit": Limit("each", ordered=True).by("number")}]
 

@@ -15,6 +15,8 @@ from tests.support.postgres_node import PostgresNode
 from tests.support.proxy import Proxy
 from tests.support.worlds_postgres import PostgresWorld
 
+pytestmark = pytest.mark.everyday
+
 HOSTILE = {
     "statement_timeout": "'1s'",
     "idle_session_timeout": "'1h'",

@@ -15,6 +15,8 @@ from tests.crash.moving import Route
 from tests.support.proxy import Proxy
 from tests.support.waiting import job, receive, until
 
+pytestmark = pytest.mark.everyday
+
 
 @pytest.fixture
 def route(postgres_server, tmp_path):

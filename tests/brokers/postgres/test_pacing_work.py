@@ -6,9 +6,12 @@ import pytest
 
 from dibs import Done, Limit, Unique
 from dibs.brokers.sql.gate.ordering import OrderCheck
+from tests.brokers.postgres.clerks import outlast_transactions
 from tests.brokers.postgres.gate_races import HOUR, open_shop_fixture, race_fixture  # noqa: F401
 from tests.brokers.postgres.test_gate_work import connection_of, round_trips, session, shop, total  # noqa: F401
 from tests.support.waiting import receive
+
+pytestmark = pytest.mark.everyday
 
 OPTIONS = {
     "rate": {"limit": Limit("web", rate=1, per=HOUR).by("key")},
@@ -57,6 +60,8 @@ def test_no_step_reads_other_keys_though_the_statistics_date_from_empty_tables(
         postgres_world.sql(f"DELETE FROM dibs.dibs_{name}")
     postgres_world.sql(f"VACUUM (ANALYZE, TRUNCATE false) {', '.join(_TABLES)}")  # the pages stay
     fill(range(300))
+    outlast_transactions(postgres_world)
+    fill([-2])
     before = total(postgres_world, _ENTRIES, session.connection, connection_of(shop))
 
     fill([-1])

@@ -10,12 +10,14 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs
-from dibs.brokers.postgres import database, shared_session
+from dibs.brokers.postgres import database, producer, shared_session
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.errors import ConnectionLost
 from dibs.errors import AccessRefused, BrokerBusy, HandoverUncertain, JobExists
 from tests.support.proxy import Proxy
 from tests.support.waiting import TIMEOUT, job, receive, until
+
+pytestmark = pytest.mark.everyday
 
 FORKING = """
 import os, sys, dibs
@@ -195,7 +197,8 @@ def test_a_lost_answer_is_uncertain_if_the_server_cannot_be_asked_again(postgres
     assert error.ids == ("second",)
 
 
-def test_a_send_that_loses_a_deadlock_tries_again(postgres_world):
+def test_a_send_that_loses_a_deadlock_tries_again(postgres_world, monkeypatch):
+    monkeypatch.setattr(producer, "_LOCK_TIMEOUT", "1min")  # a send that gives up frees "a" before the deadlock
     broker = postgres_world.open(handover_timeout=TIMEOUT)
     broker.send([job("mail", id="first")])
     insert = "INSERT INTO dibs.dibs_calls (id, body) VALUES (%s, '')"

@@ -9,6 +9,8 @@ from dibs.model.message import Delivery
 from dibs.outcome import Released
 from tests.support.waiting import TIMEOUT, job, receive
 
+pytestmark = pytest.mark.everyday
+
 
 def delivery(queue, seq):
     return Delivery(message=job(queue), receipt=(seq, 1))

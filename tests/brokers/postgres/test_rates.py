@@ -1,9 +1,13 @@
 """Rates, pauses and turns while several transactions run at once. The conformance suite holds their rules."""
 
+import pytest
+
 from dibs import Limit
 from dibs.brokers.postgres.pace_table import PostgresPaceTable
 from dibs.brokers.sql import pruner
 from tests.brokers.postgres.gate_races import HOUR, ids, open_shop_fixture, race_fixture  # noqa: F401
+
+pytestmark = pytest.mark.everyday
 
 HOURLY = Limit("web", rate=1, per=HOUR)
 
@@ -70,3 +74,16 @@ def test_a_frozen_claim_stops_no_other_tenant(open_shop, race):
         assert shop.start(sync.enqueue("a"), sync.enqueue("b"))
 
     assert ids(claim.result()) == [frozen.id]
+
+
+def test_a_key_that_is_resumed_during_a_claim_gets_no_timer_for_its_pause(open_shop, race):
+    shop = open_shop()
+    shop.start(refused := shop.limited.enqueue(1))
+    shop.fail(refused, HOUR, pauses_limit=True)
+    shop.has("api", delayed=1)
+    job = shop.limited.enqueue(1)
+
+    with race.stopped(lambda: shop.consumer.receive(1), before="hold_pauses", of=PostgresPaceTable) as claim:
+        assert shop.app.broker.gate.resume("api") == 1
+
+    assert ids(claim.result()) == [job.id] or shop.start(job)

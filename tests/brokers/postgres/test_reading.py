@@ -14,6 +14,8 @@ from tests.brokers.postgres.filling import fill
 from tests.support.proxy import Proxy
 from tests.support.waiting import job, receive
 
+pytestmark = pytest.mark.everyday
+
 _TABLES = ("dibs_calls", "dibs_states", "dibs_finished", "dibs_tags")
 _PAGES = """
 SELECT sum(heap_blks_hit + heap_blks_read + coalesce(idx_blks_hit + idx_blks_read, 0)) FROM pg_statio_user_tables

@@ -13,7 +13,7 @@ from tests.brokers.postgres.test_liveness import advisory_locks
 from tests.support.proxy import Proxy
 from tests.support.waiting import receive, until
 
-pytestmark = pytest.mark.usefixtures("long_lease")
+pytestmark = [pytest.mark.usefixtures("long_lease"), pytest.mark.everyday]
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ import re
 from dibs.brokers.postgres.binding import bind
 from dibs.brokers.postgres.statements import REPLACED
 from dibs.brokers.sql import counts, dead, ledger, moving, ownership, runs
-from dibs.brokers.tables import history, letters, queries, ready, tags
+from dibs.brokers.tables import history, letter_groups, queries, ready, tags
 
 #: Only engines with one row per minute and queue run the first, and only RabbitMQ's index runs the second.
 _NEVER_SENT = {history._ADD, queries._FITTING_OF_TASK}
@@ -21,7 +21,7 @@ def statements_of(module):
 
 def test_the_server_can_plan_every_shared_statement(postgres_world):
     postgres_world.open().queues()
-    modules = (counts, dead, history, ledger, letters, moving, ownership, queries, ready, runs, tags)
+    modules = (counts, dead, history, ledger, letter_groups, moving, ownership, queries, ready, runs, tags)
     found = [(name, each) for module in modules for name, each in statements_of(module) if each not in _NEVER_SENT]
 
     with postgres_world.connect() as connection:

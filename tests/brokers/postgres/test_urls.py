@@ -6,9 +6,11 @@ from urllib.parse import quote
 import pytest
 
 from dibs.brokers import connect, read
-from dibs.brokers.postgres_options import for_libpq
+from dibs.brokers.postgres.url_options import for_libpq
 from dibs.errors import BadURL
 from dibs.model.url import mask
+
+pytestmark = pytest.mark.everyday
 
 SECRET = "s3cr3t"
 

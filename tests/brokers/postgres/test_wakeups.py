@@ -9,7 +9,7 @@ from tests.brokers.postgres.consumers import hold, long_lease_fixture, no_pollin
 from tests.conformance.asking import cancel_what_is_asked
 from tests.support.waiting import TIMEOUT, job, receive, until
 
-pytestmark = pytest.mark.usefixtures("long_lease")
+pytestmark = [pytest.mark.usefixtures("long_lease"), pytest.mark.everyday]
 
 
 def heard_before_a_last_word(world, listener):

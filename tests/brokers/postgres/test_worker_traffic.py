@@ -14,6 +14,8 @@ from tests.brokers.postgres.consumers import HOUR, long_lease_fixture, no_pollin
 from tests.support.waiting import job, receive, until
 from tests.support.workers import Worker
 
+pytestmark = pytest.mark.everyday
+
 APP = """
 from dibs import Dibs, Every, Limit
 

@@ -11,7 +11,7 @@ from tests.brokers.rabbitmq.test_delivery_limit import publish
 from tests.support.waiting import until
 from tests.support.worlds_rabbitmq import RabbitWorld
 
-pytestmark = pytest.mark.releases
+pytestmark = [pytest.mark.releases, pytest.mark.everyday]
 
 
 @pytest.mark.filterwarnings("ignore:Reading the dead letters")

@@ -5,8 +5,9 @@ import os
 from contextlib import ExitStack, closing
 
 import pytest
+from msgspec.structs import replace
 
-from dibs import Dead, Dibs, Done, MessageTooLarge
+from dibs import Dead, Dibs, Done, Limit, MessageTooLarge
 from dibs.brokers.contract import are_drained
 from dibs.brokers.flows import records
 from dibs.brokers.rabbitmq.gate import consumer as gated
@@ -113,6 +114,7 @@ def test_a_flow_above_the_servers_limit_is_refused_and_leaves_no_job(mill):
     assert status(mill.app.broker, member.id) is None
 
 
+@pytest.mark.everyday
 def test_a_result_above_the_servers_limit_is_an_end_without_a_result(mill):
     member = mill.app.task(name="large")(noise).prepare()
     needy = mill.number.prepare(member.output)
@@ -122,6 +124,7 @@ def test_a_result_above_the_servers_limit_is_an_end_without_a_result(mill):
     assert mill.has("done", member).result is None
 
 
+@pytest.mark.everyday
 def test_a_fan_out_above_the_servers_limit_is_a_dead_letter(mill):
     measure = mill.app.task(name="measure")(lambda text: text[0])
     wide = mill.app.task(name="wide")(lambda: measure.prepare(noise()).output)
@@ -142,6 +145,7 @@ def test_the_ledger_gets_all_members_of_a_flow_that_exceeds_its_buffer(mill, mon
     assert len(mill.app.broker.ledger.find([member.id for member in members])) == 250
 
 
+@pytest.mark.everyday
 def test_a_member_that_an_older_version_replayed_into_its_queue_continues_its_flow(mill):
     mill.broken = {1}
     job = mill.total.enqueue([mill.number.prepare(1).output])
@@ -156,6 +160,7 @@ def test_a_member_that_an_older_version_replayed_into_its_queue_continues_its_fl
     assert mill.result(job) == 1
 
 
+@pytest.mark.everyday
 def test_without_a_ledger_a_running_worker_finds_the_first_flow(world, monkeypatch):
     monkeypatch.setattr(gated, "_SEARCH", Backoff(first=0.05, jitter=False))
     with ExitStack() as stack:
@@ -179,6 +184,7 @@ def counting(function, calls):
     return lambda *arguments, **options: (calls.append(arguments), function(*arguments, **options))[1]
 
 
+@pytest.mark.everyday
 def test_the_documented_permissions_suffice_for_flows(mill, world, rabbit_node):
     mill.result(mill.number.enqueue(mill.number.prepare(0).output))  # declares everything
     with ExitStack() as stack:
@@ -204,32 +210,46 @@ def test_the_documented_permissions_suffice_for_flows(mill, world, rabbit_node):
         mill.has("cancelled", job)
 
 
-def test_a_move_leaves_the_dead_letters_that_a_flow_waits_for(mill):
-    mill.broken = {1, 2}
-    awaited, over = mill.number.prepare(1), mill.number.prepare(2)
-    mill.drain("dead", mill.total.enqueue([awaited.output]))
-    mill.result(mill.finish.enqueue([over.ended]))
+@pytest.mark.everyday
+def test_reused_ids_are_new_jobs_and_show_as_they_were_given(mill):
+    report = mill.app.task(name="report")(lambda day, child="child": mill.number.using(id=child).prepare(day).output)
 
-    with closing(mill.app.broker.source()) as source:
-        source.begin()
-        flaws = {piece.id: piece.flaw for pieces in source.take(["default"], "dead") for piece in pieces}
+    for day in (1, 2):
+        root = report.using(id="root").enqueue(day)
+        last = mill.total.using(id="last").enqueue([report.using(id="input").prepare(day, "inner").output])
 
-    assert flaws[over.id] is None
-    assert "Replay or drop it" in flaws[awaited.id]
+        assert (mill.result(root), mill.result(last)) == (day, day)
+    assert [mill.app.job(each).info().tags["dibs-flow"] for each in ("child", "input")] == ["root", "last"]
+    with mill.holding():
+        until(lambda: mill.app.broker.flows.summary().has_reader)
+        links = mill.app.broker.flows.links("last")
+    assert (links.flow, links.waits_for.first[0].id) == ("last", "input")
 
 
-@pytest.mark.parametrize("has_ended", [False, True])
-def test_a_reused_id_gets_the_outcome_of_the_job_that_has_it(mill, has_ended):
-    def enqueue(value):
-        return mill.total.using(id="sum").enqueue([mill.number.prepare(value).output])
+@pytest.mark.everyday
+def test_a_waiter_does_not_get_the_result_of_an_earlier_job_with_its_id(mill):
+    broker, second = mill.app.broker, now_ms() // 1000 * 1000 - 1000
+    broker.declare(mill.app.declared())
+    call = mill.number.using(id="report").prepare(1).message
+    broker.send([replace(call, enqueued=second + 1), replace(call, enqueued=second + 2)])
+    waiter = broker.ledger.watch("report", is_ours=True)
+    until(lambda: broker.ledger._replies()._waiting)
 
-    first = enqueue(1)
-    if has_ended:
-        mill.result(first)
-    later = now_ms() // 1000 + 1  # the ledger tells two jobs with one id apart by the second of their enqueue
-    until(lambda: now_ms() // 1000 >= later)
+    with closing(broker.consume(["default"], limit=2)) as consumer:
+        held = sorted(receive(consumer, 2), key=lambda each: each.message.enqueued)
+        consumer.settle([(each, Done(b"%d" % day, run=a_run())) for day, each in enumerate(held, 1)])
 
-    second = enqueue(2)
+        assert waiter.result(TIMEOUT).result == b"2"
+    assert mill.app.job("report").result(TIMEOUT) == 2
 
-    until(lambda: mill.app.drain() is None or len(mill.ran("number")) == 2)
-    assert (mill.result(second), len(mill.ran("total"))) == (1, 1)
+
+@pytest.mark.everyday
+def test_members_and_plain_jobs_keep_the_order_of_one_send(mill):
+    seen = []
+    book = mill.app.task(name="book", limit=Limit("account", ordered=True))(lambda entry: seen.extend([entry]))
+    calls = [book.prepare(entry) for entry in range(6)]
+    last = [mill.number.using(after=inputs).prepare(1) for inputs in ([calls[0], calls[4]], calls[2])]
+
+    mill.drain("done", *mill.app.enqueue_many([*calls, *last]))
+
+    assert seen == list(range(6))

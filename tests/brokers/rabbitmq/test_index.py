@@ -255,7 +255,7 @@ def test_a_run_that_began_and_ended_is_told_once(made: Index, is_told_late: bool
 )
 def test_every_start_is_in_the_history_in_any_order(made, said, outcomes):
     for order in itertools.permutations(said):
-        made.make_anew()
+        made.reset()
 
         tell(made, order, at_a_time=1)
 

@@ -2,10 +2,14 @@
 
 from contextlib import closing
 
+import pytest
+
 from dibs.brokers import connect
 from dibs.outcome import Done
 from tests.brokers.rabbitmq.test_roll import named, snapshot
 from tests.support.waiting import job, receive, until
+
+pytestmark = pytest.mark.everyday
 
 
 def test_records_are_stored_when_the_permission_is_back(rabbit_node, caplog):

@@ -17,7 +17,7 @@ import pytest
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker
-from dibs.brokers.rabbitmq import RabbitBroker
+from dibs.brokers.rabbitmq.broker import RabbitBroker
 from dibs.brokers.rabbitmq.ledger import entries, index, ledger
 from dibs.brokers.rabbitmq.ledger.entries import Ended, Enqueued, Entry
 from dibs.brokers.rabbitmq.ledger.index import Index
@@ -105,6 +105,7 @@ def place(path: Path) -> int:
         return 0
 
 
+@pytest.mark.everyday
 def test_the_few_jobs_of_a_task_are_found_without_a_look_at_all_others(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -182,6 +183,7 @@ def test_the_other_reader_takes_over_when_the_first_one_goes(world: RabbitWorld)
     assert writes(second)
 
 
+@pytest.mark.everyday
 @pytest.mark.parametrize("is_writing", [False, True], ids=["idle", "in the middle of writing"])
 def test_a_reader_that_is_stopped_holds_up_no_other_and_harms_nothing_when_it_goes_on(
     world: RabbitWorld, is_writing: bool, monkeypatch: pytest.MonkeyPatch
@@ -223,6 +225,7 @@ def test_a_reader_that_is_stopped_holds_up_no_other_and_harms_nothing_when_it_go
     assert len(ids(mine)) == 2
 
 
+@pytest.mark.everyday
 def test_a_stream_that_is_made_anew_is_read_from_its_beginning(world: RabbitWorld) -> None:
     broker = world.open()
     broker.ledger.refresh()
@@ -230,7 +233,7 @@ def test_a_stream_that_is_made_anew_is_read_from_its_beginning(world: RabbitWorl
     assert len(ids(broker)) == 5
     with world.channel() as channel:
         channel.queue_delete(world.stored("dibs.ledger"))
-    assert ids(broker) == set()
+    until(lambda: ids(broker) == set())  # the server may confirm the deletion before it cancels the readers
     job = handed_over()
 
     write(world, [job])
@@ -238,6 +241,7 @@ def test_a_stream_that_is_made_anew_is_read_from_its_beginning(world: RabbitWorl
     assert ids(broker) == {job.id}
 
 
+@pytest.mark.everyday
 def test_a_stream_that_was_made_anew_meanwhile_is_told_by_what_stands_in_it(world: RabbitWorld) -> None:
     broker = world.open()
     broker.ledger.refresh()
@@ -257,6 +261,7 @@ def test_a_stream_that_was_made_anew_meanwhile_is_told_by_what_stands_in_it(worl
     assert ids(again) == {job.id for job in others}
 
 
+@pytest.mark.everyday
 def test_what_the_server_deleted_before_it_was_read_is_told(
     world: RabbitWorld, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -312,6 +317,7 @@ def test_a_forked_child_reads_by_a_connection_of_its_own(world: RabbitWorld) -> 
         assert process.heard() == "2"
 
 
+@pytest.mark.everyday
 def test_a_fork_waits_for_a_thread_that_reads_the_index(world: RabbitWorld) -> None:
     script = (
         "import threading\n"
@@ -388,6 +394,7 @@ def test_the_index_is_its_owners_alone_and_its_name_tells_no_password(world: Rab
     assert "guest" not in path.name
 
 
+@pytest.mark.everyday
 def test_what_was_kept_for_long_enough_is_forgotten_though_nothing_more_is_recorded(world, monkeypatch):
     broker = world.open()
     broker.ledger.refresh()
@@ -432,6 +439,7 @@ def test_an_index_that_is_found_damaged_only_when_it_is_asked_is_made_anew(world
     assert ids(world.open()) == {job.id for job in wanted}
 
 
+@pytest.mark.everyday
 def test_what_the_reader_of_a_damaged_index_still_brings_is_not_for_the_new_one(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -463,6 +471,7 @@ def test_what_the_reader_of_a_damaged_index_still_brings_is_not_for_the_new_one(
     assert len(brought) == 2
 
 
+@pytest.mark.everyday
 def test_an_index_that_is_removed_under_its_reader_is_made_anew(world: RabbitWorld) -> None:
     job = handed_over()
     broker = world.open()
@@ -475,6 +484,7 @@ def test_an_index_that_is_removed_under_its_reader_is_made_anew(world: RabbitWor
     assert ids(broker) == {job.id}
 
 
+@pytest.mark.everyday
 def test_a_database_that_is_no_index_is_refused_and_not_made_one(world: RabbitWorld, tmp_path: Path) -> None:
     path = tmp_path / "other.db"
     with contextlib.closing(sqlite3.connect(path)) as other:

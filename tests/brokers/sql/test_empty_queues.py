@@ -26,7 +26,7 @@ SELECT sum(pg_stat_get_xact_tuples_returned(oid) + pg_stat_get_xact_numscans(oid
 WHERE relname >= 'dibs_' AND relname < 'dibs`'
 """
 
-pytestmark = pytest.mark.parametrize("world", ["sqlite", "postgres"], indirect=True)
+pytestmark = [pytest.mark.parametrize("world", ["sqlite", "postgres"], indirect=True), pytest.mark.everyday]
 
 
 @pytest.fixture

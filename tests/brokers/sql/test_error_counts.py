@@ -17,6 +17,8 @@ from tests.conftest import make_world
 from tests.support.errors import traceback_of
 from tests.support.waiting import job, until
 
+pytestmark = pytest.mark.everyday
+
 
 def die(broker, errors, at):
     consumer, held = take(broker, *(job("a", task="t") for _ in errors))

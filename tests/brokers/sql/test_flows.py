@@ -15,6 +15,8 @@ from tests.conformance.flowing import Mill
 from tests.conftest import make_world
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.everyday
+
 TABLES = ("dibs_flows", "dibs_steps", "dibs_inputs")
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.tables import queries
-from dibs.brokers.tables.letters import summarize
+from dibs.brokers.tables.letter_groups import summarize
 from dibs.cli.filters import known_tasks
 from dibs.ledger.job_info import JobSelection
 from dibs.ledger.periods import HOUR
@@ -19,6 +19,8 @@ from tests.conformance.test_errors import report
 from tests.conftest import make_world
 from tests.support.errors import traceback_of
 from tests.support.waiting import job
+
+pytestmark = pytest.mark.everyday
 
 KINDS = [f"shop.{letter}Error" for letter in "ABCDEFGHIJKLMNOPQRST"]
 

@@ -4,6 +4,12 @@ import ast
 import inspect
 import re
 
+import pytest
+
+from dibs.brokers.sql.gate.order_table import OrderTable
+from dibs.brokers.sql.gate.pace_table import PaceTable
+from dibs.brokers.sql.gate.table import GateTable
+from dibs.brokers.sql.gate.turn_table import TurnTable
 from dibs.brokers.sql.job_table import JobTable
 from tests.test_floors import MODULES, all_imports, belongs_to
 
@@ -11,9 +17,9 @@ SHARED = ("dibs.brokers.sql", "dibs.brokers.tables")
 SOURCES = {name: path.read_text() for name, path in MODULES.items()}
 #: The shared code and the engines. RabbitMQ's index has its own copy of the tables.
 SQL_BROKER = [name for name in SOURCES if name.startswith("dibs.brokers.") and "rabbitmq" not in name]
-#: The methods of `JobTable` that change nothing, or that only its other methods call.
-READS = {"is_duplicate", "find_taken", "peek", "read_ready", "find_held", "drop_large_bodies", "has_forgettable"}
-READS |= {"finish", "now", "lock", "try_lock"}
+#: The methods of `JobTable` that change nothing.
+READS = {"is_duplicate", "find_taken", "peek", "find_held", "has_forgettable"}
+READS |= {"now", "lock", "try_lock", "lock_flows"}
 
 
 def is_shared(module):
@@ -41,22 +47,36 @@ def test_the_shared_code_never_asks_which_engine_it_has():
 
 
 def test_only_the_job_table_and_the_gate_have_statements_that_change_jobs():
-    changes = r"""(INSERT INTO|UPDATE|DELETE FROM) dibs_jobs\b|insert_into\("dibs_jobs"|\{INSERT_PLAIN\}"""
+    changes = r"""(INSERT INTO|UPDATE|DELETE FROM) dibs_jobs\b|insert_into\("dibs_jobs"|\{_INSERT_PLAIN\}"""
 
     assert modules_with(changes, SQL_BROKER) == {
-        "dibs.brokers.sql.job_table",
-        "dibs.brokers.sql.gate.table",
+        "dibs.brokers.sqlite.tables.job_table",
+        "dibs.brokers.sqlite.tables.gate_table",
         "dibs.brokers.tables.pruning",  # deletes jobs that have already ended
-        "dibs.brokers.sqlite.job_table",  # the two shortcuts for plain jobs
         "dibs.brokers.sqlite.migration",
     }
+
+
+@pytest.mark.parametrize("protocol", [JobTable, GateTable, OrderTable, PaceTable, TurnTable])
+def test_an_engine_inherits_no_statement_and_cannot_forget_a_method(protocol):
+    methods = {name for name, member in vars(protocol).items() if inspect.isfunction(member) and name[0] != "_"}
+
+    # `reschedule` runs the engine's own statements, and the other two have none.
+    shared = {"now", "claim_plain", "reschedule"} if protocol is JobTable else set()
+    assert methods - protocol.__abstractmethods__ == shared
+    with pytest.raises(TypeError, match="abstract"):
+        type("Forgetful", (protocol,), {})()
 
 
 def test_only_the_transitions_change_jobs_and_report_their_ends():
     writes = {name for name, _ in inspect.getmembers(JobTable, inspect.isfunction)} - READS
     calls = rf"\b(_?jobs|JOBS)\.({'|'.join(writes)})\(|\b(parking\.(park|admit\w*)|gate\.hold|end_events\.handle)\("
 
-    assert modules_with(calls, SQL_BROKER) == {"dibs.brokers.sql.transitions"}
+    assert modules_with(calls, SQL_BROKER) == {
+        "dibs.brokers.sql.transitions",
+        "dibs.brokers.sql.flow_transitions",
+        "dibs.brokers.sql.reconciling.revisions",
+    }
 
 
 def test_the_contract_has_one_implementation_for_sql_and_one_for_rabbitmq():

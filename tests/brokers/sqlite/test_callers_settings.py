@@ -7,6 +7,8 @@ import pytest
 
 from dibs import Dibs
 
+pytestmark = pytest.mark.core
+
 PRAGMAS = ("wal_autocheckpoint", "busy_timeout", "synchronous", "secure_delete", "foreign_keys", "temp_store")
 
 

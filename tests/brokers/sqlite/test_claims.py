@@ -12,11 +12,12 @@ from typing import Any
 
 import pytest
 
-from dibs.brokers.sql import cancels, counts, dead, job_table, ledger, rows, runs
+from dibs.brokers.sql import cancels, counts, dead, ledger, rows, runs
 from dibs.brokers.sql import consumer as consumers
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sqlite import depths
-from dibs.brokers.sqlite.job_table import _FINISH_TOGETHER, _READY_PLAIN, CLAIM_ALONE, JOBS
+from dibs.brokers.sqlite.tables import job_table
+from dibs.brokers.sqlite.tables.job_table import _FINISH_TOGETHER, _READY_PLAIN, CLAIM_ALONE, JOBS
 from dibs.brokers.tables import pruning, queries, tags
 from dibs.errors import ReceiptLost
 from dibs.model.keys import KEYS
@@ -26,6 +27,8 @@ from dibs.outcome import Dead, Done, RetryIn, Run
 from tests.support.query_plans import uses
 from tests.support.waiting import job, receive
 from tests.support.worlds_sqlite import SqliteWorld
+
+pytestmark = pytest.mark.core
 
 
 @pytest.fixture

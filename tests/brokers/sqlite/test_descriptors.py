@@ -1,13 +1,18 @@
 """A process without free file descriptors is told so."""
 
+import pytest
+
 from tests.support.worlds_sqlite import Process
 
+pytestmark = pytest.mark.core
+
 SCRIPT = """
-import resource
+import gc, resource
 from dibs import StoreUnusable
 broker.send([job("a")])
 broker.close()
 resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
+gc.disable()  # a failed attempt must close its own files
 taken, errors = [], []
 while not taken or taken[-1] < 63:
     taken.append(os.dup(0))
@@ -18,7 +23,7 @@ while True:
     except (OSError, StoreUnusable) as error:
         errors.append(str(error))
     os.close(taken.pop())
-say((len(errors) > 3, [text for text in errors if "Too many open files" not in text or "disk" in text]))
+say((3 < len(errors) < 20, [text for text in errors if "Too many open files" not in text or "disk" in text]))
 """
 
 

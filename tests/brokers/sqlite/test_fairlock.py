@@ -15,6 +15,8 @@ from dibs.brokers.sqlite.errors import Busy
 from dibs.brokers.sqlite.fairlock import FairLock
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def lines(tmp_path: Path) -> Iterator[tuple[FairLock, FairLock]]:

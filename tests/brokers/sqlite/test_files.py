@@ -11,6 +11,8 @@ import pytest
 from dibs.brokers.sqlite import files as files_module
 from dibs.brokers.sqlite.files import Files
 
+pytestmark = pytest.mark.core
+
 SUFFIXES = ["", "-wal", "-shm"]
 
 

@@ -11,6 +11,8 @@ from dibs.process.readable import is_readable
 from tests.conformance.gated import API, Shop, work
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def shop(tmp_path):

@@ -24,13 +24,15 @@ from dibs.brokers.memory import database as memory
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sqlite import files, forking, group_commit
-from dibs.brokers.sqlite.checkpoints import Checkpoints
 from dibs.brokers.sqlite.errors import translated
+from dibs.brokers.sqlite.wal_checkpoints import Checkpoints
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, DibsError, HandoverUncertain, JobExists, StoreGone, StoreUnusable, UsageError
 from dibs.model.message import Message, now_ms
 from tests.support.waiting import job, receive, until
 from tests.support.worlds_sqlite import Process, SqliteWorld
+
+pytestmark = pytest.mark.core
 
 
 @pytest.fixture

@@ -17,6 +17,7 @@ from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.sqlite import notifier, results, session
+from dibs.brokers.sqlite.results import ResultWaiter
 from dibs.brokers.tables import history
 from dibs.errors import BrokerUnavailable, JobExists
 from dibs.ledger.job_info import Ending, Note, Progress
@@ -26,6 +27,8 @@ from tests.conformance.asking import a_run, listed, snapshot, status
 from tests.support.threadless import no_threads
 from tests.support.waiting import TIMEOUT, job, receive, until
 from tests.support.worlds_sqlite import Process, SqliteWorld
+
+pytestmark = pytest.mark.core
 
 _WAIT = "say(repr(broker.ledger.watch(sys.stdin.readline().strip(), is_ours=False).result(20).result))"
 _HOLD_AND_SHOW = """
@@ -378,6 +381,19 @@ def test_a_job_of_ones_own_that_is_not_there_was_forgotten(world: SqliteWorld) -
     assert ledger.watch(new_id(), is_ours=False).result(TIMEOUT) is None
 
 
+def test_an_unknown_job_is_not_called_forgotten_if_its_caller_is_slow(world, monkeypatch):
+    read = ResultWaiter._read
+
+    def read_late(*arguments, **options):
+        if threading.current_thread().name != "dibs-waiting":
+            threading.Event().wait(0.2)
+        return read(*arguments, **options)
+
+    monkeypatch.setattr(ResultWaiter, "_read", read_late)
+
+    assert world.open().ledger.watch(new_id(), is_ours=False).result(TIMEOUT) is None
+
+
 def test_who_waits_in_a_file_that_is_gone_is_told_so(world: SqliteWorld) -> None:
     broker = world.open()
     message = job("a")
@@ -534,7 +550,7 @@ def test_a_paused_queue_costs_its_workers_a_look_and_no_transaction(world: Sqlit
 
     consumer._connection.set_trace_callback(None)
     assert "BEGIN IMMEDIATE" not in seen
-    assert consumer._due is None
+    assert consumer._outlook.due is None
 
 
 def test_runs_that_others_in_the_file_crowded_out_are_told_to_be_missing(world: SqliteWorld) -> None:

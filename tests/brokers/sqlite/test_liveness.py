@@ -24,6 +24,8 @@ from dibs.system.fifos import REPORTS_DEATHS, poke
 from tests.support.waiting import TIMEOUT, job, receive, receive_nothing, until
 from tests.support.worlds_sqlite import Process, SqliteWorld
 
+pytestmark = pytest.mark.core
+
 _HOLD = """
 consumer = broker.consume(["a"], limit=9)
 held = receive(consumer, 2)
@@ -291,7 +293,7 @@ def test_who_died_before_the_volume_was_mounted_again_is_dead(world: SqliteWorld
         "UPDATE dibs_workers SET lock = '999:' || substr(lock, instr(lock, ':') + 1)"
     )
 
-    assert len(receive(broker.consume(["a"], limit=2), 2, within=5.0)) == 2
+    assert len(receive(broker.consume(["a"], limit=2), 2)) == 2
 
 
 def test_a_stopped_worker_keeps_what_it_holds(world: SqliteWorld) -> None:

@@ -11,6 +11,8 @@ from dibs import BrokerBusy, Dibs
 from dibs.brokers.sqlite import transactions
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.core
+
 READ, WRITE = "SELECT id FROM orders", "INSERT INTO orders VALUES (4)"
 
 

@@ -21,6 +21,8 @@ from tests.conformance.asking import status
 from tests.support.waiting import job, receive
 from tests.support.worlds_sqlite import Process, SqliteWorld
 
+pytestmark = pytest.mark.core
+
 #: What each version's jobs are inserted by.
 _ADD = {
     1: """

@@ -14,6 +14,8 @@ from dibs.brokers.sqlite import transactions
 from tests.support.waiting import TIMEOUT, until
 from tests.support.worlds_sqlite import Process
 
+pytestmark = pytest.mark.core
+
 WRITE = "INSERT INTO orders VALUES (1)"
 
 

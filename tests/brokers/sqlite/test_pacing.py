@@ -15,6 +15,8 @@ from dibs.model.keys import Terms
 from tests.conformance.gated import Shop
 from tests.support.waiting import receive, until
 
+pytestmark = pytest.mark.core
+
 HOUR = 3600
 HOURLY = Limit("hourly", rate=1, per=HOUR)
 BOOKS = Limit("books", ordered=True)
@@ -285,3 +287,16 @@ def test_a_limit_that_is_no_longer_ordered_holds_no_job_back(shop, jump, monkeyp
         got += take(shop)
 
     assert len(got) == 6
+
+
+@pytest.mark.parametrize("rate", [1, 10, 20, 50])
+def test_a_rate_is_reached_and_never_exceeded_with_a_coarse_clock(shop, jump, rate):
+    shop.app.enqueue_many(map(shop.task("call", limit=Limit("web", rate=rate)).prepare, range(4 * rate)))
+    starts = []
+
+    for _ in range(200):
+        starts += [message.now_ms() for _ in finish(shop, take(shop))]
+        jump(0.0156)
+
+    assert (len(starts) - 1) * 1000 / (starts[-1] - starts[0]) >= 0.97 * rate
+    assert min(later - first for first, later in zip(starts, starts[rate:], strict=False)) >= 1000

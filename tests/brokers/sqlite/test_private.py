@@ -1,18 +1,25 @@
 """The bytes of the database hold nothing of a private job once it is over."""
 
 import random
+import sqlite3
 import subprocess
 from contextlib import closing
 
 import pytest
 
+from dibs import Dibs, Unique
+from dibs.brokers.sql import rows
 from dibs.brokers.sqlite import worker_session
 from dibs.errors import StoreUnusable
 from dibs.model.selection import EVERY
 from dibs.outcome import Cancelled, Dead, Done, Released, RetryIn
 from tests.conformance.asking import a_run
+from tests.conformance.gated import Shop
+from tests.conformance.saving import hand_over, long_work, save
 from tests.support.waiting import job, receive, until
 from tests.support.worlds_sqlite import SqliteWorld
+
+pytestmark = pytest.mark.core
 
 SECRET = b"s3cr3t!!"
 
@@ -105,3 +112,26 @@ def test_finished_jobs_are_pruned_while_a_repair_keeps_failing(world, monkeypatc
 
     until(is_pruned)
     assert broker.ledger.find([message.id]) == {}
+
+
+@pytest.mark.parametrize("unique", ["key", Unique(by="key", debounce=0.001)], ids=["unique", "debounced"])
+def test_checkpoints_stay_on_overflow_pages_and_are_erased(world, unique):
+    def is_padded():
+        with closing(sqlite3.connect(world.path)) as connection:
+            return connection.execute("SELECT headers FROM dibs_jobs").fetchone()[0].startswith(rows.PADDING)
+
+    with closing(Dibs(world.url)) as app, closing(Shop(app)) as shop:
+        index = app.task(name="index", unique=unique, private=True)(long_work)
+        job = index.enqueue(7)
+        delivery = save(shop.consumer, shop.start(job), last=SECRET.decode())
+        assert is_padded()
+        assert copies(world) > 0
+        hand_over(shop.consumer, delivery)
+        assert is_padded()
+        index.enqueue(7)
+        assert is_padded()
+        save(shop.consumer, shop.start(job), last=SECRET.decode())
+        shop.end(job)
+    world.restart()
+
+    assert copies(world) == 0

@@ -1,13 +1,18 @@
 """`enqueue_in` inside a savepoint."""
 
+import functools
 import sqlite3
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 import sqlalchemy
 from sqlalchemy.orm import Session
 
 from dibs import Dibs
+from tests.sweeps.calls import points_of, run_until
+from tests.sweeps.interrupting import Interruption
+
+pytestmark = pytest.mark.core
 
 WRITE = sqlalchemy.text("INSERT INTO orders VALUES (1)")
 
@@ -101,3 +106,25 @@ def test_with_plain_sqlite3_the_job_shares_the_fate_of_the_rows(app, enqueue, co
     connection.rollback()
 
     assert stored(app, connection) == expected
+
+
+def test_a_caller_that_commits_after_an_interruption_stores_all_jobs_or_none(app, connection):
+    tasks = [app.task(name=name)(invoice) for name in ("first", "second")]  # each needs a statement
+    stored = set()
+
+    def prepare():
+        calls = [task.prepare(1) for task in tasks]
+        return functools.partial(app.enqueue_in, connection, calls), [call.id for call in calls]
+
+    def interrupt(_):
+        raise Interruption
+
+    for point in points_of(prepare, 1000):
+        connection.commit()
+        call, ids = prepare()
+        with suppress(Interruption):
+            run_until(call, point, interrupt)
+        connection.commit()
+        stored.add(len(app.broker.ledger.find(ids)))
+
+    assert stored == {0, 2}

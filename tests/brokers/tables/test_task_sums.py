@@ -12,6 +12,8 @@ from dibs.ledger.task_sums import OTHER
 from dibs.ledger.task_tally import TaskTally
 from tests.conftest import make_world
 
+pytestmark = pytest.mark.everyday
+
 NOW = 20_000 * DAY + 5 * HOUR
 ADD_MINUTE = """
 INSERT INTO dibs_minutes (minute, queue, done, retried, dead, cancelled, runs, ran, waits, waited, longest, depth)

@@ -77,3 +77,28 @@ def test_a_flow_follows_the_transaction_with_all_its_members(app, monkeypatch):
             tasks.echo.enqueue([echo(3).output, echo(4).output])
 
     assert {job.id: job.status for job in app.jobs().jobs} == {first.id: "cancelled", result.id: "cancelled"}
+
+
+@task(priority=-100)
+def tidy():
+    return None
+
+
+@task
+def export(value, is_forgetful=False):
+    return [echo(value) if is_forgetful else echo(value).output, get_app().adapt(tidy).prepare().output]
+
+
+def test_children_inherit_the_priority_but_not_the_keywords_of_a_call(app):
+    result = export.using(priority=100).enqueue(value=1, is_forgetful=False)
+
+    children = app.drain()[0].children
+
+    assert [(child.priority, app.job(child.id).info().headers) for child in children] == [(9, {}), (0, {})]
+    assert export.get_result(result.id).return_value == [[1, None], None]
+
+
+def test_a_returned_call_without_output_is_explained(app):
+    export.enqueue(1, is_forgetful=True)
+
+    assert "task.prepare(...).output" in app.drain()[0].error

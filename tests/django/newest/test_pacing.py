@@ -38,3 +38,15 @@ def test_a_debounced_task_returns_the_result_of_the_last_call(configure):
 
         first.refresh()
         assert first.return_value == "new"
+
+
+def test_a_call_through_the_app_skips_the_debounce(configure):
+    app = configure()
+    with Sandbox() as sandbox:
+        draft = task(reindex).enqueue(7, "draft")
+
+        app.tasks[draft.task.module_path].using(debounce=0).enqueue(7, "final")
+
+        sandbox.drain()
+        draft.refresh()
+        assert draft.return_value == "final"

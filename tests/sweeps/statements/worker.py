@@ -85,9 +85,9 @@ def break_postgres(plan):
 def break_rabbitmq(plan):
     from dibs.brokers.rabbitmq.amqp import codec
     from dibs.brokers.rabbitmq.amqp.channel import Channel
-    from dibs.brokers.rabbitmq.queues import republisher
+    from dibs.brokers.rabbitmq.queues import checkpoints, republisher
 
-    republisher._FIRST_REPORT = 0.5
+    republisher._FIRST_REPORT, checkpoints.FIRST_WRITE = 0.5, 0.0
     call, frames = Channel.call, Channel.frames
 
     def spoil(channel):
@@ -117,12 +117,14 @@ def break_rabbitmq(plan):
 
 def main():
     from dibs.brokers import faults
+    from dibs.brokers.sql import cancel_backlog
     from dibs.cli.main import main as run
     from dibs.model.backoff import Backoff
     from dibs.worker.supervisor import health, pause
 
     faults.LASTS_AFTER, health._FRESH = 1.0, 0.2
     pause._BACKOFF = Backoff(first=0.05, limit=0.2, jitter=False)
+    cancel_backlog.BATCH, cancel_backlog.LEASE_MS = 2, 0
     plan = Plan(sys.argv.pop(1))
     {"sqlite": break_sqlite, "postgres": break_postgres, "rabbitmq": break_rabbitmq}[plan.broker](plan)
     sys.exit(run())

@@ -22,6 +22,8 @@ from tests.conformance.asking import a_run
 from tests.support.waiting import job, receive, until
 from tests.tools.doctor.test_everywhere import show
 
+pytestmark = pytest.mark.long
+
 QUEUE = "it's $(mail)"
 on_sqlite = pytest.mark.parametrize("shared_world", ["sqlite"], indirect=True)
 on_rabbitmq = pytest.mark.parametrize("shared_world", ["rabbitmq"], indirect=True)

@@ -39,7 +39,7 @@ def find(world: World, name: str) -> Finding:
         told.update(findings(world))
         return name in told
 
-    until(is_there, within=30)
+    until(is_there)
     return told[name]
 
 
@@ -87,6 +87,7 @@ def test_jobs_that_nobody_consumes_are_a_problem(shared_world: World) -> None:
     assert "1 job ready in queue 'a'" in told.what
 
 
+@pytest.mark.everyday("postgres")
 def test_a_paused_queue_in_which_jobs_wait_is_told(shared_world: World) -> None:
     broker = shared_world.open()
     send_and_see(broker)
@@ -112,6 +113,7 @@ def test_a_task_that_no_worker_knows_is_a_problem(shared_world: World) -> None:
     assert "1 job of task 'gone'" in told.what
 
 
+@pytest.mark.everyday("postgres")
 def test_a_task_that_no_worker_knows_is_found_behind_all_others(shared_world: World) -> None:
     broker = shared_world.open()
     consumer = broker.consume(["a"], limit=1)
@@ -126,6 +128,7 @@ def test_a_task_that_no_worker_knows_is_found_behind_all_others(shared_world: Wo
     assert "1 job of task 'gone'" in told["unknown-task"].what
 
 
+@pytest.mark.repeats("rabbitmq")
 def test_nothing_is_said_of_tasks_where_a_worker_does_not_say_what_it_knows(shared_world: World) -> None:
     broker = shared_world.open()
     consumer = broker.consume(["a"], limit=1)
@@ -159,6 +162,7 @@ def test_a_consumer_that_does_not_say_how_it_is_is_a_note(shared_world: World) -
     assert told.severity == "note"
 
 
+@pytest.mark.repeats("postgres")
 def test_workers_of_another_version_are_told(shared_world: World) -> None:
     broker = shared_world.open()
     consumer = broker.consume(["a"], limit=1)
@@ -172,6 +176,7 @@ def test_workers_of_another_version_are_told(shared_world: World) -> None:
     assert told.mend == "install the newest dibs on each machine, then restart the workers"
 
 
+@pytest.mark.repeats
 def test_a_worker_whose_clock_is_ahead_is_told(shared_world: World) -> None:
     broker = shared_world.open()
     consumer = broker.consume(["a"], limit=1)
@@ -184,6 +189,7 @@ def test_a_worker_whose_clock_is_ahead_is_told(shared_world: World) -> None:
     assert "host:7" in told.what
 
 
+@pytest.mark.everyday("postgres")
 def test_a_job_that_was_started_before_it_was_handed_over_tells_of_a_wrong_clock(shared_world: World) -> None:
     broker = shared_world.open()
     consumer = broker.consume(["a"], limit=1)
@@ -199,6 +205,7 @@ def test_a_job_that_was_started_before_it_was_handed_over_tells_of_a_wrong_clock
     assert "before it was enqueued" in told.what
 
 
+@pytest.mark.everyday("postgres")
 @pytest.mark.parametrize(
     ("count", "name", "severity"), [(12, "dead-letters-grow", "warning"), (3, "dead-letters", "note")]
 )
@@ -225,6 +232,7 @@ def _dead_letters(broker: Broker) -> int:
     return next(queue.dead for queue in broker.queues(["a"]) if queue.name == "a")
 
 
+@pytest.mark.everyday("postgres")
 def test_jobs_that_kill_their_executor_are_told(shared_world: World) -> None:
     broker = shared_world.open()
     consumer = broker.consume(["a"], limit=1)

@@ -293,6 +293,7 @@ def test_a_missing_run_directory_is_told_and_not_made(world: SqliteWorld) -> Non
     assert not directory.exists()
 
 
+@pytest.mark.programs
 def test_a_worker_of_whom_nobody_can_tell_whether_it_lives_is_a_problem(world: SqliteWorld) -> None:
     broker = world.open()
     broker.send([job("mail")])
@@ -326,6 +327,7 @@ def test_a_stopped_worker_that_holds_jobs_is_a_problem(world: SqliteWorld) -> No
     assert "holds 1 job" in told.what
 
 
+@pytest.mark.programs
 def test_rows_in_a_state_that_there_is_not_are_counted(world: SqliteWorld) -> None:
     world.open().send([job("mail"), job("mail"), job("mail")])
     with closing(sqlite3.connect(world.path, isolation_level=None)) as connection:

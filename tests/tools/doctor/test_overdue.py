@@ -11,6 +11,7 @@ import pytest
 from dibs.brokers.contract import Queue
 from dibs.cli.main import main
 from dibs.model.message import now_ms
+from dibs.model.pauses import PausedTask
 from dibs.tools.doctor.overdue import compare
 from tests.conformance.asking import life, snapshot
 from tests.crash.test_gate_rabbitmq import limited
@@ -45,6 +46,7 @@ def depth(world, queue="a"):
         return channel.queue_declare(world.stored(queue), passive=True).method.message_count
 
 
+@pytest.mark.everyday
 def test_a_ttl_policy_does_not_start_a_delayed_job_early(world, rabbit_node, caplog):
     broker = world.open()
     consumer = broker.consume(["a"], limit=2)
@@ -75,6 +77,7 @@ def test_delay_queues_that_expired_are_reported_by_the_doctor_and_the_next_enque
     assert "no policy sets `expires`" in caplog.text
 
 
+@pytest.mark.everyday
 def test_jobs_that_a_policy_dropped_are_overdue_also_behind_a_backlog(world, rabbit_node, capsys):
     broker = world.open()
     broker.declare([Queue(name="a")])
@@ -93,6 +96,7 @@ def test_jobs_that_a_policy_dropped_are_overdue_also_behind_a_backlog(world, rab
     assert main([*shlex.split(told.mend.rpartition(": dibs ")[2]), "--url", world.url]) == 0
 
 
+@pytest.mark.everyday
 @pytest.mark.parametrize("declared", ["a", "renamed"])
 def test_the_jobs_of_a_deleted_queue_are_overdue(world, declared):
     send_old(world.open())
@@ -102,6 +106,7 @@ def test_the_jobs_of_a_deleted_queue_are_overdue(world, declared):
     assert "Queue 'a' lacks at least 1 job " in findings(world, declared)["overdue"].what
 
 
+@pytest.mark.everyday
 def test_overdue_jobs_that_can_be_replayed_are_not_simply_enqueued_again(world):
     broker = world.open()
     send_old(broker)
@@ -127,6 +132,7 @@ def test_a_purge_clears_the_finding(world):
     assert "overdue" not in findings(world)
 
 
+@pytest.mark.everyday
 def test_an_alarm_is_not_blamed_on_the_workers(world, rabbit_node):
     broker = world.open()
     consumer = broker.consume(["a"], limit=2)
@@ -157,6 +163,7 @@ def test_a_lost_job_beside_an_idle_worker_is_a_problem_and_not_the_workers_fault
     assert "stuck" not in told
 
 
+@pytest.mark.everyday
 def test_a_backlog_a_pause_running_jobs_and_the_gate_are_not_overdue(world):
     broker = world.open()
     send_old(broker, 3)
@@ -171,6 +178,22 @@ def test_a_backlog_a_pause_running_jobs_and_the_gate_are_not_overdue(world):
     until(broker.ledger.workers)
 
     assert "overdue" not in findings(world, "a", "paused", "q")
+
+
+def test_the_jobs_that_the_owner_holds_for_a_paused_task_are_not_overdue(world):
+    broker = world.open()
+    broker.send([lost := job("a", task="other", enqueued=now_ms() - 120_000)])  # only a plain job starts the check
+    life(broker, lost.id, bool)
+    with world.channel() as channel:
+        channel.queue_purge(world.stored("a"))
+    broker.pause_task(PausedTask(task="t", since=now_ms()))
+    send_old(broker, make=lambda queue, **fields: limited(queue=queue, **fields))
+    consumer = broker.consume(["a"], limit=1)
+    until(lambda: not consumer.receive(1) and broker.gate.report().limits and not broker.queues(["a"])[0].ready)
+    consumer.show(snapshot("host:7"))
+    until(broker.ledger.workers)
+
+    assert "lacks at least 1 job " in findings(world)["overdue"].what
 
 
 def test_jobs_that_a_report_omits_or_that_other_programs_consume_are_not_overdue():

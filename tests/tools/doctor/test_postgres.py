@@ -8,6 +8,8 @@ from dibs.cli.main import main
 from dibs.tools.doctor import postgres
 from tests.tools.doctor.looking import found, look
 
+pytestmark = pytest.mark.everyday
+
 
 @pytest.fixture
 def world(postgres_world):

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from dibs import Dibs
 from dibs.brokers.gate import GateReport, Group, make_report
 from dibs.client.gating import Gating
+from dibs.model.facts import Unreconciled
 from dibs.model.keys import Keys, Terms
 from dibs.tools.doctor.limits import check_gate
 from tests.cli.test_limits import block, open_app
@@ -16,6 +17,8 @@ from tests.dashboard.scenes import snapshot
 from tests.support.stored_schedules import FUTURE, PAST, record, store, store_each_status
 from tests.support.waiting import until
 from tests.tools.doctor.looking import found, look
+
+pytestmark = pytest.mark.everyday("rabbitmq")
 
 NEW = replace(snapshot("new:1"), queues=["default"])
 OLD = replace(snapshot("old:1"), version="0.1.0")
@@ -38,6 +41,7 @@ def test_overdue_and_failing_schedules_are_named_in_one_finding_each(shared_worl
     assert beside_workers["workers-too-old"].what.endswith("schedules: old:1 (0.1.0).")
 
 
+@pytest.mark.everyday("postgres")
 def test_a_job_that_waits_for_its_limit_beside_an_idle_worker_is_not_stuck(shared_world, monkeypatch):
     def is_seen():
         shop.consumer.show(replace(snapshot(NEW.worker), queues=NEW.queues))
@@ -107,3 +111,19 @@ def test_a_job_that_waits_for_its_turn_is_not_stuck_and_a_rate_by_hand_is_noted(
 
     assert ([each.id for each in scene.waiting], len(scene.workers), scene.stuck) == ([job.id], 1, [])
     assert found(scene)["limit-set-by-hand"].what == "Limit 'api' is set to a rate of 2 per minute by hand."
+
+
+def test_a_limit_that_no_worker_has_and_jobs_with_old_keys_are_named(tmp_path):
+    with closing(Dibs(f"sqlite:///{tmp_path}/dibs.db")) as app, closing(Shop(app)) as shop:
+        shop.limited.enqueue(7)
+        scene = replace(look(app.url), workers=[NEW])
+        shop.consume(api=1)
+        declared = replace(look(app.url), workers=[NEW])
+    tasks = [Unreconciled(task="book", held_limit="books"), Unreconciled(task="mail", is_unreachable=True)]
+
+    findings = found(replace(scene, facts=replace(scene.facts, unreconciled=tasks)))
+
+    assert findings["limit-undeclared"].mend.endswith("dibs cancel --task limited")
+    assert "limit 'books' starts no job" in findings["jobs-outdated"].why
+    assert "'mail'" in findings["jobs-unreachable"].what
+    assert "limit-undeclared" not in found(declared) | found(replace(scene, workers=[]))

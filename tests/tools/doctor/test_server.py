@@ -26,7 +26,7 @@ from tests.support.waiting import job, receive, receive_nothing, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 from tests.tools.doctor.looking import found, look
 
-pytestmark = pytest.mark.releases
+pytestmark = [pytest.mark.releases, pytest.mark.long]
 
 QUEUES = [Queue(name="a")]
 #: One hour and seven days, as the server reports them.
@@ -345,7 +345,7 @@ def test_a_limit_on_running_times_that_strikes_before_a_hold_is_renewed_is_told(
         consumer = broker.consume(["a"], limit=1)
         assert receive_nothing(consumer)
 
-        until(lambda: "consumer-timeout" in findings(world, management=api), within=30)  # its data is seconds old
+        until(lambda: "consumer-timeout" in findings(world, management=api))  # its data is seconds old
         told = findings(world, management=api)["consumer-timeout"]
         if told.severity == "warning":
             run_rabbitmqctl(managed_node, told)
@@ -363,6 +363,9 @@ def test_policies_that_drop_and_alarms_are_read_from_the_management_api(managed_
     api = managed_node.management_url
     with closing(RabbitWorld(managed_node)) as world:
         world.open().declare(QUEUES)
+        with world.channel() as channel:
+            channel.queue_declare(world.stored("dibs.checkpoint.0"), durable=True)
+        managed_node.ctl("set_policy", "--priority", "1", "harmless", "checkpoint", '{"max-length":1}')
         managed_node.ctl("set_policy", "short", f"^{world.namespace}", '{"message-ttl":60000,"max-length":10}')
 
         until(lambda: "dropping-policy" in findings(world, management=api))  # what it tells is some seconds old

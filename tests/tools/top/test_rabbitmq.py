@@ -16,6 +16,8 @@ from tests.support.waiting import until
 from tests.support.workers import Worker
 from tests.tools.top.tmux import Tmux
 
+pytestmark = pytest.mark.everyday
+
 
 @pytest.fixture
 def shell(shell: Shell, rabbit_node: Node) -> Shell:

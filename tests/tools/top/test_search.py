@@ -2,6 +2,8 @@
 
 from contextlib import closing
 
+import pytest
+
 from dibs import Dibs
 from dibs.tools.top.cells import plain
 from dibs.tools.top.drawing import snapshot
@@ -9,6 +11,8 @@ from dibs.tools.top.keys import names
 from dibs.tools.top.live import peek
 from tests.cli.test_tags import bury
 from tests.tools.top.test_steering import after
+
+pytestmark = pytest.mark.everyday("postgres")
 
 
 def test_keys_are_text_in_the_prompt():

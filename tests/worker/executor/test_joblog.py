@@ -16,6 +16,8 @@ from dibs.current import RUNNING, Watch
 from dibs.outcome import LOG_LINES
 from dibs.worker.executor.joblog import JobLog, listen
 
+pytestmark = pytest.mark.core
+
 
 class FakeWatch:
     """What surrounds a run, and only keeps its log."""

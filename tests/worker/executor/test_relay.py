@@ -12,12 +12,16 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
 
+import pytest
+
 from dibs.model.message import Message
 from dibs.worker.executor import relay
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.relay import Relay, SlotThread
 from dibs.worker.frames import Start
 from tests.support.waiting import TIMEOUT, until
+
+pytestmark = pytest.mark.core
 
 SLOTS = 8
 

@@ -25,6 +25,8 @@ from dibs.worker.executor.watch import FunctionWatch, Interrupter
 from dibs.worker.frames import Frame, RecycleRequest
 from tests.support.threadless import no_threads
 
+pytestmark = pytest.mark.core
+
 ROUNDS = 60
 #: Seconds that a run may take here.
 LIMIT = 0.01

@@ -18,6 +18,8 @@ from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.frames import CancelRuns, Frame, Setup, Start, Stop, pack
 from dibs.worker.supervisor.child import Child
 
+pytestmark = pytest.mark.core
+
 
 class Supervisor:
     """The other end of a line."""
@@ -95,13 +97,13 @@ def test_a_permit_is_there_before_its_frame(monkeypatch: pytest.MonkeyPatch) -> 
     permits: list[bytes] = []
 
     def send(data: bytes) -> int:
-        permits.append(os.read(child._permits, 9))
+        permits.append(os.read(child.link._permits, 9))
         return len(data)
 
-    with closing(child), closing(child._socket):
-        child._socket = cast("socket.socket", SimpleNamespace(send=send, close=lambda: None))
+    with closing(child), closing(child.link._socket):
+        child.link._socket = cast("socket.socket", SimpleNamespace(send=send, close=lambda: None))
         child.start(iter([1]), Delivery(message=start(1).message, receipt=None))
-        child.flush()
+        child.link.flush()
 
     assert permits == [b"\0"]  # the executor wakes up once, and begins
 

@@ -2,9 +2,13 @@
 
 import logging
 
+import pytest
+
 from dibs import Done, Message
 from dibs.outcome import Run
 from dibs.worker.supervisor.activity import Activity
+
+pytestmark = pytest.mark.core
 
 
 def test_a_flood_is_summarised_and_lines_return_after_it(caplog):

@@ -24,6 +24,8 @@ from dibs.worker.supervisor.child import Child
 from dibs.worker.supervisor.note_collector import NoteCollector
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.core
+
 
 class FakeLine:
     """A line that only remembers what was said."""

@@ -6,16 +6,21 @@ import pytest
 
 from dibs import Dead, Message
 from dibs.worker.supervisor import outcome_sender
+from dibs.worker.supervisor.deadlines import TimeLimits
+from dibs.worker.supervisor.lifecycle import Lifecycle
 from dibs.worker.supervisor.outcome_sender import OutcomeSender
+
+pytestmark = pytest.mark.core
 
 
 class Executor:
-    is_ready, is_stopped, is_refused, overdue = True, False, False, ()
-
     def __init__(self, *, busy_since=None):
         self.running = self.since = {} if busy_since is None else {1: busy_since}
         self.frames = []
-        self.post = self.frames.append
+        self.link = SimpleNamespace(post=self.frames.append)
+        self.time_limits = TimeLimits()
+        self.lifecycle = Lifecycle(1)
+        self.lifecycle.mark_ready()
 
 
 @pytest.fixture
@@ -55,9 +60,9 @@ def test_the_record_of_a_crash_waits_for_the_replacement_and_not_behind_a_new_jo
 
     sender.send([busy], 1)
     clock.ms = busy.since[1] = clock.ms + 5000
-    replacement.is_ready = False
+    replacement.lifecycle.is_ready = False
     sender.send([busy, replacement], 1)
-    replacement.is_ready = True
+    replacement.lifecycle.is_ready = True
     sender.send([busy, replacement], 1)
 
     assert (len(busy.frames), len(replacement.frames)) == (0, 1)

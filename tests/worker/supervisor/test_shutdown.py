@@ -10,6 +10,8 @@ import pytest
 from dibs.worker.supervisor.shutdown import Shutdown
 from dibs.worker.supervisor.signals import Signals
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def signals() -> Iterator[Signals]:

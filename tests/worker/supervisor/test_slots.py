@@ -14,9 +14,13 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Dead, Outcome, Released, RetryIn, Run
-from dibs.worker.supervisor.child import Child, ExecutorExit
+from dibs.worker.supervisor.child import Child
 from dibs.worker.supervisor.crashes import CRASH_LIMIT, OF_ANY_CAUSE, OF_DEATHS, RedeliveryLimits
+from dibs.worker.supervisor.executor_process import ExecutorExit
+from dibs.worker.supervisor.lifecycle import Lifecycle
 from dibs.worker.supervisor.slots import Slots
+
+pytestmark = pytest.mark.core
 
 KILLED = ExecutorExit(-9, 1024 * 1024)
 
@@ -24,17 +28,15 @@ KILLED = ExecutorExit(-9, 1024 * 1024)
 class FakeChild:
     """An executor that only remembers what it was given."""
 
-    set_quarantine, retire, take_all = Child.set_quarantine, Child.retire, Child.take_all
+    take_all = Child.take_all
 
     def __init__(self, slots: int, *, is_ready: bool = True) -> None:
         self._slots = slots
         self.running: dict[int, Delivery] = {}
-        self.is_ready = is_ready
-        self.is_quarantine = False
-        self.is_retired = False
-        self.worn_by = ""
+        self.lifecycle = Lifecycle(1)
+        self.lifecycle.is_ready = is_ready
         self.verdicts: dict[int, Outcome] | None = None
-        self.cancelled: dict[int, float] = {}
+        self.cancels = SimpleNamespace(deadlines={})
 
     def run_of(self, number: int) -> Run:
         return Run(number, number + 1)
@@ -88,10 +90,10 @@ def replace(slots: Slots) -> FakeChild:
 
 def test_an_executor_that_is_not_ready_has_no_room() -> None:
     slots, (child,) = make(3, 1)
-    child.is_ready = False
+    child.lifecycle.is_ready = False
 
     assert slots.free == 0
-    child.is_ready = True
+    child.lifecycle.is_ready = True
     assert slots.free == 3
 
 
@@ -169,7 +171,7 @@ def test_the_other_executors_go_on_while_suspects_are_tried() -> None:
     child = replace(slots)
 
     assert child.ids == suspects[:1]
-    assert child.is_quarantine
+    assert child.lifecycle.is_quarantine
     finish(slots, other, other.ids[0])
     slots.assign([delivery("new")] * min(1, slots.free))
     assert child.ids == suspects[:1]
@@ -280,10 +282,10 @@ def test_a_marked_job_is_started_at_once_or_put_off_and_an_executor_kept_for_it(
     assert [held.message.id for held, _ in ended] == ["suspect"]
     assert slots.lacks_quarantine
     extra = FakeChild(count)
-    extra.is_quarantine = True
+    extra.lifecycle.is_quarantine = True
     slots.children.append(cast("Child", extra))
     slots.start_suspects()
-    assert extra.is_quarantine
+    assert extra.lifecycle.is_quarantine
     assert not slots.lacks_executors
     assert slots.assign([delivery("suspect", is_suspect=True)]) == []
     assert (busy.ids, extra.ids) == (["busy"], ["suspect"])
@@ -320,14 +322,14 @@ def test_of_those_beside_a_run_that_its_executor_was_killed_for_none_is_suspect(
 def test_a_worn_executor_goes_on_until_its_successor_is_there() -> None:
     slots, (worn, other) = make(2, 2)
     slots.assign([delivery(name) for name in "ab"])
-    worn.worn_by = "memory"
+    worn.lifecycle.worn_by = "memory"
 
     assert slots.lacks_executors
     assert retire(slots) == []
     successor = FakeChild(2, is_ready=False)
     slots.children.append(cast("Child", successor))
     assert (slots.lacks_executors, retire(slots), slots.free) == (False, [], 2)
-    successor.is_ready = True
+    successor.lifecycle.is_ready = True
     assert retire(slots) == [worn]
 
     slots.assign([delivery(name) for name in "cde"])
@@ -384,7 +386,7 @@ def test_a_signal_that_is_taken_back_retires_nobody() -> None:
 
 def test_worn_executors_are_replaced_one_after_the_other() -> None:
     slots, (one, two) = make(1, 2)
-    one.worn_by = two.worn_by = "memory"
+    one.lifecycle.worn_by = two.lifecycle.worn_by = "memory"
 
     first = FakeChild(1)
     slots.children.append(cast("Child", first))
@@ -404,7 +406,7 @@ def test_a_job_that_killed_before_runs_alone() -> None:
 
     alone = one if one.ids == ["killer"] else two
     assert alone.ids == ["killer"]
-    assert alone.is_quarantine
+    assert alone.lifecycle.is_quarantine
     assert slots.free == 1
 
 
@@ -417,7 +419,7 @@ def test_a_suspect_that_finds_no_empty_executor_gets_one_more_and_holds_nobody_u
     assert slots.lacks_quarantine
     assert slots.lacks_executors
     extra = FakeChild(3)
-    extra.is_quarantine = True
+    extra.lifecycle.is_quarantine = True
     slots.children.append(cast("Child", extra))
     slots.start_suspects()
     assert (busy.ids, extra.ids) == (["hours long"], ["killer"])
@@ -511,10 +513,10 @@ class AnyLife(RuleBasedStateMachine):
         self.children.append(fresh)
         self.slots.children.append(cast("Child", fresh))
 
-    @precondition(lambda self: not all(child.is_ready for child in self.children))
+    @precondition(lambda self: not all(child.lifecycle.is_ready for child in self.children))
     @rule()
     def become_ready(self) -> None:
-        next(child for child in self.children if not child.is_ready).is_ready = True
+        next(child for child in self.children if not child.lifecycle.is_ready).lifecycle.mark_ready()
         self.slots.start_suspects()
 
     @invariant()
@@ -526,7 +528,11 @@ class AnyLife(RuleBasedStateMachine):
     @invariant()
     def no_executor_has_more_than_its_slots(self) -> None:
         assert all(len(child.running) <= self.SLOTS for child in self.children)
-        room = sum(self.SLOTS - len(c.running) for c in self.children if c.is_ready and not c.is_quarantine)
+        room = sum(
+            self.SLOTS - len(c.running)
+            for c in self.children
+            if c.lifecycle.is_ready and not c.lifecycle.is_quarantine
+        )
         assert 0 <= self.slots.free <= room
 
     @invariant()
@@ -537,7 +543,7 @@ class AnyLife(RuleBasedStateMachine):
 
     def teardown(self) -> None:
         """All that waits gets its turn in the end."""
-        while not all(child.is_ready for child in self.children):
+        while not all(child.lifecycle.is_ready for child in self.children):
             self.become_ready()
         for _ in range(len(self.held)):
             child = next(child for child in self.children if child.running)

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
+from types import SimpleNamespace
 from typing import cast
+
+import pytest
 
 from dibs.ledger.job_info import Progress
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
@@ -12,9 +15,12 @@ from dibs.outcome import Done, Outcome, RetryIn
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.child import Child
+from dibs.worker.supervisor.lifecycle import Lifecycle
 from dibs.worker.supervisor.note_collector import NoteCollector
 from dibs.worker.supervisor.slots import Slots
 from dibs.worker.supervisor.snapshots import SnapshotPublisher
+
+pytestmark = pytest.mark.core
 
 
 class FakeClient:
@@ -36,10 +42,12 @@ class FakeClient:
 class FakeChild:
     """An executor with so many jobs."""
 
-    pid, started, memory_bytes, finished = 7, 5, 1000, 9
-    is_retired, is_ready, is_quarantine = False, True, False
+    process = SimpleNamespace(pid=7, started=5, memory_bytes=1000)
+    finished = 9
 
     def __init__(self, count: int) -> None:
+        self.lifecycle = Lifecycle(7)
+        self.lifecycle.mark_ready()
         self.running = {
             number: Delivery(
                 message=Message(body=b"secret", queue="mail", id=f"job {number}", task="t", attempt=2), receipt=number
@@ -132,7 +140,7 @@ def test_the_state_of_an_executor_is_told() -> None:
     states: list[ExecutorInfo] = []
     for changes in ({"is_ready": False}, {"is_ready": True, "is_quarantine": True}, {"is_retired": True}):
         for name, value in changes.items():
-            setattr(child, name, value)
+            setattr(child.lifecycle, name, value)
         snapshots.hurry()
         snapshots.look(1.0, is_ending=False)
         states += client.shown[-1].executors

@@ -1,7 +1,6 @@
 """The work of one turn of a supervisor, whose executor never answers."""
 
 import itertools
-import sys
 import time
 
 import pytest
@@ -11,6 +10,9 @@ from dibs.worker.frames import Setup, TimerStarted
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.child import Child
 from dibs.worker.supervisor.supervisor import Supervisor
+from tests.support.tracing import tracing
+
+pytestmark = pytest.mark.core
 
 APP = "tests.crash.tasks:app"
 
@@ -18,10 +20,10 @@ APP = "tests.crash.tasks:app"
 @pytest.fixture
 def child():
     made = Child(Setup(APP, "memory://", 1))
-    made.kill()
-    made.mark_ready()
+    made.process.kill()
+    made.lifecycle.mark_ready()
     yield made
-    made.reap(is_waiting=True)
+    made.process.reap(is_waiting=True)
     made.close()
 
 
@@ -48,12 +50,8 @@ def steps_of_a_turn(supervisor):
         return trace
 
     supervisor._turn()
-    former = sys.gettrace()
-    sys.settrace(trace)
-    try:
+    with tracing(trace):
         supervisor._turn()
-    finally:
-        sys.settrace(former)
     return next(steps)
 
 
@@ -96,7 +94,7 @@ def test_outcomes_accumulate_only_while_several_jobs_are_prefetched(supervisor, 
     monkeypatch.setattr(time, "monotonic", lambda: 1000.0)
     monkeypatch.setattr(time, "sleep", waits.append)
     assign(child, held)
-    child.flush()
+    child.link.flush()
 
     supervisor._turn()
 

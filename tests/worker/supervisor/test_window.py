@@ -9,6 +9,8 @@ from dibs.worker.frames import Setup
 from dibs.worker.supervisor.child import Child
 from dibs.worker.supervisor.prefetch import MOST, RECALL_AFTER, PrefetchWindow
 
+pytestmark = pytest.mark.core
+
 
 def end_jobs(window: PrefetchWindow, count: int, *, gap: float) -> None:
     """Let so many jobs end, so many seconds apart."""
@@ -118,8 +120,8 @@ def test_an_idle_slot_beside_a_long_job_does_not_count_as_a_slow_job():
 
         assert child.window.progress > long_ago
     finally:
-        child.kill()
-        child.reap(is_waiting=True)
+        child.process.kill()
+        child.process.reap(is_waiting=True)
         child.close()
 
 

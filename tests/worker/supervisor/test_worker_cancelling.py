@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-import math
+from types import SimpleNamespace
 from typing import cast
+
+import pytest
 
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn, Run
@@ -11,9 +13,14 @@ from dibs.worker.frames import TimerStarted
 from dibs.worker.options import INTERRUPT_TIMEOUT
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.cancelling import Canceller, final
-from dibs.worker.supervisor.child import Child, ExecutorExit
+from dibs.worker.supervisor.child import Child
+from dibs.worker.supervisor.deadlines import Cancels, TimeLimits
+from dibs.worker.supervisor.executor_process import ExecutorExit
+from dibs.worker.supervisor.lifecycle import Lifecycle
 from dibs.worker.supervisor.slots import Slots
 from dibs.worker.supervisor.watchdog import Watchdog
+
+pytestmark = pytest.mark.core
 
 
 class FakeClient:
@@ -37,18 +44,18 @@ class FakeClient:
 class FakeChild:
     """An executor with so many slots, of which what is behind them can be recalled."""
 
-    is_ready, is_quarantine, is_retired, worn_by, pid = True, False, False, "", 1
     kill_with, take_all = Child.kill_with, Child.take_all
 
     def __init__(self, slots: int, *names: str) -> None:
         self._slots = slots
         self.running = {number: delivery(name) for number, name in enumerate(names)}
-        self.cancelled: dict[int, float] = {}
-        self.limited: dict[int, tuple[float, TimerStarted]] = {}
-        self.overdue: set[int] = set()
-        self.stacks = {}
+        self.process = SimpleNamespace(pid=1, kill=self.kill)
+        self.link = SimpleNamespace(has_unsent=True, post=lambda frame: self.posted.append(frame.numbers))
+        self.lifecycle = Lifecycle(1)
+        self.lifecycle.mark_ready()
+        self.time_limits = TimeLimits()
+        self.cancels = Cancels(self.link, lambda: None)
         self.verdicts: dict[int, Outcome] | None = None
-        self.wake_at = math.inf
         self.posted: list[list[int]] = []
         self.is_killed = False
 
@@ -58,10 +65,6 @@ class FakeChild:
 
     def recall(self) -> list[Delivery]:
         return [self.running.pop(number) for number in sorted(self.unstarted)]
-
-    def cancel(self, numbers: list[int], deadline: float) -> None:
-        self.cancelled |= dict.fromkeys(numbers, deadline)
-        self.posted.append(numbers)
 
     def run_of(self, number: int) -> Run:
         return Run(number, number)
@@ -118,7 +121,7 @@ def test_what_runs_is_asked_to_end_once_however_often_it_is_named() -> None:
         client.asked = frozenset(asked)
         cancelling.sift([])
 
-    assert child.posted == [[0], [1]]
+    assert child.posted == [[0], [0, 1]]  # each frame names all cancelled runs
     assert client.ended == {}
     assert client.released == []
 
@@ -146,7 +149,7 @@ def test_what_fails_though_it_was_to_be_cancelled_does_not_come_again() -> None:
 def test_an_executor_that_dies_with_a_job_that_was_to_be_cancelled_is_no_crash_of_it() -> None:
     child = FakeChild(1, "one")
     _, slots, _ = make(child)
-    child.cancelled[0] = 0.0
+    child.cancels.deadlines[0] = 0.0
 
     assert slots.bury(cast("Child", child), ExecutorExit(-11, 0)) == [(delivery("one"), Cancelled(Run(0, 0)))]
 
@@ -155,7 +158,7 @@ def test_an_executor_that_dies_with_a_job_that_was_to_be_cancelled_is_no_crash_o
 
 def test_an_executor_in_which_a_cancel_is_ignored_is_killed_for_it_and_no_sooner() -> None:
     child = FakeChild(2, "stubborn", "innocent")
-    child.cancelled[0] = INTERRUPT_TIMEOUT
+    child.cancels.deadlines[0] = INTERRUPT_TIMEOUT
     watchdog = Watchdog()
 
     assert not watchdog.condemn(cast("Child", child), INTERRUPT_TIMEOUT - 0.01)
@@ -168,8 +171,8 @@ def test_an_executor_in_which_a_cancel_is_ignored_is_killed_for_it_and_no_sooner
 
 def test_one_that_is_overdue_and_cancelled_is_cancelled() -> None:
     child = FakeChild(1, "stubborn")
-    child.cancelled[0] = 100.0
-    child.limited[0] = 0.0, TimerStarted(0, 0.1, 1.0, "failed")
+    child.cancels.deadlines[0] = 100.0
+    child.time_limits.deadlines[0] = 0.0, TimerStarted(0, 0.1, 1.0, "failed")
     watchdog = Watchdog()
 
     assert watchdog.condemn(cast("Child", child), 1.0)
@@ -182,9 +185,10 @@ def test_while_a_cancel_is_open_the_worker_waits_for_its_end_and_else_for_nothin
     cancelling, _, _ = make(child)
 
     assert cancelling.timeout(0.0) is None
-    child.cancelled[0] = 5.0
+    child.cancels.deadlines[0] = 5.0
     assert cancelling.timeout(0.0) == 5.0
-    child.wake_at = 1.0
+    child.link.has_unsent = False
+    child.cancels.wake(0.0)
     assert cancelling.timeout(0.5) == 0.5
     child.verdicts = {}
     assert cancelling.timeout(0.5) is None

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Protocol
+from collections.abc import Collection
+from typing import Literal, Protocol
 
 import msgspec
 
 from dibs.ledger.job_info import Status
+
+#: What an operator does to jobs or dead letters.
+Change = Literal["cancel", "purge", "drop", "replay"]
 
 #: The most jobs that `Neighbours` lists.
 MOST_LISTED = 20
@@ -66,6 +70,8 @@ class Links(msgspec.Struct, frozen=True, kw_only=True):
     needed_by: Neighbours = Neighbours()
     #: None unless the job is stalled.
     cause: Cause | None = None
+    #: The flow has an unfinished or stalled job.
+    is_open: bool = False
 
 
 class FlowSummary(msgspec.Struct, frozen=True, kw_only=True):
@@ -91,6 +97,21 @@ class Flows(Protocol):
 
     def links(self, job_id: str) -> Links | None:
         """Return the job's inputs and dependents. None if it is in no flow, or its finished flow is forgotten."""
+        ...
+
+    def awaited(self, job_id: str) -> list[tuple[str, str]]:
+        """Return each queue and task of the released jobs that a pending job waits for, directly or not. Sorted."""
+        ...
+
+    def reach(self, change: Change, ids: Collection[str]) -> int:
+        """Count the other jobs that a cancel, purge or drop of these would cancel, or that a replay would revive.
+
+        It changes nothing. Each job counts once, also if it will be cancelled only when its other inputs have ended.
+        """
+        ...
+
+    def reach_of_purge(self, queue: str, states: Collection[Literal["ready", "delayed"]]) -> int:
+        """Count the jobs that purges of these states would cancel because they need a purged one."""
         ...
 
     def summary(self) -> FlowSummary:

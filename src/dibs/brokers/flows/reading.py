@@ -12,6 +12,7 @@ from dibs.brokers.flows.contract import (
     MOST_CAUSES,
     MOST_LISTED,
     Cause,
+    Change,
     Count,
     FlowSummary,
     LinkedJob,
@@ -82,8 +83,28 @@ def _explain(cause: Cause) -> str:
     return f"dependency: {cause.error}"
 
 
+def unfinished(connection: Connection, jobs: Collection[str]) -> list[tuple[str, State, int]]:
+    return connection.execute(statements.UNFINISHED, (listed(jobs),)).fetchall()
+
+
+def awaited(connection: Connection, job: str) -> list[tuple[str, str]]:
+    ready = (name for name, state, _ in unfinished(connection, [job]) if name != job and status_of(state) == "ready")
+    return sorted(connection.execute(statements.TASKS, (listed(ready),)))
+
+
+def reach(connection: Connection, change: Change, jobs: Collection[str]) -> int:
+    if change == "cancel":
+        first = [job for job, _, _ in unfinished(connection, jobs)]
+    elif change == "purge":
+        first = list(jobs)
+    else:
+        first = [step.job for step in steps(connection, jobs).values() if step.state == "dead"]
+    statement = statements.REVIVED_WITH if change == "replay" else statements.CANCELLED_WITH
+    reached = {*first, *(job for job, _ in connection.execute(statement, (listed(first),)))}
+    return len(reached.difference(jobs if change == "cancel" else first))
+
+
 def links(connection: Connection, job: str) -> Links | None:
-    """See `Flows.links`."""
     if (step := steps(connection, [job]).get(job)) is None:
         return None
     return Links(
@@ -91,6 +112,7 @@ def links(connection: Connection, job: str) -> Links | None:
         waits_for=_neighbours(connection.execute(statements.WAITS_FOR, (job,)).fetchall()),
         needed_by=_neighbours(connection.execute(statements.NEEDED_BY, (job,)).fetchall()),
         cause=causes(connection, [step.cause])[step.cause] if step.cause else None,
+        is_open=bool(connection.execute(statements.IS_OPEN, (step.flow,)).fetchone()[0]),
     )
 
 
@@ -104,7 +126,6 @@ def _neighbours(rows: list[tuple[str, str, State]]) -> Neighbours:
 
 
 def summary(connection: Connection, prefix: str) -> FlowSummary:
-    """See `Flows.summary`."""
     flows, jobs, pending, stalled_flows, stalled = connection.execute(statements.SUMMARY, (prefix,)).fetchone()
     letters = connection.execute(statements.SOME_CAUSES, (prefix, MOST_CAUSES)).fetchall() if stalled else []
     return FlowSummary(

@@ -46,6 +46,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, g
     inputs: tuple[tuple[str, bool, bool], ...] = ()
     #: Of a fan-out. They count only if this record does, so the first of two runs wins.
     children: tuple[Record, ...] = ()
+    #: In a dump of a fan-out: the number of inputs that have fanned out too. They come first.
+    nested: int = 0
 
 
 _RECORDS = msgspec.msgpack.Decoder(list[Record])
@@ -73,10 +75,16 @@ def enqueued(messages: Iterable[Message], at: int, *, with_calls: bool = False) 
 
 
 def fanned_out(message: Message, children: Iterable[Message], at: int, *, with_calls: bool = False) -> Record:
-    """Return the record of a `FannedOut`. Without `with_calls`, it follows the stored version."""
+    """Return the record of a `FannedOut`. Without `with_calls`, it follows the stored version.
+
+    Each child becomes an input, also if the job waits for it only through other children. See `progress`.
+    """
     record = _open(message, _member(message), at, with_calls)
     new = tuple(enqueued(children, at, with_calls=with_calls))
-    return msgspec.structs.replace(record, version=record.version if with_calls else None, children=new)
+    direct = {name for name, _, _ in record.inputs}
+    inputs = (*record.inputs, *((child.job, False, False) for child in new if child.job not in direct))
+    version = record.version if with_calls else None
+    return msgspec.structs.replace(record, version=version, inputs=inputs, children=new)
 
 
 def ended(message: Message, state: End, at: int, *, result: bytes | None = None, detail: str = "") -> Record:

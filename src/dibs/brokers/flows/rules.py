@@ -12,11 +12,11 @@ from typing import Literal
 import msgspec
 
 from dibs.brokers.flows.records import End, Record
-from dibs.ledger.job_info import Progress, Status
+from dibs.ledger.job_info import Status
 from dibs.model.flows import FIRST_VERSION
 
-#: "stalled": an input that must succeed is dead. "skipped": such an input was cancelled. "released": the broker has
-#: taken the ready job, so its inputs no longer matter.
+#: "stalled": an input that must succeed is dead. "skipped": such an input, or the pending job itself, was cancelled.
+#: "released": the broker has taken the ready job, so its inputs no longer matter.
 State = Literal["pending", "ready", "released", "stalled", "skipped", "done", "dead", "cancelled"]
 
 #: How a state looks to the jobs that wait. A state that is missing here, or a missing step, has not ended.
@@ -27,6 +27,8 @@ SEEN: Mapping[State | None, End] = {
     "cancelled": "cancelled",
     "skipped": "cancelled",
 }
+#: A cancel adds this to `Step.needed_cancelled`. Every version of dibs then skips the job when its inputs have ended.
+CANCEL_MARK = 1 << 30
 #: Between records of one version.
 _RANK = {"dead": 1, "cancelled": 2, "done": 3}
 
@@ -50,18 +52,21 @@ class Step(msgspec.Struct, gc=False):
     awaited: int = 0
     dead: int = 0
     cancelled: int = 0
-    #: The last two, among the inputs that must succeed.
+    #: The last two, among the inputs that must succeed. See also `CANCEL_MARK`.
     needed_dead: int = 0
     needed_cancelled: int = 0
     #: The id of the dead letter that stalls it.
     cause: str | None = None
 
     @property
-    def progress(self) -> Progress:
-        """The ended inputs out of all, with a note such as "3 dead"."""
-        counts = {"dead": self.dead, "cancelled": self.cancelled}
-        note = ", ".join(f"{count} {name}" for name, count in counts.items() if count)
-        return Progress(self.inputs - self.awaited, self.inputs, note)
+    def has_fanned_out(self) -> bool:
+        """Whether its inputs are its children. False once a record has ended it."""
+        return bool(self.waits) and self.version > FIRST_VERSION
+
+    @property
+    def is_marked(self) -> bool:
+        """Whether it was cancelled while it waited."""
+        return self.needed_cancelled >= CANCEL_MARK
 
 
 def status_of(state: State) -> Status:
@@ -75,7 +80,7 @@ def follow(old: Step | None, record: Record) -> Step | None:
     if old is None:
         if version is None and record.state != "pending":
             return None
-        version = FIRST_VERSION if version is None else version
+        version = FIRST_VERSION + 1 if version is None else version
         step = Step(record.job, record.flow, version, record.state, record.task, record.queue, record.at)
     else:
         version = old.version + 1 if version is None else version
@@ -86,10 +91,14 @@ def follow(old: Step | None, record: Record) -> Step | None:
             old, version=version, state=record.state, task=task, queue=queue, changed=record.at, cause=None
         )
     step.waits = int(record.state == "pending")
-    if record.inputs:
-        step.inputs = step.awaited = len(record.inputs)
-        step.dead = step.cancelled = step.needed_dead = step.needed_cancelled = 0
     return step
+
+
+def shows_replay(old: Step, record: Record) -> bool:
+    """Return whether a job has gone on after its death. The record of the death may be the one that arrives last."""
+    if record.version is None or record.version > old.version:
+        return old.state == "dead" and record.state != "cancelled"
+    return record.state == "dead" and record.version < old.version and old.state != "cancelled"
 
 
 def count(step: Step, before: End | None, after: End | None, at: int, must_succeed: int) -> None:

@@ -6,20 +6,41 @@ They have only lookups by key, so the cost of a member does not depend on the si
 
 from __future__ import annotations
 
-from dibs.brokers.flows.rules import Step
+from dibs.brokers.flows.rules import CANCEL_MARK, Step
 from dibs.brokers.tables.schema import insert_into
+from dibs.model.flows import FIRST_VERSION
 
 IDS = "IN (SELECT value FROM json_each(?))"
 STEP_COLUMNS = Step.__struct_fields__
 STEP = ", ".join(STEP_COLUMNS)
 INPUT_COLUMNS = ("job", "place", "input", "must_succeed", "needs_result")
 FLOW_COLUMNS = ("flow", "namespace", "steps", "unfinished", "pending", "stalled", "changed")
+#: Added to the place of a fan-out among the inputs of its parent. The primary key then finds it without the others.
+NESTED = -(1 << 30)
 #: The condition of dibs_steps_waiting, which SQLite must find in a statement word for word.
 _WAITING = "state IN ('pending', 'ready', 'stalled')"
 #: The conditions of dibs_flows_open and dibs_flows_over.
 _OPEN, _OVER = "(unfinished > 0 OR stalled > 0)", "unfinished = 0 AND stalled = 0"
 
+
+def _following(*, edges: str = "TRUE", steps: str = "TRUE") -> str:
+    """Return a query for the dependents of the given jobs, as far as edges and steps meet these conditions."""
+    return f"""
+WITH RECURSIVE below (id, state) AS (
+    SELECT step.job, step.state
+    FROM (SELECT DISTINCT job FROM dibs_inputs WHERE input {IDS} AND {edges}) AS edge CROSS JOIN dibs_steps AS step
+    WHERE step.job = edge.job AND {steps}
+    UNION
+    SELECT step.job, step.state FROM below CROSS JOIN dibs_inputs AS edge CROSS JOIN dibs_steps AS step
+    WHERE edge.input = below.id AND step.job = edge.job AND {edges} AND {steps}
+)
+SELECT id, state FROM below
+"""
+
+
 # Served by the primary keys.
+TASKS = f"SELECT DISTINCT queue, task FROM dibs_steps WHERE job {IDS}"
+IS_OPEN = f"SELECT {_OPEN} FROM dibs_flows WHERE flow = ?"
 STEPS = f"SELECT {STEP} FROM dibs_steps WHERE job {IDS}"
 PAGE = f"SELECT {STEP} FROM dibs_steps WHERE job > ? ORDER BY job LIMIT ?"
 ENDS = f"SELECT job, detail, result FROM dibs_steps WHERE job {IDS}"
@@ -32,17 +53,28 @@ NEEDED_ENDS = f"""
 SELECT {NEEDED_END} FROM dibs_inputs AS edge CROSS JOIN dibs_steps AS step
 WHERE edge.job {IDS} AND needs_result = 1 AND step.job = edge.input
 """
-# A released job no longer waits, even if one of its inputs was replayed.
-UNFINISHED_INPUTS = f"""
-WITH RECURSIVE above (id, state) AS (
-    SELECT job, state FROM dibs_steps WHERE job {IDS}
+# A released job no longer waits, even if one of its inputs was replayed. A marked job may have ended before its
+# stalled inputs were cancelled.
+UNFINISHED = f"""
+WITH RECURSIVE above (id, state, version, mark) AS (
+    SELECT job, state, version, needed_cancelled FROM dibs_steps WHERE job {IDS}
     UNION
-    SELECT input, (SELECT step.state FROM dibs_steps AS step WHERE step.job = edge.input)
-    FROM above CROSS JOIN dibs_inputs AS edge
-    WHERE above.state IN ('pending', 'stalled') AND edge.job = above.id
+    SELECT step.job, step.state, step.version, step.needed_cancelled
+    FROM above CROSS JOIN dibs_inputs AS edge CROSS JOIN dibs_steps AS step
+    WHERE (above.state IN ('pending', 'stalled') OR mark >= {CANCEL_MARK})
+    AND edge.job = above.id AND step.job = edge.input
 )
-SELECT id FROM above WHERE state IN ('pending', 'ready', 'released', 'stalled')
+SELECT id, state, version FROM above WHERE state IN ('pending', 'ready', 'released', 'stalled')
 """
+INNER_FAN_OUTS = f"""
+WITH RECURSIVE above (id, parent) AS (
+    SELECT input, job FROM dibs_inputs WHERE job {IDS} AND place < 0
+    UNION
+    SELECT input, job FROM above CROSS JOIN dibs_inputs AS edge WHERE edge.job = above.id AND place < 0
+)
+SELECT id, parent FROM above
+"""
+COUNT_NESTED = f"SELECT job, count(*) FROM dibs_inputs WHERE job {IDS} AND place < 0 GROUP BY job"
 WAITS_FOR = """
 SELECT step.job, task, state FROM dibs_inputs AS edge CROSS JOIN dibs_steps AS step
 WHERE edge.job = ? AND step.job = edge.input ORDER BY place
@@ -58,6 +90,14 @@ WITH RECURSIVE below (id) AS (
     SELECT edge.job FROM below CROSS JOIN dibs_inputs AS edge WHERE edge.input = below.id
 )
 SELECT id FROM below LIMIT ?
+"""
+ALL_DEPENDENTS = _following(steps="step.state <> 'cancelled'")
+CANCELLED_WITH = _following(edges="must_succeed = 1", steps="step.state IN ('pending', 'stalled')")
+REVIVED_WITH = _following(steps="step.state = 'stalled'")
+OUTER_FAN_OUTS = _following(edges="place < 0")
+NEST = f"""
+UPDATE dibs_inputs SET place = place + {NESTED} WHERE input {IDS} AND +place >= 0
+AND (SELECT waits = 1 AND version > {FIRST_VERSION} FROM dibs_steps AS step WHERE step.job = dibs_inputs.job)
 """
 NEEDED_BY = """
 SELECT step.job, task, state FROM dibs_inputs AS edge CROSS JOIN dibs_steps AS step
@@ -93,6 +133,7 @@ UPDATE dibs_steps SET {_SET}, detail = ?{len(STEP_COLUMNS) + 1}, result = ?{len(
 """
 ADD_INPUT = insert_into("dibs_inputs", INPUT_COLUMNS)
 ADD_CALL = insert_into("dibs_step_calls", ("job", "call"))
+SET_CALL = "UPDATE dibs_step_calls SET call = ?2 WHERE job = ?1"
 COUNT_FLOW = f"""
 INSERT INTO dibs_flows AS known ({", ".join(FLOW_COLUMNS)}) VALUES (?, ?, ?, ?, ?, ?, ?)
 ON CONFLICT (flow) DO UPDATE SET
@@ -101,6 +142,10 @@ ON CONFLICT (flow) DO UPDATE SET
     changed = CASE WHEN excluded.changed > known.changed THEN excluded.changed ELSE known.changed END
 """
 
+MARK_CANCELLED = f"""
+UPDATE dibs_steps SET needed_cancelled = needed_cancelled | {CANCEL_MARK}
+WHERE job {IDS} AND state || '' IN ('pending', 'stalled')
+"""
 RELEASE = f"UPDATE dibs_steps SET state = 'released' WHERE job {IDS}"
 DELETE_STEPS = f"DELETE FROM dibs_steps WHERE job {IDS}"
 DELETE_CALLS = f"DELETE FROM dibs_step_calls WHERE job {IDS}"

@@ -13,14 +13,18 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from typing import Literal
 
-from dibs.brokers.flows import reading, statements
-from dibs.brokers.flows.contract import Cause, FlowSummary, Links
+import msgspec
+from msgspec.structs import replace
+
+from dibs.brokers.flows import progress, reading, statements
+from dibs.brokers.flows.contract import Cause, Change, FlowSummary, Links
 from dibs.brokers.flows.reading import listed
 from dibs.brokers.flows.records import Record, read_call
-from dibs.brokers.flows.rules import SEEN, Step
+from dibs.brokers.flows.rules import SEEN, State, Step
 from dibs.brokers.flows.update import Effects, Update
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import FLOW_ADDITIONS
+from dibs.ledger.job_info import Progress
 from dibs.model.flows import InputEnd
 from dibs.model.message import Message
 
@@ -48,9 +52,11 @@ class FlowTable:
         self._connection = connection
         self._prefix = prefix
 
-    def apply(self, records: Sequence[Record]) -> Effects:
-        """Apply records in order, and return what the broker must do."""
-        return Update(self._connection, self._prefix, holds_calls=self._holds_calls).run(records)
+    def apply(self, records: Sequence[Record], most_skips: int | None = None) -> Effects:
+        """Apply records in order, and return what the broker must do. `most_skips` bounds `Effects.skipped`."""
+        return Update(self._connection, self._prefix, holds_calls=self._holds_calls, most_skips=most_skips).run(
+            records
+        )
 
     def ends_of(self, jobs: Collection[str]) -> dict[str, list[InputEnd]]:
         """Return the ends that `release` needs for each of these jobs. Call it before the next `apply`."""
@@ -64,22 +70,40 @@ class FlowTable:
         """Describe the dead letters that `Step.cause` names."""
         return reading.causes(self._connection, letters)
 
-    def unfinished_inputs(self, jobs: Collection[str]) -> list[str]:
-        """Return the other jobs that a cancel of these reaches: unfinished or stalled inputs, direct or not."""
-        given = set(jobs)
-        found = self._connection.execute(statements.UNFINISHED_INPUTS, (listed(given),))
-        return [job for (job,) in found if job not in given]
+    def progress(self, jobs: Collection[str]) -> dict[str, Progress]:
+        """Return the progress of jobs that wait: that of their inputs or, after a fan-out, of all jobs below them."""
+        return progress.read(self._connection, jobs)
+
+    def unfinished(self, jobs: Collection[str]) -> list[tuple[str, State, int]]:
+        """Return the id, state and version of the unfinished or stalled jobs among these and all their inputs."""
+        return reading.unfinished(self._connection, jobs)
+
+    def mark_cancelled(self, jobs: Collection[str]) -> None:
+        """Keep the pending and stalled jobs among these from ever becoming ready. A dump has no marks."""
+        if jobs:
+            self._connection.execute(statements.MARK_CANCELLED, (listed(jobs),))
+
+    def waiting_for(self, letters: Collection[str]) -> list[str]:
+        """Return the jobs that depend on these, directly or not, and are not released. See `Effects.replayed`."""
+        if not letters:
+            return []
+        found = self._connection.execute(statements.ALL_DEPENDENTS, (listed(letters),))
+        return [job for job, state in found if state in {"pending", "ready", "stalled"}]
+
+    def reach(self, change: Change, jobs: Collection[str]) -> int:
+        return reading.reach(self._connection, change, jobs)
 
     def page(self, after: str, most: int) -> list[Step]:
         """Return at most `most` steps of any state and namespace, in the order of their ids. "" is before all."""
         return [Step(*row) for row in self._connection.execute(statements.PAGE, (after, most))]
 
     def links(self, job_id: str) -> Links | None:
-        """See `Flows.links`."""
         return reading.links(self._connection, job_id)
 
+    def awaited(self, job_id: str) -> list[tuple[str, str]]:
+        return reading.awaited(self._connection, job_id)
+
     def summary(self) -> FlowSummary:
-        """See `Flows.summary`."""
         return reading.summary(self._connection, self._prefix)
 
     def finished(self, before: int, most: int) -> list[str]:
@@ -140,6 +164,17 @@ class HoldingFlowTable(FlowTable):
         """Return the messages of those jobs that no record has ended. Raise `ValueError` if one is invalid."""
         return {job: read_call(call) for job, call in self._connection.execute(statements.CALLS, (listed(jobs),))}
 
+    def clear_expiry(self, jobs: Collection[str]) -> None:
+        """Remove the expiry from the calls of these jobs."""
+        calls = {job: call for job, call in self.calls(jobs).items() if call.expires is not None}
+        rows = [(job, msgspec.msgpack.encode(replace(call, expires=None))) for job, call in calls.items()]
+        self._connection.executemany(statements.SET_CALL, rows)
+
+    def with_outer_fan_outs(self, jobs: Collection[str]) -> list[str]:
+        """Return these jobs, and those whose `progress` includes theirs."""
+        outer = self._connection.execute(statements.OUTER_FAN_OUTS, (listed(jobs),))
+        return list({*jobs, *(job for job, _ in outer)})
+
     def count_waiting(self) -> dict[tuple[Waiting, str], int]:
         """Count the jobs that are not released, by state and queue. It reads an index entry for each."""
         return {(state, queue): count for state, queue, count in self._connection.execute(statements.COUNT_WAITING)}
@@ -164,13 +199,14 @@ class HoldingFlowTable(FlowTable):
         calls = dict(execute(statements.CALLS, jobs).fetchall())
         ends = {job: (result, detail) for job, detail, result in execute(statements.ENDS, jobs)}
         inputs = reading.inputs(self._connection, [step.job for step in steps])
+        nested = dict(execute(statements.COUNT_NESTED, jobs).fetchall())
         records = []
         for step in steps:
             own, (result, detail) = tuple(inputs[step.job]), ends[step.job]
             state = _recorded_state(step, has_all_inputs=len(own) == step.inputs)
             data = result if state in SEEN else calls.get(step.job)
             head = step.job, step.flow, step.version, state, step.changed
-            records.append(Record(*head, data, detail, step.task, step.queue, own))
+            records.append(Record(*head, data, detail, step.task, step.queue, own, nested=nested.get(step.job, 0)))
         return records
 
 

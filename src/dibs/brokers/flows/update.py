@@ -7,6 +7,7 @@ such as a failure at the start of a long chain, reads ever more levels at a time
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -43,12 +44,16 @@ class Effects:
     pending: list[Step] = field(default_factory=list)
     #: They are dead with reason `dependency`, or have another cause than before.
     stalled: list[tuple[Step, Cause]] = field(default_factory=list)
-    #: They are cancelled, because an input that must succeed was.
+    #: They are cancelled, because an input that must succeed was, or because they are marked.
     skipped: list[Step] = field(default_factory=list)
+    #: They would be skipped too, but are beyond `most_skips`. The broker must end them with records of their own.
+    overdue: list[Step] = field(default_factory=list)
     #: A record has ended them.
     ended: list[Step] = field(default_factory=list)
-    #: They are still pending, with another `Step.progress`.
+    #: They are still pending or stalled, with other counts of their inputs.
     progressed: list[Step] = field(default_factory=list)
+    #: The dead letters that run again. The jobs that depend on them must lose their expiry.
+    replayed: list[str] = field(default_factory=list)
     #: The job and version of each released run that a record has ended or replaced.
     finished_runs: list[tuple[str, int]] = field(default_factory=list)
     #: The earlier state of each job in the lists above. None if it is new.
@@ -77,10 +82,12 @@ class _FlowRow(msgspec.Struct, gc=False):
 class Update:
     """Used once. See `FlowTable` for the arguments."""
 
-    def __init__(self, connection: Connection, prefix: str, *, holds_calls: bool) -> None:
+    def __init__(self, connection: Connection, prefix: str, *, holds_calls: bool, most_skips: int | None) -> None:
         self._connection = connection
         self._prefix = prefix
         self._holds_calls = holds_calls
+        self._skips_left = math.inf if most_skips is None else most_skips
+        self._overdue: dict[str, Step] = {}
         #: The steps as they were, or None if they are new, and as they are.
         self._old: dict[str, Step | None] = {}
         self._steps: dict[str, Step] = {}
@@ -91,6 +98,11 @@ class Update:
         self._dependents: dict[str, list[tuple[str, bool]]] = {}
         #: What the counts of its dependents say about a job, if that may differ from its old step.
         self._shown: dict[str, _Shown] = {}
+        #: `Record.nested` of the new inputs.
+        self._nested: dict[str, int] = {}
+        self._replayed: list[str] = []
+        #: The jobs that have fanned out, and may not be `NESTED` among the inputs of their parents yet.
+        self._fan_outs: list[str] = []
 
     def run(self, records: Sequence[Record]) -> Effects:
         """Apply the records."""
@@ -108,19 +120,34 @@ class Update:
 
     def _follow(self, records: Iterable[Record]) -> None:
         for record in records:
-            if (step := rules.follow(self._steps.get(record.job), record)) is not None:
+            old = self._steps.get(record.job)
+            if old is not None and rules.shows_replay(old, record):
+                self._replayed.append(record.job)
+            if (step := rules.follow(old, record)) is not None:
                 self._steps[record.job], self._records[record.job] = step, record
                 if record.inputs:
-                    self._inputs[record.job] = record.inputs
+                    self._take_inputs(step, record)
                 if record.children:
                     self._follow(record.children)
+            elif old is not None and record.inputs and not (old.inputs or record.children):
+                self._take_inputs(old, record)  # its end has overtaken a dump, but its parent's progress needs them
+
+    def _take_inputs(self, step: Step, record: Record) -> None:
+        step.inputs = step.awaited = len(record.inputs)
+        step.dead = step.cancelled = step.needed_dead = step.needed_cancelled = 0
+        self._inputs[step.job], self._nested[step.job] = record.inputs, record.nested
+        if step.has_fanned_out:  # the fan-out of a child may have arrived first
+            children = (self._steps.get(name) for name, _, _ in record.inputs)
+            self._fan_outs += step.job, *(child.job for child in children if child and child.has_fanned_out)
 
     def _store_inputs(self) -> None:
         """Count new inputs as they were before these records. Their changes then arrive as for any dependent."""
-        self._delete(statements.DELETE_INPUTS, [job for job in self._inputs if self._old[job] is not None])
+        self._change(statements.DELETE_INPUTS, [job for job in self._inputs if self._old[job] is not None])
         rows = []
         for job, inputs in self._inputs.items():
-            for place, (name, must_succeed, needs_result) in enumerate(inputs):
+            nested = self._nested[job]
+            for index, (name, must_succeed, needs_result) in enumerate(inputs):
+                place = index + statements.NESTED if index < nested else index
                 rows.append((job, place, name, int(must_succeed), int(needs_result)))
                 if (old := self._old[name]) is not None:
                     rules.count(self._steps[job], None, SEEN.get(old.state), old.changed, must_succeed)
@@ -131,6 +158,10 @@ class Update:
         for job in jobs:
             step = self._steps[job]
             if (state := rules.decide(step)) != step.state:
+                if state == "skipped" and self._skips_left <= 0:
+                    self._overdue[job] = step
+                    continue
+                self._skips_left -= state == "skipped"
                 step.state, step.cause = state, None
             if state == "stalled":
                 stalled.append(job)
@@ -187,7 +218,7 @@ class Update:
 
     def _finish(self) -> Effects:
         changed = [step for job, step in self._steps.items() if step != self._old[job]]
-        effects = Effects()
+        effects = Effects(overdue=list(self._overdue.values()), replayed=self._replayed)
         stalled: list[Step] = []
         lists = {"ready": effects.ready, "pending": effects.pending, "stalled": stalled, "skipped": effects.skipped}
         for step in changed:
@@ -197,12 +228,15 @@ class Update:
                 lists.get(step.state, effects.ended).append(step)
                 if old is not None and old.state == "released":
                     effects.finished_runs.append((step.job, old.version))
-            elif step.state == "pending":
+            elif step.state in {"pending", "stalled"}:
                 effects.progressed.append(step)
         if not self._holds_calls:
             for step in effects.ready:
                 step.state = "released"
+        if effects.ended:  # the step of an ended parent no longer shows that it has fanned out
+            self._change(statements.NEST, self._fan_outs)
         self._store_steps(changed)
+        self._change(statements.NEST, self._fan_outs)
         self._count_flows(changed)
         causes = reading.causes(self._connection, {step.cause or "" for step in stalled})
         effects.stalled = [(step, causes[step.cause or ""]) for step in stalled]
@@ -221,7 +255,7 @@ class Update:
         self._write(statements.SET_END, replaced)
         self._write(statements.SET_STEP, counted)
         if self._holds_calls:
-            self._delete(statements.DELETE_CALLS, [row[0] for row in replaced])
+            self._change(statements.DELETE_CALLS, [row[0] for row in replaced])
             calls = [(job, each.data) for job, each in self._records.items() if each.data and each.state not in SEEN]
             self._write(statements.ADD_CALL, calls)
 
@@ -239,7 +273,7 @@ class Update:
         if rows:
             self._connection.executemany(statement, rows)
 
-    def _delete(self, statement: str, jobs: Collection[str]) -> None:
+    def _change(self, statement: str, jobs: Collection[str]) -> None:
         if jobs:
             self._connection.execute(statement, (listed(jobs),))
 

@@ -28,9 +28,7 @@ from dibs.errors import BadOption, DibsError, StoreUnusable
 from dibs.ledger.job_info import Ending
 from dibs.model.message import now_ms
 
-_CAPABILITIES = replace(
-    CAPABILITIES, server="memory", is_durable=False, is_shared=False, body_bytes=512 * 1024 * 1024
-)
+_CAPABILITIES = replace(CAPABILITIES, server="memory", is_shared=False, body_bytes=512 * 1024 * 1024)
 
 
 class MemoryEngine(Engine):
@@ -50,7 +48,6 @@ class MemoryEngine(Engine):
 
     @property
     def capabilities(self) -> Capabilities:
-        """See `Engine.capabilities`."""
         return _CAPABILITIES
 
     @contextmanager
@@ -100,7 +97,6 @@ class MemoryEngine(Engine):
         raise BadOption(f"enqueue_in needs an SQLite or PostgreSQL broker; this app's is {self.location}.")
 
     def consume(self, queues: Sequence[str], *, prefix: str) -> MemoryConsumer:
-        """See `Engine.consume`."""
         return MemoryConsumer(self.database, self.notifier, queues, prefix=prefix)
 
     def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:  # noqa: ARG002
@@ -112,7 +108,6 @@ class MemoryEngine(Engine):
         """Do nothing: the jobs and the consumers stay."""
 
     def is_interrupted(self) -> bool:
-        """See `Engine.is_interrupted`."""
         return self.database.is_interrupted()
 
     def _store(self, jobs: NewJobs) -> None:

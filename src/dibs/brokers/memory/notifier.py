@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from dibs.brokers.memory.database import Database
 from dibs.brokers.sql.changes import Changes
-from dibs.brokers.tables import queries
+from dibs.brokers.sql.gate import merges
 from dibs.ledger.job_info import Ending
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.system.polling import Waker
@@ -47,6 +47,9 @@ class MemoryNotifier:
                     mailbox.has_cancels = True
                 if changes.wakeups or mailbox.has_cancels:
                     mailbox.waker.wake()
+            for call, job_id in changes.merged.items():
+                if call in self.watchers:
+                    self.watchers.setdefault(job_id, []).extend(self.watchers.pop(call))
             if watched := [event.id for event in changes.ended if event.id in self.watchers]:
                 self._resolve(watched, missing=_FORGOTTEN)
 
@@ -61,13 +64,14 @@ class MemoryNotifier:
     def watch(self, job_id: str, *, is_ours: bool) -> Future[Ending | None]:
         """See `Engine.watch`. Call it inside `Database.read`."""
         future: Future[Ending | None] = Future()
+        job_id = merges.resolve(self._database.connection, [job_id])[job_id]
         self.watchers.setdefault(job_id, []).append(future)
         future.add_done_callback(functools.partial(self._forget, job_id))
         self._resolve([job_id], missing=_FORGOTTEN if is_ours else None)
         return future
 
     def _resolve(self, ids: list[str], *, missing: Ending | None) -> None:
-        for job_id, ending in queries.outcomes(self._database.connection, ids, prefix="", missing=missing).items():
+        for job_id, ending in merges.outcomes(self._database.connection, ids, prefix="", missing=missing).items():
             for future in self.watchers.get(job_id, ()):
                 self._database.call_unlocked(functools.partial(_set_result, future, ending))
             self.watchers.pop(job_id, None)

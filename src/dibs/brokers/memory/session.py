@@ -3,6 +3,7 @@
 A worker of several queues gets their jobs in one order, by priority and then by age. A test can therefore predict the
 order of a drain.
 """
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
@@ -21,17 +22,17 @@ from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.engine import Session, WorkerSession
 from dibs.brokers.sql.job_table import JobTable, QueueHead
 from dibs.brokers.sql.transitions import transaction
-from dibs.brokers.sqlite.job_table import JOBS, SqliteJobTable
+from dibs.brokers.sqlite.tables.job_table import JOBS, SqliteJobTable
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.queries import PARKED
+from dibs.brokers.tables.states import PARKED, READY
 from dibs.errors import UsageError
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import Delivery, now_ms
 
 # Served by dibs_ready, with one lookup per queue.
-_NEXT_QUEUE = """
+_NEXT_QUEUE = f"""
 SELECT queue FROM dibs_jobs WHERE seq IN (
-    SELECT (SELECT seq FROM dibs_jobs WHERE state = 0 AND queue = value ORDER BY priority DESC, seq LIMIT 1)
+    SELECT (SELECT seq FROM dibs_jobs WHERE state = {READY} AND queue = value ORDER BY priority DESC, seq LIMIT 1)
     FROM json_each(?) WHERE NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = value AND paused = 1))
 ORDER BY priority DESC, seq LIMIT 1
 """
@@ -63,7 +64,6 @@ class OrderedJobTable(SqliteJobTable):
         return
 
     def read_ready(self, connection: Connection, queue: str, limit: int) -> list[Any]:
-        """See `JobTable.read_ready`."""
         is_next = self._queues is None or connection.execute(_NEXT_QUEUE, (self._queues,)).fetchone() == (queue,)
         return super().read_ready(connection, queue, limit) if is_next else []
 
@@ -76,7 +76,6 @@ class MemoryConsumer(SqlConsumer):
         super().__init__(MemoryWorkerSession(database, notifier, queues, self._table), queues, prefix=prefix)
 
     def use_strict_order(self) -> None:
-        """See `Consumer.use_strict_order`."""
         super().use_strict_order()
         self._table.offer_all()
 
@@ -91,24 +90,19 @@ class MemorySession(Session):
 
     @property
     def connection(self) -> Connection:
-        """See `Session.connection`."""
         return self._database.connection
 
     @property
     def jobs(self) -> JobTable:
-        """See `Session.jobs`."""
         return self._jobs
 
     def read(self) -> AbstractContextManager[object]:
-        """See `Session.read`."""
         return self._database.read()
 
     def write(self, *, size: int = 0, is_enqueue: bool = False) -> AbstractContextManager[object]:  # noqa: ARG002
-        """See `Session.write`."""
         return self._database.write()
 
     def notify(self, changes: Changes) -> None:
-        """See `Session.notify`."""
         self._notifier.notify(changes)
 
     def is_alive(self, worker: workers.Worker) -> bool:  # noqa: ARG002
@@ -116,7 +110,6 @@ class MemorySession(Session):
         return True
 
     def read_status(self, worker: workers.Worker) -> WorkerInfo | None:
-        """See `Session.read_status`."""
         mailbox = self._notifier.mailboxes.get(worker.id)
         return None if mailbox is None else mailbox.status
 
@@ -136,7 +129,6 @@ class MemoryWorkerSession(MemorySession, WorkerSession):
         self.is_open = True
 
     def fileno(self) -> int:
-        """See `WorkerSession.fileno`."""
         return self._mailbox.waker.fileno()
 
     def timeout(self) -> float:
@@ -144,7 +136,6 @@ class MemoryWorkerSession(MemorySession, WorkerSession):
         return math.inf
 
     def tend(self) -> bool:
-        """See `WorkerSession.tend`."""
         with self._database.lock:
             self._mailbox.waker.clear()
             has_cancels, self._mailbox.has_cancels = self._mailbox.has_cancels, False
@@ -158,7 +149,6 @@ class MemoryWorkerSession(MemorySession, WorkerSession):
         return True
 
     def publish_status(self, status: WorkerInfo) -> None:
-        """See `WorkerSession.publish_status`."""
         self._mailbox.status = status
 
     def claim(self, write: Callable[[int, bool], list[Delivery]], limit: int) -> list[Delivery]:
@@ -172,7 +162,6 @@ class MemoryWorkerSession(MemorySession, WorkerSession):
         return claimed
 
     def close(self) -> None:
-        """See `WorkerSession.close`."""
         self.is_open = False
         with transaction(self) as changing:
             self._notifier.mailboxes.pop(self.id).waker.close()

@@ -22,6 +22,7 @@ from dibs.brokers.postgres import caller_session, enqueueing, installer, rights
 from dibs.brokers.postgres.caller_address import is_same_database
 from dibs.brokers.postgres.caller_connection import CallerConnection, adopt
 from dibs.brokers.postgres.database import Database
+from dibs.brokers.postgres.editing import swap
 from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.rows import NewJobs
@@ -37,7 +38,7 @@ SELECT max(proname::text) FROM pg_proc WHERE proname IN ('dibs_enqueue_1', '{enq
 AND current_setting('server_encoding') = 'UTF8'
 AND pronamespace = (SELECT oid FROM pg_namespace WHERE nspname::text = $1)
 """  # noqa: S608 -- of constants
-_LACKING = rights.LACKING.replace("?", "$1")
+_LACKING = swap(rights.LACKING, "?", "$1")
 #: After `SET ROLE`, it differs from the login. Every statement has a parameter.
 _ROLE = "SELECT current_user::text || $1"
 _ISOLATION = "SELECT current_setting('transaction_isolation') || $1"
@@ -77,7 +78,6 @@ class CallerTransactions:
         self._has_warned = False
 
     def store(self, connection: object, jobs: NewJobs) -> None:
-        """See `Engine.send_in`."""
         caller = adopt(connection)
         if not jobs.messages:
             return

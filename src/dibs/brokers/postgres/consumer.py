@@ -11,11 +11,13 @@ import math
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future
 
 from dibs.brokers.faults import Faults
 from dibs.brokers.postgres.consumer_thread import ConsumerThread
 from dibs.brokers.postgres.database import Database
-from dibs.brokers.postgres.mailbox import Mailbox
+from dibs.brokers.postgres.mailbox import Mailbox, lasting_notes
+from dibs.brokers.postgres.reconciler import PostgresReconciler
 from dibs.brokers.sql.consumer import check_owner
 from dibs.brokers.sql.settlement import Settled
 from dibs.errors import BrokerUnavailable, ReceiptLost
@@ -23,6 +25,7 @@ from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.keys import Declared
 from dibs.model.message import Delivery
+from dibs.model.starts import MarkAnswer
 from dibs.schedules.members import Member
 
 _LOG = logging.getLogger("dibs.postgres")
@@ -61,29 +64,28 @@ class PostgresConsumer:
 
     @property
     def faults(self) -> Faults:
-        """See `Consumer.faults`."""
         return self._thread.faults
 
     def use_strict_order(self) -> None:
-        """See `Consumer.use_strict_order`."""
         self._mailbox.is_strict = True
         self._wait(self._mailbox.post())
 
     def run_in_background(self) -> None:
-        """See `Consumer.run_in_background`."""
         self._mailbox.is_in_background = True
 
     def declare_limits(self, limits: Mapping[str, Declared]) -> None:
-        """See `Consumer.declare_limits`."""
         self._mailbox.limits = dict(limits)
         self._wait(self._mailbox.post())
 
     def schedule(self, member: Member) -> PostgresScheduler:
-        """See `Consumer.schedule`."""
         return PostgresScheduler(self._mailbox, member, self._wait)
 
+    def reconcile(self, member: Member) -> PostgresReconciler:
+        self._mailbox.reconciler = PostgresReconciler(member, self._give_turn)
+        self._give_turn()
+        return self._mailbox.reconciler
+
     def fileno(self) -> int:
-        """See `Consumer.fileno`."""
         return self._mailbox.for_owner.fileno()
 
     def timeout(self) -> float | None:
@@ -94,7 +96,6 @@ class PostgresConsumer:
         return left if 0 < left < math.inf else None
 
     def receive(self, limit: int) -> list[Delivery]:
-        """See `Consumer.receive`."""
         self._check_owner()
         mailbox = self._mailbox
         if mailbox.is_in_background:
@@ -108,6 +109,10 @@ class PostgresConsumer:
                 f"{self._database.location} did not answer within {timeout:g} s."
             )
         return taken
+
+    def mark_start(self, delivery: Delivery) -> Future[MarkAnswer]:
+        self._check_owner()
+        return self._mailbox.post_start(delivery)
 
     def settle(self, outcomes: Settled) -> None:
         """See `Consumer.settle`. The thread keeps the outcomes until the server has recorded or refused them."""
@@ -123,27 +128,23 @@ class PostgresConsumer:
             mailbox.wait(number, _SUSPECT_TIMEOUT)  # the job that starts next may kill this worker too
 
     def lost(self) -> Sequence[Delivery]:
-        """See `Consumer.lost`."""
         return self._mailbox.lost()
 
     def cancelled(self) -> Sequence[Delivery]:
-        """See `Consumer.cancelled`."""
         return self._mailbox.cancelled()
 
     def take_stack_requests(self) -> Sequence[str]:
-        """See `Consumer.take_stack_requests`."""
         return self._mailbox.take_stack_requests()
 
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
-        """See `Consumer.note`. During an outage, only the interrupted runs are kept."""
+        """See `Consumer.note`. During an outage, only the interrupted runs and the checkpoints are kept."""
         self._check_owner()
         if self._mailbox.outage is not None:
-            notes = [(delivery, note) for delivery, note in notes if note.interrupted is not None]
+            notes = lasting_notes(notes)
         if notes:
             self._wait(self._mailbox.post(notes=notes))
 
     def show(self, snapshot: WorkerInfo) -> None:
-        """See `Consumer.show`."""
         self._check_owner()
         self._mailbox.status = snapshot
         self._wait(self._mailbox.post())
@@ -153,7 +154,6 @@ class PostgresConsumer:
         return ()
 
     def close(self, timeout: Callable[[], float] | None = None) -> None:
-        """See `Consumer.close`."""
         mailbox = self._mailbox
         if mailbox.is_closing or os.getpid() != self._pid:
             return
@@ -170,6 +170,10 @@ class PostgresConsumer:
         finally:
             mailbox.is_abandoned = True
             mailbox.close()
+
+    def _give_turn(self) -> None:
+        if not self._mailbox.is_closing:
+            self._wait(self._mailbox.post())
 
     def _wait(self, number: int) -> bool:
         """Wait for the thread to handle a post, unless it runs in the background."""
@@ -196,18 +200,15 @@ class PostgresScheduler:
 
     @property
     def is_caught_up(self) -> bool:
-        """See `Scheduler.is_caught_up`."""
         return self._mailbox.is_caught_up
 
     def poll(self) -> float:
-        """See `Scheduler.poll`."""
         mailbox = self._mailbox
         if not mailbox.is_closing:
             self._wait(mailbox.post(polls_scheduler=True))
         return math.inf if mailbox.is_in_background else max(0.0, mailbox.next_schedule_poll - time.monotonic())
 
     def close(self) -> None:
-        """See `Scheduler.close`."""
         mailbox = self._mailbox
         if mailbox.member is not None and not mailbox.is_closing:
             mailbox.member = None

@@ -1,4 +1,4 @@
-"""The thread that owns a worker's only connection. It runs the shared `SqlConsumer` and the scheduler.
+"""The thread that owns a worker's only connection. It runs the shared `SqlConsumer`, scheduler and reconciler.
 
 Each turn records outcomes, claims what the owner has asked for, and keeps the lease. When the connection ends, the
 thread keeps the outcomes, connects again and compares: a job that the server says it holds unknowingly is requeued,
@@ -150,6 +150,10 @@ class ConsumerThread:
         if (limits := mailbox.limits) is not self._limits and limits is not None:
             self._consumer.declare_limits(limits)
             self._limits = limits
+        if mailbox.reconciler is not None and mailbox.reconciler.run(self._consumer):
+            mailbox.wake_owner()
+            polling.hurry()
+        self._mark_starts()
         self._exchange()
         self._run_schedules()
         room = mailbox.room
@@ -172,6 +176,20 @@ class ConsumerThread:
         # An owner in the background wakes this thread when it has room again. Any other must be told when to ask.
         self._wait(polls=bool(mailbox.room) or not (may_have_work or mailbox.is_in_background))
 
+    def _mark_starts(self) -> None:
+        """Store the start marks. If the connection is lost, the unanswered ones stay in the requests."""
+        starts = self._requests.starts
+        while starts:
+            delivery, answer = starts[0]
+            try:
+                answer.set_result(self._consumer.mark_start(delivery).result())
+            except BrokerError as error:
+                if self._session.connection.is_closed:
+                    raise
+                answer.set_exception(error)
+            del starts[0]
+            self._mailbox.wake_owner()
+
     def _exchange(self) -> None:
         """Record the outcomes. If they are few and plain, claim in the same round trip."""
         mailbox, consumer = self._mailbox, self._consumer
@@ -190,7 +208,7 @@ class ConsumerThread:
         if len(self._requests.outcomes) < _MANY_OUTCOMES:
             self._record()
         if claimed := consumer.collect_claims():
-            mailbox.put(consumer.without_paused(claimed))
+            mailbox.put(consumer.inspect(consumer.without_paused(claimed)))
             self._polling.hurry()
             self._polling.plan(math.inf)
             consumer.look_around()
@@ -269,6 +287,8 @@ class ConsumerThread:
             timeout = min(timeout, self._polling.due - now)
         if mailbox.is_in_background and self._scheduler is not None:
             timeout = min(timeout, mailbox.next_schedule_poll - now)
+        if mailbox.reconciler is not None:
+            timeout = min(timeout, mailbox.reconciler.timeout())
         if session.fileno() in dict(self._events.poll(max(0.0, timeout) * 1000)):
             self._read_news(is_readable=True)
 

@@ -8,8 +8,7 @@ import os
 import time
 from collections.abc import Callable, Mapping
 
-from dibs.brokers import postgres_options
-from dibs.brokers.postgres import binding, errors, installer, login
+from dibs.brokers.postgres import binding, errors, installer, login, url_options
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.statements import REPLACED
@@ -76,17 +75,17 @@ class Database:
 
     def __init__(self, address: Address, *, timeout: float, may_create: bool = True) -> None:
         self._may_create = may_create
-        self.location = postgres_options.location_of(address)
+        self.location = url_options.location_of(address)
         self.timeout = min(timeout, _LONGEST_WAIT)
         self._was_writable = False
-        self.schema = postgres_options.schema_of(address)
+        self.schema = url_options.schema_of(address)
         self.may_notify = address.options.get("notify") != "off"
         self.clock = ServerClock()
         #: The name and version of the server, and the schema's random id, as of the last connection.
         self.server = "PostgreSQL"
         self.installation = ""
         #: The URL's parameters for libpq, without those that `Address.login` supplies.
-        self.options = postgres_options.for_libpq(address)
+        self.options = url_options.for_libpq(address)
         self._address = address
         schema = self.schema
         #: Returns the server's form of a statement.

@@ -3,6 +3,7 @@
 The count shares the worker's only connection. Long queues, and many queues, are therefore counted in slices, between
 which jobs and heartbeats go on. Each count first updates the lists of queues.
 """
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
@@ -14,7 +15,7 @@ from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.tables import history
 from dibs.brokers.tables.history import Begun
-from dibs.brokers.tables.queries import STALLED
+from dibs.brokers.tables.states import DELAYED, READY, STALLED
 
 #: The ready jobs that one statement counts, which takes about 10 ms, and the seconds between two.
 _SLICE, _PAUSE = 50_000, 0.2
@@ -26,11 +27,12 @@ _COUNTED = "SELECT queue FROM dibs_minutes WHERE minute = ? AND queue = ANY(?) A
 # Served by dibs_ready, in its order, and by dibs_delayed.
 _FIRST = f"""
 SELECT (SELECT count(*) FROM (
-            SELECT FROM dibs_states WHERE state = 0 AND queue = ?1 ORDER BY lane DESC, xid, seq LIMIT ?2) AS ready),
-       (SELECT count(*) FROM dibs_states WHERE state = 1 AND queue = ?1 AND due IS DISTINCT FROM {STALLED})
-"""  # noqa: S608 -- of constants
-_NEXT_LANE = "SELECT max(lane) FROM dibs_states WHERE state = 0 AND queue = ? AND lane < ?"
-_REST = "FROM dibs_states WHERE state = 0 AND queue = ? AND lane = ? AND (xid, seq) > (CAST(? AS xid8), ?)"
+            SELECT FROM dibs_states WHERE state = {READY} AND queue = ?1
+            ORDER BY lane DESC, xid, seq LIMIT ?2) AS ready),
+       (SELECT count(*) FROM dibs_states WHERE state = {DELAYED} AND queue = ?1 AND due IS DISTINCT FROM {STALLED})
+"""
+_NEXT_LANE = f"SELECT max(lane) FROM dibs_states WHERE state = {READY} AND queue = ? AND lane < ?"
+_REST = f"FROM dibs_states WHERE state = {READY} AND queue = ? AND lane = ? AND (xid, seq) > (CAST(? AS xid8), ?)"
 _END_OF_SLICE = f"SELECT CAST(xid AS text) AS place, seq {_REST} ORDER BY xid, seq OFFSET ? LIMIT 1"
 _COUNT_REST = f"SELECT count(*) {_REST}"
 

@@ -50,7 +50,6 @@ WHERE transactions IS NOT NULL ORDER BY transactions DESC, since LIMIT 10
 
 
 def examine(database: Database) -> Facts:
-    """See `Broker.examine`."""
     with closing(database.connect(installs=False)) as connection:
         found = _collect(connection, database)
     is_usable = found.schema == found.known_schema and not found.missing and not found.denials

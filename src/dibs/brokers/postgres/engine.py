@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from dibs.brokers.contract import READ_ON, Capabilities, Consumer
-from dibs.brokers.postgres import installer
+from dibs.brokers.postgres import diagnostics, installer
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.producer import BODY_BYTES, Producer
@@ -23,7 +23,7 @@ from dibs.errors import AccessRefused, BrokerBusy, StoreUnusable
 from dibs.ledger.job_info import Ending
 from dibs.model.facts import Facts
 from dibs.model.url import Address
-from dibs.process.lazy import LazyProperty
+from dibs.process.lazy_property import LazyProperty
 
 if TYPE_CHECKING:
     from dibs.brokers.postgres.caller_transaction import CallerTransactions
@@ -63,7 +63,7 @@ class PostgresEngine(Engine):
     @property
     def capabilities(self) -> Capabilities:
         """The server's version is known once a connection has been made."""
-        return replace(CAPABILITIES, server=self._database.server, merges_in_transaction=False, body_bytes=BODY_BYTES)
+        return replace(CAPABILITIES, server=self._database.server, body_bytes=BODY_BYTES)
 
     def session(self, *, checks_deadlock: bool = False) -> AbstractContextManager[PostgresSession]:  # noqa: ARG002
         """Lend the process's shared session, or the connection in `READ_ON`. See `Engine.session`."""
@@ -72,20 +72,16 @@ class PostgresEngine(Engine):
 
     @contextmanager
     def snapshot(self) -> Iterator[PostgresConnection]:
-        """See `Engine.snapshot`."""
         with self.session() as session, session.connection.transaction(is_snapshot=True):
             yield session.connection
 
     def now(self) -> int:
-        """See `Engine.now`."""
         return self._database.clock.now()
 
     def send(self, jobs: NewJobs) -> None:
-        """See `Producer.send`."""
         self._producer.send(jobs)
 
     def send_in(self, connection: object, jobs: NewJobs) -> None:
-        """See `Engine.send_in`."""
         self._callers.store(connection, jobs)
 
     def consume(self, queues: Sequence[str], *, prefix: str) -> Consumer:
@@ -98,11 +94,9 @@ class PostgresEngine(Engine):
         return consumer
 
     def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:
-        """See `Engine.watch`."""
         return self._results.watch(job_id, prefix=prefix, is_ours=is_ours)
 
     def close(self) -> None:
-        """See `Engine.close`."""
         for consumer in self._consumers:
             consumer.close()
         if "_results" in vars(self):
@@ -110,7 +104,6 @@ class PostgresEngine(Engine):
         self._shared.close()
 
     def is_interrupted(self) -> bool:
-        """See `Engine.is_interrupted`."""
         return self._shared.is_lent_here()
 
     def check_storage(self) -> None:
@@ -128,8 +121,6 @@ class PostgresEngine(Engine):
 
     def examine(self, *, is_deep: bool) -> Facts:  # noqa: ARG002
         """Examine the server and the schema."""
-        from dibs.brokers.postgres import diagnostics  # noqa: PLC0415 -- only `dibs doctor` needs it
-
         return diagnostics.examine(self._database)
 
     def identify(self) -> str:

@@ -6,6 +6,7 @@ Each scan starts at a bookmark from the previous look, so an old snapshot does n
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
+from itertools import chain
 from typing import Any, TypeVar
 
 import msgspec
@@ -146,15 +147,16 @@ class Looks:
         """Call `read` for these keys and those of the jobs nearby. A claim asks for one key after the other."""
         known = self._ahead.setdefault(read, {})
         if not known.keys() >= set(keys):
-            nearby = {each.limit_key for page in self._pages for job in page if (each := decode_keys(job[-1]))}
+            jobs = [decode_keys(job[-1]) for page in self._pages for job in page]
+            nearby = {key for job in jobs if job for key in job.capacities({})}
             missing = nearby.union(keys).difference(known)
             known |= dict.fromkeys(missing) | dict(read(connection, missing))
         return {key: known[key] for key in keys if known[key] is not None}
 
-    def read_holders(self, connection: Connection) -> list[str]:
-        """Return the keys of the jobs that hold theirs now."""
-        (text,) = connection.execute(_HOLDERS, self._known_holders).fetchone()
-        return [keys for _, keys in msgspec.json.decode(text, type=_Holders)]
+    def read_holders(self, connection: Connection) -> Iterator[str]:
+        """Return the keys of the running jobs that hold theirs now. It waits only when the result is read."""
+        found = connection.execute(_HOLDERS, self._known_holders)
+        return (keys for (text,) in chain(found) for _, keys in msgspec.json.decode(text, type=_Holders))
 
     def read_woken(self, connection: Connection, queue: str, now: int, future: int, most: int) -> _Woken:
         """Return the lines whose timers have run out at `now`, or were set after `future`."""
@@ -164,10 +166,10 @@ class Looks:
         values = queue, timers.first_wake, now, future, most, self._size("key")
         return msgspec.json.decode(connection.execute(_WOKEN, values).fetchone()[0], type=_Woken)
 
-    def limits_of_unique(self, seqs: Collection[int]) -> dict[int, tuple[str, str]]:
-        """Return the limit and its `by` that each unique job among these had in its line."""
+    def limits_of(self, seqs: Collection[int]) -> dict[int, tuple[str, str]]:
+        """Return the limit and its `by` that each unique or limited job among these had in its line."""
         found = ((seq, decode_keys(self._keys.get(seq))) for seq in seqs)
-        return {seq: (keys.limit, keys.by) for seq, keys in found if keys and keys.unique}
+        return {seq: (keys.limit, keys.by) for seq, keys in found if keys and (keys.unique or keys.limit)}
 
     def follow(
         self, connection: Connection, part: tuple[str, str, int], page: _Page, wanted: int

@@ -18,16 +18,19 @@ from dibs.brokers.postgres.order_table import PostgresOrderTable
 from dibs.brokers.postgres.pace_table import PostgresPaceTable
 from dibs.brokers.postgres.turn_table import PostgresTurnTable
 from dibs.brokers.sql import rows
+from dibs.brokers.sql.gate import covers
 from dibs.brokers.sql.gate.lines import BEHIND
 from dibs.brokers.sql.gate.numbers import Numbers
 from dibs.brokers.sql.gate.table import GatedJob, GateTable, Header, InLine, Locked, Times, WaitingRow, to_jobs
 from dibs.brokers.sql.gate.turn_table import Value
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.queries import PARKED
+from dibs.brokers.tables.states import PARKED
+from dibs.model.headers import SNOOZES
 from dibs.model.keys import KEYS, to_header
 
 #: The line of the calls that were stored in a caller's transaction, and are not merged yet.
 _UNMERGED = "!"
+_SNOOZED = f'"{SNOOZES}":'.encode()
 
 _FIND = "SELECT * FROM dibs_find_gated_1(?)"
 _FIND_UNMERGED = "SELECT * FROM dibs_find_unmerged_1(?, ?, ?)"
@@ -71,21 +74,17 @@ def forget_empty_queues(connection: Connection) -> None:
 class PostgresGateTable(GateTable):
     """See `GateTable`. It belongs to one connection."""
 
-    paces: PostgresPaceTable
-
     def __init__(self, clock: ServerClock) -> None:
         self._clock = clock
         self.looks = Looks()
-        self.paces = PostgresPaceTable(self.looks)
+        self.paces = self._paces = PostgresPaceTable(self.looks)
         self.order = PostgresOrderTable(self.looks)
         self.turns = PostgresTurnTable(self.looks)
 
     def find(self, connection: Connection, ids: Sequence[str]) -> Iterable[GatedJob]:
-        """See `GateTable.find`."""
         return _to_jobs(connection.execute(_FIND, (list(ids),)))
 
     def find_unmerged(self, connection: Connection, queues: Collection[str], most: int) -> list[GatedJob]:
-        """See `GateTable.find_unmerged`."""
         found = [
             connection.execute(_FIND_UNMERGED, (queue, page[0][1], most))
             for queue in queues
@@ -95,29 +94,26 @@ class PostgresGateTable(GateTable):
         return sorted((job for each in found for job in _to_jobs(each)), key=lambda job: job.seq)
 
     def find_waiting(self, connection: Connection, unique: Collection[str]) -> Iterable[GatedJob]:
-        """See `GateTable.find_waiting`."""
         return _to_jobs(connection.execute(_WAITING, (list(unique),)))
 
     def find_running(self, connection: Connection, unique: Collection[str]) -> Iterable[GatedJob]:
-        """See `GateTable.find_running`."""
         return _to_jobs(connection.execute(_RUNNING, (list(unique),)))
 
     def drop_calls(self, connection: Connection, ids: Sequence[str]) -> None:
-        """See `GateTable.drop_calls`."""
         connection.execute(_DROP_CALLS, (list(ids),))
 
     def take_content(self, connection: Connection, taken: Sequence[tuple[GatedJob, str]]) -> None:
-        """See `GateTable.take_content`."""
         values = [(job.id, call, job.headers.decode(), job.last_call) for job, call in taken]
         connection.executemany(_TAKE_CONTENT, values)
 
     def set_keys(self, connection: Connection, job: GatedJob) -> None:
-        """See `GateTable.set_keys`."""
         headers = msgspec.json.decode(job.headers, type=dict[str, msgspec.Raw])
         connection.execute(_SET_HEADERS, (_to_json({**headers, KEYS: to_header(job.keys)}), job.seq))
 
+    def set_headers(self, connection: Connection, job: GatedJob) -> None:
+        connection.execute(_SET_HEADERS, (job.headers.decode(), job.seq))
+
     def park(self, connection: Connection, jobs: Sequence[GatedJob], waiting: Sequence[WaitingRow]) -> None:
-        """See `GateTable.park`."""
         parked = [
             (
                 job.seq,
@@ -137,9 +133,8 @@ class PostgresGateTable(GateTable):
         return [name for (name,) in connection.execute(_BLOCKED_QUEUES)]
 
     def look(self, connection: Connection, queues: Collection[str], prefix: str, wanted: int) -> None:
-        """See `GateTable.look`."""
         self.looks.take(connection, queues, prefix, wanted)
-        self.paces.follow_terms(connection)
+        self._paces.follow_terms(connection)
 
     def times(self, connection: Connection, queue: str) -> Times:
         """See `GateTable.times`. A call that waits to be merged counts as due."""
@@ -162,29 +157,27 @@ class PostgresGateTable(GateTable):
     def woken_lines(
         self, connection: Connection, queue: str, now: int, most: int
     ) -> list[tuple[str, Iterator[InLine]]]:
-        """See `GateTable.woken_lines`."""
         return [
             (line, chain(*(self.looks.follow(connection, (queue, line, rank), page, 1) for rank, page in parts)))
             for line, parts in self.looks.read_woken(connection, queue, now, now + MAX_STEP_BACK, most)
         ]
 
     def numbers(self, connection: Connection, prefix: str) -> Numbers:  # noqa: ARG002
-        """See `GateTable.numbers`."""
         return self.looks.numbers
 
     def holders(self, connection: Connection) -> list[Header]:
-        """See `GateTable.holders`."""
         return [keys for _, keys in self.looks.read(connection).holders]
 
+    def covered(self, connection: Connection, keys: Collection[str]) -> dict[str, int]:
+        return self.looks.read_ahead(connection, keys, covers.count)
+
     def promote(self, connection: Connection, queue: str, now: int, most: int) -> list[tuple[int, Value]]:
-        """See `GateTable.promote`."""
         if (due := self.looks.read(connection).queues[queue].due) is None or due > now:
             return []
         self.looks.discard()
         return [(seq, Value(*value)) for seq, *value in connection.execute(_PROMOTE, (queue, due, now, most))]
 
     def find_expired(self, connection: Connection, queue: str, now: int, most: int) -> list[int]:
-        """See `GateTable.find_expired`."""
         deadline = self.looks.read(connection).queues[queue].deadline
         self.looks.discard()
         return [seq for (seq,) in connection.execute(_EXPIRED, (queue, deadline, now, most))]
@@ -194,7 +187,9 @@ class PostgresGateTable(GateTable):
         busy = connection.execute(_TRY_KEYS, (list(keys),))
         self.looks.discard_keys()
         holders = self.looks.read_holders(connection)
-        return Locked({key for (key,) in busy}, [*holders])
+        # After the running jobs, so that a job that fans out in between is not missed.
+        covered = dict.fromkeys(keys, 0) | covers.count(connection, keys)
+        return Locked({key for (key,) in busy}, [*holders], covered)
 
     def move(self, connection: Connection, lines: Mapping[str, Sequence[int]]) -> None:
         """See `GateTable.move`. A job stays where it is if another transaction has locked it, or its order."""
@@ -203,21 +198,18 @@ class PostgresGateTable(GateTable):
         self.looks.discard()
 
     def remove_stale(self, connection: Connection, seqs: Sequence[int]) -> None:
-        """See `GateTable.remove_stale`."""
         connection.execute(_REMOVE_STALE, (seqs,))
         self.looks.discard()
 
     def hold(
         self, connection: Connection, seqs: Sequence[int], queue: str, receipt: int, now: int
     ) -> list[rows.ClaimedRow]:
-        """See `GateTable.hold`."""
-        limits = _to_json(self.looks.limits_of_unique(seqs))
+        limits = _to_json(self.looks.limits_of(seqs))
         self.looks.discard()
         held = starmap(rows.ClaimedRow, connection.execute(_HOLD, (seqs, queue, receipt, now, limits)))
         return [rows.shift(row, -self._clock.skew) for row in held]
 
     def make_durable(self, connection: Connection) -> None:
-        """See `GateTable.make_durable`."""
         connection.execute(_MAKE_DURABLE)
 
 
@@ -225,7 +217,8 @@ def _to_jobs(found: Iterable[Any]) -> Iterator[GatedJob]:
     """Do as `to_jobs` for rows of `dibs_gated_job_1`."""
     for *row, last_call in found:
         for job in to_jobs([row]):
-            job.last_call = last_call
+            # The function takes `seq` for the age of a job that has not failed, but a snooze has replaced it too.
+            job.last_call = 0 if last_call == job.seq and _SNOOZED in job.headers else last_call
             yield job
 
 

@@ -11,8 +11,7 @@ import re
 import time
 from importlib import resources
 
-from dibs.brokers import postgres_options
-from dibs.brokers.postgres import rights
+from dibs.brokers.postgres import rights, url_options
 from dibs.brokers.postgres.binding import dollar_quote, literal, qualify, quote
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.errors import BrokerBusy
@@ -25,7 +24,7 @@ SCHEMA_VERSION = 1
 
 _FILES = (
     *("meta.sql", "jobs.sql", "tables.sql", "workers.sql", "gate.sql", "rates.sql", "turns.sql", "order.sql"),
-    *("flows.sql", "errors.sql", "transitions.sql"),
+    *("flows.sql", "errors.sql", "transitions.sql", "reconciling.sql"),
 )
 _STATEMENT = re.compile(r"(?s)(?:\s|--[^\n]*)*+((?:--[^\n]*|\$\$.*?\$\$|'[^']*'|[^;])++);")
 _CREATED = re.compile(r"CREATE (?:\w+ )+?(dibs_\w+)|ALTER TABLE (dibs_\w+)\s+ADD COLUMN (\w+)")
@@ -117,8 +116,8 @@ def install(connection: PostgresConnection, schema: str, *, timeout: float) -> N
 
 def script_for_administrator(address: Address, role: str | None) -> str:
     """Return the SQL that does as `install`, and lets a role use the schema. Default: the URL's user, if any."""
-    schema = postgres_options.schema_of(address)
-    role = role or postgres_options.for_libpq(address).get("user")
+    schema = url_options.schema_of(address)
+    role = role or url_options.for_libpq(address).get("user")
     heading = f"-- dibs {VERSION}. This creates only what is missing, so run it again after each upgrade.\n"
     return heading + _script(schema, rights.grant(schema, role) if role else "") + ";"
 

@@ -3,13 +3,14 @@
 A job's row in `dibs_states` decides every race: a statement locks that row first, and checks its state again. A
 statement that makes a job ready or delayed must set `xid`, or workers with a bookmark would pass over the job.
 """
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
 import json
 import time
 import zlib
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import starmap
 from typing import NamedTuple
 
@@ -21,12 +22,21 @@ from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.errors import Refused
 from dibs.brokers.postgres.gate_table import PostgresGateTable
 from dibs.brokers.sql import pauses, rows
-from dibs.brokers.sql.job_table import MOVING, RESCHEDULABLE, WAITING, JobTable, Place, QueueHead, Removed
+from dibs.brokers.sql.job_table import (
+    MARK_FOR_MOVE,
+    MOVING,
+    RESCHEDULABLE,
+    WAITING,
+    JobTable,
+    Place,
+    QueueHead,
+    Removed,
+)
 from dibs.brokers.sql.settlement import Receipt, Settlement
 from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
 from dibs.brokers.tables.connection import Connection, Cursor
 from dibs.brokers.tables.history import Begun
-from dibs.brokers.tables.queries import PARKED, PENDING, STALLED
+from dibs.brokers.tables.states import CANCELLED, DEAD, DONE, PARKED, PENDING, READY, RUNNING, STALLED
 from dibs.ledger.job_info import PRIVATE_NOTE
 from dibs.ledger.tally import MinuteSums
 from dibs.model.message import Message
@@ -37,7 +47,8 @@ _BOOKMARKS_LAST = 60.0
 #: Pruning looks this many ms back, for jobs that were settled a moment after their end.
 _LATE = 2000
 _EARLIEST = -(2**63)
-_DONE, _CANCELLED, _DELETED = 4, 5, 0
+#: In place of a state, for a job that is not kept.
+_DELETED = 0
 #: Keys share this many advisory locks, because the server has room for only a few thousand. Lower numbers are in use.
 _LOCKS = range(256, 512)
 #: The same for flows. A transaction with some of these shares the lock of all flows.
@@ -57,9 +68,9 @@ _PEEK = f"""
 SELECT queue, has_ready, due, bookmark, dibs_gate_news_1(queue, (CAST(?3 AS text[]))[array_position(?1, queue)]),
        {pauses.ANY}
 FROM dibs_peek_1(?1, ?2)
-"""  # noqa: S608 -- of constants
+"""
 _CLAIM = "SELECT * FROM dibs_claim_1(?, ?, ?, ?, ?)"
-_TAKE_PENDING = f"SELECT * FROM dibs_take_pending_1(?, '{{{STALLED}, {PENDING}}}')"  # noqa: S608 -- of constants
+_TAKE_PENDING = f"SELECT * FROM dibs_take_pending_1(?, '{{{STALLED}, {PENDING}}}')"
 _SETTLE = "SELECT dibs_settle_1(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 _FINISH = "SELECT dibs_finish_1(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 #: A busy worker sends these all the time.
@@ -67,10 +78,23 @@ FREQUENT = _PEEK, _CLAIM, _SETTLE, _FINISH
 
 # Served by the primary keys.
 _RESTART = "UPDATE dibs_states SET started = ? WHERE seq = ? AND receipt = ?"
+_SET_HELD_HEADERS = """
+UPDATE dibs_calls SET headers = (CAST(?3 AS text[]))[array_position(CAST(?1 AS bigint[]), seq)]
+WHERE seq = ANY(ARRAY(
+    SELECT seq FROM dibs_states
+    WHERE seq = ANY(CAST(?1 AS bigint[])) AND receipt = (CAST(?2 AS bigint[]))[array_position(?1, seq)]
+    ORDER BY seq FOR SHARE))
+RETURNING set_config('synchronous_commit', 'off', true)
+"""
 _HELD = "SELECT seq, receipt FROM dibs_states WHERE seq = ANY(?)"
-_BURY = """
+_HOLD_NEW = f"""
+UPDATE dibs_states AS job SET state = {RUNNING}, receipt = 0
+WHERE seq = ANY(ARRAY(SELECT seq FROM dibs_calls WHERE id = ANY(?)))
+RETURNING (SELECT id FROM dibs_calls AS call WHERE call.seq = job.seq), seq
+"""
+_BURY = f"""
 WITH buried AS (
-    UPDATE dibs_states SET state = 3, receipt = NULL, started = ?1, ended = ?2, worker = ?3, reason = ?4,
+    UPDATE dibs_states SET state = {DEAD}, receipt = NULL, started = ?1, ended = ?2, worker = ?3, reason = ?4,
         death_error = ?5
     WHERE seq = ?7 AND receipt = ?8 RETURNING seq)
 UPDATE dibs_calls SET crashes = ?6 WHERE seq = (SELECT seq FROM buried) AND crashes <> ?6
@@ -79,23 +103,24 @@ _ERASED = """
 error = CASE WHEN private = 0 THEN error END, headers = CASE WHEN private = 0 THEN headers END,
 properties = nullif(rtrim(properties), '{}'), body = ''
 """
-_EMPTY = f"UPDATE dibs_calls SET {_ERASED} WHERE seq = ANY(?)"  # noqa: S608 -- of constants
+_EMPTY = f"UPDATE dibs_calls SET {_ERASED} WHERE seq = ANY(?)"
 _DROP_BODIES = "DELETE FROM dibs_bodies WHERE job = ANY(?)"
 
 #: The lane of the jobs that were given back comes before the others of their priority.
 _GIVEN_BACK = "receipt = NULL, lane = dibs_lane_1(priority) | 1, xid = pg_current_xact_id()"
 _ID_AND_QUEUE = "(SELECT id FROM dibs_calls AS call WHERE call.seq = job.seq), queue"
 _REQUEUE = f"""
-UPDATE dibs_states AS job SET state = 0, started = NULL, {_GIVEN_BACK}
+UPDATE dibs_states AS job SET state = {READY}, started = NULL, {_GIVEN_BACK}
 WHERE seq = ANY(?1) AND receipt = (CAST(?2 AS bigint[]))[array_position(?1, seq)] RETURNING {_ID_AND_QUEUE}
-"""  # noqa: S608
+"""
 # Served by dibs_running: one worker's receipts are a range.
 _REQUEUE_WORKER = f"""
-UPDATE dibs_states AS job SET state = 0, started = NULL, returns = returns + ?, {_GIVEN_BACK}
+UPDATE dibs_states AS job SET state = {READY}, started = NULL, returns = returns + ?, {_GIVEN_BACK}
 WHERE seq = ANY(ARRAY(
-    SELECT seq FROM dibs_states WHERE state = 2 AND receipt BETWEEN ? AND ? ORDER BY receipt, seq LIMIT ? FOR UPDATE))
+    SELECT seq FROM dibs_states WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?
+    ORDER BY receipt, seq LIMIT ? FOR UPDATE))
 RETURNING {_ID_AND_QUEUE}
-"""  # noqa: S608
+"""
 
 # All parts of a statement see the tables as they were before it.
 _REMOVED = """
@@ -105,28 +130,29 @@ FROM gone, LATERAL (SELECT id, headers, private FROM dibs_calls WHERE seq = gone
 _DELETE = f"""
 WITH gone AS (DELETE FROM dibs_states WHERE {{}} RETURNING *),
 calls AS (DELETE FROM dibs_calls WHERE seq = ANY(ARRAY(SELECT seq FROM gone)))
-{_REMOVED}"""  # noqa: S608
+{_REMOVED}"""
 _CANCEL = f"""
 WITH gone AS (
     DELETE FROM dibs_states
-    WHERE seq = ANY(ARRAY(SELECT (SELECT seq FROM dibs_calls WHERE id = job) FROM dibs_cancels)) AND +state < 2
+    WHERE seq = ANY(ARRAY(SELECT (SELECT seq FROM dibs_calls WHERE id = job) FROM dibs_cancels))
+        AND +state < {RUNNING}
     RETURNING *),
 kept AS (
     INSERT INTO dibs_finished (seq, keep, due, ended, priority, returns, state, queue, note)
-    SELECT seq, keep, due, ?, priority, returns, 5, queue,
+    SELECT seq, keep, due, ?, priority, returns, {CANCELLED}, queue,
            (SELECT CAST(? AS text) FROM dibs_calls WHERE seq = gone.seq AND private = 1)
     FROM gone WHERE keep > 0),
 emptied AS (
     UPDATE dibs_calls SET {_ERASED}
     WHERE seq = ANY(ARRAY(SELECT seq FROM gone WHERE keep > 0)) AND private = 1),
 unkept AS (DELETE FROM dibs_calls WHERE seq = ANY(ARRAY(SELECT seq FROM gone WHERE keep <= 0)))
-{_REMOVED}"""  # noqa: S608
+{_REMOVED}"""
 # Served by dibs_ready and dibs_delayed, in their order.
 _PURGE = {
     state: [
         _DELETE.format(f"""seq = ANY(ARRAY(
             SELECT seq FROM dibs_states WHERE {part} AND queue = :queue
-            ORDER BY {"due" if "due" in part else "lane DESC, xid, seq"} LIMIT :most FOR UPDATE SKIP LOCKED))""")  # noqa: S608
+            ORDER BY {"due" if "due" in part else "lane DESC, xid, seq"} LIMIT :most FOR UPDATE SKIP LOCKED))""")
         for part in parts
     ]
     for state, parts in WAITING.items()
@@ -140,34 +166,48 @@ WHERE seq = ANY(ARRAY(
     FROM json_array_elements_text(CAST(:ids AS json)) AS wanted))
     AND (coalesce(due, 0) < {PARKED} OR keys IS NOT NULL) AND {{}}
 RETURNING (SELECT id FROM dibs_calls AS call WHERE call.seq = job.seq), queue
-"""  # noqa: S608
+"""
+
+# Served by the primary keys.
+_SET_HEADERS = """
+UPDATE dibs_calls SET headers = (CAST(?2 AS text[]))[array_position(CAST(?1 AS bigint[]), seq)],
+    properties = (CAST(?3 AS text[]))[array_position(?1, seq)]
+WHERE seq = ANY(CAST(?1 AS bigint[]))
+"""
+# With a `last_call`, a claim that chose the job under its old limit does not get it. See dibs_hold_parked_1.
+_UNPARK = """
+UPDATE dibs_states AS own SET state = (CAST(?2 AS smallint[]))[array_position(CAST(?1 AS bigint[]), seq)],
+    due = (CAST(?3 AS bigint[]))[array_position(?1, seq)], receipt = NULL, keys = NULL, unique_key = NULL,
+    last_call = (SELECT job.last_call FROM dibs_gated_jobs_1(ARRAY[own.seq]) AS job), xid = pg_current_xact_id()
+WHERE seq = ANY(CAST(?1 AS bigint[]))
+"""
 
 # Served by the primary keys. A seq is never used again, so it identifies its job.
-_REPLAY = """
+_REPLAY = f"""
 WITH call AS (
     UPDATE dibs_calls SET seq = DEFAULT, expires = NULL, attempt = 1, crashes = 0, suspect = 0, unknown_since = NULL,
         error = NULL
-    WHERE seq = (SELECT seq FROM dibs_states WHERE seq = ?2 AND +state = 3 FOR UPDATE) RETURNING seq, id)
-UPDATE dibs_states AS job SET seq = call.seq, state = 0, lane = dibs_lane_1(priority), xid = pg_current_xact_id(),
-    returns = 0, last_call = 0, due = ?1, started = NULL, ended = NULL, worker = NULL, reason = NULL,
-    death_error = NULL, error_group = NULL
+    WHERE seq = (SELECT seq FROM dibs_states WHERE seq = ?2 AND +state = {DEAD} FOR UPDATE) RETURNING seq, id)
+UPDATE dibs_states AS job SET seq = call.seq, state = {READY}, lane = dibs_lane_1(priority),
+    xid = pg_current_xact_id(), returns = 0, last_call = 0, due = ?1, started = NULL, ended = NULL, worker = NULL,
+    reason = NULL, death_error = NULL, error_group = NULL
 FROM call WHERE job.seq = ?2 RETURNING id
 """
-_DROP = _DELETE.format("seq = ANY(?) AND +state = 3")
+_DROP = _DELETE.format(f"seq = ANY(?) AND +state = {DEAD}")
 
 _HOLD_FOR_MOVE = f"""
-UPDATE dibs_states SET state = 2, receipt = CAST(? AS bigint) << {rows.STATE_BITS} | state
-WHERE seq = ANY(ARRAY(SELECT seq FROM dibs_states WHERE seq = ANY(?) AND state <> 2 FOR UPDATE SKIP LOCKED))
-"""  # noqa: S608
+UPDATE dibs_states SET {MARK_FOR_MOVE}
+WHERE seq = ANY(ARRAY(SELECT seq FROM dibs_states WHERE seq = ANY(?) AND state <> {RUNNING} FOR UPDATE SKIP LOCKED))
+"""
 _MOVING = f"""
 SELECT {MOVING} FROM unnest(CAST(?2 AS bigint[])) AS wanted,
     LATERAL (SELECT * FROM dibs_jobs WHERE seq = wanted LIMIT 1) AS found
 WHERE receipt >> {rows.STATE_BITS} = ?1
-"""  # noqa: S608
+"""
 _IS_MOVING = f"seq = ANY(?) AND receipt < {1 << CLAIM_BITS}"
 _RETURN_FROM_MOVE = f"""
 UPDATE dibs_states AS job SET state = receipt & 3, {_GIVEN_BACK} WHERE {_IS_MOVING} RETURNING {_ID_AND_QUEUE}
-"""  # noqa: S608
+"""
 _DELETE_MOVED = _DELETE.format(_IS_MOVING)
 
 # Served by dibs_over, in its order.
@@ -199,15 +239,15 @@ class PostgresJobTable(JobTable):
     """Belongs to one connection, because it remembers where that connection's scans may start. See `JobTable`."""
 
     faults = (Refused,)
-    gate: PostgresGateTable
     rescheduling = {change: _RESCHEDULE.format(condition) for change, condition in RESCHEDULABLE.items()}  # noqa: RUF012
 
     def __init__(self, clock: ServerClock) -> None:
         self._clock = clock
-        self.gate = PostgresGateTable(clock)
+        gate = PostgresGateTable(clock)
+        self.gate, self._looks = gate, gate.looks
         self._bookmarks: dict[str, str] = {}
         #: For each state, the time before which no finished job is left to prune.
-        self._pruned: dict[int, int] = dict.fromkeys((_CANCELLED, _DONE), _EARLIEST)
+        self._pruned: dict[int, int] = dict.fromkeys((CANCELLED, DONE), _EARLIEST)
         self._expiry = time.monotonic() + _BOOKMARKS_LAST
         self._sent: dict[_Claim, Cursor] = {}
         #: `QueueHead.has_pauses`, as the last claim saw it.
@@ -218,20 +258,16 @@ class PostgresJobTable(JobTable):
 
     @property
     def skew(self) -> int:
-        """See `JobTable.skew`."""
         return self._clock.skew
 
     def lock(self, connection: Connection, keys: Iterable[str]) -> None:
-        """See `JobTable.lock`."""
         if numbers := set(map(_lock_number, keys)):
             connection.execute(_LOCK, (sorted(numbers),))
 
     def try_lock(self, connection: Connection, key: str) -> bool:
-        """See `JobTable.try_lock`."""
         return bool(connection.execute(_TRY_LOCK, (_lock_number(key),)).fetchone()[0])
 
     def lock_jobs(self, connection: Connection, ids: Collection[str]) -> Collection[str]:
-        """See `JobTable.lock_jobs`."""
         timeouts.extend(connection, len(ids))
         return set(connection.execute(_LOCK_JOBS, (list(ids),)).fetchone()[0])
 
@@ -243,12 +279,14 @@ class PostgresJobTable(JobTable):
             connection.execute(_SHARE_LOCK, (ALL_FLOWS,))
             connection.execute(_LOCK, (sorted({_lock_number(flow, _FLOW_LOCKS) for flow in flows}),))
 
+    def try_lock_flow(self, connection: Connection, flow: str) -> bool:
+        connection.execute(_SHARE_LOCK, (ALL_FLOWS,))
+        return bool(connection.execute(_TRY_LOCK, (_lock_number(flow, _FLOW_LOCKS),)).fetchone()[0])
+
     def is_duplicate(self, fault: Exception) -> bool:
-        """See `JobTable.is_duplicate`."""
         return isinstance(fault, Refused) and fault.sqlstate == "23505"
 
     def find_taken(self, connection: Connection, ids: Sequence[str]) -> set[str]:
-        """See `JobTable.find_taken`."""
         return {job_id for (job_id,) in connection.execute(_TAKEN, (ids,))}
 
     def insert(self, connection: Connection, jobs: Iterable[rows.JobRow]) -> None:
@@ -256,23 +294,20 @@ class PostgresJobTable(JobTable):
         connection.executemany(_INSERT, zip(enqueueing.batches(enqueueing.row_values(jobs, self.skew))))
 
     def insert_plain(self, connection: Connection, plain: Iterable[rows.Alike]) -> None:
-        """See `JobTable.insert_plain`."""
         connection.executemany(_INSERT, zip(enqueueing.batches(enqueueing.plain_values(plain, self.skew))))
 
     def store_bodies(self, connection: Connection, messages: Iterable[Message]) -> None:
-        """See `JobTable.store_bodies`."""
         if large := [(each.id, each.body) for each in messages if rows.is_apart(each)]:
             connection.executemany(_INSERT_BODY, large)
 
     def peek(self, connection: Connection, queues_json: str) -> list[QueueHead]:
-        """See `JobTable.peek`."""
         self._expire_bookmarks()
         queues = json.loads(queues_json)
         heads = []
-        values = queues, [*map(self._bookmarks.get, queues)], [*map(self.gate.looks.seen, queues)]
+        values = queues, [*map(self._bookmarks.get, queues)], [*map(self._looks.seen, queues)]
         for queue, has_ready, due, bookmark, has_news, has_pauses in connection.execute(_PEEK, values):
             self._bookmarks[queue] = bookmark
-            heads.append(QueueHead(queue, has_ready, due, self.gate.looks.has_parked(queue, has_news), has_pauses))
+            heads.append(QueueHead(queue, has_ready, due, self._looks.has_parked(queue, has_news), has_pauses))
         return heads
 
     def promote(self, connection: Connection, queue: str, limit: int) -> None:
@@ -294,11 +329,14 @@ class PostgresJobTable(JobTable):
         return [rows.shift(row, -skew) for row in claimed] if (skew := self.skew) else claimed
 
     def restart(self, connection: Connection, receipt: Receipt, started: int) -> None:
-        """See `JobTable.restart`."""
         connection.execute(_RESTART, (started + self.skew, *receipt))
 
+    def set_held_headers(self, connection: Connection, jobs: Mapping[Receipt, rows.JobRow]) -> None:
+        """See `JobTable.set_held_headers`. It needs no transaction, and like a settle it is not synced."""
+        seqs, receipts = zip(*jobs, strict=True)
+        connection.execute(_SET_HELD_HEADERS, (seqs, receipts, [row.headers for row in jobs.values()]))
+
     def find_held(self, connection: Connection, receipts: Collection[Receipt]) -> set[Receipt]:
-        """See `JobTable.find_held`."""
         return set(connection.execute(_HELD, ([seq for seq, _ in receipts],))).intersection(receipts)
 
     def settle(self, connection: Connection, settlement: Settlement) -> bool:
@@ -333,20 +371,19 @@ class PostgresJobTable(JobTable):
         return begun
 
     def requeue(self, connection: Connection, receipts: Collection[Receipt]) -> dict[str, str]:
-        """See `JobTable.requeue`."""
         return dict(connection.execute(_REQUEUE, list(zip(*receipts, strict=True)))) if receipts else {}
 
     def requeue_worker(self, connection: Connection, worker: int, most: int, *, has_died: bool) -> dict[str, str]:
-        """See `JobTable.requeue_worker`."""
         return dict(connection.execute(_REQUEUE_WORKER, (int(has_died), *receipts_of(worker), most)))
 
     def take_pending(self, connection: Connection, ids: Collection[str]) -> list[rows.JobRow]:
-        """See `JobTable.take_pending`."""
         timeouts.extend(connection, len(ids))
         return [rows.shift(rows.JobRow(*row), -self.skew) for row in connection.execute(_TAKE_PENDING, (list(ids),))]
 
+    def hold(self, connection: Connection, ids: Collection[str]) -> dict[str, Receipt]:
+        return {job_id: (seq, 0) for job_id, seq in connection.execute(_HOLD_NEW, (list(ids),))}
+
     def cancel_requested(self, connection: Connection) -> list[Removed]:
-        """See `JobTable.cancel_requested`."""
         return list(starmap(Removed, connection.execute(_CANCEL, (self.now(), PRIVATE_NOTE))))
 
     def purge(self, connection: Connection, queue: str, state: PurgeState, most: int) -> list[Removed]:
@@ -358,32 +395,34 @@ class PostgresJobTable(JobTable):
                 purged += starmap(Removed, connection.execute(statement, values))
         return purged
 
+    def set_headers(self, connection: Connection, jobs: Mapping[int, rows.JobRow]) -> None:
+        headers, properties = [row.headers for row in jobs.values()], [row.properties for row in jobs.values()]
+        connection.execute(_SET_HEADERS, (list(jobs), headers, properties))
+
+    def unpark(self, connection: Connection, jobs: Mapping[int, rows.JobRow]) -> None:
+        dues = [row.due and row.due + self.skew for row in jobs.values()]
+        connection.execute(_UNPARK, (list(jobs), [row.state for row in jobs.values()], dues))
+
     def replay(self, connection: Connection, places: Iterable[Place]) -> list[str]:
-        """See `JobTable.replay`."""
         now = self.now()
         return [job_id for (job_id,) in connection.executemany(_REPLAY, [(now, seq) for seq, _ in places])]
 
     def drop(self, connection: Connection, places: Iterable[Place]) -> list[str]:
-        """See `JobTable.drop`."""
         return [Removed(*row).id for row in connection.execute(_DROP, ([seq for seq, _ in places],))]
 
     def hold_for_move(self, connection: Connection, seqs: Sequence[int], mark: int) -> list[rows.MovingRow]:
-        """See `JobTable.hold_for_move`."""
         connection.execute(_HOLD_FOR_MOVE, (mark, list(seqs)))
         return [
             rows.shift(rows.MovingRow(*row), -self.skew) for row in connection.execute(_MOVING, (mark, list(seqs)))
         ]
 
     def return_from_move(self, connection: Connection, seqs: Collection[int]) -> dict[str, str]:
-        """See `JobTable.return_from_move`."""
         return dict(connection.execute(_RETURN_FROM_MOVE, (list(seqs),)))
 
     def delete_moved(self, connection: Connection, seqs: Sequence[int]) -> list[Removed]:
-        """See `JobTable.delete_moved`."""
         return list(starmap(Removed, connection.execute(_DELETE_MOVED, (list(seqs),))))
 
     def has_forgettable(self, connection: Connection) -> bool:
-        """See `JobTable.has_forgettable`."""
         self._expire_bookmarks()
         now = self.now()
         found = {
@@ -394,7 +433,6 @@ class PostgresJobTable(JobTable):
         return len(clean) < len(found)
 
     def prune(self, connection: Connection, most: int) -> int:
-        """See `JobTable.prune`."""
         now, total = self.now(), 0
         for state, first in self._pruned.items():
             count, last = connection.execute(_PRUNE, (state, first, now, most - total)).fetchone()
@@ -404,7 +442,6 @@ class PostgresJobTable(JobTable):
         return total
 
     def forget(self, connection: Connection, ids: Collection[str]) -> None:
-        """See `JobTable.forget`."""
         connection.execute(_FORGET, (list(ids),))
 
     def _expire_bookmarks(self) -> None:
@@ -426,11 +463,11 @@ def _settle_batch(connection: Connection, settlement: Settlement) -> bool:
     staying = [*settlement.released, *(each[-2:] for each in settlement.buried)]
     outcomes = [
         *[
-            (each.seq, each.receipt, _DONE, each.started, each.ended, each.note, each.result)
+            (each.seq, each.receipt, DONE, each.started, each.ended, each.note, each.result)
             for each in settlement.finished
         ],
         *[
-            (seq, receipt, _CANCELLED, started, ended, note, None)
+            (seq, receipt, CANCELLED, started, ended, note, None)
             for started, ended, _, note, seq, receipt in settlement.cancelled
         ],
         *[(*receipt, _DELETED, None, None, None, None) for receipt in settlement.removed],

@@ -13,29 +13,24 @@
 
 from __future__ import annotations
 
-import json
 import logging
 import math
 import secrets
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from dibs.brokers.postgres import errors, wakeups
+from dibs.brokers.postgres.connection import Cursor, PostgresConnection
+from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.job_table import ALL_FLOWS
+from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.sql import workers
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.sql.workers import COLUMNS, Worker
-from dibs.brokers.tables.connection import Connection
 from dibs.ledger.snapshot import WorkerInfo
-
-if TYPE_CHECKING:
-    from dibs.brokers.postgres.connection import Cursor, PostgresConnection
-    from dibs.brokers.postgres.database import Database
-    from dibs.brokers.postgres.session import PostgresSession
 
 _LOG = logging.getLogger("dibs.postgres")
 
@@ -47,8 +42,6 @@ _LOOK_EVERY = 0.2
 _WATCHERS = 2
 #: A worker's lock may be free for this many times the duration of its last login.
 _LOGINS = 3
-
-_STATUS = msgspec.json.Decoder(WorkerInfo)
 
 # The functions are served by the primary keys.
 _ATTACH = "SELECT dibs_attach_1(?, ?, ?, ?)"
@@ -72,12 +65,6 @@ AND (state = 'active' AND wait_event_type = 'Client' AND query_start < clock_tim
 """  # noqa: S608 -- of constants
 _OWN_ROW = "SELECT 1 FROM dibs_workers WHERE id = ? AND boot = ? FOR UPDATE"
 _FORGET = "DELETE FROM dibs_sessions WHERE worker = ?"
-_IS_ALIVE = """
-SELECT 1 FROM dibs_session_1(?) AS its
-WHERE boot = pg_postmaster_start_time() AND beat + lease > clock_timestamp() AND NOT dibs_is_unlocked_1(its)
-"""
-_READ_STATUS = "SELECT status FROM dibs_session_1(?)"
-_OTHERS = "SELECT queues, (dibs_session_1(id)).status FROM dibs_workers WHERE id <> ?"
 
 
 #: A worker that seems dead, and its last heartbeat.
@@ -111,34 +98,6 @@ def connect(
     if connection.is_pooled:
         return connection, None
     return connection, lock if attempts and attempts[0].fetchone()[0] else secrets.randbits(63)
-
-
-def is_alive(connection: Connection, worker: Worker) -> bool:
-    """Tell whether a worker is connected, and its lease lasts."""
-    return connection.execute(_IS_ALIVE, (worker.id,)).fetchone() is not None
-
-
-def read_status(connection: Connection, worker: Worker) -> WorkerInfo | None:
-    """Return a worker's last status, or None if it is missing or of another version."""
-    (status,) = connection.execute(_READ_STATUS, (worker.id,)).fetchone()
-    return _decode(status)
-
-
-def served_with_room(connection: Connection, me: int) -> set[str]:
-    """Return the queues of the other workers that had a free slot according to their last status."""
-    served: set[str] = set()
-    for queues, stored in connection.execute(_OTHERS, (me,)):
-        status = _decode(stored)
-        if status is not None and not status.is_ending and sum(each.held for each in status.executors) < status.slots:
-            served.update(json.loads(queues))
-    return served
-
-
-def _decode(status: bytes | None) -> WorkerInfo | None:
-    try:
-        return None if status is None else _STATUS.decode(status)
-    except msgspec.DecodeError:
-        return None
 
 
 class Membership:

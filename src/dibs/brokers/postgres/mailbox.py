@@ -10,15 +10,18 @@ import math
 import threading
 import time
 from collections.abc import Collection, Mapping, Sequence
+from concurrent.futures import Future
 
 import msgspec
 
+from dibs.brokers.postgres.reconciler import PostgresReconciler
 from dibs.brokers.sql.settlement import Receipt, Settled
 from dibs.errors import BrokerError
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.keys import Declared
 from dibs.model.message import Delivery
+from dibs.model.starts import MarkAnswer
 from dibs.outcome import Outcome, Released
 from dibs.schedules.members import Member
 from dibs.system.polling import Waker
@@ -27,6 +30,7 @@ from dibs.system.polling import Waker
 class Requests(msgspec.Struct):
     """What the owner has asked for since the thread's last turn."""
 
+    starts: list[tuple[Delivery, Future[MarkAnswer]]] = []
     notes: list[tuple[Delivery, Note]] = []
     outcomes: list[tuple[Delivery, Outcome]] = []
     #: Poll the scheduler, even if it is not due.
@@ -37,6 +41,16 @@ class Requests(msgspec.Struct):
     number: int = 0
 
 
+def lasting_notes(notes: Sequence[tuple[Delivery, Note]]) -> list[tuple[Delivery, Note]]:
+    """Return the notes that must outlast an outage: the interrupted runs, and the newest checkpoints of each job."""
+    newest = {delivery.receipt: note for delivery, note in notes if note.checkpoint is not None}
+    return [
+        (delivery, note)
+        for delivery, note in notes
+        if note.interrupted is not None or newest.get(delivery.receipt) is note
+    ]
+
+
 class Mailbox:
     """The attributes without an underscore have one writer each, and are replaced, never changed."""
 
@@ -44,6 +58,7 @@ class Mailbox:
         # Written by the owner. Each new connection needs them again.
         self.limits: Mapping[str, Declared] | None = None
         self.member: Member | None = None
+        self.reconciler: PostgresReconciler | None = None
         self.status: WorkerInfo | None = None
         #: The owner waits for no answer, and its last `take` tells how many jobs it wants from now on.
         self.is_in_background = False
@@ -99,6 +114,14 @@ class Mailbox:
             if not (outcomes and self.is_in_background):  # otherwise `take` follows, so that a claim joins them
                 self._wake_thread()
             return requests.number
+
+    def post_start(self, delivery: Delivery) -> Future[MarkAnswer]:
+        """Ask for a start mark."""
+        answer: Future[MarkAnswer] = Future()
+        with self._lock:
+            self._requests.starts.append((delivery, answer))
+            self._wake_thread()
+        return answer
 
     @property
     def has_outcomes(self) -> bool:
@@ -170,7 +193,6 @@ class Mailbox:
         return self._among_taken(self._cancelled)
 
     def take_stack_requests(self) -> Sequence[str]:
-        """See `Consumer.take_stack_requests`."""
         if not self._stack_requests:
             return ()
         with self._lock:
@@ -190,7 +212,8 @@ class Mailbox:
     def room(self) -> int:
         """How many jobs the thread may claim."""
         with self._lock:
-            return 0 if self.is_closing or self._is_requeueing else self._room
+            is_early = self.reconciler is not None and not self.reconciler.has_begun
+            return 0 if self.is_closing or self._is_requeueing or is_early else self._room
 
     def collect(self, unfinished: Requests) -> Requests:
         """Return the new requests, after those that a failed turn has left."""
@@ -201,7 +224,10 @@ class Mailbox:
             new, self._requests = self._requests, Requests(number=self._requests.number)
             new.is_closing = self.is_closing
             self._is_requeueing = False
+        new.starts[:0] = unfinished.starts
         new.notes[:0], new.outcomes[:0] = unfinished.notes, unfinished.outcomes
+        if unfinished.notes and self.outage is not None:
+            new.notes = lasting_notes(new.notes)
         new.polls_scheduler |= unfinished.polls_scheduler
         return new
 
@@ -249,7 +275,7 @@ class Mailbox:
             self._lost = lost
 
     def wake_owner(self) -> None:
-        """Make the owner look at the consumer's faults."""
+        """Make the owner look at the consumer's faults, its start marks and its reconciler."""
         with self._lock:
             self._wake_owner()
 

@@ -23,6 +23,11 @@ SELECT * FROM unnest(
 ON CONFLICT (limit_key) DO UPDATE SET noted_at = excluded.noted_at, free_at_us = excluded.free_at_us,
     paused_until = excluded.paused_until, idle_at = excluded.idle_at
 """
+# Served by the primary key. This lock holds up only a DELETE, as in `_FORGET`.
+_HOLD_PAUSES = """
+SELECT limit_key FROM unnest(CAST(? AS text[])) AS wanted, LATERAL (
+    SELECT limit_key FROM dibs_rates WHERE limit_key = wanted AND +paused_until > 0 FOR KEY SHARE SKIP LOCKED) AS held
+"""
 _FORGET = "SELECT dibs_forget_paces_1(?, ?)"
 _PRUNE = "SELECT dibs_prune_paces_1(?, ?)"
 _NEXT_WAKE = "SELECT dibs_next_wake_1(?, ?)"
@@ -43,11 +48,9 @@ class PostgresPaceTable(PaceTable):
         self._timed_under: Numbers | None = None
 
     def read(self, connection: Connection, keys: Collection[str]) -> dict[str, Pace]:
-        """See `PaceTable.read`."""
         return self._looks.read_ahead(connection, keys, pace_table.read)
 
     def store(self, connection: Connection, paces: Mapping[str, Pace]) -> None:
-        """See `PaceTable.store`."""
         rows = [(key, each.noted_at, each.free_at_us, each.paused_until, each.idle_at) for key, each in paces.items()]
         connection.execute(_STORE, list(zip(*sorted(rows), strict=True)))
 
@@ -55,19 +58,23 @@ class PostgresPaceTable(PaceTable):
         """See `PaceTable.pause`. It waits for the claims that have locked these keys."""
         connection.execute(_AWAIT_KEYS, (list(durations),))
         self._looks.discard_keys()
-        super().pause(connection, durations, now, prefix)
+        pace_table.store_pauses(self, connection, durations, now, prefix)
+
+    def resume(self, connection: Connection, keys: Collection[str], now: int) -> int:
+        connection.execute(_AWAIT_KEYS, (list(keys),))
+        self._looks.discard_keys()
+        return pace_table.end_pauses(self, connection, keys, now)
+
+    def hold_pauses(self, connection: Connection, keys: Collection[str]) -> Collection[str]:
+        return {key for (key,) in connection.execute(_HOLD_PAUSES, (list(keys),))}
 
     def forget(self, connection: Connection, keys: Collection[str]) -> None:
-        """See `PaceTable.forget`."""
-        resting = [lines.RESTING + lines.name(key, is_fair=is_fair) for key in keys for is_fair in (False, True)]
-        connection.execute(_FORGET, (list(keys), resting))
+        connection.execute(_FORGET, (list(keys), lines.resting(keys)))
 
     def prune(self, connection: Connection, now: int, most: int) -> int:
-        """See `PaceTable.prune`."""
         return int(connection.execute(_PRUNE, (now, most)).fetchone()[0])
 
     def next_wake(self, connection: Connection, queue: str, now: int) -> int | None:
-        """See `PaceTable.next_wake`."""
         timers = self._looks.read(connection).queues[queue].timers
         if timers is not None and timers.first_wake > now:
             return timers.first_wake
@@ -75,7 +82,6 @@ class PostgresPaceTable(PaceTable):
         return wake
 
     def set_timers(self, connection: Connection, wakes: Mapping[str, int], now: int) -> None:
-        """See `PaceTable.set_timers`."""
         connection.execute(_SET_TIMERS, (list(wakes), list(wakes.values()), now))
         self._timed_under = self._timed_under or self._looks.numbers
         self._looks.discard()
@@ -88,7 +94,7 @@ class PostgresPaceTable(PaceTable):
     def follow_terms(self, connection: Connection) -> None:
         """Let all timers run out if the terms have changed since this connection has set some."""
         before, after = self._timed_under, self._looks.numbers
-        if before is not None and (before.declared, before.rates) != (after.declared, after.rates):
+        if before and (before.declared, before.rates, before.held) != (after.declared, after.rates, after.held):
             self.wake_all(connection)
             self._looks.read(connection)
             self._timed_under = None

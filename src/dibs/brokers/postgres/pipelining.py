@@ -72,7 +72,7 @@ class PipeliningConsumer(SqlConsumer):
         got: list[Delivery] = []
         for queue, receipt, share in sent:
             taken = claiming.claim(queue, receipt, share)
-            self._has_pauses = bool(self._session.jobs.has_pauses)
+            self._outlook.has_pauses = bool(self._session.jobs.has_pauses)
             self._promising.remove(queue)
             if len(taken) == share:
                 self._promising.append(queue)
@@ -80,7 +80,7 @@ class PipeliningConsumer(SqlConsumer):
         if len(sent) == len(self._promising) > 1:  # each had its turn, so the largest share goes to the next
             self._promising.append(self._promising.pop(0))
         if sent:
-            self._has_room = not self._promising
+            self._outlook.has_room = not self._promising
         self._held |= {each.receipt: each for each in got}
         return got
 
@@ -108,6 +108,12 @@ class PipeliningConsumer(SqlConsumer):
             if not got:  # otherwise they would stay held and never run; the next claim meets the error again
                 raise
         return got
+
+    @contextmanager
+    def _saving(self, size: int) -> Iterator[Transaction]:
+        del size
+        with self._session.read():
+            yield Transaction(self._connection, self._session.jobs, self._prefix)
 
     def _settling(self, outcomes: Settled) -> AbstractContextManager[Transaction]:
         if self.settles_at_once and is_plain(outcomes):

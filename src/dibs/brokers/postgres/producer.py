@@ -36,6 +36,8 @@ BODY_BYTES = 128 * 1024 * 1024
 _PAUSE, _LONGEST_PAUSE = 0.1, 1.0
 #: Seconds after which a waiting thread checks by itself. The thread that should wake it may have been interrupted.
 _LOOK_EVERY = 0.1
+#: A flow with more would keep the shared connection from the other threads for too long.
+_MANY_MEMBERS = 15_000
 #: How long a send waits for a lock on the shared connection.
 _LOCK_TIMEOUT = "50ms"
 _LIMIT_WAITS = "SELECT set_config('lock_timeout', ?, true)"
@@ -118,7 +120,9 @@ class Producer:
         deadline = time.monotonic() + left
         unanswered: list[_Call] = []
         ways: list[Callable[[_Call, float], None]] = [self._store_alone, self._store_aside]
-        if enqueueing.is_one_statement(jobs) and not is_held(self._line.get().turn):  # as in a signal handler
+        if len(jobs.members) > _MANY_MEMBERS:
+            ways = [self._store_aside]
+        elif enqueueing.is_one_statement(jobs) and not is_held(self._line.get().turn):  # as in a signal handler
             ways.insert(0, self._store_together)
         way = 0
         while True:

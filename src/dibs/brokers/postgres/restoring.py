@@ -9,18 +9,20 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from dibs.brokers.postgres.connection import PostgresConnection
+from dibs.brokers.tables.states import DELAYED, PARKED, READY
 
 #: The most rows that one transaction changes in each index.
 _BATCH = 5000
 
 _FUTURE = "(SELECT pg_snapshot_xmax(pg_current_snapshot()))"
 # Served by dibs_ready, dibs_newly_delayed and dibs_waiting_news. The new id is that of a running transaction, so no
-# worker's bookmark has passed it. The number is the year 3000, which is added to the `due` of a parked job.
+# worker's bookmark has passed it.
 _CORRECTIONS = (
     f"""
     UPDATE dibs_states SET xid = pg_current_xact_id() WHERE ctid = ANY (ARRAY(
         SELECT place FROM unnest(CAST(?1 AS text[])) AS q, generate_series(19, 0, -1) AS wanted, LATERAL (
-            SELECT ctid AS place FROM dibs_states WHERE state = 0 AND queue = q AND lane = wanted AND xid >= {_FUTURE}
+            SELECT ctid AS place FROM dibs_states
+            WHERE state = {READY} AND queue = q AND lane = wanted AND xid >= {_FUTURE}
             ORDER BY xid, seq LIMIT ?2 FOR UPDATE SKIP LOCKED) AS restored
         LIMIT ?2))
     """,  # noqa: S608 -- of constants
@@ -28,7 +30,7 @@ _CORRECTIONS = (
     UPDATE dibs_states SET xid = pg_current_xact_id() WHERE ctid = ANY (ARRAY(
         SELECT place FROM unnest(CAST(?1 AS text[])) AS q, LATERAL (
             SELECT ctid AS place FROM dibs_states
-            WHERE state = 1 AND due < 32503680000000 AND queue = q AND xid >= {_FUTURE}
+            WHERE state = {DELAYED} AND due < {PARKED} AND queue = q AND xid >= {_FUTURE}
             ORDER BY xid LIMIT ?2 FOR UPDATE SKIP LOCKED) AS restored
         LIMIT ?2))
     """,  # noqa: S608 -- of constants

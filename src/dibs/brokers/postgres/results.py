@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import AbstractContextManager
 
@@ -21,8 +21,6 @@ from dibs.brokers.postgres.database import Database
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.watchers import FORGOTTEN, Watchers
-from dibs.brokers.tables import queries
-from dibs.brokers.tables.connection import Connection
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable
 from dibs.ledger.job_info import Ending
 from dibs.process.closing import close_with
@@ -54,9 +52,10 @@ class Results:
         self._listeners = PerProcess[dict[str, _Listener]](dict)
 
     def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:
-        """See `Engine.watch`."""
         with self._session() as session, session.read():
-            ended = _outcomes(session.connection, [job_id], prefix=prefix, missing=FORGOTTEN if is_ours else None)
+            ended = merges.outcomes(
+                session.connection, [job_id], prefix=prefix, missing=FORGOTTEN if is_ours else None
+            )
         if job_id not in ended:
             listener = self._listeners.get().setdefault(prefix, _Listener(self._database, prefix))
             close_with(self, listener)
@@ -146,7 +145,7 @@ class _Listener:
         connection = self._connection = self._connection or self._connect()
         begun = time.monotonic()
         with connection.reading():
-            ended = _outcomes(connection, self._watchers.ids(), prefix=self._prefix, missing=FORGOTTEN)
+            ended = merges.outcomes(connection, self._watchers.ids(), prefix=self._prefix, missing=FORGOTTEN)
         took = time.monotonic() - begun
         self._has_warned = False
         self._watchers.resolve(ended)
@@ -183,16 +182,3 @@ class _Listener:
         if self._connection is not None:
             self._connection.close()
             self._connection = None
-
-
-def _outcomes(
-    connection: Connection, ids: Collection[str], *, prefix: str, missing: Ending | None
-) -> dict[str, Ending | None]:
-    """Do as `queries.outcomes`. A worker may merge a call after its caller has begun to wait, so follow merges."""
-    found = queries.outcomes(connection, ids, prefix=prefix, missing=missing)
-    if not (gone := [job_id for job_id, ending in found.items() if ending is missing]):
-        return found
-    merged = {call: job_id for call, job_id in merges.resolve(connection, gone).items() if call != job_id}
-    ended = queries.outcomes(connection, set(merged.values()), prefix=prefix, missing=missing) if merged else {}
-    unmerged = {job_id: ending for job_id, ending in found.items() if job_id not in merged}
-    return unmerged | {call: ended[job_id] for call, job_id in merged.items() if job_id in ended}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import AbstractContextManager, suppress
 
 from dibs.brokers.faults import WorkersUnknown
-from dibs.brokers.postgres import liveness, wakeups
+from dibs.brokers.postgres import peers, wakeups
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.errors import ConnectionLost
@@ -28,16 +28,13 @@ class PostgresSession(Session):
 
     @property
     def connection(self) -> PostgresConnection:
-        """See `Session.connection`."""
         return self._connection
 
     @property
     def jobs(self) -> PostgresJobTable:
-        """See `Session.jobs`."""
         return self._jobs
 
     def read(self) -> AbstractContextManager[None]:
-        """See `Session.read`."""
         return self._connection.reading()
 
     def write(self, *, size: int = 0, is_enqueue: bool = False) -> AbstractContextManager[None]:  # noqa: ARG002
@@ -52,18 +49,16 @@ class PostgresSession(Session):
 
     def is_alive(self, worker: Worker) -> bool:
         """See `Session.is_alive`. A standby has no heartbeats, so every registered worker counts there."""
-        return self._is_standby() or liveness.is_alive(self._connection, worker)
+        return self._is_standby() or peers.is_alive(self._connection, worker)
 
     def read_status(self, worker: Worker) -> WorkerInfo | None:
-        """See `Session.read_status`."""
         if self._is_standby():
             raise WorkersUnknown(
                 f"{self._database.location} is a standby. Only the primary server knows the workers."
             )
-        return liveness.read_status(self._connection, worker)
+        return peers.read_status(self._connection, worker)
 
     def is_uncertain(self, error: BrokerError) -> bool:
-        """See `Session.is_uncertain`."""
         return isinstance(error, ConnectionLost) and error.is_uncertain
 
     def _is_standby(self) -> bool:

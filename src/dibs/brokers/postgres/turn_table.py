@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from itertools import starmap
 
 from dibs.brokers.postgres.gate_look import Looks
-from dibs.brokers.sql.gate.turn_table import Clock, Span, TurnTable, Value
+from dibs.brokers.sql.gate.turn_table import Clock, Span, TurnTable, Value, read_clocks
 from dibs.brokers.tables.connection import Connection
 
 _SPANS = "SELECT * FROM dibs_spans_1(?, ?, ?)"
@@ -23,28 +23,22 @@ class PostgresTurnTable(TurnTable):
         self._looks = looks
 
     def spans(self, connection: Connection, values: Collection[Value]) -> dict[Value, Span]:
-        """See `TurnTable.spans`."""
         found = connection.execute(_SPANS, list(zip(*values, strict=True)))
         return dict(zip(values, starmap(Span, found), strict=True))
 
     def fronts(self, connection: Connection, keys: Sequence[tuple[str, int, str]]) -> list[int | None]:
-        """See `TurnTable.fronts`."""
         return [turn for (turn,) in connection.execute(_FRONTS, list(zip(*keys, strict=True)))]
 
     def of_jobs(self, connection: Connection, seqs: Sequence[int]) -> dict[tuple[int, Value], int]:
-        """See `TurnTable.of_jobs`."""
         return {(seq, Value(*value)): turn for seq, *value, turn in connection.execute(_OF_JOBS, (seqs,))}
 
     def assign(self, connection: Connection, turns: Sequence[tuple[int, int, str]]) -> None:
-        """See `TurnTable.assign`."""
         connection.execute(_ASSIGN, list(zip(*turns, strict=True)))
 
     def clocks(self, connection: Connection, queue: str) -> dict[int, Clock]:
-        """See `TurnTable.clocks`."""
         if (clocks := self._looks.read(connection).queues[queue].clocks) is None:
-            return super().clocks(connection, queue)
+            return read_clocks(connection, queue)
         return {rank: Clock(*clock) for rank, *clock in clocks}
 
     def advance(self, connection: Connection, clocks: Mapping[tuple[str, int], Clock]) -> None:
-        """See `TurnTable.advance`."""
         connection.executemany(_ADVANCE, [(*of, *clock) for of, clock in clocks.items()])

@@ -1,4 +1,5 @@
 """One connection of a worker, with its lease, its wake-ups and its upkeep. A new connection needs a new session."""
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
@@ -6,7 +7,7 @@ import math
 import time
 from collections.abc import Collection, Sequence
 
-from dibs.brokers.postgres import job_table, liveness, restoring, wakeups
+from dibs.brokers.postgres import job_table, liveness, peers, restoring, wakeups
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.depths import Depths
 from dibs.brokers.postgres.liveness import Identity, Membership
@@ -16,6 +17,7 @@ from dibs.brokers.sql.settlement import Receipt
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.sql.workers import Worker, receipts_of
 from dibs.brokers.tables.history import Begun
+from dibs.brokers.tables.states import RUNNING
 from dibs.ledger.snapshot import WorkerInfo
 
 #: Seconds between two notifications of ends. A caller keeps looking for longer than that after each.
@@ -26,7 +28,7 @@ _LOCK_TIMEOUT = 2.0
 _SURVEY_EVERY = 0.2
 
 # Served by dibs_running: one worker's receipts are a range.
-_HELD = "SELECT seq, receipt FROM dibs_states WHERE state = 2 AND receipt BETWEEN ? AND ?"
+_HELD = f"SELECT seq, receipt FROM dibs_states WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?"
 
 
 class PostgresWorkerSession(PostgresSession, WorkerSession):
@@ -100,7 +102,7 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
     def has_idle_worker(self, queue: str) -> bool:
         """See `WorkerSession.has_idle_worker`. The answer can be a second old."""
         if (now := time.monotonic()) >= self._next_survey:
-            self._served_with_room = liveness.served_with_room(self._connection, self.id)
+            self._served_with_room = peers.served_with_room(self._connection, self.id)
             self._next_survey = now + _SURVEY_EVERY
         return queue in self._served_with_room
 
@@ -128,11 +130,9 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         self._depths.step()
 
     def publish_status(self, status: WorkerInfo) -> None:
-        """See `WorkerSession.publish_status`."""
         self.membership.publish(status)
 
     def close(self) -> None:
-        """See `WorkerSession.close`."""
         self.is_open = False
         try:
             self.membership.leave()

@@ -25,9 +25,9 @@ from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues import capabilities
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of, enqueued_by
 from dibs.brokers.rabbitmq.queues.topology import FLOWS, GATE, LOST, Names, Topology
-from dibs.brokers.rabbitmq_options import Retention, read_retention
+from dibs.brokers.rabbitmq.url_options import Retention, read_retention
 from dibs.errors import AccessRefused, BadOption, BrokerUnavailable, LedgerUnavailable, UnknownQueue, UsageError
-from dibs.model import limits
+from dibs.model import sizes
 from dibs.model.facts import Facts, ManagementFacts
 from dibs.model.headers import FLOW
 from dibs.model.message import Message, now_ms
@@ -124,15 +124,15 @@ class RabbitBroker:
         has_flows = False
         for message in messages:
             if message.headers:
-                limits.check_headers(message)
+                sizes.check_headers(message)
                 has_flows |= FLOW in message.headers
         producer = self._producer()
         if has_flows:
-            from dibs.brokers.rabbitmq.queues.flow_batch import add_flows, split_flows  # noqa: PLC0415
+            from dibs.brokers.rabbitmq.queues.flow_batch import mixed_batch  # noqa: PLC0415
 
-            messages, flows = split_flows(messages)
-            batch = batch_of(messages, self._names, reply_to=self.reply_queue, is_call=merges)
-            add_flows(batch, flows, self._names, reply_to=self.reply_queue, has_ledger=self._has_ledger)
+            batch, messages = mixed_batch(
+                messages, self._names, reply_to=self.reply_queue, is_call=merges, has_ledger=self._has_ledger
+            )
         else:
             batch = batch_of(messages, self._names, reply_to=self.reply_queue, is_call=merges)
         is_gated = has_flows or GATE in batch.queues
@@ -179,7 +179,7 @@ class RabbitBroker:
         count = partial(self._count, producer.topology.probe, wanted)
         counts = producer.link.run(count, self._timeout, "counting messages")
         paused = self._read_control()
-        gated, is_exact = self._count_gated(counts)
+        gated, pending, is_exact = self._count_gated(counts)
         return [
             QueueInfo(
                 name=queue,
@@ -189,6 +189,7 @@ class RabbitBroker:
                 dead=dead,
                 consumers=consumers if is_exact else 0,  # see `are_drained`
                 is_paused=queue in paused,
+                pending=None if pending is None else pending.get(queue, 0),
             )
             for queue, (ready, consumers, dead) in counts.items()
             if not only or queue in names
@@ -247,25 +248,18 @@ class RabbitBroker:
         self._order([Pause(queue, False, now_ms())], f"resuming {queue!r}")
 
     def pause_task(self, pause: PausedTask) -> None:
-        """See `Broker.pause_task`."""
         self._order([TaskPause(pause.task, True, pause.since, pause.until)], f"pausing task {pause.task!r}")
 
     def resume_task(self, task: str) -> None:
-        """See `Broker.resume_task`."""
         self._order([TaskPause(task, False, now_ms())], f"resuming task {task!r}")
 
     def paused_tasks(self) -> list[PausedTask]:
-        """See `Broker.paused_tasks`."""
         self._read_control()
         return [pause for _, pause in sorted(in_force(self._control.pauses.values(), now_ms()).items())]
 
-    def retry(self, ids: Sequence[str]) -> int:
-        """Refuse. See `Broker.retry`."""
-        del ids
-        raise UsageError(
-            "RabbitMQ cannot take a job out of its delay, so each retry starts at its planned time. "
-            "Dead letters can be replayed at once."
-        )
+    def retry(self, ids: Sequence[str]) -> list[str]:
+        """End the delays of gated jobs. No job can be taken out of a delay queue. See `Broker.retry`."""
+        return self.gate.retry(ids)
 
     def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:
         """Ask for jobs to be cancelled: the worker that has one, or gets it, does it. See `Broker.cancel`."""
@@ -276,7 +270,6 @@ class RabbitBroker:
         return dict.fromkeys(ids, "requested")
 
     def record_action(self, record: AuditRecord) -> None:
-        """See `Broker.record_action`."""
         self._record(Acted(msgspec.json.encode(record)))
         if self._has_ledger:
             self._producer().confirm_ledger(self._timeout)
@@ -348,10 +341,12 @@ class RabbitBroker:
         if streams and not server.is_fresh and server.missing_exchanges:
             missing = " and ".join(server.missing_exchanges)
             not_asked.append(f"workers and running jobs: no exchange {missing}; a starting worker declares it")
+        may_ask = (server.has_ledger or not streams) and not (server.is_fresh or server.alarm or server.unavailable)
         return Facts(
             location=self.location,
             server=f"RabbitMQ {server.version}",
             rabbitmq=server,
+            unreconciled=self.gate.find_unreconciled() if may_ask else [],
             not_asked=not_asked,
             has_queues=not server.is_fresh,
             has_jobs=server.has_ledger,
@@ -374,6 +369,7 @@ class RabbitBroker:
             self.queues,
             lambda: self.ledger.workers(),  # noqa: PLW0108 -- asked for when it is needed: there may be none
             self._record,
+            letters=self.each_dead,
             gate=self.gate,
             streams=self._streams if self._has_ledger else None,
             may_declare=self._may_declare,
@@ -430,17 +426,18 @@ class RabbitBroker:
             self._address, self._names, self._producer, self._new_topology, control, self._has_ledger, self._timeout
         )
 
-    def _count_gated(self, queues: Collection[str]) -> tuple[dict[str, int], bool]:
-        """Return the due gated jobs by queue, and False if a consumer here must wait for the owner's count."""
+    def _count_gated(self, queues: Collection[str]) -> tuple[dict[str, int], dict[str, int] | None, bool]:
+        """Return the due gated and the pending jobs by queue, and False if a consumer here must ask again."""
         consumers = [consumer for consumer in self._consumers if not consumer.is_closed]
         is_exact = not any(consumer.is_logging for consumer in consumers)
-        if (counts := self.gate.ready_counts()) is not None and not counts:
-            return {}, is_exact
-        for consumer in consumers:
-            consumer.use_gate()  # with `ledger=off` it may not have found the gate yet
-        if counts is not None:
-            return counts, is_exact
-        return ({}, False) if consumers else (self.gate.estimate_ready(queues), True)
+        answer = self.gate.count()
+        if answer is None or answer.counts:
+            for consumer in consumers:
+                consumer.use_gate()  # with `ledger=off` it may not have found the gate yet
+        if answer is None and consumers:
+            return {}, None, False
+        answer = answer or self.gate.estimate(queues)
+        return answer.counts, answer.pending, is_exact and not any(consumer.is_loading for consumer in consumers)
 
     def _has_flows(self) -> bool:
         """Tell whether the namespace has a log of flows. A user that may not ask must assume so."""

@@ -8,21 +8,24 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from dibs.brokers.contract import CancelAnswer, Capabilities, Consumer, Merged, PurgeState, Queue, QueueInfo
-from dibs.brokers.sql import counts, pauses, queue_list
+from dibs.brokers.sql import cancels, counts, pauses, queue_list
+from dibs.brokers.sql.canceller import complete_cancels
 from dibs.brokers.sql.dead import BATCH, DeadLetters
 from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.gate.report import SqlGate
-from dibs.brokers.sql.holding import set_pause
 from dibs.brokers.sql.ledger import SqlLedger
 from dibs.brokers.sql.moving import SqlSink, SqlSource
 from dibs.brokers.sql.ownership import CLAIM, Ownership
+from dibs.brokers.sql.paused_jobs import set_pause
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.schedules import SqlSchedules
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.tables import queries
-from dibs.errors import UnknownQueue
+from dibs.errors import BrokerError, UnknownQueue
 from dibs.model.facts import Facts
 from dibs.model.message import Message
 from dibs.model.names import is_family
@@ -60,12 +63,10 @@ class SqlBroker:
 
     @property
     def capabilities(self) -> Capabilities:
-        """See `Broker.capabilities`."""
         return self._engine.capabilities
 
     @property
     def location(self) -> str:
-        """See `Broker.location`."""
         return self._engine.location
 
     def declare(self, queues: Sequence[Queue]) -> None:
@@ -99,13 +100,11 @@ class SqlBroker:
         return jobs.merged or None
 
     def send_in(self, connection: object, messages: Sequence[Message]) -> Merged:
-        """See `Broker.send_in`."""
         jobs = NewJobs(messages, self._prefix, self._engine.capabilities.body_bytes)
         self._engine.send_in(connection, jobs)
         return jobs.merged or None
 
     def consume(self, queues: Sequence[str], *, limit: int) -> Consumer:
-        """See `Broker.consume`."""
         del limit  # a job is claimed only when it is asked for
         stored = [self._prefix + name for name in dict.fromkeys(queues)]
         return self._engine.consume(stored, prefix=self._prefix)
@@ -134,7 +133,6 @@ class SqlBroker:
         yield from self._dead_letters(queue).each(selection, after=after)
 
     def dead_causes(self, queue: str, selection: Selection = EVERY) -> Generator[Cause]:
-        """See `Broker.dead_causes`."""
         yield from self._dead_letters(queue).causes(selection)
 
     def replay(self, queue: str, selection: Selection = EVERY, *, starts: Iterator[int] | None = None) -> int:
@@ -147,12 +145,15 @@ class SqlBroker:
 
     def purge(self, queue: str, *, state: PurgeState) -> int:
         """Delete all messages of `queue` in that state, in batches."""
+        backlogs: set[str] = set()
         with self._engine.session() as session:
             stored = self._check(session, queue)
 
             def delete(most: int) -> tuple[int, int]:
                 with transaction(session, self._prefix, size=most * 512) as changing:
-                    return changing.purge(stored, state, most), most
+                    purged = changing.purge(stored, state, most)
+                backlogs.update(changing.changes.cancel_backlogs)
+                return purged, most
 
             count, deleted, most = 0, BATCH, BATCH
             while deleted == most:
@@ -160,36 +161,31 @@ class SqlBroker:
                 count += deleted
             if count:
                 session.erase_deleted()
+        complete_cancels(self._engine, backlogs)
         return count
 
     def pause(self, queue: str) -> None:
-        """See `Broker.pause`."""
         with self._engine.session() as session, session.write():
             session.connection.execute(_PAUSE, (self._prefix + queue,))
 
     def resume(self, queue: str) -> None:
-        """See `Broker.resume`."""
         with self._engine.session() as session, transaction(session) as changing:
             session.connection.execute(_RESUME, (self._prefix + queue,))
             changing.wake([self._prefix + queue])
 
     def pause_task(self, pause: PausedTask) -> None:
-        """See `Broker.pause_task`."""
         set_pause(self._engine, self._ownership, pause.task, pause)
 
     def resume_task(self, task: str) -> None:
-        """See `Broker.resume_task`."""
         set_pause(self._engine, self._ownership, task, None)
 
     def paused_tasks(self) -> list[PausedTask]:
-        """See `Broker.paused_tasks`."""
         with self._engine.session() as session, session.read():
             return list(pauses.read(session.connection, self._prefix, session.jobs.skew).values())
 
-    def retry(self, ids: Sequence[str]) -> int:
-        """See `Broker.retry`."""
+    def retry(self, ids: Sequence[str]) -> list[str]:
         if not ids:
-            return 0
+            return []
         with self._engine.session() as session, transaction(session, self._prefix, size=len(ids) * 256) as changing:
             return changing.retry(ids)
 
@@ -197,12 +193,16 @@ class SqlBroker:
         """Cancel waiting jobs at once, and ask the workers to cancel running ones. See `Broker.cancel`."""
         answers: dict[str, CancelAnswer] = dict.fromkeys(ids, "unknown")
         left = list(answers)
+        backlogs: set[str] = set()
+        marked: dict[str, str] = {}
 
         def request(session: Session, most: int) -> int:
             with transaction(session, self._prefix, size=most * 512) as changing:
                 jobs = self._ownership.own_jobs(session.connection, merges.resolve(session.connection, left[:most]))
                 answered = changing.cancel(jobs)
             answers.update(answered)
+            backlogs.update(changing.changes.cancel_backlogs)
+            marked.update({given: job_id for given, job_id in jobs.items() if job_id in changing.changes.marked})
             return most
 
         most = BATCH
@@ -211,10 +211,14 @@ class SqlBroker:
                 queue_list.complete(session)  # it would not find a queue by its cancelled jobs
                 most = session.deleting(partial(request, session), min(2 * most, BATCH, len(left)))
             del left[:most]
+        complete_cancels(self._engine, backlogs)
+        if marked:
+            with self._engine.session() as session, session.read():
+                pending = cancels.find_pending(session.connection, marked.values())
+            answers.update({given: "requested" for given, job_id in marked.items() if job_id in pending})
         return answers
 
     def record_action(self, record: AuditRecord) -> None:
-        """See `Broker.record_action`."""
         from dibs.brokers.tables import audit  # noqa: PLC0415 -- only operators need it
 
         with self._engine.session() as session, session.write():
@@ -244,12 +248,19 @@ class SqlBroker:
         return SqlSchedules(self._engine, prefix=self._prefix)
 
     def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Facts:
-        """See `Broker.examine`."""
+        from dibs.brokers.sql.reconciling import passes  # noqa: PLC0415 -- producers do not need it
+
         del queues  # a database can list its queues
-        return self._engine.examine(is_deep=is_deep)
+        facts = self._engine.examine(is_deep=is_deep)
+        if not facts.has_workers:
+            return facts
+        try:
+            with self._engine.session() as session, session.read():
+                return replace(facts, unreconciled=passes.report(session, self._prefix))
+        except BrokerError as error:
+            return replace(facts, not_asked=[*facts.not_asked, f"whether waiting jobs follow the code: {error}"])
 
     def check_storage(self) -> None:
-        """See `Broker.check_storage`."""
         self._engine.check_storage()
 
     def source(self) -> SqlSource:

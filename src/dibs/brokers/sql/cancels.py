@@ -2,6 +2,7 @@
 
 A transition that requeues such a job cancels it in the same transaction, so the job never starts again.
 """
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
@@ -9,23 +10,24 @@ import json
 from collections.abc import Collection, Mapping
 
 from dibs.brokers.contract import CancelAnswer
-from dibs.brokers.sql.rows import DEAD, RUNNING
 from dibs.brokers.sql.settlement import Receipt
 from dibs.brokers.sql.workers import receipts_of
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.states import DEAD, DELAYED, PENDING, RUNNING, STALLED
 
 # Served by the index of the ids.
 FIND = """
-SELECT id, state, coalesce(receipt, 0) FROM dibs_jobs
+SELECT id, state, coalesce(receipt, 0), due FROM dibs_jobs
 WHERE id IN (SELECT value FROM json_each(?)) AND substr(queue, 1, length(?2)) = ?2
 """
 REQUEST = "INSERT INTO dibs_cancels (job, asked) VALUES (?, ?) ON CONFLICT DO NOTHING"
+_WITHDRAW = "DELETE FROM dibs_cancels WHERE job IN (SELECT value FROM json_each(?))"
 _REQUESTED = "SELECT job FROM dibs_cancels"
 # Served by the index of the ids, as there are few requests. The plus signs rule out the indexes of the states.
-END = "DELETE FROM dibs_cancels WHERE NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job AND +state = 2)"
-HELD = """
+END = f"DELETE FROM dibs_cancels WHERE NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job AND +state = {RUNNING})"
+HELD = f"""
 SELECT seq, receipt FROM dibs_jobs
-WHERE id IN (SELECT job FROM dibs_cancels) AND +state = 2 AND +receipt BETWEEN ? AND ?
+WHERE id IN (SELECT job FROM dibs_cancels) AND +state = {RUNNING} AND +receipt BETWEEN ? AND ?
 """
 
 
@@ -40,7 +42,7 @@ def request(
     answers: dict[str, CancelAnswer] = dict.fromkeys(jobs.values(), "unknown")
     receipts: list[int] = []
     requests: list[tuple[str, int]] = []
-    for job_id, state, receipt in connection.execute(FIND, (json.dumps(list(locked)), prefix)).fetchall():
+    for job_id, state, receipt, _ in connection.execute(FIND, (json.dumps(list(locked)), prefix)).fetchall():
         if state >= DEAD:
             answers[job_id] = "over"
             continue
@@ -51,6 +53,17 @@ def request(
     if requests:
         connection.executemany(REQUEST, requests)
     return {given: answers[job_id] for given, job_id in jobs.items()}, receipts
+
+
+def withdraw(connection: Connection, ids: Collection[str]) -> None:
+    """Delete the requests for these jobs."""
+    connection.execute(_WITHDRAW, (json.dumps(list(ids)),))
+
+
+def find_pending(connection: Connection, ids: Collection[str]) -> set[str]:
+    """Return the pending and stalled jobs among these."""
+    found = connection.execute(FIND, (json.dumps(list(ids)), ""))
+    return {job_id for job_id, state, _, due in found if state == DELAYED and due in (PENDING, STALLED)}
 
 
 def requested(connection: Connection) -> set[str]:

@@ -8,6 +8,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from dibs.brokers.tables.history import Begun
 from dibs.model.message import Message
 
 #: As the most workers to wake or jobs to change: no limit.
@@ -41,9 +42,17 @@ class Changes(msgspec.Struct):
     #: The new jobs, including ticks and the jobs of `on_dead`. Retries and merged calls are not new jobs.
     inserted: list[Message] = []
     ended: list[JobEnded] = []
+    #: The waiting jobs that a new unique key has merged, each with the id of the job that does its work.
+    merged: dict[str, str] = {}
     #: Queues that have work, with the namespace, and the most workers to wake for them.
     wakeups: list[tuple[Collection[str], int]] = []
     #: The ids of the workers that must cancel a running job.
     cancelling: set[int] = set()
+    #: The pending and stalled jobs that were cancelled. Each ends when its inputs have stopped.
+    marked: set[str] = set()
+    #: The flows whose cancels need further transactions. See `cancel_backlog`.
+    cancel_backlogs: set[str] = set()
+    #: Minutes whose waiting jobs have not been counted yet.
+    uncounted: list[Begun] = []
     #: A private job is done or cancelled, so its traces must be erased from the storage.
     has_private_end: bool = False

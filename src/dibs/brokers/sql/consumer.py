@@ -6,6 +6,7 @@ import functools
 import json
 import os
 from collections.abc import Callable, Collection, KeysView, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import AbstractContextManager, suppress
 
 from dibs.brokers.faults import Faults
@@ -13,8 +14,10 @@ from dibs.brokers.sql import cancels
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.gate import numbers
 from dibs.brokers.sql.gate.claimer import Claimer
-from dibs.brokers.sql.holding import Holder
+from dibs.brokers.sql.outlook import Outlook
+from dibs.brokers.sql.paused_jobs import Holder
 from dibs.brokers.sql.pruner import Pruner
+from dibs.brokers.sql.reconciling.reconciler import SqlReconciler
 from dibs.brokers.sql.recorder import Recorder
 from dibs.brokers.sql.rejections import Rejections
 from dibs.brokers.sql.scheduler import SqlScheduler
@@ -26,8 +29,10 @@ from dibs.errors import BrokerBusy, DibsError, ReceiptLost
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model import message
+from dibs.model.headers import CHECKPOINT
 from dibs.model.keys import Declared
 from dibs.model.message import Delivery
+from dibs.model.starts import MarkAnswer
 from dibs.outcome import ERROR_BYTES, Dead, Done, FannedOut, RetryIn
 from dibs.schedules.members import Member
 
@@ -63,19 +68,11 @@ class SqlConsumer:
         self._pruner = Pruner(session)
         self._recorder = Recorder(session, min(queues, default=prefix))
         self._holder = Holder(session, self._queues, prefix)
-        #: See `QueueHead.has_pauses`.
-        self._has_pauses = False
+        self._outlook = Outlook()
+        self._reconciler: SqlReconciler | None = None
         self._claims = first_claim()
         self._shares = 0
         self._is_strict = False
-        self._has_room = True
-        #: Jobs may be ready without a wake-up, so the owner must receive again before it waits.
-        self._is_unsure = False
-        #: The worker was idle during its last claim, so a producer has woken it for any newer job.
-        self._was_idle = False
-        #: The last claim was full, and its queues had only plain jobs that were ready.
-        self._is_flowing = False
-        self._due: int | None = None
         self._held: dict[Receipt, Delivery] = {}
         #: The held deliveries that have a cancel request.
         self._cancelled: dict[Receipt, Delivery] = {}
@@ -99,48 +96,59 @@ class SqlConsumer:
         self._held = {receipt: earlier._held[receipt] for receipt in held}
 
     def use_strict_order(self) -> None:
-        """See `Consumer.use_strict_order`."""
         self._is_strict = True
 
     def run_in_background(self) -> None:
         """Do nothing: the database is on this machine."""
 
     def declare_limits(self, limits: Mapping[str, Declared]) -> None:
-        """See `Consumer.declare_limits`."""
         self._undeclared = dict(limits)
         with suppress(BrokerBusy):  # the next claim tries again
             self._declare()
 
     def schedule(self, member: Member) -> SqlScheduler:
-        """See `Consumer.schedule`."""
         return SqlScheduler(self._session, member, prefix=self._prefix)
 
+    def reconcile(self, member: Member) -> SqlReconciler:
+        self._reconciler = SqlReconciler(self._session, member, self._queues, prefix=self._prefix)
+        return self._reconciler
+
     def fileno(self) -> int:
-        """See `Consumer.fileno`."""
         return self._session.fileno()
 
     def timeout(self) -> float:
-        """See `Consumer.timeout`."""
-        if self._is_unsure:
+        if self._outlook.is_unsure:
             return 0.0
         wait = self._session.timeout()
-        if self._has_room:
+        if self._reconciler is not None:
+            wait = min(wait, self._reconciler.timeout())
+        if self._outlook.has_room:
             wait = min(wait, _POLL, self._pruner.timeout())
-            if self._due is not None:
-                due = self._due - self._session.jobs.skew
+            if self._outlook.due is not None:
+                due = self._outlook.due - self._session.jobs.skew
                 wait = min(wait, max(0.0, (due * 1_000_000 - message.clock.time_ns()) / 1e9))
         return wait
 
     def receive(self, limit: int) -> list[Delivery]:
-        """See `Consumer.receive`."""
-        self._check_owner()
-        session = self._session
-        if limit > 0 and self._was_idle and (got := self._claim_at_once(limit)):
+        check_owner(self._pid, is_open=self._session.is_open)
+        if self._reconciler is not None:
+            self._reconciler.join()
+        return self.inspect(self._receive(limit))
+
+    def inspect(self, claimed: list[Delivery]) -> list[Delivery]:
+        """Show claimed jobs to the reconciler, and return them. `receive` includes it."""
+        if claimed and self._reconciler is not None:
+            self._reconciler.inspect(claimed)
+        return claimed
+
+    def _receive(self, limit: int) -> list[Delivery]:
+        session, outlook = self._session, self._outlook
+        if limit > 0 and outlook.was_idle and (got := self._claim_at_once(limit)):
             return got  # these jobs start before any upkeep, for which `fileno` stays readable
         self.keep_house()
-        if 0 < limit <= _FEW and self._is_flowing and (got := self._claim_at_once(limit)):
+        if 0 < limit <= _FEW and outlook.is_flowing and (got := self._claim_at_once(limit)):
             return got
-        if self._is_unsure and limit > 0:
+        if outlook.is_unsure and limit > 0:
             session.set_idle(is_idle=True)
         is_idle = session.is_idle()  # then it is woken for every job that this claim misses
         got = self._claim(limit) if limit > 0 else []
@@ -148,30 +156,26 @@ class SqlConsumer:
             session.set_idle(is_idle=True)
             # Claim again: a job that was stored since the first claim has woken no worker.
             is_idle, got = True, self._claim(limit)
-        self._has_room = len(got) < limit
-        self._is_flowing &= not self._has_room
-        # The claimed jobs start before the consumer looks for more.
-        self._is_unsure = self._has_room and (not is_idle or self._claimer.has_more)
-        self._was_idle = self._has_room and is_idle
-        if not self._has_room:
+        outlook.on_claim(has_room=len(got) < limit, is_idle=is_idle, has_more=self._claimer.has_more)
+        if not outlook.has_room:
             session.set_idle(is_idle=False)
-        if not got:
-            self._is_unsure |= session.free_space(is_idle=not self._held) and self._has_room
+        if not got and session.free_space(is_idle=not self._held):
+            outlook.on_more_upkeep()
         return got
 
     def keep_house(self) -> None:
         """Do the upkeep that is due. `receive` includes it."""
         if self._session.tend():
             self._look_for_cancels()
-        self._pruner.prune(is_idle=self._has_room)  # first: a repair may keep failing on a full disk
+        self._pruner.prune(is_idle=self._outlook.has_room)  # first: a repair may keep failing on a full disk
         self._recorder.tend()
         self._session.repair(self._held)
-        if self._has_pauses:
+        if self._outlook.has_pauses:
             self._holder.tend()
 
     def without_paused(self, claimed: list[Delivery]) -> list[Delivery]:
         """Set the jobs of paused tasks aside, and return the others. `receive` includes it."""
-        if not (claimed and self._has_pauses):
+        if not (claimed and self._outlook.has_pauses):
             return claimed
         for delivery in claimed:  # after an error they are strays, which the upkeep requeues
             del self._held[delivery.receipt]
@@ -179,6 +183,16 @@ class SqlConsumer:
         self._held |= {each.receipt: each for each in free}
         self._claimer.has_more |= len(free) < len(claimed)
         return free
+
+    def mark_start(self, delivery: Delivery) -> Future[MarkAnswer]:
+        """See `Consumer.mark_start`. The mark is a header of the job's row, so the answer is never "found"."""
+        self._check_owner()
+        with transaction(self._session, self._prefix, size=512 + len(delivery.message.body)) as changing:
+            is_held = changing.mark_start(delivery)
+        self._session.sync()
+        answer: Future[MarkAnswer] = Future()
+        answer.set_result("stored" if is_held else "lost")
+        return answer
 
     def settle(self, outcomes: Settled) -> None:
         """Record outcomes in one transaction, or in several if space is short. See `Consumer.settle`."""
@@ -192,32 +206,33 @@ class SqlConsumer:
         return ()
 
     def cancelled(self) -> Sequence[Delivery]:
-        """See `Consumer.cancelled`."""
         return list(self._cancelled.values())
 
     def take_stack_requests(self) -> Sequence[str]:
-        """See `Consumer.take_stack_requests`."""
         return self._stack_requests.take()
 
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
-        """See `Consumer.note`."""
         self._check_owner()
-        if mine := [(delivery, note) for delivery, note in notes if self._is_mine(delivery)]:
-            with transaction(self._session, self._prefix, size=len(mine) * 512) as changing:
-                changing.note(mine, self._name)
+        mine = [(delivery, note) for delivery, note in notes if self._is_mine(delivery)]
+        if saved := [delivery for delivery, note in mine if note.checkpoint is not None]:
+            with self._saving(sum(_size_of_save(delivery) for delivery in saved)) as changing:
+                changing.save(saved)
+        if others := [(delivery, note) for delivery, note in mine if note != Note(checkpoint=note.checkpoint)]:
+            with transaction(self._session, self._prefix, size=len(others) * 512) as changing:
+                changing.note(others, self._name)
+            for delivery, note in others:
+                if note.interrupted is not None:
+                    self._recorder.count_interrupted(delivery.message.task, note.interrupted)
 
     def show(self, snapshot: WorkerInfo) -> None:
-        """See `Consumer.show`."""
         self._check_owner()
         self._session.publish_status(snapshot)
         self._recorder.see(snapshot)
 
     def keep_open(self) -> Sequence[int]:
-        """See `Consumer.keep_open`."""
         return self._session.keep_open()
 
     def close(self, timeout: Callable[[], float] | None = None) -> None:
-        """See `Consumer.close`."""
         del timeout  # every settled outcome is already recorded
         if self._session.is_open:
             self._check_owner()
@@ -246,9 +261,7 @@ class SqlConsumer:
         got = self._session.claim_at_once(queue, name=name, receipt=self._new_receipt(), limit=limit)
         if got is not None:
             self._held |= {each.receipt: each for each in got}
-            self._was_idle = False
-            self._has_room = self._is_unsure = len(got) < limit
-            self._is_flowing &= not self._has_room
+            self._outlook.on_shortcut(has_room=len(got) < limit)
         return got
 
     def _claim(self, limit: int) -> list[Delivery]:
@@ -266,13 +279,7 @@ class SqlConsumer:
             heads = self._session.jobs.peek(self._connection, self._queues_json)
             now = self._session.jobs.now()
             times = self._claimer.look(heads, now)
-        self._has_pauses = any(head.has_pauses for head in heads)
-        due = [head.queue for head in heads if head.due is not None and head.due <= now]
-        ready = [head.queue for head in heads if head.has_ready or head.queue in due]
-        times += [head.due for head in heads if head.due is not None and head.due > now]
-        self._due = min(times, default=None)
-        self._is_flowing = not (due or self._has_pauses or any(head.has_parked for head in heads))
-        return ready, due
+        return self._outlook.on_look(heads, times, now)
 
     def _take(self, ready: list[str], due: Sequence[str], limit: int, is_reduced: bool) -> list[Delivery]:
         """Promote the due jobs of the queues `due`, then claim from the queues `ready` and from the gate."""
@@ -319,8 +326,10 @@ class SqlConsumer:
             ]
         if rivals:
             self._claimer.yield_to(rivals)
-        if recorded.uncounted:
-            session.count_depths(recorded.uncounted)
+        if changing.changes.uncounted:
+            session.count_depths(changing.changes.uncounted)
+        if changing.changes.cancel_backlogs:
+            self._pruner.hurry()
         for delivery, _ in mine:
             self._held.pop(delivery.receipt, None)
         if self._cancelled:
@@ -331,6 +340,9 @@ class SqlConsumer:
 
     def _settling(self, outcomes: Settled) -> AbstractContextManager[Transaction]:
         return transaction(self._session, self._prefix, size=_size(outcomes))
+
+    def _saving(self, size: int) -> AbstractContextManager[Transaction]:
+        return transaction(self._session, self._prefix, size=size)
 
     def _new_receipt(self) -> int:
         self._claims = (self._claims + 1) % (1 << CLAIM_BITS)
@@ -353,6 +365,10 @@ def check_owner(pid: int, *, is_open: bool) -> None:
         )
     if not is_open:
         raise DibsError("This consumer is closed.")
+
+
+def _size_of_save(delivery: Delivery) -> int:
+    return 512 + len(delivery.message.body) + len(delivery.message.headers[CHECKPOINT])
 
 
 def _size(outcomes: Settled) -> int:

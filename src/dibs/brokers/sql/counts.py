@@ -1,4 +1,5 @@
 """Counts the jobs and workers of each queue."""
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
@@ -10,14 +11,17 @@ from dibs.brokers.contract import QueueInfo
 from dibs.brokers.sql import workers
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.job_table import WAITING
+from dibs.brokers.tables.states import DEAD, DELAYED, PENDING, RUNNING
 
 # Each is served by its state's index alone, except for the few running jobs. They count queue by queue, because
 # grouping takes nearly twice as long.
 _COUNT = "(SELECT count(*) FROM dibs_jobs WHERE {} AND queue = name)"
 _READY, _DELAYED = (" + ".join(map(_COUNT.format, WAITING[state])) for state in ("ready", "delayed"))
-_ALL = f"SELECT name, paused, {_READY}, {_DELAYED}, {_COUNT.format('state = 3')} FROM dibs_queues"  # noqa: S608 -- of constants
-_NAMED = f"{_ALL} WHERE name IN (SELECT value FROM json_each(:names))"  # noqa: S608
-_RUNNING = "SELECT queue, count(*) FROM dibs_jobs WHERE state = 2 GROUP BY queue"
+_DEAD = _COUNT.format(f"state = {DEAD}")
+_PENDING = _COUNT.format(f"state = {DELAYED} AND due = {PENDING}")
+_ALL = f"SELECT name, paused, {_READY}, {_DELAYED}, {_DEAD}, {_PENDING} FROM dibs_queues"
+_NAMED = f"{_ALL} WHERE name IN (SELECT value FROM json_each(:names))"
+_RUNNING = f"SELECT queue, count(*) FROM dibs_jobs WHERE state = {RUNNING} GROUP BY queue"
 
 
 def queues(session: Session, *, prefix: str, only: Collection[str] | None = None) -> list[QueueInfo]:
@@ -35,10 +39,11 @@ def queues(session: Session, *, prefix: str, only: Collection[str] | None = None
             running=running.get(name, 0),
             delayed=delayed,
             dead=dead,
+            pending=pending,
             consumers=consumers[name],
             is_paused=bool(paused),
         )
-        for name, paused, ready, delayed, dead in found
+        for name, paused, ready, delayed, dead, pending in found
         if name.startswith(prefix)
     ]
 

@@ -3,6 +3,7 @@
 The index is ordered by the time of death, so a page after some letter, or of some hours, is found at once. Tasks,
 reasons, tags and groups of errors have no index and are read row by row.
 """
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
@@ -13,12 +14,14 @@ from functools import partial
 from typing import Any
 
 from dibs.brokers.sql import rows
+from dibs.brokers.sql.canceller import complete_cancels
 from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.job_table import Place
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.tables import queries, tags
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.states import DEAD
 from dibs.errors import UsageError
 from dibs.ledger.job_info import BODY_BYTES
 from dibs.model.selection import Selection, is_in_group
@@ -41,7 +44,7 @@ task, coalesce(reason, ''), CASE WHEN CAST(:error AS TEXT) IS NOT NULL THEN {que
 """
 # Served by dibs_dead, in its order.
 RANGE = f"""
-FROM dibs_jobs WHERE state = 3 AND queue = :queue AND (ended, seq) > (:ended, :seq) AND ended < :before
+FROM dibs_jobs WHERE state = {DEAD} AND queue = :queue AND (ended, seq) > (:ended, :seq) AND ended < :before
 AND +seq <= :last AND (CAST(:error AS TEXT) IS NULL OR coalesce({queries.LETTER_GROUP}, :error) = :error)
 ORDER BY ended, seq LIMIT :limit
 """
@@ -50,17 +53,17 @@ CAUSES = f"SELECT {_CANDIDATE}, {queries.LETTER_ERROR} {RANGE}"
 # Served by the index of the ids; the expressions rule out a scan of all dead letters.
 NAMED = f"""
 SELECT {_CANDIDATE} FROM dibs_jobs
-WHERE id IN (SELECT value FROM json_each(:ids)) AND +state = 3 AND queue || '' = :queue
+WHERE id IN (SELECT value FROM json_each(:ids)) AND +state = {DEAD} AND queue || '' = :queue
       AND (+ended, seq) > (:ended, :seq) AND +ended < :before
-"""  # noqa: S608 -- of constants
-_PLACE = "SELECT ended, seq FROM dibs_jobs WHERE id = ? AND queue || '' = ? AND +state = 3"
+"""
+_PLACE = f"SELECT ended, seq FROM dibs_jobs WHERE id = ? AND queue || '' = ? AND +state = {DEAD}"
 _LAST = "SELECT coalesce((SELECT seq FROM dibs_jobs ORDER BY seq DESC LIMIT 1), 0)"
 # Served by the primary key. The id tells whether it is still the same job: a free seq is used again.
-_LETTER = f"SELECT {rows.columns(rows.JobRow)} FROM dibs_jobs WHERE seq = ? AND id || '' = ? AND +state = 3"  # noqa: S608
+_LETTER = f"SELECT {rows.columns(rows.JobRow)} FROM dibs_jobs WHERE seq = ? AND id || '' = ? AND +state = {DEAD}"
 SMALL_LETTERS = f"""
 SELECT seq, {rows.columns(rows.JobRow)} FROM dibs_jobs
-WHERE seq IN (SELECT value FROM json_each(?)) AND +state = 3 AND {queries.BODY_SIZE} <= {BODY_BYTES}
-"""  # noqa: S608
+WHERE seq IN (SELECT value FROM json_each(?)) AND +state = {DEAD} AND {queries.BODY_SIZE} <= {BODY_BYTES}
+"""
 
 
 class DeadLetters:
@@ -123,9 +126,13 @@ class DeadLetters:
                 yield rows.to_letter(rows.JobRow(*row), self._name)
 
     def _change(self, change: Callable[[Transaction, list[Place]], int], selection: Selection) -> int:
+        backlogs: set[str] = set()
+
         def write(session: Session, places: list[Place], most: int) -> tuple[int, int]:
             with transaction(session, self._prefix, size=most * 512) as changing:
-                return change(changing, places[:most]), most
+                changed = change(changing, places[:most])
+            backlogs.update(changing.changes.cancel_backlogs)
+            return changed, most
 
         count, most = 0, BATCH
         for places in self._places(selection, (-1, -1)):
@@ -134,6 +141,7 @@ class DeadLetters:
                     changed, most = session.deleting(partial(write, session, places), min(2 * most, BATCH))
                 count += changed
                 del places[:most]
+        complete_cancels(self._engine, backlogs)
         return count
 
     @contextmanager

@@ -32,19 +32,14 @@ _T = TypeVar("_T")
 #: What every engine can do. An engine replaces the values in which it differs.
 CAPABILITIES = Capabilities(
     server="",
-    is_durable=True,
     is_shared=True,
-    priorities=10,
-    delay_step=0.001,
     has_atomic_settle=True,
     pushes_deliveries=False,
-    refuses_duplicates=True,
     counts_deaths=True,
     counts_held=True,
     lists_queues=True,
     has_ledger=True,
     is_ledger_exact=True,
-    merges_in_transaction=True,
     body_bytes=MAX_BODY_BYTES,
 )
 
@@ -101,11 +96,9 @@ class Engine(Protocol):
         return False
 
     def check_storage(self) -> None:
-        """See `Broker.check_storage`."""
         return
 
     def examine(self, *, is_deep: bool) -> Facts:  # noqa: ARG002
-        """See `Broker.examine`."""
         return Facts(location=self.location, server=self.capabilities.server)
 
     def identify(self) -> str:
@@ -211,8 +204,11 @@ class WorkerSession(Session, Protocol):
     def close(self) -> None:
         """Run `Transaction.leave`, and disconnect. Called once."""
 
+    def sync(self) -> None:
+        """Return when the last commit, which has called `GateTable.make_durable`, would outlast a power cut."""
+        return
+
     def keep_open(self) -> Sequence[int]:
-        """See `Consumer.keep_open`."""
         return ()
 
     def has_idle_worker(self, queue: str) -> bool:  # noqa: ARG002

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from dibs.brokers.tables import error_counts, letters
+from dibs.brokers.tables import error_counts, letter_groups
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.error_counts import Failed
 from dibs.model.error_groups import kind_of
@@ -22,5 +22,5 @@ def record(
         failures.append(Failed(kind, message.id, prefix + message.queue, at, error, is_dead=reason is not None))
         if reason is not None:
             dead.append((delivery.receipt[0], at, kind.id))
-    letters.add(connection, dead)
+    letter_groups.add(connection, dead)
     error_counts.add(connection, failures, prefix=prefix, now=now)

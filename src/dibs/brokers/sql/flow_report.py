@@ -1,13 +1,33 @@
 """The operator's side of flows."""
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
-from dibs.brokers.flows.contract import FlowSummary, Links
+from collections.abc import Collection
+
+from dibs.brokers.contract import PurgeState
+from dibs.brokers.flows.contract import Change, FlowSummary, Links
+from dibs.brokers.flows.reading import listed
 from dibs.brokers.flows.table import FlowTable
 from dibs.brokers.sql.engine import Engine
+from dibs.brokers.sql.gate import merges
+from dibs.brokers.sql.job_table import WAITING
+from dibs.brokers.sql.moving import ANY_OPEN_FLOW
+from dibs.brokers.tables.connection import Connection
 
 # Served by the primary keys.
-_NAMESPACE = "SELECT namespace FROM dibs_flows WHERE flow = (SELECT flow FROM dibs_steps WHERE job = ?)"
+_OWN = """
+SELECT job FROM dibs_steps AS step
+WHERE job IN (SELECT value FROM json_each(?)) AND (SELECT namespace FROM dibs_flows WHERE flow = step.flow) = ?
+"""
+# Served by the indexes of the states, and by the primary key.
+_IS_MEMBER = "(SELECT 1 FROM dibs_steps WHERE job = id) = 1"
+_WAITING_MEMBERS = {
+    state: " UNION ALL ".join(
+        f"SELECT id FROM dibs_jobs WHERE {part} AND queue = :queue AND {_IS_MEMBER}" for part in parts
+    )
+    for state, parts in WAITING.items()
+}
 
 
 class SqlFlows:
@@ -20,10 +40,33 @@ class SqlFlows:
     def links(self, job_id: str) -> Links | None:
         """Return the inputs and dependents of a job of this namespace."""
         with self._engine.snapshot() as connection:
-            found = connection.execute(_NAMESPACE, (job_id,)).fetchone()
-            return FlowTable(connection).links(job_id) if found and found[0] == self._prefix else None
+            return FlowTable(connection).links(job_id) if self._own(connection, [job_id]) else None
+
+    def awaited(self, job_id: str) -> list[tuple[str, str]]:
+        """Return the queues and tasks on which a pending job depends now."""
+        with self._engine.snapshot() as connection:
+            return FlowTable(connection).awaited(job_id) if self._own(connection, [job_id]) else []
+
+    def reach(self, change: Change, ids: Collection[str]) -> int:
+        """Count the other jobs that this change would cancel or revive. Without a namespace, in all of them."""
+        with self._engine.snapshot() as connection:
+            jobs = merges.resolve(connection, ids).values()
+            return FlowTable(connection).reach(change, self._own(connection, jobs) if self._prefix else jobs)
+
+    def reach_of_purge(self, queue: str, states: Collection[PurgeState]) -> int:
+        """Count the other jobs that a purge would cancel."""
+        with self._engine.snapshot() as connection:
+            if connection.execute(ANY_OPEN_FLOW).fetchone() is None:
+                return 0
+            parameters = {"queue": self._prefix + queue, "now": self._engine.now()}
+            jobs = [job for state in states for (job,) in connection.execute(_WAITING_MEMBERS[state], parameters)]
+            return FlowTable(connection).reach("purge", jobs)
 
     def summary(self) -> FlowSummary:
         """Count the flows that have not finished."""
         with self._engine.snapshot() as connection:
             return FlowTable(connection, self._prefix).summary()
+
+    def _own(self, connection: Connection, ids: Collection[str]) -> list[str]:
+        """Return those of these jobs that are in a flow of this namespace."""
+        return [job for (job,) in connection.execute(_OWN, (listed(ids), self._prefix))]

@@ -2,28 +2,31 @@
 
 The transitions import it when they meet the first member of a flow, so programs without flows never load it.
 """
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Literal
+from collections.abc import Collection, Container, Iterable, Iterator, Sequence
+from typing import NamedTuple
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
-from dibs.brokers.flows import records
+from dibs.brokers.flows import records, rules, statements
 from dibs.brokers.flows.contract import Cause
 from dibs.brokers.flows.records import Record
+from dibs.brokers.flows.rules import Step
 from dibs.brokers.flows.table import FlowTable
 from dibs.brokers.flows.update import Effects
-from dibs.brokers.sql import pending, rows
+from dibs.brokers.sql import cancel_backlog, pending, rows
 from dibs.brokers.sql.changes import JobEnded
 from dibs.brokers.sql.settlement import Settled
 from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.states import STALLED
 from dibs.ledger.job_info import Ending
-from dibs.model.flows import FLOW, InputEnd, death_detail, membership_of, release
+from dibs.model.flows import FLOW, InputEnd, death_detail, finish, membership_of, release
 from dibs.model.message import Message
 from dibs.outcome import Dead, Done, FannedOut, Outcome
 
@@ -32,6 +35,25 @@ _RELEASED_AT_ONCE = 200
 
 # Served by the primary key. It inserts nothing, or fails as the insertion of a job with a taken id does.
 _REFUSE_KNOWN = "INSERT INTO dibs_steps SELECT * FROM dibs_steps WHERE job IN (SELECT value FROM json_each(?))"
+# Served by dibs_inputs_of and the primary keys.
+_NEEDING = "FROM dibs_inputs WHERE input = {} AND must_succeed = 1"
+_MUCH_NEEDED = f"""
+SELECT {statements.STEP} FROM dibs_steps AS step
+WHERE job {statements.IDS} AND (SELECT 1 {_NEEDING.format("step.job")} LIMIT 1 OFFSET ?) = 1
+"""
+_SOME_EDGES = f"SELECT job, place {_NEEDING.format('?')} LIMIT ?"
+_DELETE_EDGE = "DELETE FROM dibs_inputs WHERE job = ? AND place = ?"
+
+
+class Rewritten(NamedTuple):
+    """A job that was pending or stalled, with its new row. The message has the queue's stored name."""
+
+    message: Message
+    row: rows.JobRow
+    #: The outcome of a fan-out whose children have ended.
+    done: Done | None = None
+    is_newly_stalled: bool = False
+    is_revived: bool = False
 
 
 class FlowChanges:
@@ -46,26 +68,48 @@ class FlowChanges:
     def enqueue(self, members: Sequence[Message]) -> Effects:
         """Add new members. Raises one of `JobTable.faults` if a remembered flow has one of their ids."""
         self._connection.execute(_REFUSE_KNOWN, (json.dumps([member.id for member in members]),))
-        return self.table.apply(records.enqueued(members, self._stored_now))
+        return self._apply(records.enqueued(members, self._stored_now))
 
     def fan_out(self, fan_outs: Iterable[FannedOut]) -> Effects:
         """Add the children of these jobs, and make the jobs wait for them."""
-        return self.table.apply(
-            [records.fanned_out(each.message, each.children, self._stored_now) for each in fan_outs]
-        )
+        return self._apply([records.fanned_out(each.message, each.children, self._stored_now) for each in fan_outs])
 
-    def end(self, events: Iterable[JobEnded], outcomes: Settled = ()) -> Effects:
-        """Record the ends of members. `outcomes` has the results."""
+    def end(self, events: Iterable[JobEnded], outcomes: Settled = (), *, cancelled: Iterable[str] = ()) -> Effects:
+        """Record the ends of members. `outcomes` has the results. The members `cancelled` need no event."""
         done = {delivery.message.id: outcome for delivery, outcome in outcomes if isinstance(outcome, Done)}
-        return self.table.apply([self._to_record(event, done.get(event.id)) for event in events])
+        ends = [self._to_record(event, done.get(event.id)) for event in events]
+        return self._apply(ends + [records.following(job_id, "cancelled", self._stored_now) for job_id in cancelled])
 
     def replay(self, ids: Collection[str]) -> Effects:
         """Record that the members among these dead letters run again."""
-        return self._follow_letters(ids, "ready")
+        return self._apply([records.following(step.job, "ready", self._stored_now) for step in self.letters(ids)])
 
-    def drop(self, ids: Collection[str]) -> Effects:
-        """Record that the members among these dead letters are deleted."""
-        return self._follow_letters(ids, "cancelled")
+    def much_needed(self, ids: Collection[str]) -> list[Step]:
+        """Return the members that more jobs need than one transaction may cancel."""
+        found = self._connection.execute(_MUCH_NEEDED, (json.dumps(list(ids)), cancel_backlog.BATCH))
+        return [Step(*row) for row in found]
+
+    def detach(self, cancelled: Step) -> list[Step]:
+        """Count a cancel that is not recorded yet in a batch of the jobs that need this member, and return those.
+
+        They will never run, so their edges can go. The record then does not count for them again.
+        """
+        edges = self._connection.execute(_SOME_EDGES, (cancelled.job, cancel_backlog.BATCH)).fetchall()
+        self._connection.executemany(_DELETE_EDGE, edges)
+        steps = list(self.table.steps([job_id for job_id, _ in edges]).values())
+        for step in steps:
+            rules.count(step, rules.SEEN.get(cancelled.state), "cancelled", self._stored_now, must_succeed=True)
+        self._connection.executemany(statements.SET_STEP, [astuple(step) for step in steps])
+        return steps
+
+    def expiring(self, letters: Collection[str]) -> set[str]:
+        """Return at least those of the jobs that wait for these letters, directly or not, that have an expiry."""
+        waiting = self.table.waiting_for(letters)
+        return {job_id for (job_id,) in self._connection.execute(pending.EXPIRING, (json.dumps(waiting),))}
+
+    def letters(self, ids: Collection[str]) -> list[Step]:
+        """Return the steps of these dead letters. One in another state can be that of an earlier job with the id."""
+        return [step for step in self.table.steps(ids).values() if step.state == "dead"]
 
     def catch_up(self, ids: Collection[str]) -> Effects:
         """Record the state in the rows of these members, where it differs. A missing row counts as cancelled."""
@@ -82,20 +126,32 @@ class FlowChanges:
             elif step.state not in ("dead", "stalled"):
                 detail = death_detail(ending.reason or "", ending.error)
                 found.append(records.following(job_id, "dead", now, detail=detail))
-        return self.table.apply(found)
+        return self._apply(found)
 
-    def rewrite(self, taken: Sequence[rows.JobRow], effects: Effects) -> Iterator[list[tuple[Message, rows.JobRow]]]:
-        """Yield pages with the new rows of `affected` jobs. The messages have the queues' stored names."""
+    def rewrite(
+        self, taken: Sequence[rows.JobRow], effects: Effects, unexpiring: Container[str]
+    ) -> Iterator[list[Rewritten]]:
+        """Yield pages with the new rows of `affected` jobs, and of the jobs `unexpiring`, which lose their expiry."""
         ready = {step.job for step in effects.ready}
+        revived = {step.job for step in effects.pending}
         causes = {step.job: cause for step, cause in effects.stalled}
         for start in range(0, len(taken), _RELEASED_AT_ONCE):
             page = taken[start : start + _RELEASED_AT_ONCE]
             ends = self.table.ends_of([old.id for old in page if old.id in ready])
-            yield [self._rewrite(old, ends, causes.get(old.id)) for old in page]
+            new = []
+            for old in page:
+                message = pending.restore(rows.to_message(old, old.queue))
+                if old.id in unexpiring:
+                    message = replace(message, expires=None)
+                if old.id in ends:
+                    new.append(self._release(message, ends[old.id]))
+                else:
+                    new.append(self._hold(message, old, causes.get(old.id), is_revived=old.id in revived))
+            yield new
 
     @staticmethod
     def affected(effects: Effects) -> list[str]:
-        """Return the pending and stalled jobs whose rows must be rewritten."""
+        """Return the pending and stalled jobs whose state has changed."""
         return [
             *(step.job for step in effects.ready if step.waits),
             *(step.job for step, _ in effects.stalled),
@@ -128,24 +184,24 @@ class FlowChanges:
         used = {*taken, *repeated, *self.table.steps([*children, *plain])}
         return [(delivery, _refuse(outcome, used)) for delivery, outcome in outcomes] if used else None
 
-    def _follow_letters(self, ids: Collection[str], state: Literal["ready", "cancelled"]) -> Effects:
-        # A step in another state can be that of an earlier job with the same id.
-        dead = [step.job for step in self.table.steps(ids).values() if step.state == "dead"]
-        return self.table.apply([records.following(job_id, state, self._stored_now) for job_id in dead])
+    def _apply(self, changes: Sequence[Record]) -> Effects:
+        return self.table.apply(changes, most_skips=cancel_backlog.BATCH)
 
-    def _rewrite(
-        self, old: rows.JobRow, ends: Mapping[str, list[InputEnd]], cause: Cause | None
-    ) -> tuple[Message, rows.JobRow]:
-        message = pending.restore(rows.to_message(old, old.queue))
-        if old.id in ends:
-            message = release(message, ends[old.id], self._now)
-            # The time for which it waits for a worker starts now.
-            message = replace(message, due=max(message.due or 0, self._now))
-            return message, rows.to_row(message, "")
-        row = rows.to_row(message := pending.hold(message), "")
+    def _release(self, message: Message, ends: Sequence[InputEnd]) -> Rewritten:
+        done = finish(message, ends)
+        message = release(message, ends, self._now)
+        # The time for which it waits for a worker starts now.
+        message = replace(message, due=max(message.due or 0, self._now))
+        return Rewritten(message, rows.to_row(message, ""), done)
+
+    def _hold(self, message: Message, old: rows.JobRow, cause: Cause | None, *, is_revived: bool) -> Rewritten:
+        message = pending.hold(message)
+        row = rows.to_row(message, "")
         if cause is not None:
-            row.due, row.reason, row.death_error, row.ended = queries.STALLED, "dependency", cause.error, self._now
-        return message, row
+            row.due, row.reason, row.death_error, row.ended = STALLED, "dependency", cause.error, self._now
+        elif not is_revived:
+            row.due, row.reason, row.death_error, row.ended = old.due, old.reason, old.death_error, old.ended
+        return Rewritten(message, row, is_newly_stalled=cause is not None, is_revived=is_revived)
 
     def _to_record(self, event: JobEnded, done: Done | None) -> Record:
         now = self._stored_now

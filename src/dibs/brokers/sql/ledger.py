@@ -6,41 +6,39 @@ import json
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TypeVar
 
 import msgspec
 
-from dibs.brokers.sql import queue_list
+from dibs.brokers.sql import queue_list, stack_requests
 from dibs.brokers.sql.engine import Engine
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.ownership import Ownership
+from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, read_all
-from dibs.brokers.tables import history, queries, releases, task_sums
+from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.ledger import TableLedger
 from dibs.brokers.tables.ready import ready_times
-from dibs.ledger.job_info import Backlog, Ending, JobInfo, JobSelection, Page
+from dibs.brokers.tables.states import RUNNING
+from dibs.ledger.job_info import Ending, JobInfo, JobSelection, Page
 from dibs.ledger.snapshot import WorkerInfo
-from dibs.ledger.statistics import Failure, Minute, PastRuns
 
-if TYPE_CHECKING:
-    from dibs.ledger.audit import AuditRecord
-    from dibs.ledger.error_report import ErrorReport
-    from dibs.ledger.forecast import Arrivals
-    from dibs.ledger.periods import Window
-    from dibs.ledger.releases import Release
-    from dibs.ledger.task_sums import SumsByStart
-    from dibs.model.error_groups import LetterGroup
-    from dibs.model.selection import Selection
+_T = TypeVar("_T")
 
 # Served by the index of the ids, and by the primary key. The worker's id is the upper part of a receipt.
-_RUNNERS = """
+_RUNNERS = f"""
 SELECT job.id, host || ':' || pid
 FROM dibs_jobs AS job JOIN dibs_workers AS holder ON holder.id = receipt >> CAST(? AS INTEGER)
-WHERE job.id IN (SELECT value FROM json_each(?)) AND +state = 2
+WHERE job.id IN (SELECT value FROM json_each(?)) AND +state = {RUNNING}
+"""  # noqa: S608 -- of constants
+# There are few requests, because only running jobs have one.
+_ASKED_IN_FLOW = """
+SELECT min(asked) FROM dibs_cancels WHERE (SELECT flow FROM dibs_steps AS step WHERE step.job = dibs_cancels.job) = ?
 """
 
 
-class SqlLedger:
+class SqlLedger(TableLedger):
     """The record of one app's jobs. Thread-safe."""
 
     def __init__(self, engine: Engine, ownership: Ownership) -> None:
@@ -66,6 +64,8 @@ class SqlLedger:
                 return None
             if "." in found.queue and self._prefix + found.queue in self._ownership.foreign_queues(connection):
                 return None
+            if found.status == "pending":
+                found = _with_cancel(connection, found, self._engine.now())
             return _completed(connection, [found])[0]
 
     def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
@@ -92,18 +92,6 @@ class SqlLedger:
             )
             return msgspec.structs.replace(page, jobs=_completed(connection, page.jobs))
 
-    def queues(self) -> frozenset[str]:
-        """Return the names of the known queues."""
-        with queue_list.snapshot(self._engine) as connection:
-            hidden = self._ownership.foreign_queues(connection)
-            return queries.queues(connection, prefix=self._prefix, hidden=hidden)
-
-    def tasks(self) -> frozenset[str]:
-        """Return the names of the tasks that have recorded jobs."""
-        with queue_list.snapshot(self._engine) as connection:
-            hidden = self._ownership.foreign_queues(connection)
-            return queries.tasks(connection, prefix=self._prefix, hidden=hidden)
-
     def ready_since(self, queues: Collection[str]) -> dict[str, int]:
         """Return when the oldest ready job of each queue became ready. See `Ledger.ready_since`."""
         with self._engine.snapshot() as connection:
@@ -113,28 +101,11 @@ class SqlLedger:
                 if (times := ready_times(connection, self._prefix + queue, now=self._engine.now()))
             }
 
-    def arrivals(self, since: int) -> Arrivals:
-        """Return the numbers of jobs that were enqueued since then. See `Ledger.arrivals`."""
-        from dibs.brokers.tables import arrivals  # noqa: PLC0415 -- only operators need it
-
-        with self._engine.snapshot() as connection:
-            hidden = self._ownership.foreign_queues(connection)
-            return arrivals.count(connection, since, now=self._engine.now(), prefix=self._prefix, hidden=hidden)
-
     def ask_for_stack(self, id: str) -> None:  # noqa: A002
         """Store a request for a job's stack, and wake its worker as for a cancel. See `Ledger.ask_for_stack`."""
-        from dibs.brokers.sql.stack_requests import request  # noqa: PLC0415 -- only operators need it
-        from dibs.brokers.sql.transitions import transaction  # noqa: PLC0415
-
         with self._engine.session() as session, transaction(session, self._prefix) as changing:
-            workers = request(session.connection, id, prefix=self._prefix, now=session.jobs.now())
+            workers = stack_requests.request(session.connection, id, prefix=self._prefix, now=session.jobs.now())
             changing.changes.cancelling.update(workers)
-
-    def backlog(self) -> Backlog:
-        """Return how many jobs are ready or delayed, by queue and task. See `Ledger.backlog`."""
-        with queue_list.snapshot(self._engine) as connection:
-            hidden = self._ownership.foreign_queues(connection)
-            return queries.backlog(connection, prefix=self._prefix, hidden=hidden)
 
     def watch(self, id: str, *, is_ours: bool) -> Future[Ending | None]:  # noqa: A002
         """Return a future of the job's end. See `Ledger.watch`.
@@ -151,14 +122,6 @@ class SqlLedger:
         with self._engine.snapshot() as connection:
             job_id = merges.resolve(connection, [id])[id]
         return future if job_id == id else self._engine.watch(job_id, prefix=self._prefix, is_ours=is_ours)
-
-    def audit(self, since: int, until: int | None, *, limit: int) -> list[AuditRecord]:
-        """Return the actions of operators, newest first. See `Ledger.audit`."""
-        from dibs.brokers.tables import audit  # noqa: PLC0415 -- only operators need it
-
-        prefix = self._prefix if self._prefix or self._ownership.has_app else None
-        with self._engine.snapshot() as connection:
-            return audit.read(connection, since, until, limit=limit, prefix=prefix)
 
     def workers(self) -> list[WorkerInfo]:
         """Return the latest status of each live worker. See `Ledger.workers`."""
@@ -179,60 +142,19 @@ class SqlLedger:
             found = queries.endings(connection, set(jobs.values()), prefix=self._prefix)
         return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
 
-    def minutes(self, since: int) -> list[Minute]:
-        """Return the statistics by minute and queue. See `Ledger.minutes`."""
-        with self._engine.snapshot() as connection:
-            hidden = self._ownership.foreign_queues(connection)
-            return history.minutes(connection, since, prefix=self._prefix, hidden=hidden)
+    def _read(self, query: Callable[[Connection], _T], *, needs_queue_list: bool = False) -> _T:
+        snapshot = queue_list.snapshot(self._engine) if needs_queue_list else self._engine.snapshot()
+        with snapshot as connection:
+            return query(connection)
 
-    def errors(self, window: Window, *, task: str | None, error: str | None, limit: int) -> ErrorReport:
-        """Return the largest groups of errors in the window. See `Ledger.errors`."""
-        from dibs.brokers.tables.errors import report  # noqa: PLC0415 -- only operators need it
+    def _now(self) -> int:
+        return self._engine.now()
 
-        with self._engine.snapshot() as connection:
-            hidden, now = self._ownership.foreign_queues(connection), self._engine.now()
-            return report(
-                connection, window, task=task, error=error, limit=limit, now=now, prefix=self._prefix, hidden=hidden
-            )
+    def _hidden(self, connection: Connection) -> Collection[str]:
+        return self._ownership.foreign_queues(connection)
 
-    def letter_groups(self, queue: str, selection: Selection) -> list[LetterGroup]:
-        """Return the groups of a queue's selected dead letters. See `Ledger.letter_groups`."""
-        from dibs.brokers.tables.letters import summarize  # noqa: PLC0415 -- only operators need it
-
-        with self._engine.snapshot() as connection:
-            return summarize(connection, self._prefix + queue, selection)
-
-    def queue_sums(self, window: Window, step: int) -> list[Minute]:
-        """Return the statistics by column and queue. See `Ledger.queue_sums`."""
-        with self._engine.snapshot() as connection:
-            hidden = self._ownership.foreign_queues(connection)
-            return history.queue_sums(connection, window, step, prefix=self._prefix, hidden=hidden)
-
-    def task_sums(self, window: Window, step: int | None = None) -> SumsByStart:
-        """Return the sums of each task by column. See `Ledger.task_sums`."""
-        with self._engine.snapshot() as connection:
-            hidden = self._ownership.foreign_queues(connection)
-            return task_sums.read(connection, window, step, prefix=self._prefix, hidden=hidden)
-
-    def releases(self) -> list[Release]:
-        """Return the changes of the release. See `Ledger.releases`."""
-        with self._engine.snapshot() as connection:
-            hidden = self._ownership.foreign_queues(connection)
-            return releases.read(connection, prefix=self._prefix, hidden=hidden)
-
-    def runs(self, since: int, *, limit: int) -> PastRuns:
-        """Return the runs that ended since then, the latest end first. See `Ledger.runs`."""
-        with self._engine.snapshot() as connection:
-            hidden = self._ownership.foreign_queues(connection)
-            return history.runs(
-                connection, since, now=self._engine.now(), limit=limit, prefix=self._prefix, hidden=hidden
-            )
-
-    def failures(self, *, limit: int) -> list[Failure]:
-        """Return the latest failures of dead and unfinished jobs. See `Ledger.failures`."""
-        with self._engine.snapshot() as connection:
-            hidden = self._ownership.foreign_queues(connection)
-            return history.failures(connection, limit=limit, prefix=self._prefix, hidden=hidden)
+    def _audit_prefix(self) -> str | None:
+        return self._prefix if self._prefix or self._ownership.has_app else None
 
     def _resolve(self, connection: Connection, ids: Collection[str]) -> Mapping[str, str]:
         """Return the id of the job that does each call's work, unless that job is another app's."""
@@ -243,20 +165,31 @@ class SqlLedger:
             return not self._resolve(connection, [job_id])
 
 
+def _with_cancel(connection: Connection, job: JobInfo, now: int) -> JobInfo:
+    """Return a pending job with the time of its cancel, which only the requests for its running inputs have."""
+    from dibs.brokers.flows.table import FlowTable  # noqa: PLC0415 -- most programs have no flows
+
+    step = FlowTable(connection).steps([job.id]).get(job.id)
+    if step is None or not step.is_marked:
+        return job
+    (asked,) = connection.execute(_ASKED_IN_FLOW, (step.flow,)).fetchone()
+    return msgspec.structs.replace(job, cancel_asked=asked or now)
+
+
 def _completed(connection: Connection, jobs: Sequence[JobInfo]) -> list[JobInfo]:
     """Return these jobs with the fields that their rows do not have."""
     return _with_workers(connection, _with_progress(connection, jobs))
 
 
 def _with_progress(connection: Connection, jobs: Sequence[JobInfo]) -> Sequence[JobInfo]:
-    """Return these jobs, with the ended inputs of each pending or stalled one."""
+    """Return these jobs, with the progress of each pending or stalled one."""
     waiting = [job.id for job in jobs if job.status == "pending" or job.reason == "dependency"]
     if not waiting:
         return jobs
     from dibs.brokers.flows.table import FlowTable  # noqa: PLC0415 -- most programs have no flows
 
-    steps = FlowTable(connection).steps(waiting)
-    return [msgspec.structs.replace(job, progress=steps[job.id].progress) if job.id in steps else job for job in jobs]
+    found = FlowTable(connection).progress(waiting)
+    return [msgspec.structs.replace(job, progress=found[job.id]) if job.id in found else job for job in jobs]
 
 
 def _with_workers(connection: Connection, jobs: Sequence[JobInfo]) -> list[JobInfo]:

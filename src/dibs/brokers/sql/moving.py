@@ -8,6 +8,7 @@ transaction that stores the jobs.
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable, Sequence
 from contextlib import ExitStack, closing
 from functools import partial
@@ -23,11 +24,12 @@ from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS
 from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.states import DEAD, DELAYED, IS_PARKED, READY, RUNNING
 from dibs.errors import BrokerError, HandoverUncertain, UnknownQueue
 from dibs.model.message import Message
 from dibs.text.commands import command
 
-_STATES: dict[MoveState, int] = {"ready": rows.READY, "delayed": rows.DELAYED, "dead": rows.DEAD}
+_STATES: dict[MoveState, int] = {"ready": READY, "delayed": DELAYED, "dead": DEAD}
 
 #: Returns the `seq` and the size of the next jobs to move.
 _Search = Callable[[Connection], list[tuple[int, int]]]
@@ -54,18 +56,28 @@ ORDER BY limit_key, position LIMIT {BATCH}
 # Served by the index of the ids.
 PARKED_AMONG = f"""
 SELECT id, queue, seq, {queries.BODY_SIZE} FROM dibs_jobs
-WHERE id IN (SELECT value FROM json_each(?)) AND +{queries.IS_PARKED} AND {IS_MOVABLE}
+WHERE id IN (SELECT value FROM json_each(?)) AND +{IS_PARKED} AND {IS_MOVABLE}
 """  # noqa: S608
 # Served by dibs_running: no worker has the id 0.
 MARKED = f"""
 SELECT {MOVING} FROM dibs_jobs
-WHERE state = 2 AND receipt < {1 << CLAIM_BITS} AND (receipt, seq) > (?, ?) ORDER BY receipt, seq LIMIT {BATCH}
+WHERE state = {RUNNING} AND receipt < {1 << CLAIM_BITS} AND (receipt, seq) > (?, ?)
+ORDER BY receipt, seq LIMIT {BATCH}
 """  # noqa: S608
+# Each is served by its state's index.
+COUNT_STAYING: dict[str, MoveState] = {
+    f"SELECT count(*) FROM dibs_jobs WHERE {condition} AND queue = :queue AND NOT {IS_MOVABLE}": state  # noqa: S608
+    for state in _STATES
+    for condition in ([f"state = {DEAD}"] if state == "dead" else WAITING[state])
+}
+# Served by dibs_flows_open.
+ANY_OPEN_FLOW = "SELECT 1 FROM dibs_flows WHERE (unfinished > 0 OR stalled > 0) LIMIT 1"
 _COUNT_MARKED = f"""
-SELECT queue, receipt & 3, count(*) FROM dibs_jobs WHERE state = 2 AND receipt < {1 << CLAIM_BITS} GROUP BY 1, 2
+SELECT queue, receipt & 3, count(*) FROM dibs_jobs
+WHERE state = {RUNNING} AND receipt < {1 << CLAIM_BITS} GROUP BY 1, 2
 """  # noqa: S608
 _COUNT_RUNNING = f"""
-SELECT queue, count(*) FROM dibs_jobs WHERE state = 2 AND receipt >= {1 << CLAIM_BITS} GROUP BY queue
+SELECT queue, count(*) FROM dibs_jobs WHERE state = {RUNNING} AND receipt >= {1 << CLAIM_BITS} GROUP BY queue
 """  # noqa: S608
 
 _CAME = "INSERT INTO dibs_moved (job) VALUES (?) ON CONFLICT DO NOTHING"
@@ -121,6 +133,16 @@ class SqlSource:
             queue = stored.removeprefix(self._prefix)
             if stored.startswith(self._prefix) and queue in found and number in states:
                 found[queue][states[number]] = (found[queue][states[number]] or 0) + count
+        return found
+
+    def staying(self, names: Collection[str]) -> Counter[tuple[str, MoveState]]:
+        """Count the jobs of open flows."""
+        found = Counter[tuple[str, MoveState]]()
+        for queue in self.queues(names) if self._select(ANY_OPEN_FLOW) else ():
+            with self._engine.session() as session, session.read():
+                wanted = {"queue": self._prefix + queue, "now": session.jobs.now()}
+                for statement, state in COUNT_STAYING.items():
+                    found[queue, state] += session.connection.execute(statement, wanted).fetchone()[0]
         return found
 
     def running(self, queues: Collection[str]) -> dict[str, int | None]:

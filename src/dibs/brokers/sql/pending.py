@@ -12,12 +12,14 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from dibs.brokers.tables.queries import PENDING
+from dibs.brokers.tables.states import PENDING
 from dibs.model.flows import FLOW, inputs_of
 from dibs.model.keys import KEYS
 from dibs.model.message import Message
 
 _HELD = "dibs-held"
+#: At least those of some held jobs that have an expiry. Served by the index of the ids.
+EXPIRING = """SELECT id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND headers LIKE '%"expires"%'"""
 
 
 class _Held(msgspec.Struct, omit_defaults=True):

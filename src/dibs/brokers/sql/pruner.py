@@ -1,10 +1,15 @@
-"""Paces the deletion of finished jobs whose `keep` has passed, of finished flows, and of idle keys' paces."""
+"""Paces the deletion of finished jobs whose `keep` has passed, of finished flows, and of idle keys' paces.
+
+The same check finds what is left of large cancels.
+"""
 
 from __future__ import annotations
 
 import math
 import time
 
+from dibs.brokers.sql.cancel_backlog import ANY_FLOW
+from dibs.brokers.sql.canceller import Canceller
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.gate.pace_table import UNUSED_TIMERS
 from dibs.brokers.sql.rows import FLOW_KEEP
@@ -19,7 +24,8 @@ _REST = 4
 LEFTOVERS = f"""
 SELECT (SELECT 1 FROM dibs_flows WHERE unfinished = 0 AND stalled = 0 AND changed <= ? ORDER BY changed LIMIT 1),
        coalesce((SELECT 1 FROM dibs_rates WHERE idle_at <= ? ORDER BY idle_at LIMIT 1),
-                (SELECT 1 FROM {UNUSED_TIMERS} LIMIT 1))
+                (SELECT 1 FROM {UNUSED_TIMERS} LIMIT 1)),
+       {ANY_FLOW}
 """  # noqa: S608 -- of constants
 
 
@@ -29,6 +35,7 @@ class Pruner:
     def __init__(self, session: Session) -> None:
         self._session = session
         self._next_pruning = 0.0
+        self._canceller: Canceller | None = None
         #: The last transaction left jobs to delete.
         self._is_behind = False
         #: The jobs that were settled since then.
@@ -49,12 +56,22 @@ class Pruner:
         with session.read():
             left = session.connection.execute(LEFTOVERS, (self._flows_before(), session.jobs.now()))
             has_jobs = session.jobs.has_forgettable(session.connection)  # in the same round trip
-            has_flows, has_paces = map(bool, left.fetchall()[0])
+            has_flows, has_paces, cancelled_flow = left.fetchall()[0]
         self._is_behind = has_jobs and session.deleting(self._delete, _AT_ONCE)
-        self._is_behind |= has_flows and session.deleting(self._delete_steps, _AT_ONCE)
-        self._is_behind |= has_paces and session.deleting(self._delete_paces, _AT_ONCE)
+        self._is_behind |= bool(has_flows) and session.deleting(self._delete_steps, _AT_ONCE)
+        self._is_behind |= bool(has_paces) and session.deleting(self._delete_paces, _AT_ONCE)
         if self._is_behind and is_idle:
             self._next_pruning = now + (1 + _REST) * (time.monotonic() - now)
+        if cancelled_flow is not None:
+            self._canceller = self._canceller or Canceller(cancelled_flow, is_caller=False)
+        if self._canceller is not None and self._canceller.step(session):
+            self.hurry()
+        else:
+            self._canceller = None
+
+    def hurry(self) -> None:
+        """Make the next `prune` due at once, because a cancel has a backlog."""
+        self._next_pruning, self._is_behind = 0.0, True
 
     def _delete(self, most: int) -> bool:
         with self._session.write(size=most * 256):

@@ -13,10 +13,11 @@ from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.tables import occupied
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.states import DEAD, DELAYED, READY
 
 # Served by the index of each state, with one lookup for each queue that has such jobs.
 UNLISTED = f"""
-SELECT name FROM ({occupied.queues_with(0, 1, 3)}) AS used
+SELECT name FROM ({occupied.queues_with(READY, DELAYED, DEAD)}) AS used
 WHERE (SELECT 1 FROM dibs_queues AS listed WHERE listed.name = used.name) IS NULL
 """  # noqa: S608 -- of constants
 

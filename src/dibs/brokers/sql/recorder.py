@@ -18,6 +18,7 @@ from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, StoreGone
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.task_tally import TaskTally
 from dibs.model.message import Delivery
+from dibs.outcome import Run
 
 _LOG = logging.getLogger("dibs.worker")
 
@@ -55,6 +56,15 @@ class Recorder:
             outcomes = [each for each in outcomes if each[0].receipt not in ignored]
         jobs = self._session.jobs
         self._tally.add_all(outcomes, now=jobs.now(), skew=jobs.skew)
+        self._plan()
+
+    def count_interrupted(self, task: str | None, run: Run) -> None:
+        """Count a run that ended without an outcome, as at a handover."""
+        jobs = self._session.jobs
+        self._tally.add(task, run.started + jobs.skew, run.ended + jobs.skew, is_failed=False, now=jobs.now())
+        self._plan()
+
+    def _plan(self) -> None:
         if self._next_write == math.inf:
             self._next_write = time.monotonic() + _WRITE_AFTER
 

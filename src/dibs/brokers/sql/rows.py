@@ -14,19 +14,17 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import astuple, replace
 
-from dibs.brokers.tables.queries import BODY, LAST_MS, PENDING, STALLED, read_time
+from dibs.brokers.tables.queries import BODY, LAST_MS, read_time
 from dibs.brokers.tables.schema import select_list
+from dibs.brokers.tables.states import DEAD, DELAYED, PENDING, READY, STALLED
 from dibs.errors import JobExists, MessageTooLarge
 from dibs.ledger.job_info import BODY_BYTES
 from dibs.model.codec import ENCODER
 from dibs.model.headers import FLOW
-from dibs.model.limits import HEADER_DEPTH
 from dibs.model.message import Delivery, Message, now_ms
+from dibs.model.sizes import HEADER_DEPTH
 from dibs.outcome import DeadLetter
 
-#: The stored states. Statements contain them as numbers, because SQLite uses a partial index only if the query
-#: repeats its condition literally.
-READY, DELAYED, RUNNING, DEAD = 0, 1, 2, 3
 #: While a job is being moved, the lowest bits of its receipt hold its earlier state.
 STATE_BITS = 2
 #: The largest body. SQLite refuses rows over a billion bytes by default; this leaves room for headers and an error.
@@ -113,7 +111,7 @@ id, enqueued, body, priority, keep, task, content_type
 
 #: White space beside JSON that pushes a private job's headers, errors and body onto overflow pages. SQLite erases
 #: those when it frees them, but leaves stale copies in a table's own pages when it moves rows between them.
-_PADDING = " " * 4096
+PADDING = " " * 4096
 _OBJECT = msgspec.json.Decoder(dict[str, Any])
 _PACKER = msgspec.msgpack.Encoder()
 
@@ -226,9 +224,9 @@ def to_row(message: Message, prefix: str) -> JobRow:
     headers = ENCODER.encode(message.headers).decode() if message.headers else None
     properties = msgspec.json.encode(message.properties).decode() if message.properties else None
     if message.is_private and headers:
-        headers = _PADDING + headers
+        headers = PADDING + headers
     elif message.is_private:
-        properties = (properties or "{}") + _PADDING
+        properties = (properties or "{}") + PADDING
     return JobRow(
         id=message.id,
         priority=message.priority,
@@ -274,7 +272,7 @@ def was_dead(receipt: int) -> bool:
 
 
 def is_apart(message: Message) -> bool:
-    """Tell whether the body is stored in `dibs_bodies`. A private one never is: see `_PADDING`."""
+    """Tell whether the body is stored in `dibs_bodies`. A private one never is: see `PADDING`."""
     return len(message.body) > BODY_BYTES and not message.is_private
 
 

@@ -1,4 +1,5 @@
 """Writes a job's earlier runs (`dibs_runs`), and its progress and log (`dibs_notes`). Begins no transaction."""
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
@@ -10,6 +11,7 @@ import msgspec
 from dibs.brokers.sql.workers import Worker, receipts_of
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import insert_into
+from dibs.brokers.tables.states import DEAD, RUNNING
 from dibs.ledger.job_info import Note
 from dibs.model.message import Delivery
 from dibs.outcome import Run
@@ -33,16 +35,17 @@ _ADD_INTERRUPTED = """
 INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome)
 SELECT id, attempt, ?, ?, ?, 'interrupted' FROM dibs_jobs WHERE seq = ? AND receipt = ?
 """
-_ADD_DEAD = """
+_ADD_DEAD = f"""
 INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome, error)
 SELECT id, attempt, started, ended, worker, 'dead', CASE WHEN private = 0 THEN coalesce(death_error, error) END
-FROM dibs_jobs WHERE seq = ? AND id || '' = ? AND +state = 3 AND started IS NOT NULL
+FROM dibs_jobs WHERE seq = ? AND id || '' = ? AND +state = {DEAD} AND started IS NOT NULL
 """
 # Served by dibs_running: one worker's receipts are a range.
-ADD_LOST = """
+ADD_LOST = f"""
 INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome)
 SELECT id, attempt, started, ?, ?, 'lost' FROM dibs_jobs
-WHERE seq IN (SELECT seq FROM dibs_jobs WHERE state = 2 AND receipt BETWEEN ? AND ? ORDER BY receipt, seq LIMIT ?)
+WHERE seq IN (SELECT seq FROM dibs_jobs WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?
+              ORDER BY receipt, seq LIMIT ?)
     AND started IS NOT NULL
 """
 _LOG = "INSERT INTO dibs_notes (job, log) VALUES (?, ?) ON CONFLICT (job) DO UPDATE SET log = excluded.log"

@@ -130,7 +130,7 @@ class SqlScheduler:
 
 
 class _Jobs:
-    """See `schedules.Jobs`."""
+    """The jobs of ticks, inside the transaction of a schedule."""
 
     def __init__(self, session: WorkerSession, changing: Transaction, prefix: str, warnings: HeaderWarnings) -> None:
         self._connection = session.connection
@@ -140,7 +140,6 @@ class _Jobs:
         self._header_warnings = warnings
 
     def find_jobs(self, ids: Collection[str]) -> dict[str, JobInfo]:
-        """See `Jobs.find_jobs`."""
         found = queries.find(self._connection, ids, prefix=self._prefix, now=self._jobs.now())
         return {job.id: job for job in found}
 

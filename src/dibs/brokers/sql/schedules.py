@@ -4,14 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+import msgspec
+
 from dibs.brokers.sql.engine import Engine
 from dibs.brokers.sql.schedule_table import ScheduleTable, lock_name
 from dibs.schedules.changes import Change, apply
+from dibs.schedules.members import Member
 from dibs.schedules.records import Record
+
+_MEMBERS = "SELECT schedules FROM dibs_workers WHERE schedules_namespace = ? ORDER BY id"
 
 
 class SqlSchedules:
-    """See `ScheduleStore`."""
+    """The `ScheduleStore` of one database."""
 
     def __init__(self, engine: Engine, *, prefix: str) -> None:
         self._engine = engine
@@ -22,6 +27,12 @@ class SqlSchedules:
         with self._engine.snapshot() as connection:
             table = ScheduleTable(connection, self._prefix)
             return table.all() if name is None else list(filter(None, [table.get(name)]))
+
+    def members(self) -> list[Member]:
+        """See `ScheduleStore.members`."""
+        with self._engine.snapshot() as connection:
+            found = connection.execute(_MEMBERS, (self._prefix,)).fetchall()
+        return [msgspec.json.decode(data, type=Member) for (data,) in found]
 
     def change(self, changes: Sequence[Change]) -> None:
         """Apply changes in one transaction."""

@@ -12,11 +12,13 @@ from msgspec.structs import replace
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.changes import JobEnded
 from dibs.brokers.sql.runs import RunRow
+from dibs.brokers.tables.states import DELAYED, READY
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE, body_note
 from dibs.ledger.tally import MinuteSums
-from dibs.model.headers import FLOW, SCHEDULE
+from dibs.model.headers import CHECKPOINT, FLOW, SCHEDULE, STARTED
 from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, Message, now_ms
+from dibs.model.starts import with_void_mark
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, Released, RetryIn, Run
 
 #: `Delivery.receipt`: the job's `seq`, and the number that identifies its claim.
@@ -76,6 +78,8 @@ class Settlement:
         self.forgotten: list[str] = []
         self.follow_ups: list[Message] = []
         self.retries: list[tuple[Message, rows.JobRow]] = []
+        #: By `seq`, the released and the dead jobs that have checkpoints, and the dead ones that lose a start mark.
+        self.saved: dict[int, rows.JobRow] = {}
         self.fan_outs: list[FannedOut] = []
         #: The retries whose tags have changed.
         self.retagged: list[Message] = []
@@ -125,15 +129,18 @@ class Settlement:
                 self.failed.append((delivery, reason, shown, self._times(run)[1]))
                 self.follow_ups += follow_ups
                 self._keep_log(delivery, run)
+                self._keep_checkpoints(delivery)
+                if STARTED in message.headers:  # otherwise a replay would be buried too
+                    self.saved[delivery.receipt[0]] = rows.to_row(with_void_mark(message), self._prefix)
                 self.buried.append((*self._times(run), reason, error, crashes, *delivery.receipt))
-            case RetryIn(delay, retry, run):
-                self._keep_log(delivery, run)
-                self._retry(delivery, delay, retry, run)
+            case RetryIn(message=retry):
+                self._retry(delivery, outcome)
                 self.returning.append(retry)
             case FannedOut(run=run):
                 self._keep_log(delivery, run)
                 self._fan_out(delivery, outcome)
             case Released():
+                self._keep_checkpoints(delivery)
                 self.released.append(delivery.receipt)
                 self.returning.append(message)
             case _:
@@ -165,17 +172,22 @@ class Settlement:
         self._keep_log(delivery, run)
         return True
 
-    def _retry(self, delivery: Delivery, delay: float, message: Message, run: Run | None) -> None:
+    def _retry(self, delivery: Delivery, outcome: RetryIn) -> None:
+        delay, message, run = outcome.delay, outcome.message, outcome.run
         self.removed.append(delivery.receipt)
         row = rows.to_row(message, self._prefix)
-        row.due = self._now - self._skew + math.ceil(delay * 1000) if delay > 0 else message.due
-        row.state = rows.DELAYED if delay > 0 else rows.READY
+        # After a snooze of 0, the job's wait must not count from its enqueue.
+        row.due = self._now - self._skew + math.ceil(delay * 1000) if delay > 0 or outcome.is_snooze else message.due
+        row.state = DELAYED if delay > 0 else READY
         self.retries.append((message, row))
         if message.headers and message.tags != delivery.message.tags:
             self.retagged.append(message)
         if run is None:
             return
         row.started, row.worker = run.started, self.worker
+        self._keep_log(delivery, run)
+        if outcome.is_snooze:
+            return
         attempt, error = delivery.message.attempt, None if message.is_private else message.error
         self.runs.append(RunRow(message.id, attempt, run.started, run.ended, self.worker, "retry", error))
         self.failed.append((delivery, None, error, run.ended))
@@ -190,6 +202,10 @@ class Settlement:
             self.runs.append(
                 RunRow(message.id, message.attempt, run.started, run.ended, self.worker, "fan-out", None)
             )
+
+    def _keep_checkpoints(self, delivery: Delivery) -> None:
+        if CHECKPOINT in delivery.message.headers:
+            self.saved[delivery.receipt[0]] = rows.to_row(delivery.message, self._prefix)
 
     def _keep_log(self, delivery: Delivery, run: Run | None) -> None:
         if run is not None and run.log:

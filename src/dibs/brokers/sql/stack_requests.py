@@ -8,9 +8,9 @@ from __future__ import annotations
 import json
 
 from dibs.brokers.sql import cancels
-from dibs.brokers.sql.rows import RUNNING
 from dibs.brokers.sql.workers import CLAIM_BITS
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.states import RUNNING
 
 #: Each new request deletes those that are older than this many ms, so the table has only a few rows.
 _KEPT = 60_000
@@ -27,7 +27,7 @@ _OF_WORKER = "SELECT job, asked FROM dibs_stack_requests WHERE worker = ?"
 def request(connection: Connection, job_id: str, *, prefix: str, now: int) -> list[int]:
     """Store a request if the job is running, and return the workers that must be woken."""
     found = connection.execute(cancels.FIND, (json.dumps([job_id]), prefix)).fetchall()
-    workers = [receipt >> CLAIM_BITS for _, state, receipt in found if state == RUNNING]
+    workers = [receipt >> CLAIM_BITS for _, state, receipt, _ in found if state == RUNNING]
     connection.execute(_PRUNE, (now - _KEPT,))
     for worker in workers:
         connection.execute(_REQUEST, (worker, job_id, now))

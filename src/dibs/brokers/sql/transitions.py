@@ -3,10 +3,11 @@
     with transaction(session, prefix) as changing:
         changing.purge("mail", "ready", 1000)
 
-The public methods of `Transaction` follow a job's life. The consequences are written once, in its private methods:
-`_insert` for a new job, `_line_up` for a job that waits, `_requeue` for a job that lost its holder, `_end` for
-every way in which a job ends, and `_advance` for the jobs that wait for it. Only two shortcuts of an engine bypass
-this module: the insert and the claim of plain jobs, which have no consequence but a wake-up.
+The methods of `Transaction` follow a job's life. The consequences are written once, after them:
+`_insert` for a new job, `line_up` for a job that waits, `_requeue` for a job that lost its holder, and `_end` for
+every way in which a job ends. `flow_transitions.py` has those for the other jobs of a flow, and
+`reconciling/revisions.py` those of new keys. Only two shortcuts of an engine bypass this module: the insert and the
+claim of plain jobs, which have no consequence but a wake-up.
 """
 
 from __future__ import annotations
@@ -16,18 +17,19 @@ from contextlib import contextmanager
 from itertools import groupby
 from typing import TYPE_CHECKING, NamedTuple
 
+from msgspec.structs import replace
+
 from dibs.brokers import pacing
 from dibs.brokers.contract import CancelAnswer, PurgeState
-from dibs.brokers.sql import cancels, delays, end_events, pauses, rows, runs, workers
+from dibs.brokers.sql import cancels, end_events, pauses, rows, runs, set_aside, snoozes, workers
 from dibs.brokers.sql.changes import ALL, Changes, EndStatus, JobEnded
 from dibs.brokers.sql.engine import Session
-from dibs.brokers.sql.gate import merges, ordering, parking
+from dibs.brokers.sql.gate import covers, merges, ordering, parking
 from dibs.brokers.sql.gate.table import unindex
 from dibs.brokers.sql.job_table import JobTable, Place, Removed, Rescheduling
 from dibs.brokers.sql.settlement import Receipt, Settled, Settlement
-from dibs.brokers.tables import history, pruning, tags
+from dibs.brokers.tables import pruning, tags
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.queries import PENDING
 from dibs.errors import DibsError, UsageError
 from dibs.ledger.job_info import Note
 from dibs.model.headers import FLOW
@@ -36,11 +38,11 @@ from dibs.model.merging import Merges, is_debounced
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.pauses import PausedTask, next_check
 from dibs.model.selection import visible_tags
+from dibs.model.starts import with_start_mark
 from dibs.outcome import DeadLetter, Done, FannedOut, Released, RetryIn
 
 if TYPE_CHECKING:
-    from dibs.brokers.flows.update import Effects
-    from dibs.brokers.sql.flows import FlowChanges
+    from dibs.brokers.sql.flow_transitions import FlowTransitions
 
 _ADD_QUEUE = "INSERT INTO dibs_queues (name) VALUES (?) ON CONFLICT DO NOTHING"
 
@@ -50,8 +52,6 @@ class Recorded(NamedTuple):
 
     #: Deliveries that are no longer held. Their outcomes were ignored.
     lost: list[Delivery]
-    #: Minutes whose waiting jobs have not been counted yet.
-    uncounted: list[history.Begun]
     #: The queues in which jobs wait for a key, if a key was freed.
     blocked: list[str]
 
@@ -117,7 +117,7 @@ class Transaction:
                     send.merged = self._insert(send.messages, send.rows, may_merge=True)
                     merges.store(self._connection, send.merged)
                     if send.members:
-                        self._advance(self._flows(send.prefix).enqueue(send.members))
+                        self.flows(send.prefix).enqueue(send.members)
 
     def enqueue_or_refuse(self, send: rows.NewJobs, location: str) -> DibsError | None:
         """Insert all jobs of a send, or none and return the error. The transaction can continue either way."""
@@ -137,7 +137,7 @@ class Transaction:
         if self._jobs.is_duplicate(fault):
             taken = self._jobs.find_taken(self._connection, send.ids)
             if send.members:
-                taken.update(self._flows().table.steps([member.id for member in send.members]))
+                taken.update(self.flows().table.steps([member.id for member in send.members]))
             error = send.refuse_ids(taken, location)
         else:
             error = UsageError(f"A message has a field of a wrong type or size: {fault}. Nothing was stored.")
@@ -187,8 +187,19 @@ class Transaction:
         if not (ids := parking.gated_ids([each.message for each in claimed if each.message.headers])):
             return claimed
         queues = self._jobs.requeue(self._connection, [each.receipt for each in claimed if each.message.id in ids])
-        self._line_up(list(queues.values()), ids)
+        self.line_up(list(queues.values()), ids)
         return [each for each in claimed if each.message.id not in ids]
+
+    def save(self, deliveries: Iterable[Delivery]) -> None:
+        """Store the checkpoints of the deliveries that are still held. The last one of each job counts."""
+        jobs = {each.receipt: rows.to_row(each.message, self._prefix) for each in deliveries}
+        self._jobs.set_held_headers(self._connection, jobs)
+
+    def mark_start(self, delivery: Delivery) -> bool:
+        """Store a job's start mark, and return True, if its delivery is still held."""
+        self.save([replace(delivery, message=with_start_mark(delivery.message))])
+        self._jobs.gate.make_durable(self._connection)  # after the save, which asks for the opposite
+        return bool(self._jobs.find_held(self._connection, [delivery.receipt]))
 
     def note(self, notes: Sequence[tuple[Delivery, Note]], worker: str) -> None:
         """Store the progress, logs and interrupted runs of the deliveries that are still held."""
@@ -208,7 +219,7 @@ class Transaction:
         lost: list[Delivery] = []
         settlement = Settlement(outcomes, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
         if settlement.fan_outs or any(FLOW in delivery.message.headers for delivery, _ in outcomes):
-            self._jobs.lock_flows(connection, self._flows().named_by(outcomes))
+            self._jobs.lock_flows(connection, self.flows().records.named_by(outcomes))
         if settlement.fan_outs and (refused := self._refuse_taken_ids(outcomes, settlement.fan_outs)):
             outcomes = refused
             settlement = Settlement(outcomes, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
@@ -216,6 +227,8 @@ class Transaction:
             outcomes, lost = self._split_lost(outcomes)
             settlement = Settlement(outcomes, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
             self._jobs.settle(connection, settlement)
+        if settlement.saved:
+            self._jobs.set_headers(connection, settlement.saved)
         if gated := [each for each in outcomes if KEYS in each[0].message.headers]:
             self._free_keys(gated, ordered)
         if settlement.retries:
@@ -224,26 +237,33 @@ class Transaction:
         if returning := settlement.returning:
             queues = [self._prefix + message.queue for message in returning]
             released = {delivery.message.id for delivery, outcome in gated if isinstance(outcome, Released)}
-            self._line_up(queues, parking.gated_ids(returning), released, "run")
+            retried = [
+                (job.receipt[0], job.message, end.message) for job, end in outcomes if isinstance(end, RetryIn)
+            ]
+            parking.keep_seqs(connection, self._jobs, retried)
+            self.line_up(queues, parking.gated_ids(returning), released, "run")
+            ordering.place_newcomers(connection, self._jobs.gate, retried)
         if settlement.follow_ups:
             new = [rows.to_row(message, self._prefix) for message in settlement.follow_ups]
             self.add_queues({row.queue for row in new})
             self._insert(settlement.follow_ups, new, may_merge=False)
         if settlement.fan_outs:
             self._fan_out(settlement.fan_outs)
-        uncounted = self._jobs.tally(connection, settlement.sums)
+        self.changes.uncounted += self._jobs.tally(connection, settlement.sums)
         self._store_history(settlement)
-        self._end(settlement.ended, deleted=settlement.forgotten, outcomes=outcomes)
+        self._end(settlement.ended, deleted=settlement.forgotten)
         if settlement.may_have_cancels:
             self._apply_cancels(delivery.message.id for delivery, _ in outcomes)
+        if members := _members(settlement.ended):
+            self.flows().settle(members, outcomes)
         # A job has up to two keys, and this worker may be idle too.
         blocked = self.wake_blocked(2 * len(gated) + 1) if gated else []
         self.changes.has_private_end |= settlement.has_private
-        return Recorded(lost, uncounted, blocked)
+        return Recorded(lost, blocked)
 
     def catch_up(self, ids: Collection[str]) -> None:
         """Tell their flows what an older version has done to these members."""
-        self._advance(self._flows().catch_up(ids))
+        self.flows().catch_up(ids)
 
     def leave(self, worker: int, most: int = ALL) -> Departure:
         """Requeue at most `most` jobs of a worker that stops, at no cost to them. If it has fewer, remove it."""
@@ -264,7 +284,10 @@ class Transaction:
         return self._requeue(self._jobs.requeue(self._connection, receipts))
 
     def cancel(self, jobs: Mapping[str, str]) -> dict[str, CancelAnswer]:
-        """Cancel waiting jobs, and ask the workers to cancel running ones. See `cancels.request` for `jobs`."""
+        """Cancel waiting jobs, and ask the workers to cancel running ones. See `cancels.request` for `jobs`.
+
+        The answer for a pending job is "cancelled" even if it must wait for its inputs. See `Changes.marked`.
+        """
         self._jobs.lock_flows(self._connection, None)
         locked = self._jobs.lock_jobs(self._connection, ids := set(jobs.values()))
         # A worker may have merged a call since the caller resolved its id.
@@ -275,7 +298,7 @@ class Transaction:
                 locked = {*locked, *self._jobs.lock_jobs(self._connection, new)}
         answers, receipts = cancels.request(self._connection, jobs, locked, prefix=self._prefix, now=self._jobs.now())
         self.changes.cancelling.update(receipt >> workers.CLAIM_BITS for receipt in receipts)
-        self._cancel_requested()
+        self._cancel_requested([jobs[given] for given, answer in answers.items() if answer == "cancelled"])
         return answers
 
     def set_pause(self, task: str, pause: PausedTask | None) -> None:
@@ -294,10 +317,10 @@ class Transaction:
             if (pause := paused.get(task)) is None:
                 self._reschedule("resume", ids, now_ms())
             else:
-                self._reschedule("set aside", ids, next_check(pause, now_ms(), delays.LONGEST))
+                self._reschedule("set aside", ids, next_check(pause, now_ms(), set_aside.LONGEST))
 
-    def retry(self, ids: Sequence[str]) -> int:
-        """Make the delayed jobs among these ready, unless they are set aside. Return their number."""
+    def retry(self, ids: Sequence[str]) -> list[str]:
+        """Make the delayed jobs among these ready, unless they are set aside. Return their ids."""
         self._jobs.lock_flows(self._connection, None)
         return self._reschedule("retry", ids, now_ms())
 
@@ -306,7 +329,7 @@ class Transaction:
         self._jobs.lock_flows(self._connection, None)
         purged = self._jobs.purge(self._connection, queue, state, most)
         unindex(self._connection, [job.seq for job in purged])
-        self._end(_events(purged, "purged"), deleted=[job.id for job in purged])
+        self._delete(_events(purged, "purged"), [job.id for job in purged])
         return len(purged)
 
     def replay(self, queue: str, places: Sequence[Place], starts: Iterator[int] | None = None) -> int:
@@ -315,12 +338,14 @@ class Transaction:
         self._jobs.lock_jobs(self._connection, [job_id for _, job_id in places])
         runs.add_dead(self._connection, places)
         ids = self._jobs.replay(self._connection, places)
+        if reset := snoozes.without_snoozes(self._connection, ids):
+            self._jobs.set_headers(self._connection, reset)
         if starts is not None:
             dues = [(next(starts) + self._jobs.skew, [job_id]) for job_id in ids]
             self._jobs.reschedule(self._connection, "spread", dues)
         pruning.forget_notes(self._connection, ids)
-        self._line_up([queue] * len(ids), ids, origin="death")
-        self._advance(self._flows().replay(ids))
+        self.line_up([queue] * len(ids), ids, origin="death")
+        self.flows().replay(ids)
         return len(ids)
 
     def drop(self, places: Sequence[Place]) -> int:
@@ -328,7 +353,7 @@ class Transaction:
         self._jobs.lock_flows(self._connection, None)
         ids = self._jobs.drop(self._connection, places)
         self._end([], deleted=ids)
-        self._advance(self._flows().drop(ids))
+        self.flows().drop(ids)
         return len(ids)
 
     def prune(self, most: int) -> int:
@@ -337,10 +362,13 @@ class Transaction:
 
     def prune_flows(self, before: int, most: int) -> int:
         """Delete at most `most` steps of the flows that had finished at `before`, and return their number."""
-        table = self._flows().table
+        table = self.flows().table
         found = table.finished(before, most)
         self._jobs.lock_flows(self._connection, found)
-        return table.forget(set(found).intersection(table.finished(before, most)), most)  # a replay revives a flow
+        count = table.forget(set(found).intersection(table.finished(before, most)), most)  # a replay revives a flow
+        if count < most:
+            covers.prune(self._connection)
+        return count
 
     def prune_paces(self, most: int) -> int:
         """Delete at most `most` rows of keys that have become idle, and return their number."""
@@ -365,7 +393,7 @@ class Transaction:
         """Delete jobs that another broker has stored. Return their number, and the ids with a cancel request."""
         moved = self._jobs.delete_moved(self._connection, seqs)
         ids = [job.id for job in moved]
-        self._end(_events([job for job in moved if not rows.was_dead(job.receipt or 0)], "moved"), deleted=ids)
+        self._delete(_events([job for job in moved if not rows.was_dead(job.receipt or 0)], "moved"), ids)
         return len(ids), list(self._apply_cancels(ids))
 
     def wake(self, queues: Collection[str], count: int = ALL) -> None:
@@ -401,7 +429,7 @@ class Transaction:
             self._store_parts(stored, tagged=stored)
         elif merged:
             self._jobs.forget(self._connection, merged)
-        self._line_up([row.queue for row in new], unparked)  # a merged call may have made its job due
+        self.line_up([row.queue for row in new], unparked)  # a merged call may have made its job due
         self.changes.inserted += stored
         return merged
 
@@ -445,9 +473,8 @@ class Transaction:
 
     def _refuse_taken_ids(self, outcomes: Settled, fan_outs: Sequence[FannedOut]) -> Settled | None:
         """Return the outcomes with a failure for each fan-out that cannot be stored. None if all can."""
-        flows = self._flows()
         ids = [child.id for each in fan_outs for child in each.children]
-        return flows.refuse_ids(outcomes, ids, self._jobs.find_taken(self._connection, ids))
+        return self.flows().records.refuse_ids(outcomes, ids, self._jobs.find_taken(self._connection, ids))
 
     def _fan_out(self, fan_outs: Sequence[FannedOut]) -> None:
         """Store the children of jobs that have fanned out, and new rows in which those jobs wait."""
@@ -457,7 +484,7 @@ class Transaction:
         self._insert(children.messages, children.rows, may_merge=False)
         self._jobs.insert(self._connection, parents.rows)
         self._store_parts(parents.messages, tagged=parents.messages)
-        self._advance(self._flows().fan_out(fan_outs))
+        self.flows().fan_out(fan_outs)
 
     def _store_parts(self, messages: Iterable[Message], *, tagged: Iterable[Message]) -> None:
         """Store the large bodies of `messages`, and index the tags of `tagged`."""
@@ -466,7 +493,7 @@ class Transaction:
             self._connection, {each.id: own for each in tagged if each.headers and (own := visible_tags(each))}
         )
 
-    def _line_up(
+    def line_up(
         self,
         queues: Collection[str],
         ids: Sequence[str],
@@ -484,16 +511,16 @@ class Transaction:
         parking.park(self._connection, self._jobs, ids, returning, origin)
         self.wake(set(queues), len(queues))
 
-    def _reschedule(self, change: Rescheduling, ids: Sequence[str], due: int) -> int:
-        """Give waiting jobs another due time, by this machine's clock. Return how many were changed."""
+    def _reschedule(self, change: Rescheduling, ids: Sequence[str], due: int) -> list[str]:
+        """Give waiting jobs another due time, by this machine's clock. Return the ids that were changed."""
         self._jobs.lock_jobs(self._connection, ids)
         queues = self._jobs.reschedule(self._connection, change, [(due + self._jobs.skew, ids)])
-        self._line_up(list(queues.values()), list(queues))
-        return len(queues)
+        self.line_up(list(queues.values()), list(queues))
+        return list(queues)
 
     def _requeue(self, queues: Mapping[str, str]) -> int:
         """Complete a statement that took jobs from their holder. `queues` has the queue of each job by its id."""
-        self._line_up(list(queues.values()), list(queues), queues, "run")
+        self.line_up(list(queues.values()), list(queues), queues, "run")
         if queues:
             self._apply_cancels(queues)
         self.wake_blocked()  # their keys are free, and the limits that their worker declared no longer count
@@ -515,82 +542,71 @@ class Transaction:
         """Resolve the cancel requests for jobs that have stopped running, and return the ids that had one."""
         requested = cancels.requested(self._connection)
         if requested and (requested := requested.intersection(ids)):
-            self._cancel_requested()
+            self._cancel_requested(requested)
         return requested
 
-    def _request_cancels(self, ids: Collection[str]) -> None:
-        """Store requests for members of a flow, whatever their namespace."""
+    def _cancel_requested(self, ids: Collection[str]) -> None:
+        """Cancel these jobs, which have a request and do not run, with the jobs that they wait for."""
+        pending = cancels.find_pending(self._connection, ids)
+        waiting = self.flows().find_waiting(pending) if pending else []
+        if waiting:
+            self.changes.marked.update(step.job for step in waiting)
+            cancels.withdraw(self._connection, self.changes.marked)
+        members = _members(self._resolve_requests())
+        if waiting or members:
+            self.flows().cancel(waiting, members)
+
+    def cancel_alone(self, ids: Collection[str]) -> list[JobEnded]:
+        """Cancel members of any namespace, or ask their workers to. The caller tells their flows about the ends."""
         locked = self._jobs.lock_jobs(self._connection, ids)
         jobs = {job_id: job_id for job_id in ids}
         _, receipts = cancels.request(self._connection, jobs, locked, prefix="", now=self._jobs.now())
         self.changes.cancelling.update(receipt >> workers.CLAIM_BITS for receipt in receipts)
+        return _members(self._resolve_requests())
 
-    def _cancel_requested(self) -> None:
+    def _resolve_requests(self) -> list[JobEnded]:
         """Cancel the waiting jobs that have a request, and delete each request whose job is not running."""
         cancelled = self._jobs.cancel_requested(self._connection)
-        members = [job.id for job in cancelled if job.headers and FLOW in job.headers]
-        if members and (inputs := self._flows().table.unfinished_inputs(members)):
-            self._request_cancels(inputs)
-            cancelled += self._jobs.cancel_requested(self._connection)
         unindex(self._connection, [job.seq for job in cancelled])
-        self._end(_events(cancelled, "cancelled"), deleted=[job.id for job in cancelled if job.keep <= 0])
+        events = _events(cancelled, "cancelled")
+        self._end_waiting(events, deleted=[job.id for job in cancelled if job.keep <= 0])
         self.changes.has_private_end |= any(job.private for job in cancelled)
         cancels.delete_resolved(self._connection)
+        return events
 
-    def _end(self, events: list[JobEnded], *, deleted: Collection[str], outcomes: Settled = ()) -> None:
-        """Complete a statement that ended or deleted jobs.
+    def _delete(self, events: list[JobEnded], ids: Collection[str]) -> None:
+        """Complete a statement that deleted these jobs. To their flows, they are cancelled."""
+        self._end_waiting(events, deleted=ids)
+        if members := _members(events):
+            self.flows().cancel([], members)
 
-        Args:
-            events: the ends.
-            deleted: the ids of the jobs whose rows are gone.
-            outcomes: those of the jobs that are done.
-        """
-        self._announce(events)
-        if not outcomes:  # `settle` knows better which of its jobs are in an order
-            self.leave_orders([event.id for event in events if ordering.listed_key(event.headers, None)])
+    def _end_waiting(self, events: list[JobEnded], *, deleted: Collection[str]) -> None:
+        """Do as `_end` for jobs that did not run. `settle` knows better which of its jobs are in an order."""
+        self._end(events, deleted=deleted)
+        self.leave_orders([event.id for event in events if ordering.listed_key(event.headers, None)])
+
+    def _end(self, events: list[JobEnded], *, deleted: Collection[str]) -> None:
+        """Complete a statement that ended jobs. `deleted` has the ids of the jobs whose rows are gone."""
+        self.announce(events)
         if deleted:
             self._jobs.forget(self._connection, deleted)
-        if members := [event for event in events if FLOW in event.headers]:
-            self._advance(self._flows().end(members, outcomes))
 
-    def _announce(self, events: list[JobEnded]) -> None:
+    def announce(self, events: list[JobEnded]) -> None:
         """Tell the schedules about ends, and the waiting callers after the commit."""
         if events:
             self._jobs.lock(self._connection, end_events.lock_names(events))
             end_events.handle(self._connection, events, self._prefix)
             self.changes.ended += events
 
-    def _advance(self, effects: Effects) -> None:
-        """Release, stall, revive or cancel the jobs whose inputs have changed. Their flows must be locked."""
-        flows = self._flows()
-        if ids := flows.affected(effects):
-            queues: list[str] = []
-            gated: list[str] = []
-            deaths: list[JobEnded] = []
-            for new in flows.rewrite(self._jobs.take_pending(self._connection, ids), effects):
-                self._jobs.insert(self._connection, [row for _, row in new])
-                self._jobs.store_bodies(self._connection, [message for message, _ in new])
-                released = [message for message, row in new if row.due != PENDING and row.reason is None]
-                queues += [message.queue for message in released]
-                gated += parking.gated_ids(released)
-                deaths += [_death(message, row) for message, row in new if row.reason is not None]
-            self._line_up(queues, gated)
-            self._announce(deaths)
-        if skipped := [step.job for step in effects.skipped]:
-            self._request_cancels(skipped)
-            self._cancel_requested()
+    def flows(self, prefix: str | None = None) -> FlowTransitions:
+        """Return the transitions of flows. New flows get the namespace `prefix`, by default the transaction's."""
+        from dibs.brokers.sql.flow_transitions import FlowTransitions  # noqa: PLC0415 -- most programs have no flows
 
-    def _flows(self, prefix: str | None = None) -> FlowChanges:
-        """Return the tables of flows. New flows get the namespace `prefix`, by default the transaction's."""
-        from dibs.brokers.sql.flows import FlowChanges  # noqa: PLC0415 -- most programs have no flows
-
-        prefix = self._prefix if prefix is None else prefix
-        return FlowChanges(self._connection, prefix, now=now_ms(), skew=self._jobs.skew)
+        return FlowTransitions(self, self._connection, self._jobs, self._prefix if prefix is None else prefix)
 
 
-def _death(message: Message, row: rows.JobRow) -> JobEnded:
-    error = None if message.is_private else row.death_error
-    return JobEnded(row.id, row.queue, "dead", message.headers, message.is_private, row.reason, error)
+def _members(events: Iterable[JobEnded]) -> list[JobEnded]:
+    return [event for event in events if FLOW in event.headers]
 
 
 def _events(jobs: Iterable[Removed], status: EndStatus) -> list[JobEnded]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 
 from dibs.brokers.sqlite.deadlocks import refuse_reentry
 from dibs.brokers.sqlite.group_commit import GroupCommit
@@ -25,13 +25,15 @@ class OpenDatabase:
 
     def __init__(self, store: Store, *, timeout: float) -> None:
         self.store = store
+        boards = ExitStack()
         try:
             with store.read():
-                self.board = IdleWorkers(store.directory)
-                self.waiters = Waiters(store.directory)
+                self.board = boards.enter_context(closing(IdleWorkers(store.directory)))
+                self.waiters = boards.enter_context(closing(Waiters(store.directory)))
                 self.commits = GroupCommit(store, self.board, timeout=timeout)
                 self._connection = store.connect(synchronous="FULL")
         except BrokerError:
+            boards.close()
             store.close()
             raise
         #: For everything but sending. Use it only while `store.lending` is held.
@@ -88,7 +90,6 @@ class OpenDatabase:
             yield self._second
 
     def join(self, queues: Sequence[str]) -> SqliteWorkerSession:
-        """See `Engine.join`."""
         worker = SqliteWorkerSession(self.store, self.board, self.waiters, queues)
         self._workers = [known for known in self._workers if known.is_open] + [worker]
         return worker

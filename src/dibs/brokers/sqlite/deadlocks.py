@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from dibs.brokers.contract import READ_ON
-from dibs.brokers.sqlite.job_table import JobConnection
+from dibs.brokers.sqlite.tables.job_table import JobConnection
 from dibs.errors import BrokerBusy
 from dibs.system.thread_locks import is_held
 
@@ -113,7 +113,7 @@ def _is_ours(connection: sqlite3.Connection) -> bool:
     """Tell whether no thread but the calling one can end a transaction on one of the program's connections."""
     if not _is_usable(connection):
         return False
-    if _is_only_thread():
+    if is_only_thread():
         return True
     answers: list[bool] = []  # `check_same_thread` cannot be read, only tried
     other = threading.Thread(target=lambda: answers.append(_is_usable(connection)), name="dibs-probe")
@@ -131,7 +131,7 @@ def _is_usable(connection: sqlite3.Connection) -> bool:
     return True
 
 
-def _is_only_thread() -> bool:
+def is_only_thread() -> bool:
     """Tell whether no other thread is running the program's code."""
     frames = sys._current_frames()  # noqa: SLF001 -- documented
     frames.pop(threading.get_ident(), None)

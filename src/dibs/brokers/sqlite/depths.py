@@ -3,6 +3,7 @@
 A million jobs take a tenth of a second. A separate thread therefore counts them in slices, with pauses, so that
 neither jobs nor writers are delayed.
 """
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
@@ -14,6 +15,7 @@ from contextlib import suppress
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.tables import history
 from dibs.brokers.tables.history import Begun
+from dibs.brokers.tables.states import DELAYED, READY
 from dibs.errors import BrokerError
 
 #: Seconds that the thread waits for other writers. Closing the consumer waits for the thread.
@@ -26,13 +28,15 @@ _SLICE = 10_000
 _MOST, _LEAST = 2**63 - 1, -(2**63)
 
 # The first two are served by dibs_ready, the third by dibs_delayed.
-_NEXT_PRIORITY = "SELECT max(priority) FROM dibs_jobs WHERE state = 0 AND queue = :queue AND priority < :priority"
-_COUNT_SLICE = """
+_NEXT_PRIORITY = (
+    f"SELECT max(priority) FROM dibs_jobs WHERE state = {READY} AND queue = :queue AND priority < :priority"
+)
+_COUNT_SLICE = f"""
 SELECT count(*), max(seq) FROM (
-    SELECT seq FROM dibs_jobs WHERE state = 0 AND queue = :queue AND priority = :priority AND seq > :seq
+    SELECT seq FROM dibs_jobs WHERE state = {READY} AND queue = :queue AND priority = :priority AND seq > :seq
     ORDER BY seq LIMIT :limit)
 """
-_COUNT_DELAYED = "SELECT count(*) FROM dibs_jobs WHERE state = 1 AND queue = :queue"
+_COUNT_DELAYED = f"SELECT count(*) FROM dibs_jobs WHERE state = {DELAYED} AND queue = :queue"
 
 
 class Depths:

@@ -2,6 +2,7 @@
 
 It changes nothing: it creates no table or directory, and runs no migration.
 """
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
@@ -24,6 +25,7 @@ from dibs.brokers.sqlite.liveness import HELD, Liveness, examine, lock_path
 from dibs.brokers.sqlite.locks import readers, writers
 from dibs.brokers.sqlite.path_checks import check_place, check_reachable
 from dibs.brokers.tables.schema import SCHEMA_VERSION, read_version
+from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, READY, RUNNING
 from dibs.errors import BrokerError, StoreUnusable
 from dibs.model.facts import FileFacts, StoreFacts, WorkerRow
 from dibs.system.files import HAS_MODES, disk_space, file_uri
@@ -39,11 +41,13 @@ _MOST_DAMAGE = 10
 
 _TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite^_%' ESCAPE '^'"
 # Counts the jobs in an unknown state. A covering index serves each subquery.
-_STRANGE = """
+_STRANGE = f"""
 SELECT (SELECT count(*) FROM dibs_jobs)
-    - (SELECT count(*) FROM dibs_jobs WHERE state = 0) - (SELECT count(*) FROM dibs_jobs WHERE state = 1)
-    - (SELECT count(*) FROM dibs_jobs WHERE state = 2) - (SELECT count(*) FROM dibs_jobs WHERE state = 3)
-    - (SELECT count(*) FROM dibs_jobs WHERE state IN (4, 5) AND state >= 4)
+    - (SELECT count(*) FROM dibs_jobs WHERE state = {READY})
+    - (SELECT count(*) FROM dibs_jobs WHERE state = {DELAYED})
+    - (SELECT count(*) FROM dibs_jobs WHERE state = {RUNNING})
+    - (SELECT count(*) FROM dibs_jobs WHERE state = {DEAD})
+    - (SELECT count(*) FROM dibs_jobs WHERE state IN ({DONE}, {CANCELLED}) AND state >= {DONE})
 """
 
 

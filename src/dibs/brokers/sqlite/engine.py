@@ -17,7 +17,7 @@ from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.engine import CAPABILITIES, Engine
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.trial import try_job
-from dibs.brokers.sqlite import caller_transaction, diagnostics
+from dibs.brokers.sqlite import caller_transaction, diagnostics, forking
 from dibs.brokers.sqlite.database import OpenDatabase
 from dibs.brokers.sqlite.deadlocks import TIMEOUT, blocks_wal, refuse_deadlock, refuse_reentry
 from dibs.brokers.sqlite.group_commit import PendingWrite
@@ -60,13 +60,13 @@ class SqliteEngine(Engine):
         self._is_unsafe = address.options.get("unsafe_fs") == "1"
         self._opened: OpenDatabase | None = None
         self._is_path_checked = False
+        self._real_path = Path(os.path.realpath(self._path))
         #: For the jobs that are stored without the store.
-        self._space = Space(Path(os.path.realpath(self._path)))
+        self._space = Space(self._real_path)
         self._opening = PerProcess(threading.RLock)
 
     @property
     def capabilities(self) -> Capabilities:
-        """See `Engine.capabilities`."""
         return _CAPABILITIES
 
     @contextmanager
@@ -83,7 +83,6 @@ class SqliteEngine(Engine):
             yield opened.session
 
     def snapshot(self) -> AbstractContextManager[sqlite3.Connection]:
-        """See `Engine.snapshot`."""
         return self._open().snapshot()
 
     def send(self, jobs: NewJobs) -> None:
@@ -100,7 +99,7 @@ class SqliteEngine(Engine):
 
         If no transaction is open, one is begun, as the `sqlite3` module does before an INSERT. Idle workers notice
         the jobs within a second of the commit. Before SQLite 3.51.3, the connection's automatic checkpoints are
-        switched off; see `checkpoints.py`. See `caller_transaction.unwrap` for the kinds of connections.
+        switched off; see `wal_checkpoints.py`. See `caller_transaction.unwrap` for the kinds of connections.
 
         Raises:
             UsageError: the connection is to another file, or is in autocommit mode without a transaction.
@@ -108,7 +107,7 @@ class SqliteEngine(Engine):
             JobExists: an id is taken. Nothing was stored, and the transaction is unchanged.
         """
         unwrapped = caller_transaction.unwrap(connection)
-        with caller_transaction.default_text(unwrapped):
+        with forking.using(self._real_path), caller_transaction.default_text(unwrapped):
             if not unwrapped.in_transaction and (self._opened is not None or not blocks_wal(unwrapped, self._path)):
                 self._open()  # switches to WAL and migrates, which would wait for the caller's own lock
             elif not self._is_path_checked:
@@ -117,21 +116,17 @@ class SqliteEngine(Engine):
             caller_transaction.store_in(unwrapped, jobs, self._path, may_share=self._may_share)
 
     def consume(self, queues: Sequence[str], *, prefix: str) -> SqlConsumer:
-        """See `Engine.consume`."""
         return SqlConsumer(self._open().join(queues), queues, prefix=prefix)
 
     def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:
-        """See `Engine.watch`."""
         return self._open().waiting(prefix).watch(job_id, is_ours=is_ours)
 
     def close(self) -> None:
-        """See `Engine.close`."""
         opened, self._opened = self._opened, None
         if opened is not None:
             opened.close()
 
     def is_interrupted(self) -> bool:
-        """See `Engine.is_interrupted`."""
         opened = self._opened
         return is_held(self._opening.get()) if opened is None else opened.is_held()
 
@@ -203,7 +198,7 @@ class SqliteEngine(Engine):
         opened = self._opened
         if opened is not None and opened.is_usable():
             return opened
-        with self._opening.get():
+        with self._opening.get(), forking.using(self._real_path):
             opened = self._opened
             if opened is None or not opened.is_usable():
                 self.close()

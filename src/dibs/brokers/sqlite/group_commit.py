@@ -23,9 +23,9 @@ from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction
 from dibs.brokers.sqlite import deadlocks
 from dibs.brokers.sqlite.errors import is_uncertain
-from dibs.brokers.sqlite.job_table import FAULTS, INSERT_ONE, JOBS
 from dibs.brokers.sqlite.notifier import IdleWorkers
 from dibs.brokers.sqlite.store import Store
+from dibs.brokers.sqlite.tables.job_table import FAULTS, INSERT_ONE, JOBS
 from dibs.errors import BrokerBusy, BrokerError, DibsError, HandoverUncertain
 from dibs.model.names import REMEMBERED_QUEUES
 from dibs.process.interruptions import ensuring

@@ -5,6 +5,7 @@ the worker and all its executors have ended. A worker holds a dead worker's lock
 recover the same one. A lock file that is missing, replaced or another user's proves nothing: such a worker is
 reported and keeps its jobs. If it is alive, it creates the file again.
 """
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
@@ -22,12 +23,13 @@ from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.transitions import Departure, Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, Worker, receipts_of
 from dibs.brokers.sqlite import restores
-from dibs.brokers.sqlite.checkpoints import WAL_BYTES, wal_bytes
 from dibs.brokers.sqlite.notifier import MEMBERS, IdleWorkers, fifo_path
 from dibs.brokers.sqlite.peer_monitor import PeerMonitor
 from dibs.brokers.sqlite.permissions import make_directory, make_file
 from dibs.brokers.sqlite.space import shrinking
 from dibs.brokers.sqlite.store import Store
+from dibs.brokers.sqlite.wal_checkpoints import WAL_BYTES, wal_bytes
+from dibs.brokers.tables.states import RUNNING
 from dibs.errors import BrokerBusy, BrokerError, StoreGone
 from dibs.model.message import now_ms
 from dibs.system.fifos import REPORTS_DEATHS, poke
@@ -50,7 +52,7 @@ _SET_LOCK = "UPDATE dibs_workers SET lock = ? WHERE id = ?"
 _IS_LISTED = "SELECT 1 FROM dibs_workers WHERE id = ? AND started = ?"
 _DECLARE_DEAD = "UPDATE dibs_workers SET boot = 'over' WHERE id = {}"
 # Served by dibs_running: one worker's receipts are a range.
-HELD = "SELECT count(*) FROM dibs_jobs WHERE state = 2 AND receipt BETWEEN ? AND ?"
+HELD = f"SELECT count(*) FROM dibs_jobs WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?"
 
 
 class Liveness(Enum):

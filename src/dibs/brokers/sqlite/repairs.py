@@ -1,4 +1,5 @@
 """Catches up with older versions of dibs, which share the file but do not maintain the tables that were added."""
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
@@ -8,9 +9,11 @@ import time
 from collections.abc import Sequence
 
 from dibs.brokers.sql.engine import Session
-from dibs.brokers.sql.gate import merges, order_table, parking
+from dibs.brokers.sql.gate import merges, parking
 from dibs.brokers.sql.transitions import transaction
+from dibs.brokers.sqlite.tables import order_table
 from dibs.brokers.tables import tags
+from dibs.brokers.tables.states import DEAD
 
 #: The jobs that one transaction repairs.
 _REPAIRED_AT_ONCE = 1000
@@ -22,13 +25,15 @@ _COMPARE_EVERY = 1.0
 # Served by dibs_flows_open, dibs_steps_of and the index of the ids. A step is outdated if its job has ended without
 # it, or if its dead letter was replayed or dropped. The index yields a flow's steps by rowid. Naming that order
 # would make SQLite sort the whole flow.
-_STEPS = """
+_STEPS = f"""
 SELECT step.flow, step.rowid, CASE
     WHEN step.state IN ('done', 'cancelled', 'skipped') THEN NULL
-    WHEN step.state = 'dead' THEN iif((SELECT state FROM dibs_jobs WHERE id = job) IS 3, NULL, job)
-    ELSE iif((SELECT state FROM dibs_jobs WHERE id = job) < 3, NULL, job) END
+    WHEN step.state = 'pending' AND needed_cancelled > 0 THEN NULL  -- the end of its last input cancels it
+    WHEN step.state = 'dead' THEN iif((SELECT state FROM dibs_jobs WHERE id = job) IS {DEAD}, NULL, job)
+    ELSE iif((SELECT state FROM dibs_jobs WHERE id = job) < {DEAD}, NULL, job) END
 FROM dibs_flows AS known INDEXED BY dibs_flows_open CROSS JOIN dibs_steps AS step
 WHERE known.flow >= :flow AND (unfinished > 0 OR stalled > 0)
+AND (SELECT 1 FROM dibs_cancel_backlog AS backlog WHERE backlog.flow = known.flow) IS NULL
 AND step.flow = known.flow AND step.rowid > iif(known.flow = :flow, :step, 0)
 ORDER BY known.flow LIMIT :most
 """

@@ -3,20 +3,22 @@
 SQLite's online restore replaces all rows while the files stay the same. It can remove the row of a live worker, and
 bring back jobs as running that have ended since the backup.
 """
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
 import sqlite3
 from pathlib import Path
 
+from dibs.brokers.tables.states import RUNNING
 from dibs.errors import StoreGone
 
 # Served by dibs_running. Receipts below the first worker's belong to `dibs move`.
-_UNREGISTERED = """
+_UNREGISTERED = f"""
 SELECT DISTINCT receipt >> ?1 FROM dibs_jobs
-WHERE state = 2 AND receipt >= 1 << ?1 AND receipt >> ?1 NOT IN (SELECT id FROM dibs_workers)
+WHERE state = {RUNNING} AND receipt >= 1 << ?1 AND receipt >> ?1 NOT IN (SELECT id FROM dibs_workers)
 """
-_RUNNING = "SELECT seq, receipt FROM dibs_jobs WHERE state = 2 AND receipt BETWEEN ? AND ?"
+_RUNNING = f"SELECT seq, receipt FROM dibs_jobs WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?"
 
 
 def restored(path: Path) -> StoreGone:

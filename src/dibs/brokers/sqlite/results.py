@@ -14,11 +14,11 @@ from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from pathlib import Path
 
+from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.watchers import FORGOTTEN, Watchers
 from dibs.brokers.sqlite.forking import NO_FORK
 from dibs.brokers.sqlite.notifier import map_file, mask_of
 from dibs.brokers.sqlite.store import Store
-from dibs.brokers.tables import queries
 from dibs.errors import BrokerError, BrokerUnavailable
 from dibs.ledger.job_info import Ending
 from dibs.process.readable import is_readable
@@ -94,6 +94,12 @@ class ResultWaiter:
 
     def watch(self, id: str, *, is_ours: bool) -> Future[Ending | None]:  # noqa: A002
         """Return a future of the job's end. See `Ledger.watch`."""
+        with suppress(BrokerError):  # the check below reports it
+            # This comes first, because the thread takes every missing job for a forgotten one.
+            if not is_ours and self._read([id], missing=None) == {id: None}:
+                unknown: Future[Ending | None] = Future()
+                unknown.set_result(None)
+                return unknown
         with self._lock:
             if self._is_closed:
                 raise BrokerUnavailable(f"The broker of {self._store.path} is closed.")
@@ -179,7 +185,7 @@ class ResultWaiter:
                 return {}
             if is_checked:
                 self._store.check(self._connection)
-            return queries.outcomes(self._connection, ids, prefix=self._prefix, missing=missing)
+            return merges.outcomes(self._connection, ids, prefix=self._prefix, missing=missing)
 
     def _renew_mask(self) -> list[str]:
         """Write the mask of the awaited jobs, and return their ids."""

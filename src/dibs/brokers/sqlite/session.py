@@ -14,12 +14,12 @@ from dibs.brokers.sql.changes import Changes
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.workers import Worker
 from dibs.brokers.sqlite import deadlocks, errors, space
-from dibs.brokers.sqlite.job_table import JOBS, SqliteJobTable
 from dibs.brokers.sqlite.liveness import Liveness, examine, snapshot_path
 from dibs.brokers.sqlite.locks import writers
 from dibs.brokers.sqlite.notifier import CANCELS, IdleWorkers, fifo_path
 from dibs.brokers.sqlite.results import Waiters
 from dibs.brokers.sqlite.store import Store
+from dibs.brokers.sqlite.tables.job_table import JOBS, SqliteJobTable
 from dibs.errors import BrokerError
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.system.fifos import poke
@@ -39,20 +39,16 @@ class SqliteSession(Session):
 
     @property
     def connection(self) -> sqlite3.Connection:
-        """See `Session.connection`."""
         return self._connection
 
     @property
     def jobs(self) -> SqliteJobTable:
-        """See `Session.jobs`."""
         return JOBS
 
     def read(self) -> AbstractContextManager[None]:
-        """See `Session.read`."""
         return errors.translated(self._store.path)
 
     def write(self, *, size: int = 0, is_enqueue: bool = False) -> AbstractContextManager[None]:
-        """See `Store.write`."""
         return self._store.write(self._connection, size=size, is_enqueue=is_enqueue)
 
     def notify(self, changes: Changes) -> None:
@@ -77,7 +73,6 @@ class SqliteSession(Session):
             return None
 
     def check(self) -> None:
-        """See `Store.check`."""
         self._store.check(self._connection)
 
     def refuse_deadlock(self, *, is_thorough: bool) -> None:
@@ -86,7 +81,6 @@ class SqliteSession(Session):
             deadlocks.refuse_deadlock(self._store.path)
 
     def deleting(self, delete: Callable[[int], _T], most: int) -> _T:
-        """See `space.deleting`."""
         return space.deleting(self._connection, delete, most)
 
     def erase_deleted(self) -> None:
@@ -95,5 +89,4 @@ class SqliteSession(Session):
             self._store.erase_log(self._connection)
 
     def is_uncertain(self, error: BrokerError) -> bool:
-        """See `Session.is_uncertain`."""
         return errors.is_uncertain(error)

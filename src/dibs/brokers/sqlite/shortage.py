@@ -53,7 +53,6 @@ class Shortage:
         return room is not None and room.is_low
 
     def claim(self, write: Callable[[int, bool], list[Delivery]], limit: int) -> list[Delivery]:
-        """See `WorkerSession.claim`."""
         try:
             return write(limit, False)
         except DiskFull:
@@ -61,7 +60,6 @@ class Shortage:
             return shrinking(lambda most: write(most, True), limit)
 
     def settle(self, write: Callable[[Settled], list[Delivery]], outcomes: Settled) -> list[Delivery]:
-        """See `WorkerSession.settle`."""
         if self.is_on or self._recorded:
             return self._settle_sparingly(write, outcomes)
         try:

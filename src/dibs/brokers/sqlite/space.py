@@ -1,4 +1,4 @@
-"""Measures the space of a database now and then, and keeps the ballast file. `room.py` has the rules.
+"""Measures the space of a database now and then, and keeps the ballast file. `space_rules.py` has the rules.
 
 The ballast is a file of zeros in the run directory. It shrinks when the disk fills, so that jobs can be finished or
 deleted even if another program has taken all other space.
@@ -14,10 +14,10 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import TypeVar
 
-from dibs.brokers.sqlite.checkpoints import wal_bytes
 from dibs.brokers.sqlite.errors import DiskFull, full
 from dibs.brokers.sqlite.permissions import open_file
-from dibs.brokers.sqlite.room import LEAST_BYTES, Room
+from dibs.brokers.sqlite.space_rules import LEAST_BYTES, Room
+from dibs.brokers.sqlite.wal_checkpoints import wal_bytes
 from dibs.system.files import NO_FOLLOW, allocate, disk_space, file_uri
 
 _LOG = logging.getLogger("dibs.sqlite")

@@ -20,19 +20,19 @@ from pathlib import Path
 from typing import Any, Literal, NoReturn
 
 from dibs.brokers.sqlite import forking, migration
-from dibs.brokers.sqlite.checkpoints import WAL_BYTES, Checkpoints, wal_bytes
 from dibs.brokers.sqlite.deadlocks import OwnConnection, refuse_deadlock
 from dibs.brokers.sqlite.errors import Busy, DiskFull, is_busy, replaced, torn, translate, translated
 from dibs.brokers.sqlite.fairlock import FairLock
 from dibs.brokers.sqlite.files import Files, has_removed_index
 from dibs.brokers.sqlite.filesystem import check_filesystem
-from dibs.brokers.sqlite.job_table import FAULTS
 from dibs.brokers.sqlite.locks import writers
 from dibs.brokers.sqlite.path_checks import check_place
 from dibs.brokers.sqlite.permissions import make_directory
-from dibs.brokers.sqlite.room import Room
 from dibs.brokers.sqlite.space import Space
+from dibs.brokers.sqlite.space_rules import Room
+from dibs.brokers.sqlite.tables.job_table import FAULTS
 from dibs.brokers.sqlite.transactions import begin, roll_back
+from dibs.brokers.sqlite.wal_checkpoints import WAL_BYTES, Checkpoints, wal_bytes
 from dibs.brokers.tables import schema
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, StoreGone, StoreUnusable
@@ -134,7 +134,10 @@ class Store:
             BrokerBusy: the wait for the write lock timed out. It names the holders if the system knows them.
             StoreUnusable: the file or its disk; `StoreGone` if it is not the one that was opened any more.
         """
-        room = self._make_room(connection, size, is_enqueue=is_enqueue) if self.space.is_due(size) else None
+        room = None
+        if self.space.is_due(size):
+            with forking.using(self.path):  # it calls SQLite before the write's turn
+                room = self._make_room(connection, size, is_enqueue=is_enqueue)
         return self._transaction(connection, size, room)
 
     @contextmanager
@@ -219,7 +222,7 @@ class Store:
         """Remove the old versions of all pages from the database and its WAL. False: other connections blocked it.
 
         The first write after a complete checkpoint restarts the WAL and truncates it. A TRUNCATE checkpoint would
-        be simpler, but it cannot run under the write lock that `checkpoints.py` needs.
+        be simpler, but it cannot run under the write lock that `wal_checkpoints.py` needs.
         """
         with self._transaction(connection, WAL_BYTES):
             pass  # the size makes a checkpoint due
@@ -414,7 +417,7 @@ def open_connection(path: Path, *, timeout: float, synchronous: Literal["FULL", 
         connection.execute(f"PRAGMA synchronous = {synchronous}")
         if HAS_WEAK_FSYNC:
             connection.execute("PRAGMA fullfsync = ON")  # also for checkpoints
-        # See `checkpoints.py`: it makes them.
+        # See `wal_checkpoints.py`: it makes them.
         connection.execute("PRAGMA wal_autocheckpoint = 0")
         connection.execute(f"PRAGMA journal_size_limit = {WAL_BYTES}")
         connection.execute("PRAGMA temp_store = MEMORY")
@@ -454,6 +457,11 @@ def busy_text(path: Path, timeout: float) -> str:
         return (
             f"{path} was locked by process {os.getpid()}, which is this one, for {timeout:g} s: nothing was stored. "
             "Commit its open transaction first, or store the job in it with app.enqueue_in()."
+        )
+    if not pids and forking.is_inherited(path):
+        return (
+            f"{path} was locked for {timeout:g} s: nothing was stored. This process was forked from one that had the "
+            "file open, and a transaction that was open then keeps it locked here. Fork outside of transactions."
         )
     who = f"by process {', '.join(map(str, pids))}" if pids else "by another program"
     return (

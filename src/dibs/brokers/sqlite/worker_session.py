@@ -1,6 +1,7 @@
 """A worker's connection to a database file, with its lock, its wake-ups and its upkeep.
 
 The connection commits without an fsync. If a power cut undoes a claim or a settle, the job only runs again.
+Only a start mark is synced.
 """
 
 from __future__ import annotations
@@ -17,7 +18,6 @@ from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.settlement import Receipt, Settled
 from dibs.brokers.sqlite.depths import Depths
 from dibs.brokers.sqlite.errors import DiskFull
-from dibs.brokers.sqlite.job_table import CLAIM_ALONE, FAULTS
 from dibs.brokers.sqlite.liveness import Membership, snapshot_path
 from dibs.brokers.sqlite.notifier import IdleWorkers, queue_mask
 from dibs.brokers.sqlite.repairs import FlowSweeper, OrderSweeper, TagSweeper, repair_gate
@@ -25,6 +25,7 @@ from dibs.brokers.sqlite.results import Waiters
 from dibs.brokers.sqlite.session import SqliteSession
 from dibs.brokers.sqlite.shortage import Shortage
 from dibs.brokers.sqlite.store import Store
+from dibs.brokers.sqlite.tables.job_table import CLAIM_ALONE, FAULTS
 from dibs.brokers.tables.history import Begun
 from dibs.errors import BrokerError
 from dibs.ledger.snapshot import WorkerInfo
@@ -64,19 +65,20 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
         self.is_open = True
 
     def fileno(self) -> int:
-        """See `WorkerSession.fileno`."""
         return self._membership.fileno()
+
+    def sync(self) -> None:
+        with self.read():
+            self._store.sync(self._connection)
 
     def keep_open(self) -> Sequence[int]:
         """Return the lock, and the FIFO that other workers watch."""
         return self._membership.keep_open()
 
     def timeout(self) -> float:
-        """See `WorkerSession.timeout`."""
         return self._membership.timeout()
 
     def tend(self) -> bool:
-        """See `WorkerSession.tend`."""
         self._may_have_strays = self._membership.tend()
         return self._may_have_strays
 
@@ -88,11 +90,9 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
             self._board.clear(self._slot)
 
     def is_idle(self) -> bool:
-        """See `WorkerSession.is_idle`."""
         return self._board.is_waiting(self._slot)
 
     def has_idle_worker(self, queue: str) -> bool:
-        """See `WorkerSession.has_idle_worker`."""
         return self._board.has_idle_worker(queue)
 
     def claim_at_once(self, queue: str, *, name: str, receipt: int, limit: int) -> list[Delivery] | None:
@@ -107,15 +107,12 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
         return rows.to_deliveries(starmap(rows.ClaimedRow, claimed or ()), name, receipt)
 
     def claim(self, write: Callable[[int, bool], list[Delivery]], limit: int) -> list[Delivery]:
-        """See `WorkerSession.claim`."""
         return self._shortage.claim(write, limit)
 
     def settle(self, write: Callable[[Settled], list[Delivery]], outcomes: Settled) -> list[Delivery]:
-        """See `WorkerSession.settle`."""
         return self._shortage.settle(write, outcomes)
 
     def free_space(self, *, is_idle: bool) -> bool:
-        """See `WorkerSession.free_space`."""
         return self._shortage.is_on and self._shortage.relieve(is_idle=is_idle)
 
     def erase_deleted(self) -> None:
@@ -146,7 +143,6 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
             unfinished.replace(path)
 
     def close(self) -> None:
-        """See `WorkerSession.close`."""
         self.is_open = False
         self._depths.close()
         try:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.queries import IN_SCOPE, PARKED, scope
+from dibs.brokers.tables.queries import IN_SCOPE, scope
+from dibs.brokers.tables.states import PARKED, PENDING
 from dibs.ledger.forecast import Arrivals
 
 #: The jobs that are read, in all queues together.
@@ -17,7 +18,7 @@ _SOON = 600_000
 NEWEST = "FROM (SELECT queue, enqueued, due FROM dibs_jobs ORDER BY seq DESC LIMIT :newest) AS newest"
 COUNTS = f"""
 SELECT queue, enqueued - enqueued % 1000, count(*) {NEWEST}
-WHERE enqueued >= :since AND coalesce(due, 0) % {PARKED} <= :soon AND {IN_SCOPE} GROUP BY 1, 2
+WHERE enqueued >= :since AND (coalesce(due, 0) % {PARKED} <= :soon OR due = {PENDING}) AND {IN_SCOPE} GROUP BY 1, 2
 """
 LAST_UNREAD = """
 SELECT max(enqueued) FROM (SELECT enqueued FROM dibs_jobs ORDER BY seq DESC LIMIT 100 OFFSET :newest) AS unread

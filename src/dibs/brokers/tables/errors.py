@@ -13,10 +13,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from dibs.brokers.tables import letters, occupied, queries
+from dibs.brokers.tables import letter_groups, occupied, queries
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.error_counts import UNGROUPED
-from dibs.brokers.tables.letters import Letters
+from dibs.brokers.tables.letter_groups import Letters
 from dibs.brokers.tables.queries import IN_SCOPE, scope
 from dibs.ledger.error_report import ErrorGroup, ErrorReport
 from dibs.ledger.periods import Window
@@ -74,7 +74,7 @@ def report(
     ours = scope(prefix, hidden)
     queues = occupied.read(connection, occupied.WITH_DEAD, prefix=prefix, hidden=hidden)
     kept: dict[str, list[Letters]] = defaultdict(list)
-    for each in letters.count(connection, queues, window.start, window.end):
+    for each in letter_groups.count(connection, queues, window.start, window.end):
         kept[each.group].append(each)
     totals = _read_totals(connection, window, ours)
     described = _read_descriptions(connection, ours)
@@ -144,7 +144,7 @@ def _describe_by_letters(connection: Connection, groups: list[list[Letters]]) ->
     newest = [each for own in groups if (each := _newest(own))]
     return {
         each.group: _Description(kind, message_of(error), job, each.began)
-        for each, (kind, job, error) in zip(newest, letters.examples(connection, newest), strict=True)
+        for each, (kind, job, error) in zip(newest, letter_groups.examples(connection, newest), strict=True)
     }
 
 

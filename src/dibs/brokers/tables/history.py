@@ -3,6 +3,7 @@
 The statistics are written by the minute, once per batch of outcomes. Old minutes are merged into hours.
 Begins and ends no transaction.
 """
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
@@ -14,7 +15,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from dibs.brokers.tables import occupied
+from dibs.brokers.tables import occupied, states
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.queries import IN_SCOPE, scope
 from dibs.brokers.tables.schema import insert_into, select_list
@@ -46,7 +47,7 @@ ON CONFLICT (minute, queue) DO UPDATE SET depth = excluded.depth
 UNCOUNTED = f"""
 SELECT name FROM ({occupied.WITH_WAITING}) AS waiting
 WHERE (SELECT depth FROM dibs_minutes WHERE minute = :minute AND queue = name AND depth IS NOT NULL LIMIT 1) IS NULL
-"""  # noqa: S608 -- of constants
+"""
 _COUNTERS = ", ".join((*Sums.__struct_fields__, "depth"))
 #: The expression that combines several rows, for each counter.
 TOTALS = {name: f"CAST(sum({name}) AS bigint)" for name in Sums.__struct_fields__} | {
@@ -57,7 +58,7 @@ TOTALS = {name: f"CAST(sum({name}) AS bigint)" for name in Sums.__struct_fields_
 ADD_HOURS = f"""
 INSERT INTO dibs_hours (hour, queue, {_COUNTERS})
 SELECT minute - minute % {HOUR}, queue, {", ".join(TOTALS.values())} FROM dibs_minutes WHERE minute < ? GROUP BY 1, 2
-"""  # noqa: S608 -- of constants
+"""
 _PRUNE = "DELETE FROM dibs_minutes WHERE minute < ?"
 _PRUNE_HOURS = "DELETE FROM dibs_hours WHERE hour < ?"
 _COLUMNS = f"""
@@ -65,11 +66,11 @@ SELECT minute - minute % :step, substr(queue, length(:low) + 1), {", ".join(TOTA
     SELECT minute, queue, {_COUNTERS} FROM dibs_minutes WHERE minute >= :start AND minute < :end
     UNION ALL SELECT hour, queue, {_COUNTERS} FROM dibs_hours WHERE hour >= :start AND hour < :end) AS periods
 WHERE {IN_SCOPE} GROUP BY 1, 2 ORDER BY 1, 2
-"""  # noqa: S608
+"""
 MINUTES = f"""
 SELECT {select_list(Minute.__struct_fields__, start="minute", queue="substr(queue, length(:low) + 1)")}
 FROM dibs_minutes WHERE minute >= :since AND {IN_SCOPE} ORDER BY minute
-"""  # noqa: S608
+"""
 # The values of `keep` among the newest jobs.
 _RECENT_KEEPS = "SELECT DISTINCT keep FROM (SELECT keep FROM dibs_jobs ORDER BY seq DESC LIMIT 500) AS newest LIMIT ?"
 # Served by dibs_over. The range has all jobs with this `keep` that ended in the period, and some others. The last two
@@ -77,34 +78,36 @@ _RECENT_KEEPS = "SELECT DISTINCT keep FROM (SELECT keep FROM dibs_jobs ORDER BY 
 OVER = f"""
 SELECT id, task, queue, attempt, started, ended, worker, state,
        ended >= :since AND started IS NOT NULL AND {IN_SCOPE}, ended + keep - :keep
-FROM dibs_jobs WHERE state = :state AND state >= 4 AND ended + keep BETWEEN :since + :keep AND :now + :keep
+FROM dibs_jobs
+WHERE state = :state AND state >= {states.DONE} AND ended + keep BETWEEN :since + :keep AND :now + :keep
 ORDER BY ended + keep DESC LIMIT :limit
-"""  # noqa: S608
+"""
 # Served by dibs_dead, with one lookup per queue. It is read only as far as the merged result needs.
-DEAD = """
+DEAD = f"""
 SELECT id, task, queue, attempt, started, ended, worker, state FROM dibs_jobs
-WHERE state = 3 AND queue = :queue AND ended >= :since AND started IS NOT NULL ORDER BY ended DESC LIMIT :limit
+WHERE state = {states.DEAD} AND queue = :queue AND ended >= :since AND started IS NOT NULL
+ORDER BY ended DESC LIMIT :limit
 """
 # Newest first by the row's number. A deleted job has no runs.
 RUNS = f"""
 SELECT job, task, queue, past.attempt, past.started, past.ended, past.worker, outcome
 FROM (SELECT * FROM dibs_runs ORDER BY rowid DESC LIMIT :limit) AS past JOIN dibs_jobs ON dibs_jobs.id = job
 WHERE past.ended >= :since AND past.started IS NOT NULL AND {IN_SCOPE}
-"""  # noqa: S608
+"""
 # Served by dibs_dead, with one lookup per queue. It is read only as far as the merged result needs.
-DEAD_LAST = """
+DEAD_LAST = f"""
 SELECT id, task, queue, attempt, coalesce(ended, 0), worker, 'dead', reason, coalesce(death_error, error), private
-FROM dibs_jobs WHERE state = 3 AND queue = :queue AND coalesce(reason, '') <> 'dependency'
+FROM dibs_jobs WHERE state = {states.DEAD} AND queue = :queue AND coalesce(reason, '') <> 'dependency'
 ORDER BY ended DESC LIMIT :limit
 """
 # Newest first by the row's number. Runs whose job has since ended or been replayed are left out.
 FAILED_LAST = f"""
 SELECT job, task, queue, past.attempt, coalesce(past.ended, 0), past.worker, outcome, NULL, past.error, private
 FROM (SELECT * FROM dibs_runs ORDER BY rowid DESC LIMIT :most) AS past JOIN dibs_jobs ON dibs_jobs.id = job
-WHERE state < 3 AND {IN_SCOPE} AND outcome IN ('retry', 'lost') AND NOT EXISTS (
+WHERE state < {states.DEAD} AND {IN_SCOPE} AND outcome IN ('retry', 'lost') AND NOT EXISTS (
     SELECT 1 FROM dibs_runs AS later
     WHERE later.job = past.job AND later.outcome = 'dead' AND later.ended >= past.ended)
-"""  # noqa: S608
+"""
 _OUTCOMES = {3: "dead", 4: "done", 5: "cancelled"}
 
 
@@ -182,7 +185,7 @@ def runs(
     failed = sorted(failed, key=_latest)[:limit]
     ended, whole_since = [], since
     for (keep,) in connection.execute(_RECENT_KEEPS, (_KEEPS,)).fetchall():
-        for state in (4, 5):
+        for state in (states.DONE, states.CANCELLED):
             rows = connection.execute(OVER, {**wanted, "keep": keep, "state": state}).fetchall()
             if len(rows) == limit:
                 *_, checked_since = rows[-1]

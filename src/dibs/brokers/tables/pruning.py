@@ -1,4 +1,5 @@
 """Deletes finished jobs whose `keep` has passed, and the rows that belong to a deleted job. Begins no transaction."""
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
@@ -7,13 +8,18 @@ from collections.abc import Collection
 
 from dibs.brokers.tables import tags
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.states import CANCELLED, DONE
 
 # Served by dibs_over.
-_FORGETTABLE = """
-SELECT seq, id FROM dibs_jobs WHERE state IN (4, 5) AND state >= 4 AND ended + keep < ? LIMIT ?
+_FORGETTABLE = f"""
+SELECT seq, id FROM dibs_jobs WHERE state IN ({DONE}, {CANCELLED}) AND state >= {DONE} AND ended + keep < ? LIMIT ?
 """
-_ENDED_BY = "SELECT seq, id FROM dibs_jobs WHERE state IN (4, 5) AND state >= 4 AND ended <= ? LIMIT ?"
-_HAS_FORGETTABLE = "SELECT 1 FROM dibs_jobs WHERE state IN (4, 5) AND state >= 4 AND ended + keep < ? LIMIT 1"
+_ENDED_BY = (
+    f"SELECT seq, id FROM dibs_jobs WHERE state IN ({DONE}, {CANCELLED}) AND state >= {DONE} AND ended <= ? LIMIT ?"
+)
+_HAS_FORGETTABLE = (
+    f"SELECT 1 FROM dibs_jobs WHERE state IN ({DONE}, {CANCELLED}) AND state >= {DONE} AND ended + keep < ? LIMIT 1"
+)
 # Served by the primary keys, dibs_runs_of and dibs_merges_into.
 _FORGET = "DELETE FROM dibs_jobs WHERE seq IN (SELECT value FROM json_each(?))"
 _HAS_LIVES = "SELECT EXISTS (SELECT 1 FROM dibs_runs) OR EXISTS (SELECT 1 FROM dibs_notes)"

@@ -2,6 +2,7 @@
 
 Begins and ends no transaction. No content of a row makes a read fail, whichever program wrote it.
 """
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
@@ -17,6 +18,7 @@ import msgspec
 from dibs.brokers.tables import tags
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import select_list
+from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, DUE, PENDING, READY, RUNNING, STALLED
 from dibs.ledger.job_info import (
     ENDED,
     Backlog,
@@ -29,14 +31,16 @@ from dibs.ledger.job_info import (
     Status,
     read_cursor,
 )
-from dibs.model.headers import read_tags, user_headers
+from dibs.model.checkpoints import count_snoozes, read_saved
+from dibs.model.headers import SNOOZE_REASON, read_tags, user_headers
 from dibs.model.message import now_ms
 
 #: The states, by their stored numbers. A delayed job that is due is reported as ready.
 _STATUSES: tuple[Status, ...] = ("ready", "delayed", "running", "dead", "done", "cancelled")
-_DELAYED, _DEAD = 1, 3
+_MARKS: dict[int | None, Status] = {PENDING: "pending", STALLED: "dead"}
 #: A selection numbers the statuses in this order.
 _SELECTABLE: tuple[Status, ...] = (*_STATUSES, "pending")
+_PENDING_BIT = _SELECTABLE.index("pending")
 #: The last millisecond whose year has four digits.
 LAST_MS = 253_402_300_799_999
 #: Greater than every `seq`.
@@ -59,15 +63,6 @@ BODY = """CASE WHEN length(body) > 0 THEN body
 ELSE coalesce((SELECT apart.body FROM dibs_bodies AS apart WHERE job = id), body) END"""
 #: Its size in bytes, which is known without reading it.
 BODY_SIZE = "coalesce((SELECT length(apart.body) FROM dibs_bodies AS apart WHERE job = id), length(body))"
-
-#: The year 3000. It is added to the `due` of a unique or limited job while that waits: see `brokers.sql.gate`.
-PARKED = 32_503_680_000_000
-#: The `due` of a delayed row whose job waits for other jobs, and of one that is dead by `dependency`.
-PENDING, STALLED = 2 * PARKED - 1, 2 * PARKED - 2
-_MARKS: dict[int | None, Status] = {PENDING: "pending", STALLED: "dead"}
-IS_PARKED = f"state = 1 AND due BETWEEN {PARKED} AND {STALLED - 1}"
-#: The time at which a job is really due, or one of those two marks.
-DUE = f"CASE WHEN due BETWEEN {PARKED} AND {STALLED - 1} THEN nullif(due - {PARKED}, 0) ELSE due END"
 
 #: Selects the jobs of a namespace. Its parameters come from `scope`.
 IN_SCOPE = "queue BETWEEN :low AND :high AND queue NOT IN (SELECT value FROM json_each(:hidden))"
@@ -106,16 +101,16 @@ class _Summary(msgspec.Struct, gc=False):
 _SUMMARIES = f"""
 SELECT {select_list(_Summary.__struct_fields__, error="coalesce(death_error, error)", headers=HEADERS, due=DUE)}
 FROM dibs_jobs LEFT JOIN dibs_notes ON job = id
-"""  # noqa: S608 -- of constants
+"""
 # Served by the primary key.
-BY_SEQ = _SUMMARIES + "WHERE seq IN (SELECT value FROM json_each(?))"  # noqa: S608
+BY_SEQ = _SUMMARIES + "WHERE seq IN (SELECT value FROM json_each(?))"
 # Served by the index of the ids.
 BY_ID = _SUMMARIES + "WHERE id = ? AND queue || '' BETWEEN ? AND ?"
-BY_IDS = _SUMMARIES + "WHERE id IN (SELECT value FROM json_each(?)) AND queue || '' BETWEEN ? AND ?"  # noqa: S608
+BY_IDS = _SUMMARIES + "WHERE id IN (SELECT value FROM json_each(?)) AND queue || '' BETWEEN ? AND ?"
 DETAILS = f"""
-SELECT id, note, result, {BODY}, {HEADERS}, log, (SELECT asked FROM dibs_cancels AS request WHERE request.job = id)
+SELECT id, note, result, {BODY}, headers, log, (SELECT asked FROM dibs_cancels AS request WHERE request.job = id)
 FROM dibs_jobs LEFT JOIN dibs_notes ON job = id WHERE id IN (SELECT value FROM json_each(?))
-"""  # noqa: S608
+"""
 PLACES_OF_IDS = """
 SELECT seq FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND +seq < ? ORDER BY +seq DESC
 """
@@ -129,60 +124,62 @@ RAN_IN_RANGE = "started BETWEEN :since AND :last OR ended BETWEEN :since AND :la
 #: Tells whether a job is selected. `:statuses` has one bit for each selected status.
 FITS = f"""
 (CAST(:statuses AS BIGINT) IS NULL
- OR (1 << CASE WHEN state <> 1 THEN state WHEN due = {PENDING} THEN 6 WHEN due = {STALLED} THEN 3
-               WHEN coalesce({DUE}, 0) <= :now THEN 0 ELSE 1 END) & :statuses <> 0)
+ OR (1 << CASE WHEN state <> {DELAYED} THEN state WHEN due = {PENDING} THEN {_PENDING_BIT}
+               WHEN due = {STALLED} THEN {DEAD}
+               WHEN coalesce({DUE}, 0) <= :now THEN {READY} ELSE {DELAYED} END) & :statuses <> 0)
 AND {IN_SCOPE}
 AND (CAST(:task AS TEXT) IS NULL OR task = :task)
 AND (CAST(:reason AS TEXT) IS NULL OR reason = :reason)
 AND (CAST(:error AS TEXT) IS NULL
-     OR CASE WHEN state = 3 THEN coalesce({LETTER_GROUP}, :error) = :error ELSE attempt > 1 OR crashes > 0 END)
+     OR CASE WHEN state = {DEAD} THEN coalesce({LETTER_GROUP}, :error) = :error ELSE attempt > 1 OR crashes > 0 END)
 AND (CAST(:since AS BIGINT) IS NULL OR {ENQUEUED_IN_RANGE} OR {RAN_IN_RANGE})
 """
 # In the order of the primary key. It reads only the times, which is several times faster than `FITS`.
 NEXT_IN_RANGE = f"""
 SELECT (SELECT seq FROM dibs_jobs WHERE seq < :before
         AND (seq % {STRIDE} = 0 OR {ENQUEUED_IN_RANGE} OR {RAN_IN_RANGE}) ORDER BY seq DESC LIMIT 1)
-"""  # noqa: S608 -- of constants
+"""
 # In the order of the primary key. It also yields about one in a thousand other rows, so that the reader can check the
 # clock. The divisor is a prime, because the remaining values of `seq` may follow a pattern.
 FITTING = f"""
 SELECT seq, CASE WHEN {FITS} THEN seq END
 FROM dibs_jobs WHERE seq < :before AND (seq % 1021 = 0 OR {FITS}) ORDER BY seq DESC LIMIT :rows
-"""  # noqa: S608 -- of constants
+"""
 # The same for one task, served by dibs_index_tasks, which only the index of RabbitMQ's ledger has.
 _FITTING_OF_TASK = f"""
 SELECT seq, CASE WHEN {FITS} THEN seq END
 FROM dibs_jobs WHERE task = :task AND seq < :before AND (seq % 1021 = 0 OR {FITS}) ORDER BY seq DESC LIMIT :rows
-"""  # noqa: S608
+"""
 # Served by the primary key. CASE rules out the indexes of the queues.
 FITTING_AMONG = f"""
 SELECT seq, seq FROM dibs_jobs WHERE seq IN (SELECT value FROM json_each(:seqs))
 AND CASE WHEN {FITS} THEN 1 END = 1 ORDER BY seq DESC
-"""  # noqa: S608
+"""
 # Served by the primary key, the index of the ids and dibs_tags_of. A job's position is its first row in dibs_tags,
 # so that the next page may be searched by another of its tags.
 FITTING_TAGGED = f"""
 SELECT (SELECT min(+number) FROM dibs_tags WHERE job = tag.job), seq, CASE WHEN {FITS} THEN {HEADERS} END
 FROM dibs_tags AS tag LEFT JOIN dibs_jobs ON id = job
 WHERE number IN (SELECT value FROM json_each(:numbers)) ORDER BY number DESC
-"""  # noqa: S608
+"""
+_IN_QUEUES = "queue BETWEEN :low AND :high"
 # Each is served by its state's own index alone. The plus signs keep SQLite from taking the primary key instead.
 _PLACES = (
-    "SELECT seq FROM dibs_jobs WHERE state = 0 AND queue BETWEEN :low AND :high AND +seq < :before LIMIT :few",
-    "SELECT seq FROM dibs_jobs WHERE state = 1 AND queue BETWEEN :low AND :high AND +seq < :before LIMIT :few",
-    "SELECT seq FROM dibs_jobs WHERE state = 2 AND +seq < :before LIMIT :few",
-    "SELECT seq FROM dibs_jobs WHERE state = 3 AND queue BETWEEN :low AND :high AND +seq < :before LIMIT :few",
-    "SELECT seq FROM dibs_jobs WHERE state = 4 AND state >= 4 AND +seq < :before LIMIT :few",
-    "SELECT seq FROM dibs_jobs WHERE state = 5 AND state >= 4 AND +seq < :before LIMIT :few",
+    f"SELECT seq FROM dibs_jobs WHERE state = {READY} AND {_IN_QUEUES} AND +seq < :before LIMIT :few",
+    f"SELECT seq FROM dibs_jobs WHERE state = {DELAYED} AND {_IN_QUEUES} AND +seq < :before LIMIT :few",
+    f"SELECT seq FROM dibs_jobs WHERE state = {RUNNING} AND +seq < :before LIMIT :few",
+    f"SELECT seq FROM dibs_jobs WHERE state = {DEAD} AND {_IN_QUEUES} AND +seq < :before LIMIT :few",
+    f"SELECT seq FROM dibs_jobs WHERE state = {DONE} AND state >= {DONE} AND +seq < :before LIMIT :few",
+    f"SELECT seq FROM dibs_jobs WHERE state = {CANCELLED} AND state >= {DONE} AND +seq < :before LIMIT :few",
 )
 # Served by dibs_dead, and by the primary key of dibs_letters.
 PLACES_IN_GROUP = f"""
-SELECT seq FROM dibs_jobs WHERE state = 3 AND queue BETWEEN :low AND :high AND +seq < :before
+SELECT seq FROM dibs_jobs WHERE state = {DEAD} AND queue BETWEEN :low AND :high AND +seq < :before
 AND coalesce({LETTER_GROUP}, :error) = :error LIMIT :few
-"""  # noqa: S608
+"""
 # Served by dibs_delayed, with one lookup per queue.
-_MARKED_PLACES = """
-SELECT seq FROM dibs_jobs WHERE state = 1 AND due = :mark AND +seq < :before
+_MARKED_PLACES = f"""
+SELECT seq FROM dibs_jobs WHERE state = {DELAYED} AND due = :mark AND +seq < :before
 AND queue IN (SELECT name FROM dibs_queues WHERE name BETWEEN :low AND :high) LIMIT :few
 """
 _QUEUES = "SELECT name FROM dibs_queues WHERE name BETWEEN ? AND ?"
@@ -195,8 +192,8 @@ _HAS_QUEUE = "SELECT 1 FROM dibs_queues WHERE name = ?"
 # Each is served by its state's own index. A row is a task and a number of jobs. They do not group, so that the reader
 # can check the clock.
 BACKLOG = (
-    "SELECT task, 1 FROM dibs_jobs WHERE state = 0 AND queue = ? LIMIT ?",
-    f"SELECT task, 1 FROM dibs_jobs WHERE state = 1 AND queue = ? AND coalesce(due, 0) <> {STALLED} LIMIT ?",  # noqa: S608
+    f"SELECT task, 1 FROM dibs_jobs WHERE state = {READY} AND queue = ? LIMIT ?",
+    f"SELECT task, 1 FROM dibs_jobs WHERE state = {DELAYED} AND queue = ? AND coalesce(due, 0) <> {STALLED} LIMIT ?",
 )
 #: The jobs that are counted between two checks of the clock.
 _BATCH = 10_000
@@ -205,8 +202,9 @@ _MOST_COUNTED = 1_000_000
 # Served by the index of the ids.
 ENDINGS = f"""
 SELECT id, state, private, result, note, reason, coalesce(death_error, error) FROM dibs_jobs
-WHERE id IN (SELECT value FROM json_each(?)) AND (+state >= 3 OR +due = {STALLED}) AND queue || '' BETWEEN ? AND ?
-"""  # noqa: S608
+WHERE id IN (SELECT value FROM json_each(?)) AND (+state >= {DEAD} OR +due = {STALLED})
+AND queue || '' BETWEEN ? AND ?
+"""
 EXISTING = "SELECT id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND queue || '' BETWEEN ? AND ?"
 _PROGRESS = msgspec.json.Decoder(Progress)
 _LOG = msgspec.json.Decoder(list[str])
@@ -451,11 +449,11 @@ def _places(connection: Connection, wanted: dict[str, Any], selection: JobSelect
     if selection.statuses is None:
         return None
     states = {_STATUSES.index(status) for status in selection.statuses if status != "pending"}
-    if 0 in states:
-        states.add(_DELAYED)  # their time may have come
+    if READY in states:
+        states.add(DELAYED)  # their time may have come
     is_of_group = selection.error is not None
-    searches = [(PLACES_IN_GROUP if is_of_group and state == _DEAD else _PLACES[state], wanted) for state in states]
-    if _DELAYED not in states:
+    searches = [(PLACES_IN_GROUP if is_of_group and state == DEAD else _PLACES[state], wanted) for state in states]
+    if DELAYED not in states:
         marks = [mark for mark, status in _MARKS.items() if status in selection.statuses]
         searches += [(_MARKED_PLACES, wanted | {"mark": mark}) for mark in marks]
     places: list[int] = []
@@ -491,7 +489,7 @@ def _to_info(row: _Summary, *, now: int, prefix: str) -> JobInfo:
 
 
 def _to_status(row: _Summary, now: int) -> Status:
-    if row.state != _DELAYED:
+    if row.state != DELAYED:
         return _STATUSES[row.state] if 0 <= row.state < len(_STATUSES) else "cancelled"
     return _MARKS.get(row.due) or ("ready" if row.due is None or row.due <= now else "delayed")
 
@@ -512,7 +510,9 @@ def _detailed(connection: Connection, infos: list[JobInfo]) -> dict[str, JobInfo
 
 
 def _with_details(info: JobInfo, details: list[Any], run_rows: list[list[Any]]) -> JobInfo:
-    note, result, body, headers, log, asked = details
+    note, result, body, stored_headers, log, asked = details
+    headers = tags.read_headers(stored_headers)
+    reason = headers.get(SNOOZE_REASON)
     runs = [_to_run(row, is_private=info.is_private) for row in run_rows]
     if info.status in ENDED and info.started is not None:
         runs.append(
@@ -529,13 +529,23 @@ def _with_details(info: JobInfo, details: list[Any], run_rows: list[list[Any]]) 
     return msgspec.structs.replace(
         info,
         body=None if info.is_private or (note is not None and not body) else body,
-        headers={} if info.task is None else user_headers(tags.read_headers(headers)),
+        headers={} if info.task is None or info.is_private else user_headers(headers),
         result=None if info.is_private else result,
         note=note,
         cancel_asked=read_time(asked) if info.status == "running" else None,
         runs=runs,
         log=_decode(_LOG, log) or [],
+        checkpoints={} if info.is_private or info.status in ("done", "cancelled") else _to_checkpoints(headers),
+        snoozes=count_snoozes(headers),
+        snooze_reason=("" if info.is_private else reason) if isinstance(reason, str) else None,
     )
+
+
+def _to_checkpoints(headers: dict[str, Any]) -> dict[str, Any]:
+    try:
+        return {name: msgspec.json.decode(value) for name, value in read_saved(headers).values.items()}
+    except (ValueError, RecursionError):
+        return {}
 
 
 def _to_run(values: list[Any], *, is_private: bool) -> RunInfo:
@@ -552,9 +562,9 @@ def _to_run(values: list[Any], *, is_private: bool) -> RunInfo:
 
 def _to_ending(values: list[Any]) -> Ending:
     state, private, result, note, reason, error = values
-    if state in (_DEAD, _DELAYED):  # the error of a stalled job is about another job
+    if state in (DEAD, DELAYED):  # the error of a stalled job is about another job
         return Ending(status="dead", reason=reason, error=None if private and reason != "dependency" else error)
-    if state == _STATUSES.index("done"):
+    if state == DONE:
         return Ending(status="done", result=None if private else result, note=note)
     return Ending(status="cancelled")
 

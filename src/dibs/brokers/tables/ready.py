@@ -2,24 +2,26 @@
 
 It reads only the front of a queue at each priority, so its cost does not grow with the backlog.
 """
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
+from dibs.brokers.tables import states
 from dibs.brokers.tables.connection import Connection
 
 #: Jobs read per priority. More than one, because a job that was delayed keeps its early position.
 _FRONT = 1000
 
 # Served by dibs_ready, in its order.
-NEXT_PRIORITY = "SELECT max(priority) FROM dibs_jobs WHERE state = 0 AND queue = ? AND priority < ?"
-READY = """
+NEXT_PRIORITY = f"SELECT max(priority) FROM dibs_jobs WHERE state = {states.READY} AND queue = ? AND priority < ?"
+READY = f"""
 SELECT id, enqueued, due FROM dibs_jobs
-WHERE state = 0 AND queue = ? AND priority = ? ORDER BY seq LIMIT ?
+WHERE state = {states.READY} AND queue = ? AND priority = ? ORDER BY seq LIMIT ?
 """
 # Served by dibs_delayed, in its order.
-DUE = """
+DUE = f"""
 SELECT id, enqueued, due FROM dibs_jobs
-WHERE state = 1 AND queue = ? AND due <= ? ORDER BY due LIMIT ?
+WHERE state = {states.DELAYED} AND queue = ? AND due <= ? ORDER BY due LIMIT ?
 """
 
 

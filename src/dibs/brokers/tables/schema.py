@@ -267,6 +267,48 @@ ADDITIONS = {
             until     INTEGER,           -- NULL: until it is resumed
             PRIMARY KEY (namespace, task)
         ) STRICT, WITHOUT ROWID""",
+    "dibs_covers": """
+        CREATE TABLE dibs_covers (         -- an index of the keys that pending jobs hold
+            job         TEXT NOT NULL,
+            covered     TEXT NOT NULL,     -- a unique key, or that of a limit
+            keys        TEXT NOT NULL,     -- JSON
+            takes_calls INTEGER NOT NULL,  -- 0: no call is dropped for this job
+            PRIMARY KEY (job, covered)
+        ) STRICT, WITHOUT ROWID""",
+    "dibs_covers_by_key": "CREATE INDEX dibs_covers_by_key ON dibs_covers (covered)",
+    "dibs_cancel_backlog": """
+        CREATE TABLE dibs_cancel_backlog ( -- what is left of large cancels
+            flow  TEXT NOT NULL,
+            stage INTEGER NOT NULL,
+            job   TEXT NOT NULL,
+            taken INTEGER NOT NULL,        -- when a process last worked on its inputs, or 0
+            PRIMARY KEY (flow, stage, job)
+        ) STRICT, WITHOUT ROWID""",
+    "dibs_catalogs": """
+        CREATE TABLE dibs_catalogs (       -- the tasks of the workers that reconcile
+            worker    INTEGER PRIMARY KEY,
+            namespace TEXT NOT NULL,
+            revision  INTEGER NOT NULL,
+            member    BLOB NOT NULL        -- JSON
+        ) STRICT""",
+    "dibs_passes": """
+        CREATE TABLE dibs_passes (         -- how far each task's declaration is applied
+            namespace   TEXT NOT NULL,
+            task        TEXT NOT NULL,
+            declaration TEXT NOT NULL,
+            ordering    TEXT NOT NULL,
+            position    INTEGER NOT NULL,
+            last_seq    INTEGER,
+            PRIMARY KEY (namespace, task)
+        ) STRICT, WITHOUT ROWID""",
+    "dibs_holds": """
+        CREATE TABLE dibs_holds (          -- the ordered limits that wait for a task's pass
+            namespace TEXT NOT NULL,
+            worker    INTEGER NOT NULL,
+            task      TEXT NOT NULL,
+            name      TEXT NOT NULL,
+            PRIMARY KEY (namespace, worker, task)
+        ) STRICT, WITHOUT ROWID""",
 }
 
 _MISSING = """

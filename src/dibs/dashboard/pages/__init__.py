@@ -1,7 +1,7 @@
-"""The pages, one file each: what may stand in its address, and what it asks for.
+"""The pages, one file each, with the page's query parameters and the data that it reads.
 
-A page's `look` blocks and returns what its template needs. The template's blocks whose names begin with `live` are
-rendered again while somebody looks, and are sent where they changed.
+A page's `look` blocks and returns its template's variables. The template's blocks whose names begin with `live` are
+rendered again while the page is open, and are sent if they have changed.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Dead letters: what was set aside and why, replayed or dropped one by one or all that fit.
+"""Dead letters and their causes. They can be replayed or dropped one by one, or all that match a filter.
 
-They are listed from the ledger: to walk through them in the broker would take them out of others' sight (RabbitMQ).
+They are listed from the ledger, because on RabbitMQ reading them from the queue would hide them from other clients.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _ROWS = 50
 
 
 class DeadQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Which dead letters, and from where on."""
+    """The filters and the cursor."""
 
     queue: str | None = None
     task: str | None = None

@@ -1,39 +1,41 @@
-"""One job: its life, what it was called with, what came of it."""
+"""One job: its history, its arguments and its outcome."""
 
 from __future__ import annotations
 
 import json
 from typing import Any
 
-from dibs.client.flow_place import count_by_task
-from dibs.client.limits import read_blockers
 from dibs.dashboard.job_timeline import draw
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.wording import LONGEST, clip, pretty, whole
 from dibs.model.flows import readable_body
 from dibs.model.message import now_ms
+from dibs.operations.flow_place import count_by_task
+from dibs.operations.limits import find_fanned_out, read_blockers
 
 
 class JobQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Which one."""
+    """The job's id."""
 
     id: str
 
 
 def look(source: DataSource, query: JobQuery) -> Shown:
-    """Return one job; `job` is None where nobody knows it."""
+    """Return one job. `job` is None if the id is unknown."""
     board = source.board()
     job = source.job(query.id)
     now = now_ms()
     if job is None:
         return {"board": board, "job": None, "now": now}
     body = readable_body(job.body) if job.body and job.task else job.body
+    blockers = read_blockers(source.broker, job)
     return {
         "board": board,
         "job": job,
         "now": now,
-        "blockers": read_blockers(source.broker, job),
+        "blockers": blockers,
+        "fanned_out": find_fanned_out(source.broker, blockers or ()),
         "pause": source.paused_tasks().get(job.task or "") if job.status in {"ready", "delayed", "pending"} else None,
         "place": source.place(job),
         "count_by_task": count_by_task,
@@ -42,15 +44,18 @@ def look(source: DataSource, query: JobQuery) -> Shown:
         "body": None if body is None else pretty(body),
         "result": None if job.result is None else pretty(job.result),
         "error": None if job.error is None else clip(job.error),
-        "headers": [
-            (whole(name), pretty(json.dumps(value, default=str).encode())) for name, value in job.headers.items()
-        ],
+        "checkpoints": _by_name(job.checkpoints),
+        "headers": _by_name(job.headers),
         "is_over": job.status in {"done", "dead", "cancelled"},
     }
 
 
+def _by_name(values: dict[str, Any]) -> list[tuple[str, str]]:
+    return [(whole(name), pretty(json.dumps(value, default=str).encode())) for name, value in values.items()]
+
+
 def _arguments(body: bytes | None, names: list[str]) -> list[tuple[str, str]] | None:
-    """Return a call's arguments one by one, by name, or place where nobody knows that; None: the body is no call."""
+    """Return a call's arguments by name, or by position if the name is unknown. None: the body is not a call."""
     if body is None or len(body) > LONGEST:
         return None
     try:

@@ -13,14 +13,14 @@ from dibs.model.message import now_ms
 from dibs.text.spelling import nearest
 
 _ROWS = 50
-#: How old at the most, as the address has it.
+#: The choices for the maximum age, as they appear in the address.
 Age = Literal["5m", "1h", "24h", "7d"]
 #: The same in seconds.
 AGES: dict[str, int] = {"5m": 300, "1h": 3600, "24h": 86_400, "7d": 604_800}
 
 
 class JobsQuery(RangeQuery, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Which jobs, and from where on."""
+    """The filters and the cursor."""
 
     status: Status | None = None
     queue: str | None = None
@@ -30,7 +30,7 @@ class JobsQuery(RangeQuery, frozen=True, forbid_unknown_fields=True, omit_defaul
     #: Older links have this instead of `from`.
     since: Age | None = None
     after: str | None = None
-    #: What was searched for and not found.
+    #: The search that found nothing.
     missing: str | None = None
 
 

@@ -14,7 +14,15 @@ def look(source: DataSource, query: Query) -> Shown:
     del query
     board, report = source.board(), source.limits.get()
     findings = list(check_gate(report, board.known_workers))
-    return {"board": board, "limits": report.limits, "findings": findings, "now": now_ms(), "unlimited": MAX_RUNNING}
+    fanned_out = source.fanned_out(key for limit in report.limits for key in limit.busiest)
+    return {
+        "board": board,
+        "fanned_out": fanned_out,
+        "limits": report.limits,
+        "findings": findings,
+        "now": now_ms(),
+        "unlimited": MAX_RUNNING,
+    }
 
 
 PAGE = PageSpec("/limits", "Limits", "Limits", "limits.html", Query, look)

@@ -7,7 +7,6 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from dibs.client.status import StatusSnapshot
 from dibs.dashboard.charts import Chart, Mark, Series, bars, lines, marks, spark
 from dibs.dashboard.columns import Axis, Columns
 from dibs.dashboard.page import PageSpec, Shown
@@ -19,15 +18,16 @@ from dibs.dashboard.zones import shown_zone
 from dibs.ledger import periods, slots
 from dibs.ledger.statistics import MINUTE
 from dibs.model.ranges import Range
+from dibs.operations.status import StatusSnapshot
 
 _DEFAULT_RANGE = "1h"
 #: How far back the timeline goes, in ms.
 _SPANS = {"1m": MINUTE, "5m": 5 * MINUTE, "15m": 15 * MINUTE, "1h": 60 * MINUTE}
-#: So many runs that failed, and so many others, are looked at at the most.
+#: The most failed runs that are read, and the most other runs.
 _RUNS = 1000
 _FAILURES, _LONGEST_RUNNING = 8, 5
 _ACTIONS, _MOST_ACTIONS = 8, 200
-#: The part of runs that failed from which on it is shown in colour.
+#: The share of failed runs from which the figure is shown in colour.
 _WORRYING, _BAD = 0.02, 0.2
 
 
@@ -92,7 +92,7 @@ def _read(source: DataSource, asked: Range, now: int) -> tuple[Range, Columns]:
 
 
 def _last_minute(hour: Columns) -> dict[str, float | None]:
-    """Return the numbers of the last minute that is over, or of the present one where that has more."""
+    """Return the numbers of the last complete minute, or of the current one if it has more."""
     ended, waits = hour.ended(), hour.waits()
     return {"ended": max(ended[-2:]), "wait": waits[-1] if waits[-1] is not None else waits[-2]}
 

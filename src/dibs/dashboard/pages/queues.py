@@ -1,4 +1,4 @@
-"""The queues: what waits where, and pausing, resuming and purging them."""
+"""The queues and their counts, with buttons to pause, resume and purge them."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from dibs.dashboard.source import DataSource
 
 
 class QueuesQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Nothing."""
+    """This page has no parameters."""
 
 
 def look(source: DataSource, query: QueuesQuery) -> Shown:
-    """Return what each queue holds."""
+    """Return the counts of each queue."""
     del query
     board = source.board()
     return {

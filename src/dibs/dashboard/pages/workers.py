@@ -1,4 +1,4 @@
-"""The workers that live, with their executors, and what each one runs."""
+"""The live workers, with their executors and running jobs."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from dibs.ledger.slots import busy
 
 
 class WorkersQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Nothing."""
+    """This page has no parameters."""
 
 
 def look(source: DataSource, query: WorkersQuery) -> Shown:
-    """Return what each worker says of itself."""
+    """Return the latest status of each worker."""
     del query
     board = source.board()
     versions = {worker.version for worker in board.workers}

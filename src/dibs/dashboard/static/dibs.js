@@ -1,5 +1,5 @@
-// Keeps a page up to date: listens to its events, and changes in place what they bring. Without it the page reads
-// just as well, and stands still.
+// Keeps a page up to date: listens to its events, and applies their changes in place. Without this script the page
+// is complete, but static.
 "use strict";
 
 (() => {
@@ -51,7 +51,7 @@
       timer = setTimeout(connect, Number(event.data));
     });
     source.onerror = async () => {
-      // The browser gives up for good on an answer that is no stream (a session that is over, a full house).
+      // The browser stops retrying after an answer that is not a stream (an expired session, too many viewers).
       disconnect();
       show("lost");
       say("The dashboard can’t be reached. Reconnecting…");
@@ -72,6 +72,7 @@
     const fields = new URLSearchParams(search);
     fields.delete("did");
     fields.delete("n");
+    fields.delete("others");
     return fields.size ? "?" + fields : "";
   }
 
@@ -103,8 +104,8 @@
     (pressed ?? document.getElementById("did"))?.focus();
   }
 
-  // Makes the children of `old` those of `fresh`, and touches only what differs: so focus, ticks, open details,
-  // selected text and the place that is scrolled to stay.
+  // Updates the children of `old` to match `fresh`. It changes only the differences, which preserves the focus,
+  // checked boxes, open details, selected text and the scroll position.
   function morph(old, fresh) {
     const keyed = new Map();
     for (const child of old.children) if (child.dataset.key !== undefined) keyed.set(child.dataset.key, child);
@@ -151,12 +152,12 @@
     morph(have, wanted);
   }
 
-  // What only works with a script is hidden until there is one.
+  // Controls that need this script are hidden until it runs.
   function reveal(root) {
     for (const all of root.querySelectorAll("[data-ticks][hidden]")) all.hidden = false;
   }
 
-  // A button that needs something on the page can't be pressed without.
+  // A button that needs something on the page is disabled without it.
   function weigh() {
     for (const one of document.querySelectorAll("[data-needs]")) one.disabled = !document.querySelector(one.dataset.needs);
   }
@@ -186,7 +187,7 @@
     else connect();
   });
 
-  // Nobody looks at a hidden page, so nothing is asked for it; and a browser has few connections to give away.
+  // A hidden page needs no updates, and a browser allows only a few connections.
   document.addEventListener("visibilitychange", () => (document.hidden ? disconnect() : connect()));
   addEventListener("pagehide", disconnect);
   addEventListener("pageshow", (event) => event.persisted && connect());

@@ -115,11 +115,9 @@ if sys.platform == "linux":
             self._epoll.register(self._fifo, select.EPOLLIN)
 
         def fileno(self) -> int:
-            """See `_PlainWatch.fileno`."""
             return self._epoll.fileno()
 
         def drain(self) -> tuple[bytes, bool]:
-            """See `_PlainWatch.drain`."""
             data, has_died = b"", False
             for descriptor, _ in self._epoll.poll(0):
                 if descriptor == self._fifo:
@@ -130,7 +128,6 @@ if sys.platform == "linux":
             return data, has_died
 
         def watch(self, paths: Iterable[Path]) -> None:
-            """See `_PlainWatch.watch`."""
             for descriptor in list(self._watched):
                 self._unwatch(descriptor)
             for path in paths:
@@ -138,7 +135,6 @@ if sys.platform == "linux":
                     self._watch(path)
 
         def close(self) -> None:
-            """See `_PlainWatch.close`."""
             self.watch(())
             self._epoll.close()
             super().close()

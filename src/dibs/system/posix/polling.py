@@ -5,10 +5,8 @@ from __future__ import annotations
 import os
 import select
 import sys
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from dibs.system.polling import HasDescriptor, Poll
+from dibs.system.pollable import HasDescriptor, Poll
 
 assert sys.platform != "win32"
 

@@ -7,10 +7,8 @@ import socket
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from dibs.system.polling import HasDescriptor
+from dibs.system.pollable import HasDescriptor
 
 assert sys.platform == "win32"
 

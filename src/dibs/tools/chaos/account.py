@@ -54,6 +54,10 @@ class Account:
         self.done: set[str] = set()
         #: The inputs that each run of a flow's job or a debounced job received, by the run's id.
         self.given: dict[str, str] = {}
+        #: The items that each run of a job with a checkpoint finished, in order, by the run's id.
+        self.items: dict[str, list[int]] = {}
+        #: When, and in which processes, the arguments of each job with `on_crash="bury"` were decoded.
+        self.decoded: dict[str, list[Event]] = {}
         #: When the operator first saw each dead letter, and first replayed, dropped or cancelled each job.
         self.acted: dict[str, dict[str, float]] = {"letter": {}, "replay": {}, "drop": {}, "cancel": {}}
         #: The workers with an executor that has started, and the process ids of all executors that have started.
@@ -78,6 +82,8 @@ class Account:
                 self.progress += 1
             elif event.kind == "given":
                 self.given[event.run] = event.detail
+            elif event.kind == "decoded":
+                self.decoded.setdefault(event.job, []).append(event)
             elif event.kind in self.acted and event.job.startswith(self._prefix):
                 self.acted[event.kind].setdefault(event.job, event.at)
             elif event.job.startswith(self._prefix):
@@ -105,7 +111,9 @@ class Account:
             case "start":
                 self._open[event.run] = RecordedRun(event.job, event.number, event.pid, event.at, id=event.run)
                 self._put(self._open[event.run])
-            case "pulse":
+            case "pulse" | "item":
+                if event.kind == "item":
+                    self.items.setdefault(event.run, []).append(int(event.detail))
                 self.runs[event.job].remove(self._open[event.run])
                 self._open[event.run] = msgspec.structs.replace(self._open[event.run], pulse=event.at)
                 self._put(self._open[event.run])
@@ -128,6 +136,11 @@ class Account:
     def busy(self, pids: Collection[int]) -> set[int]:
         """Return the live executors among `pids` that are running a job."""
         return {run.pid for run in self._open.values()}.intersection(pids)
+
+    def oldest_saving(self, pids: Collection[int]) -> RecordedRun | None:
+        """Return the run with a checkpoint that has been in progress for longest in these live executors."""
+        runs = [run for run in self._open.values() if run.id in self.items and run.pid in pids]
+        return min(runs, key=lambda run: run.start, default=None)
 
     def open_for(self, dead: Collection[str]) -> list[str]:
         """Return the jobs that are stored, and neither done nor among these dead letters."""

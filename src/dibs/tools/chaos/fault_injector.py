@@ -16,6 +16,9 @@ from dibs.tools.chaos.server import Server
 
 T = TypeVar("T")
 
+#: Seconds after which RabbitMQ has stored a run's checkpoint. Few runs would last that long by chance.
+_STORED_AFTER = 5.5
+
 
 class Strike(msgspec.Struct, frozen=True):
     """A fault that was injected."""
@@ -30,7 +33,10 @@ class Strike(msgspec.Struct, frozen=True):
 
 
 class FaultInjector:
-    """Injects faults. It prefers processes that are running a job, where a fault matters."""
+    """Injects faults. It prefers processes that are running a job, where a fault matters.
+
+    It spares the oldest run with a checkpoint until every broker has stored that, and then hits its worker.
+    """
 
     def __init__(self, fleet: Processes, server: Server, account: Account) -> None:
         self._fleet = fleet
@@ -85,6 +91,8 @@ class FaultInjector:
         # That is not a fault of the queue, so only executors that have finished starting are killed.
         there = {pid: worker for worker in fleet.workers for pid in fleet.executors(worker)}
         pids = {pid: worker for pid, worker in there.items() if pid in self._account.came_up}
+        if (oldest := self._account.oldest_saving(pids)) is not None and len(pids) > 1:
+            del pids[oldest.pid]
         pid = _pick(fault, sorted(self._account.busy(pids)) or sorted(pids))
         if pid is None:
             return None
@@ -111,6 +119,11 @@ class FaultInjector:
     def _choose_worker(self, fault: Fault) -> Post | None:
         fleet = self._fleet
         awake = [worker for worker in fleet.workers if not fleet.is_frozen(worker)]
+        workers = {pid: worker for worker in awake for pid in fleet.executors(worker)}
+        if (oldest := self._account.oldest_saving(workers)) is not None:
+            if len(awake) == 1 or time.monotonic() - oldest.start > _STORED_AFTER:
+                return workers[oldest.pid]
+            awake.remove(workers[oldest.pid])
         busy = [worker for worker in awake if self._account.busy(fleet.executors(worker))]
         return _pick(fault, busy or awake)
 

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import random
-from typing import Literal
+from typing import Literal, get_args
 
 import msgspec
+from msgspec.structs import replace
 
 #: What a step does. `flaky` fails on its first run, and `killer` kills its executor once. `broken` is buried until it
 #: is replayed, and `hopeless` is buried and dropped. `stuck` retries until it is cancelled. `fan` fans out.
 Behavior = Literal["quick", "slow", "flaky", "killer", "broken", "hopeless", "stuck", "fan"]
 #: How a step waits for an input: for its `.output`, for its `.ended`, or with `after=`.
 Edge = Literal["output", "ended", "after"]
+#: The option that gives a step its key.
+KeyKind = Literal["unique", "limit", "order"]
 
 #: The weight of each behavior. Executors are slow to replace, so few steps kill theirs.
 _BEHAVIORS: dict[Behavior, int] = {
@@ -20,8 +23,22 @@ _BEHAVIORS: dict[Behavior, int] = {
 _EDGES: dict[Edge, int] = {"output": 5, "ended": 2, "after": 2}
 #: The most steps before a flow's last ones, the most inputs of such a step, and the most levels of fan-outs.
 _STEPS, _INPUTS, _LEVELS = 7, 3, 2
+#: A step with a key has three risks, each one in this number: a cancel while pending, its expiry, or a child's.
+_DISTURBED = 6
 #: Separates a flow's id from a step's place in it.
 _SEPARATOR = "_"
+
+
+class Key(msgspec.Struct, frozen=True):
+    """A key that admits one job at a time, and covers its children."""
+
+    kind: KeyKind
+    number: int
+
+    @property
+    def name(self) -> str:
+        """The key's name in the report."""
+        return f"covering {self.kind} {self.number}"
 
 
 class Step(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -34,6 +51,11 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     children: tuple[Step, ...] = ()
     #: A `stuck` step is cancelled through the next step, which waits only for it.
     has_guard: bool = False
+    #: A `stuck` step is cancelled through the job whose child it is.
+    cancels_parent: bool = False
+    key: Key | None = None
+    #: It expires soon, and is then replayed.
+    expires: bool = False
 
 
 def make_flow(dice: random.Random, level: int = 0) -> tuple[Step, ...]:
@@ -62,15 +84,35 @@ def _edge(dice: random.Random) -> Edge:
     return dice.choices(list(_EDGES), list(_EDGES.values()))[0]
 
 
+def with_keys(dice: random.Random, steps: tuple[Step, ...], number: int) -> tuple[Step, ...]:
+    """Give a key to each step that fans out. Children get none, because two flows could then wait for each other."""
+    return tuple(_with_key(dice, step, number) if step.behavior == "fan" else step for step in steps)
+
+
+def _with_key(dice: random.Random, step: Step, number: int) -> Step:
+    step = replace(step, key=Key(dice.choice(get_args(KeyKind)), number))
+    match dice.randrange(_DISTURBED):
+        case 0:
+            return replace(step, children=(Step("stuck", cancels_parent=True), Step("quick", ((0, "after"),))))
+        case 1:
+            return replace(step, expires=True)
+        case 2:
+            return replace(step, children=(*step.children[:-1], replace(step.children[-1], expires=True)))
+        case _:
+            return step
+
+
 def step_ids(last: str, steps: tuple[Step, ...]) -> list[str]:
     """Return the ids of a flow's jobs, given that of the last one."""
     return [*(f"{last}{_SEPARATOR}{place}" for place in range(len(steps) - 1)), last]
 
 
-def next_id(job: str) -> str:
-    """Return the id of the step after this one, unless that is the last."""
+def cancel_target(job: str, step: Step) -> str:
+    """Return the id that the operator cancels if this job is stuck."""
     last, _, place = job.rpartition(_SEPARATOR)
-    return f"{last}{_SEPARATOR}{int(place) + 1}"
+    if step.cancels_parent:
+        return last.rpartition(_SEPARATOR)[0]
+    return f"{last}{_SEPARATOR}{int(place) + 1}" if step.has_guard else job
 
 
 def fan_id(job: str, run: str) -> str:

@@ -1,4 +1,4 @@
-"""Adds the task of `dibs chaos --flows` to both apps. Other runs' workers do not load it."""
+"""Adds the tasks of `dibs chaos --flows` to both apps. Other runs' workers do not load them."""
 
 from __future__ import annotations
 
@@ -9,12 +9,20 @@ import msgspec
 
 from dibs.current import current_job
 from dibs.job import Ended, Prepared
+from dibs.limit import Limit, Unique
 from dibs.outcome import Bury, Retry
-from dibs.tools.chaos.flow_plan import Step, fan_id, next_id, result_of, step_ids
+from dibs.tools.chaos.flow_plan import Key, KeyKind, Step, cancel_target, fan_id, result_of, step_ids
 from dibs.tools.chaos.tasks import EVENTS, PLAIN, PULSE, SOON, app, die_once, plain_app, recorded
 
 #: A `stuck` step must not use up its retries before it is cancelled.
 _RETRIES = 10_000
+#: Seconds after which a step expires: some do so in their queue, and some while they wait for their children.
+_EXPIRES = 0.1
+_COVERING: dict[KeyKind, dict[str, Any]] = {
+    "unique": {"unique": Unique(by="key", covers_children=True)},
+    "limit": {"limit": Limit("chaos covering limit", running=1, covers_children=True).by("key")},
+    "order": {"limit": Limit("chaos covering order", ordered=True, covers_children=True).by("key")},
+}
 
 
 def _step(step: Step, results: list[str], ends: list[Ended[str]]) -> str:
@@ -35,23 +43,32 @@ def _step(step: Step, results: list[str], ends: list[Ended[str]]) -> str:
                 EVENTS.write("unwanted", job.id)
                 raise Bury("Every run of this job fails.")
             case "stuck":
-                EVENTS.write("unwanted", job.id, detail=next_id(job.id) if step.has_guard else job.id)
+                EVENTS.write("unwanted", job.id, detail=cancel_target(job.id, step))
                 raise Retry(delay=1)
             case "fan":
                 return prepare_flow(fan_id(job.id, run), step.children).output
         return result_of(job.id, run)
 
 
-plain_app.task(name="step", queue=PLAIN, retries=_RETRIES, backoff=SOON)(_step)
-_task = app.task(name="step", queue=PLAIN, retries=_RETRIES, backoff=SOON)(_step)
+def _covering(key: Key, step: Step, results: list[str], ends: list[Ended[str]]) -> str:
+    EVENTS.write("free", key.name)
+    return _step(step, results, ends)
 
 
-def prepare_flow(last: str, steps: tuple[Step, ...]) -> Prepared[str]:
+for _app in (plain_app, app):
+    _app.task(name="step", queue=PLAIN, retries=_RETRIES, backoff=SOON)(_step)
+    for _kind, _options in _COVERING.items():
+        _app.task(name=f"covering_{_kind}", queue=PLAIN, backoff=SOON, **_options)(_covering)
+
+
+def prepare_flow(last: str, steps: tuple[Step, ...], *, uses_keys: bool = True) -> Prepared[str]:
     """Return the last call of a flow, which has the id `last`."""
     calls: list[Prepared[Any]] = []
     for job, step in zip(step_ids(last, steps), steps, strict=True):
         results = [calls[place].output for place, edge in step.inputs if edge == "output"]
         ends = [calls[place].ended for place, edge in step.inputs if edge == "ended"]
         after = [calls[place] for place, edge in step.inputs if edge == "after"]
-        calls.append(_task.using(id=job, after=after).prepare(step, results, ends))
+        name, keys = (f"covering_{step.key.kind}", [step.key]) if step.key and uses_keys else ("step", [])
+        task = app.get_task(name).using(id=job, after=after, expires=_EXPIRES if step.expires else None)
+        calls.append(task.prepare(*keys, step, results, ends))
     return calls[-1]

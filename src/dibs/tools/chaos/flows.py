@@ -9,7 +9,7 @@ from typing import NamedTuple
 import msgspec
 
 from dibs.tools.chaos.account import Account, RecordedRun
-from dibs.tools.chaos.flow_plan import Step, fan_id, flow_of, next_id, result_of, step_ids
+from dibs.tools.chaos.flow_plan import Key, Step, cancel_target, fan_id, flow_of, result_of, step_ids
 from dibs.tools.chaos.plan import PlannedJob, order_id
 
 #: A run's results, and the id, status and result of each of its `Ended` values.
@@ -49,6 +49,11 @@ class _Fate(NamedTuple):
     dead: float
     cancelled: float
 
+    @property
+    def ended(self) -> float:
+        """The earliest time at which it can have ended."""
+        return min(self.dead, self.cancelled, *self.results.values())
+
 
 class FlowCheck:
     """Compares the recorded runs of each flow with its plan."""
@@ -61,6 +66,9 @@ class FlowCheck:
         self._twice: list[str] = []
         #: The jobs that should complete, and have not yet.
         self.unfinished: list[str] = []
+        self.keyed_runs: list[tuple[Key, RecordedRun]] = []
+        #: By the id of a run whose children have started, a time at which its job cannot have ended yet.
+        self.pending_until: dict[str, float] = {}
         # A flow is stored whole or not at all, so one run obliges all of it, even if its producer got no answer.
         self._flows = {flow_of(job) for job in account.runs} | account.told.keys()
         for flow in sorted(self._flows):
@@ -99,6 +107,8 @@ class FlowCheck:
             self._early.append(job)
         elif not all(self._has_arguments(run, outputs, watched) for run in runs):
             self._wrong.append(job)
+        if step.key is not None:
+            self.keyed_runs += [(step.key, run) for run in runs]
         may_run = all(fate.succeeds for fate in needed)
         succeeds = may_run and step.behavior not in {"hopeless", "stuck"}
         results = {result_of(job, run.id): run.end or math.inf for run in runs if run.is_full}
@@ -108,25 +118,29 @@ class FlowCheck:
             needed = [*needed, fan := self._check_fan_out(job, step, runs)]
             succeeds, results = fan.succeeds, fan.results
         # A letter is seen late, but none is missed: it stays until the operator acts.
-        died = min((run.start for run in runs), default=-math.inf) if job in acted["letter"] else math.inf
+        first_chance = -math.inf if step.expires or not runs else runs[0].start
+        died = first_chance if job in acted["letter"] else math.inf
         ordered = min(acted[kind].get(each, math.inf) for kind, each in _cancellers(job, step))
         dead = min([died, *(fate.dead for fate in needed)])
         return _Fate(job, succeeds, results, dead, min([ordered, *(fate.cancelled for fate in needed)]))
 
     def _check_fan_out(self, job: str, step: Step, runs: list[RecordedRun]) -> _Fate:
         self._fan_outs += 1
-        lasts = [fan_id(job, run.id) for run in runs if run.is_full]
+        lasts = {fan_id(job, run.id): run for run in runs if run.is_full}
         started = [
             last for last in lasts if any(child in self._account.runs for child in step_ids(last, step.children))
         ]
         if len(started) > 1:
             self._twice.append(job)
-        return self._check_flow((started or lasts)[0], step.children)
+        fate = self._check_flow(next(iter(started or lasts)), step.children)
+        if started and fate.ended < math.inf:
+            self.pending_until[lasts[started[0]].id] = fate.ended
+        return fate
 
     def _is_early(self, run: RecordedRun, needed: list[_Fate], watched: list[_Fate]) -> bool:
         ends = [
             *(min(fate.results.values(), default=math.inf) for fate in needed),
-            *(min(fate.dead, fate.cancelled, *fate.results.values()) for fate in watched),
+            *(fate.ended for fate in watched),
         ]
         return any(run.start < end for end in ends)
 
@@ -144,7 +158,7 @@ class FlowCheck:
 def _cancellers(job: str, step: Step) -> Iterator[tuple[str, str]]:
     """Yield the operator's actions that cancel a job, each with its target."""
     yield "drop", job
-    yield "cancel", next_id(job) if step.has_guard else job
+    yield "cancel", cancel_target(job, step)
 
 
 def _time_of(fate: _Fate, status: str, result: str | None) -> float:

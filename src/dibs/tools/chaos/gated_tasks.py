@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from dibs.checkpoint import Checkpoint
 from dibs.limit import Limit
 from dibs.task import AnyTask
+from dibs.tools.chaos.once_tasks import run_once
 from dibs.tools.chaos.plan import LIMIT, PlannedJob
-from dibs.tools.chaos.tasks import ASYNC, EVENTS, PLAIN, PULSE, SOON, app, awork, call_of, plain_app, work
+from dibs.tools.chaos.tasks import ASYNC, EVENTS, PLAIN, PULSE, SOON, app, awork, call_of, plain_app, saving, work
 
 _PER_KEY = Limit("chaos", running=LIMIT).by("key")
 
@@ -26,8 +28,15 @@ def _unique(key: int, unique_key: int, seconds: float) -> None:
     EVENTS.write("free", f"unique key {unique_key}")
 
 
+def _limited_saving(key: int, items: int, *, last: Checkpoint[int] = Checkpoint(0)) -> None:
+    del key
+    saving(items, last=last)
+
+
 for _app in (plain_app, app):
     _app.task(name="limited", queue=PLAIN, backoff=SOON, limit=_PER_KEY)(run_planned)
+    _app.task(name="limited_saving", queue=PLAIN, backoff=SOON, limit=_PER_KEY)(_limited_saving)
+    _app.task(name="limited_once", queue=PLAIN, backoff=SOON, limit=_PER_KEY, on_crash="bury")(run_once)
     _app.task(name="unique", queue=PLAIN, backoff=SOON, limit=_PER_KEY, unique="unique_key")(_unique)
 
 
@@ -56,5 +65,7 @@ def gated_call_of(order: PlannedJob) -> tuple[AnyTask, tuple[Any, ...]]:
         return app.get_task("unique"), (order.key, order.unique_key, order.seconds)
     if order.kind == "async":
         return alimited, (order.key, order.seconds)
+    if order.kind == "saving":
+        return app.get_task("limited_saving"), (order.key, order.items)
     limited = app.get_task("limited")
     return limited.using(retries=1) if order.kind == "hopeless" else limited, (order.key, order)

@@ -12,7 +12,7 @@ from dibs.tools.chaos.account import Account, RecordedRun
 from dibs.tools.chaos.fault_injector import Strike
 from dibs.tools.chaos.plan import LIMIT, SERIAL, PlannedJob, order_id
 from dibs.tools.chaos.server import Outage
-from dibs.tools.chaos.spans import Span, span_of
+from dibs.tools.chaos.spans import Span, at_each_start, span_of
 
 
 class Overlap(msgspec.Struct, frozen=True):
@@ -104,8 +104,4 @@ class LimitCheck:
 
     def _starts(self, runs: Sequence[RecordedRun]) -> Iterator[list[Span]]:
         """Yield the runs that were in progress at each start."""
-        running: list[Span] = []
-        for span in sorted(span_of(run, self._strikes, self._outages) for run in runs):
-            if span.start <= span.end:
-                running = [*(other for other in running if other.end > span.start), span]
-                yield running
+        return at_each_start(span_of(run, self._strikes, self._outages) for run in runs)

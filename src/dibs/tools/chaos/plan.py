@@ -5,25 +5,29 @@ The seed does not determine how the processes interleave, so a kill may hit diff
 
 from __future__ import annotations
 
+import itertools
 import math
 import random
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Literal, NamedTuple, TypeVar
 
 import msgspec
 
 from dibs.errors import BadOption
-from dibs.tools.chaos.flow_plan import Step, make_flow
+from dibs.tools.chaos.flow_plan import Step, make_flow, with_keys
 
 PRODUCERS = 3
+#: With `--flows --limits`: the number of flows per producer that share one key of each kind.
+_FLOWS_PER_KEY = 40
 #: With `--limits`: the number of keys, and how many jobs of each may run at a time.
 KEYS, LIMIT = 20, 2
 
 K = TypeVar("K", bound=str)
 
 #: What a job does. `flaky` fails on its first run. `hopeless` always fails, so it becomes a dead letter. `killer`
-#: kills its executor once, and `poison` kills it on every run.
-Kind = Literal["quick", "medium", "long", "async", "flaky", "hopeless", "killer", "poison"]
+#: kills its executor once, and `poison` kills it on every run. `saving` works through items, and saves a checkpoint
+#: after each.
+Kind = Literal["quick", "medium", "long", "async", "flaky", "hopeless", "killer", "poison", "saving"]
 #: The kinds of fault. `session` kills a supervisor and its executors at once. `stop` sends SIGTERM to a supervisor.
 #: `freeze` suspends a supervisor for a while (SIGSTOP). `everybody` kills all workers and producers at once. `owner`
 #: kills the supervisor that coordinates unique jobs, limits and flows on RabbitMQ.
@@ -50,6 +54,14 @@ _FAULTS: dict[FaultKind, int] = {
 _GATE_FAULTS: dict[FaultKind, int] = {"owner": 3}
 #: The minimum and maximum duration of a job, in seconds.
 _LENGTHS: dict[Kind, tuple[float, float]] = {"medium": (0.01, 0.08), "long": (1.0, 3.0), "async": (0.01, 0.08)}
+#: Every second long job becomes a `saving` one, with these durations in turn. On RabbitMQ, a checkpoint outlasts a
+#: worker only after five seconds.
+_SAVING_LENGTHS = (12.0, None, 2.0, None)
+#: The seconds that one of its items takes. An executor sends each save at once at this pace, so no older value can
+#: hide a wrong one.
+ITEM = 0.125
+#: Every `_ONCE`th job of each of these kinds has `on_crash="bury"`.
+_ONCE, _ONCE_KINDS = 3, ("medium", "flaky", "killer")
 #: The ways in which a job can kill its executor.
 DEATHS = ("exit", "segfault", "sigkill")
 #: One job in `_DELAYED` is delayed. The other two values bound the delay, in seconds.
@@ -104,11 +116,18 @@ class PlannedJob(msgspec.Struct, frozen=True):
     #: The flow whose last job it is.
     flow: tuple[Step, ...] = ()
     series: Series | None = None
+    #: Its task has `on_crash="bury"`.
+    is_once: bool = False
 
     @property
     def may_merge(self) -> bool:
         """Whether the call may be merged into another job."""
         return self.unique_key is not None or (self.series is not None and self.series.rule == "debounce")
+
+    @property
+    def items(self) -> int:
+        """The number of items of a `saving` job."""
+        return round(self.seconds / ITEM)
 
 
 class PlannedBatch(msgspec.Struct, frozen=True):
@@ -162,15 +181,23 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         """Whether the jobs pass RabbitMQ's gate, whose owner is then killed too."""
         return self.has_flows or self.limits is not None
 
+    @property
+    def has_keyed_jobs(self) -> bool:
+        """Whether single jobs have keys. In flows, the jobs that fan out have them instead."""
+        return self.limits is not None and not self.has_flows
+
     def handovers(self, producer: int) -> list[PlannedBatch]:
         """Return the batches that a producer enqueues, in order of time. Producers are numbered from 1."""
         dice = random.Random(f"{self.seed} producer {producer}")
         count = self.jobs // PRODUCERS + (producer <= self.jobs % PRODUCERS)
         kinds = _deal(dice, _JOBS)
-        orders = [_order(dice, next(kinds)) for _ in range(count)]
+        orders = list(_with_once(_with_checkpoints(_order(dice, next(kinds)) for _ in range(count))))
         if self.has_flows:
-            orders = [PlannedJob("quick", 0.0, "", None, flow=make_flow(dice)) for _ in orders]
-        if self.limits:
+            flows = [make_flow(dice) for _ in orders]
+            if self.limits:
+                flows = [with_keys(dice, flow, index // _FLOWS_PER_KEY) for index, flow in enumerate(flows)]
+            orders = [PlannedJob("quick", 0.0, "", None, flow=flow) for flow in flows]
+        elif self.limits:
             orders = [_with_key(dice, order, index * KEYS // count) for index, order in enumerate(orders)]
         batches: list[tuple[PlannedJob, ...]] = []
         while orders:
@@ -185,7 +212,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     def _unique_calls(self, producer: int) -> Iterator[tuple[float, tuple[PlannedJob, ...]]]:
         """Yield a producer's share of the calls. There are many keys, as later calls hide a missed one."""
         dice = random.Random(f"{self.seed} unique")
-        for unique_key in range(math.ceil(self.jobs / _JOBS_PER_UNIQUE) if self.limits else 0):
+        for unique_key in range(math.ceil(self.jobs / _JOBS_PER_UNIQUE) if self.has_keyed_jobs else 0):
             begin = dice.uniform(0, self.seconds * _PRODUCING)
             order = PlannedJob(
                 "medium", dice.uniform(*_LENGTHS["medium"]), "", None, dice.randrange(KEYS), unique_key
@@ -200,7 +227,9 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         dice = random.Random(f"{self.seed} series")
         kinds = _deal(dice, _SERIES_JOBS)
         for rule, (every, calls, calling, lasts) in _SERIES.items():
-            for number in range(math.ceil(self.jobs / every) if self.limits and 2 * lasts <= self.seconds else 0):
+            for number in range(
+                math.ceil(self.jobs / every) if self.has_keyed_jobs and 2 * lasts <= self.seconds else 0
+            ):
                 begin = dice.uniform(0, self.seconds * _PRODUCING - lasts)
                 orders = [_in_series(dice, kinds, Series(rule, number)) for _ in range(calls)]
                 while orders:
@@ -256,6 +285,20 @@ def _order(dice: random.Random, kind: Kind) -> PlannedJob:
     how = dice.choice(DEATHS) if kind in {"killer", "poison"} else dice.choice(("raise", "retry"))
     delay = dice.uniform(_SHORTEST_DELAY, LONGEST_DELAY) if dice.randrange(_DELAYED) == 0 else None
     return PlannedJob(kind, dice.uniform(*_LENGTHS.get(kind, (0.0, 0.0))), how, delay)
+
+
+def _with_checkpoints(orders: Iterable[PlannedJob]) -> Iterator[PlannedJob]:
+    lengths = itertools.cycle(_SAVING_LENGTHS)
+    for order in orders:
+        seconds = next(lengths) if order.kind == "long" else None
+        yield order if seconds is None else msgspec.structs.replace(order, kind="saving", seconds=seconds)
+
+
+def _with_once(orders: Iterable[PlannedJob]) -> Iterator[PlannedJob]:
+    counts = {kind: itertools.count() for kind in _ONCE_KINDS}
+    for order in orders:
+        is_once = order.kind in counts and next(counts[order.kind]) % _ONCE == 0
+        yield msgspec.structs.replace(order, is_once=is_once)
 
 
 def _with_key(dice: random.Random, order: PlannedJob, turn: int) -> PlannedJob:

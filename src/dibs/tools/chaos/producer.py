@@ -16,6 +16,7 @@ import msgspec
 from dibs.errors import BrokerError, HandoverUncertain
 from dibs.tools.chaos.flow_tasks import prepare_flow
 from dibs.tools.chaos.gated_tasks import gated_call_of
+from dibs.tools.chaos.once_tasks import once_call_of
 from dibs.tools.chaos.plan import Plan, PlannedBatch, job_id
 from dibs.tools.chaos.series_tasks import series_call_of
 from dibs.tools.chaos.tasks import EVENTS, app, call_of
@@ -63,9 +64,11 @@ def _hand_over(brief: Brief, handover: PlannedBatch, attempt: int) -> bool:
     ids = [job_id(brief.run, EVENTS.number, handover, index, attempt) for index in range(len(handover.orders))]
     for name, order in zip(ids, handover.orders, strict=True):
         if order.flow:
-            calls.append(prepare_flow(name, order.flow))
+            calls.append(prepare_flow(name, order.flow, uses_keys=is_enforced))
             continue
-        if order.series is None:
+        if order.is_once:
+            task, args = once_call_of(name, order, is_enforced=is_enforced)
+        elif order.series is None:
             task, args = gated_call_of(order) if is_enforced else call_of(order)
         else:
             task, args = series_call_of(name, order, order.series, is_enforced=is_enforced)

@@ -36,7 +36,7 @@ from dibs.tools.chaos.processes import WORKERS, Processes
 from dibs.tools.chaos.producer import Brief
 from dibs.tools.chaos.series import SeriesCheck
 from dibs.tools.chaos.server import Server
-from dibs.tools.chaos.tasks import ASYNC, NAMESPACE, PLAIN, app
+from dibs.tools.chaos.tasks import ASYNC, CALM, NAMESPACE, PLAIN, app
 from dibs.tools.chaos.ticks import TickReport, Ticks
 from dibs.tools.chaos.verdict import Findings, Verdict, judge, lines
 from dibs.tools.harness.event_log import Evidence
@@ -110,7 +110,7 @@ def run_chaos(options: ChaosOptions) -> int:
         evidence.mkdir()
         url = options.url or of_file(str(directory / "dibs.db"))
         app.use(url)
-        module = "flow_tasks" if options.plan.has_flows else "series_tasks" if options.plan.limits else "tasks"
+        module = "flow_tasks" if options.plan.has_flows else "series_tasks" if options.plan.limits else "once_tasks"
         fleet = Processes(directory, evidence, url, module=module, preloads=options.preloads)
         trial = _Trial(options, directory, fleet, evidence, interruption)
         stack.callback(trial.leave)
@@ -222,7 +222,7 @@ class _Trial:
             self._say("Schedules are not checked: this login lacks the permissions for them.")
         for order in (
             PlannedJob("quick", 0.0, "", None),
-            PlannedJob("async", 0.0, "", None, 0 if self._plan.limits else None),
+            PlannedJob("async", 0.0, "", None, 0 if self._plan.has_keyed_jobs else None),
         ):
             task, args = gated_call_of(order)
             after = [task.prepare(*args)] if self._plan.has_flows else []
@@ -255,6 +255,7 @@ class _Trial:
         nothing waits for, can therefore appear after the workers have stopped.
         """
         self._say("No more faults; waiting for the remaining jobs.")
+        (self._directory / CALM).touch()
         self._ticks.stop()
         for restart in range(1 + _RESTARTS):
             if restart:
@@ -292,7 +293,8 @@ class _Trial:
         if self._left != 0 or not self._has_all_ticks or self._account.open_for(self._dead):
             return False
         if self._plan.has_flows:
-            return not (self._dead or FlowCheck(self._account, self._orders).unfinished)
+            have_ended = not (self._dead or FlowCheck(self._account, self._orders).unfinished)
+            return have_ended and (self._plan.limits is None or self._probes.run())
         if self._plan.limits is None:
             return True
         facts = self._account, self._orders, self._injector.strikes, self._server.outages

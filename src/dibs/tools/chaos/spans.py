@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from dibs.tools.chaos.account import RecordedRun
@@ -32,6 +32,15 @@ def span_of(run: RecordedRun, strikes: Sequence[Strike], outages: Sequence[Outag
         (each.at for each in strikes if run.pid in each.pids and each.at < last < each.at + _DYING), default=last
     )
     return Span(run.start, end, run.job, meets_outage(run.start, end, outages))
+
+
+def at_each_start(spans: Iterable[Span]) -> Iterator[list[Span]]:
+    """Yield the spans that were in progress at each start, with the new one last."""
+    running: list[Span] = []
+    for span in sorted(spans):
+        if span.start <= span.end:
+            running = [*(other for other in running if other.end > span.start), span]
+            yield running
 
 
 def meets_outage(start: float, end: float, outages: Sequence[Outage]) -> bool:

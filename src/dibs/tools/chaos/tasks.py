@@ -13,12 +13,13 @@ from contextlib import contextmanager
 from typing import Any, ParamSpec, TypeVar
 
 from dibs.app import Dibs
+from dibs.checkpoint import Checkpoint
 from dibs.current import current_job
 from dibs.model.backoff import Backoff
 from dibs.model.message import new_id
 from dibs.outcome import Retry
 from dibs.task import AnyTask, Task
-from dibs.tools.chaos.plan import PlannedJob
+from dibs.tools.chaos.plan import ITEM, PlannedJob
 from dibs.tools.harness.event_log import EventWriter
 
 P = ParamSpec("P")
@@ -32,6 +33,8 @@ PLAIN, ASYNC = "plain", "async"
 SOON = Backoff(first=0.2, limit=1.0)
 #: Seconds between the records of a running job. They show how long a killed run lasted.
 PULSE = 0.05
+#: After the last fault, a file of this name exists beside the event logs' directory.
+CALM = "calm"
 
 #: This app has an async task, so its executors run every job on or beside an event loop.
 app = Dibs(namespace=NAMESPACE, handover_timeout=5.0)
@@ -73,6 +76,17 @@ async def awork(seconds: float) -> None:
 
 
 @_task()
+def saving(items: int, *, last: Checkpoint[int] = Checkpoint(0)) -> None:
+    """Record each item, and then save its number. After the last fault, items take no time."""
+    with recorded() as run:
+        for item in range(last.value + 1, items + 1):
+            if not EVENTS.directory.with_name(CALM).exists():
+                time.sleep(ITEM)
+            EVENTS.write("item", current_job().id, run=run, detail=str(item))
+            last.save(item)
+
+
+@_task()
 def flaky(how: str) -> None:
     """Fail on the first run, with an exception or by requesting a retry."""
     with recorded():
@@ -108,6 +122,8 @@ def call_of(order: PlannedJob) -> tuple[AnyTask, tuple[Any, ...]]:
     match order.kind:
         case "async":
             return awork, (order.seconds,)
+        case "saving":
+            return saving, (order.items,)
         case "flaky":
             return flaky, (order.how,)
         case "hopeless":

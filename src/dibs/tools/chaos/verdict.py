@@ -8,10 +8,13 @@ from collections.abc import Iterable, Mapping, Sequence
 import msgspec
 
 from dibs.tools.chaos.account import Account
+from dibs.tools.chaos.checkpoints import CheckpointReport, check_checkpoints
+from dibs.tools.chaos.covering import CoveringReport, check_covering
 from dibs.tools.chaos.fault_injector import Strike
 from dibs.tools.chaos.flow_plan import flow_of
 from dibs.tools.chaos.flows import FlowCheck, FlowReport
 from dibs.tools.chaos.limits import LimitCheck, LimitReport
+from dibs.tools.chaos.once import OnceCheck, OnceReport
 from dibs.tools.chaos.plan import LIMIT, Plan, PlannedJob, order_id
 from dibs.tools.chaos.processes import UnexpectedExit
 from dibs.tools.chaos.redelivery import SETTLING, Waits, measure
@@ -87,16 +90,21 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     #: Processes that exited by themselves, or did not shut down cleanly.
     surprises: list[UnexpectedExit]
     ticks: TickReport
-    #: None without `--limits`.
+    checkpoints: CheckpointReport
+    once: OnceReport
+    #: None without `--limits`, and with `--flows`.
     limits: LimitReport | None
     series: SeriesReport | None
     #: None without `--flows`. With it, the other fields count the last job of each flow.
     flows: FlowReport | None
+    #: None without `--flows --limits`.
+    covering: CoveringReport | None
 
     @property
     def affected(self) -> list[str]:
         """The ids of the jobs for which a guarantee was broken."""
-        jobs = [*self.lost, *self.wrongly_dead, *self.stored_though_refused]
+        jobs = [*self.lost, *self.wrongly_dead, *self.stored_though_refused, *self.checkpoints.skipped]
+        jobs += self.once.repeated + self.once.unstarted
         if self.limits is not None:
             jobs += self.limits.missed_calls + [job for overlap in self.limits.overlaps for job in overlap.jobs]
         if (series := self.series) is not None:
@@ -105,6 +113,8 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
             ]
         if (flows := self.flows) is not None:
             jobs = [*flows.started_early, *flows.wrong_arguments, *flows.fanned_out_twice, *flows.unfinished, *jobs]
+        if self.covering is not None:
+            jobs += [job for overlap in self.covering.overlaps for job in overlap.jobs]
         return list(dict.fromkeys(jobs))
 
     @property
@@ -126,7 +136,9 @@ def judge(account: Account, findings: Findings) -> Verdict:
     wrongly = [job for job in set_aside if not _is_expected(account, findings, job)]
     stored = {flow_of(job) for job in (*account.runs, *dead)}
     done = account.done & account.told.keys()
-    limits, series = _judge_keys(account, findings) if plan.limits else (None, None)
+    limits, series = _judge_keys(account, findings) if plan.has_keyed_jobs else (None, None)
+    flows, covering = _judge_flows(account, findings) if plan.has_flows else (None, None)
+    once = OnceCheck(account, findings.strikes, findings.outages)
     return Verdict(
         seed=plan.seed,
         jobs=plan.jobs,
@@ -147,9 +159,12 @@ def judge(account: Account, findings: Findings) -> Verdict:
         begun=_distribution(len(account.runs.get(job, ())) for job in account.told),
         faults=dict(sorted(Counter(strike.kind for strike in findings.strikes).items())),
         ticks=findings.ticks,
+        checkpoints=check_checkpoints(account, findings.orders, findings.strikes),
+        once=once.report(findings.orders, dead, has_copies=findings.server.startswith("RabbitMQ")),
         limits=limits,
         series=series,
-        flows=FlowCheck(account, findings.orders).report(is_whole=findings.is_whole) if plan.has_flows else None,
+        flows=flows,
+        covering=covering,
         redelivery=measure(account, findings.strikes, findings.outages),
         surprises=[one for one in findings.surprises if not _is_excused(one, findings.outages)],
     )
@@ -164,10 +179,19 @@ def _judge_keys(account: Account, findings: Findings) -> tuple[LimitReport, Seri
     )
 
 
+def _judge_flows(account: Account, findings: Findings) -> tuple[FlowReport, CoveringReport | None]:
+    check = FlowCheck(account, findings.orders)
+    blocked = findings.blocked if findings.is_whole else ()
+    return (
+        check.report(is_whole=findings.is_whole),
+        check_covering(check, findings.strikes, findings.outages, blocked=blocked) if findings.plan.limits else None,
+    )
+
+
 def _is_expected(account: Account, findings: Findings, job: str) -> bool:
     """Return True if a dead letter is expected: its job always fails, or crashed as often as is documented."""
     if findings.dead[job] == "crashed":
-        return account.cuts(job) >= _DEATHS
+        return account.cuts(job) >= _DEATHS or findings.orders[order_id(job)].is_once  # `OnceCheck` judges those
     return findings.dead[job] == "failed" and findings.orders[order_id(job)].kind == "hopeless"
 
 
@@ -206,12 +230,18 @@ def lines(report: Verdict) -> list[Line]:
         rows += [Line("ticks", str(ticks.due), f"of schedules{beyond}"), _none("missing ticks", ticks.lost)]
         excused = Line("duplicate ticks", str(len(ticks.twice)), "allowed after a kill of the broker")
         rows.append(excused if is_excused else _none(excused.name, ticks.twice))
+    if report.checkpoints.jobs:
+        rows += _checkpoint_lines(report.checkpoints)
+    if report.once.jobs:
+        rows += _once_lines(report.once)
     if report.limits is not None:
         rows += _limit_lines(report.limits)
     if report.series is not None:
         rows += _series_lines(report.series)
     if report.flows is not None:
         rows += _flow_lines(report.flows)
+    if report.covering is not None:
+        rows += _covering_lines(report.covering)
     if report.is_whole:
         rows = [row for row in rows if row.name != "open"]
     return rows + [
@@ -221,8 +251,27 @@ def lines(report: Verdict) -> list[Line]:
     ]  # fmt: skip
 
 
+def _checkpoint_lines(checkpoints: CheckpointReport) -> list[Line]:
+    skipped = [f"{item} of {job}" for job, items in checkpoints.skipped.items() for item in items]
+    return [
+        Line("items", str(checkpoints.items), f"of {checkpoints.jobs} jobs with a checkpoint; "
+             f"{checkpoints.repeated_items} repeated"),
+        Line("continued runs", str(checkpoints.continued), f"{checkpoints.continued_after_kill} after the kill of a "
+             "worker"),
+        _none("skipped items", skipped),
+    ]  # fmt: skip
+
+
+def _once_lines(once: OnceReport) -> list[Line]:
+    return [
+        Line("not to repeat", str(once.jobs), f"{once.buried} buried; {once.allowed} documented exceptions"),
+        _none("repeated", once.repeated),
+        _none("buried unstarted", once.unstarted),
+    ]
+
+
 def _limit_lines(limits: LimitReport) -> list[Line]:
-    rows = [
+    return [
         Line(
             "limited jobs", str(limits.jobs), f"{limits.keys} keys; {limits.full_keys} reached the limit of {LIMIT}"
         ),
@@ -230,10 +279,8 @@ def _limit_lines(limits: LimitReport) -> list[Line]:
         _none("over the limit", [overlap.key for overlap in limits.overlaps]),
         _none("missed calls", limits.missed_calls),
         _none("blocked keys", limits.blocked_keys),
+        *_allowed_overlaps(limits.allowed_overlaps),
     ]
-    if limits.allowed_overlaps:
-        rows.append(Line("allowed overlaps", str(limits.allowed_overlaps), "with jobs of disconnected workers"))
-    return rows
 
 
 def _series_lines(series: SeriesReport) -> list[Line]:
@@ -263,6 +310,19 @@ def _flow_lines(flows: FlowReport) -> list[Line]:
         _none("fanned out twice", flows.fanned_out_twice),
         _none("unfinished", flows.unfinished),
     ]
+
+
+def _covering_lines(covering: CoveringReport) -> list[Line]:
+    return [
+        Line("covering jobs", str(covering.jobs), f"{covering.keys} keys"),
+        _none("over the limit", [overlap.key for overlap in covering.overlaps]),
+        _none("blocked keys", covering.blocked_keys),
+        *_allowed_overlaps(covering.allowed_overlaps),
+    ]
+
+
+def _allowed_overlaps(count: int) -> list[Line]:
+    return [Line("allowed overlaps", str(count), "with jobs of disconnected workers")] if count else []
 
 
 def _none(name: str, those: Sequence[str]) -> Line:

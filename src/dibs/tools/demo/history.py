@@ -10,6 +10,9 @@ import msgspec
 
 from dibs.tools.harness.event_log import Event
 
+#: The number of items in the job that has a checkpoint.
+ITEMS = 20
+
 
 class Sent(msgspec.Struct, frozen=True):
     """An enqueued job."""
@@ -36,6 +39,9 @@ class DemoRun(msgspec.Struct, frozen=True):
     start: float
     #: None if the run was interrupted.
     end: float | None
+    #: The checkpoint that it started with, and the last item that it finished.
+    restored: int = 0
+    reached: int = 0
 
 
 class DemoHistory(msgspec.Struct, frozen=True):
@@ -92,6 +98,12 @@ class DemoHistory(msgspec.Struct, frozen=True):
         )
 
     @property
+    def item_seconds(self) -> float:
+        """The duration of one item of the interrupted job."""
+        cut = self.cut
+        return sum(sent.seconds for sent in self.sent if cut and sent.job == cut.job) / ITEMS
+
+    @property
     def free_at(self) -> float:
         """The first time, at or after the kill, at which another worker was idle."""
         others = [worker for worker in self.ready if worker != self.kill.worker]
@@ -128,14 +140,15 @@ class DemoHistory(msgspec.Struct, frozen=True):
         It is the later of two times. (a) The slots together have had time for all the work, without gaps and
         including the work that the kill wasted. Each slot counts from when its worker was ready until it was killed.
         (b) Every job could have ended if it had started when it was enqueued, and the interrupted job if it had
-        restarted at the kill. Even a perfect queue may reach neither: (a) ignores that jobs cannot be split, and that
+        continued at the kill. Even a perfect queue may reach neither: (a) ignores that jobs cannot be split, and that
         some were enqueued later.
         """
         cut = self.cut
-        wasted = self.kill.at - cut.start if cut else 0.0
+        kept = self.again.restored * self.item_seconds if self.again else 0.0
+        wasted = self.kill.at - cut.start - kept if cut else 0.0
         work = sum(sent.seconds for sent in self.sent) + wasted
         ends = [max(sent.at, self.begin) + sent.seconds for sent in self.sent]
-        ends += [self.kill.at + sent.seconds for sent in self.sent if cut and sent.job == cut.job]
+        ends += [self.kill.at + sent.seconds - kept for sent in self.sent if cut and sent.job == cut.job]
         return max(self._time_for(work), *ends) - self.begin
 
     def runs_of(self, worker: int) -> list[DemoRun]:
@@ -185,7 +198,10 @@ def collect(sent: Sequence[Sent], events: Sequence[Event], kill: Kill) -> DemoHi
             case "ready":
                 ready.setdefault(event.number, event.at)
             case "start":
-                runs.append(DemoRun(event.job, event.number, event.at, None))
+                runs.append(DemoRun(event.job, event.number, event.at, None, int(event.detail or 0)))
+            case "item":
+                index = _find(runs, event)
+                runs[index] = msgspec.structs.replace(runs[index], reached=int(event.detail))
             case "end":
                 index = _find(runs, event)
                 runs[index] = msgspec.structs.replace(runs[index], end=event.at)
@@ -193,7 +209,7 @@ def collect(sent: Sequence[Sent], events: Sequence[Event], kill: Kill) -> DemoHi
 
 
 def _find(runs: Sequence[DemoRun], event: Event) -> int:
-    """Return the index of the run that an "end" event belongs to: that job's last run in that worker."""
+    """Return the index of the run that an event belongs to: that job's last run in that worker."""
     return max(
         index for index, run in enumerate(runs) if (run.job, run.worker, run.end) == (event.job, event.number, None)
     )

@@ -22,7 +22,7 @@ from dibs.system.processes import is_running, open_paths
 from dibs.system.signals import HANG_UP
 from dibs.tools.demo.fleet import Fleet
 from dibs.tools.demo.history import DemoHistory, DemoRun, Kill, Sent, collect
-from dibs.tools.demo.tasks import NAMESPACE, QUEUE, RELEASE, VICTIM, app, work
+from dibs.tools.demo.tasks import NAMESPACE, QUEUE, RELEASE, VICTIM, app, work, work_in_items
 from dibs.tools.demo.timeline import DRAWN, PLAIN, TextTimeline
 from dibs.tools.demo.verdict import FILE_RESTART_LIMIT, SERVER_RESTART_LIMIT, FinalState, judge
 from dibs.tools.harness.event_log import Event, Evidence
@@ -30,15 +30,16 @@ from dibs.tools.harness.screen import Screen
 from dibs.tools.harness.table import table
 
 WORKERS = 3
-#: Each job's duration in seconds, by its letter. The worker that runs the last job of the first batch is killed.
+#: Each job's duration in seconds, by its letter. The worker that runs the longest job is killed.
 FIRST_BATCH = dict(
-    zip("ABCDEFGHIJKLM", (0.5, 0.9, 0.3, 0.7, 0.4, 0.8, 0.3, 0.6, 0.5, 0.4, 0.7, 0.3, 0.5), strict=True)
+    zip("ABCDEFGHIJKLMN", (0.5, 0.9, 0.3, 0.7, 0.4, 0.8, 0.3, 0.6, 0.5, 2.0, 0.4, 0.7, 0.3, 0.5), strict=True)
 )
-FIRST_BATCH[VICTIM] = 2.0
 SECOND_BATCH = dict(zip("OPQRSTUVWX", (1.2, 0.4, 0.9, 0.3, 0.7, 0.6, 0.3, 0.5, 0.3, 0.3), strict=True))
 
-#: The kill waits until the victim's job has run, and another worker has been idle, for these numbers of seconds.
-_VICTIM_AGE, _IDLE_FOR = 0.4, 0.05
+#: The number of items that the victim's job finishes before the kill.
+_VICTIM_ITEMS = 13
+#: Seconds that another worker must be idle before the kill.
+_IDLE_FOR = 0.05
 #: Seconds between two reads of the event logs.
 _LOOK_EVERY = 0.01
 #: Seconds after which a step fails the demo. This is many times a step's usual duration.
@@ -103,6 +104,8 @@ class _Play:
         self._fleet = fleet
         self._screen = screen
         self._sent: list[Sent] = []
+        #: Each job's id, by its letter.
+        self._ids: dict[str, str] = {}
         self._kill = Kill(0, float("inf"))
 
     def run(self, *, is_own: bool) -> int:
@@ -153,8 +156,7 @@ class _Play:
         self._kill_one()
         self._wait(lambda now: now.again is not None, f"job {VICTIM} did not start again")
         self._release.touch()
-        again = self._now().again
-        self._say(f"job {VICTIM} runs again, on worker {again.worker if again else '?'}")
+        self._say_how_it_goes_on()
         app.close()
         self._send(SECOND_BATCH)
         self._say(f"{len(SECOND_BATCH)} more jobs enqueued after reopening {self._name_of_it()}")
@@ -178,26 +180,25 @@ class _Play:
 
     def _kill_one(self) -> None:
         """Kill the worker in the middle of the long job, when another one is waiting for work."""
-        self._wait(self._is_time_to_kill, f"job {VICTIM} did not run while another worker was idle")
+        self._wait(_is_time_to_kill, f"job {VICTIM} did not run while another worker was idle")
+        if self._is_database:  # a busy machine may not have stored any yet
+            job = app.job(self._ids[VICTIM])
+            self._wait(lambda _: bool(job.info().checkpoints), f"job {VICTIM} stored no checkpoint")
         victim = _victim(self._now())
         assert victim is not None  # it waits for its release
         self._kill = Kill(victim.worker, time.monotonic())
         self._fleet.kill(victim.worker)
-        self._say(f"worker {victim.worker} killed (SIGKILL) in the middle of job {VICTIM}")
-
-    def _is_time_to_kill(self, now: DemoHistory) -> bool:
-        moment = time.monotonic()
-        victim = _victim(now)
-        if victim is None or moment - victim.start < _VICTIM_AGE:
-            return False
-        last_ends = [runs[-1].end for worker in now.ready if (runs := now.runs_of(worker))]
-        return any(end is not None and moment - end > _IDLE_FOR for end in last_ends)
+        self._say(
+            f"worker {victim.worker} killed (SIGKILL) in the middle of job {VICTIM}, at item {victim.reached + 1}"
+        )
 
     # Monitoring
 
     def _send(self, batch: dict[str, float]) -> None:
-        app.enqueue_many([work.prepare(job, seconds) for job, seconds in batch.items()])
+        calls = {job: (work_in_items if job == VICTIM else work).prepare(job, batch[job]) for job in batch}
+        app.enqueue_many(calls.values())
         moment = time.monotonic()
+        self._ids |= {job: call.id for job, call in calls.items()}
         self._sent += [Sent(job, seconds, moment) for job, seconds in batch.items()]
 
     def _now(self) -> DemoHistory:
@@ -255,6 +256,18 @@ class _Play:
     def _say(self, text: str) -> None:
         self._screen.line(("  · " if self._screen.has_drawing else "  - ", "2"), text)
 
+    def _say_how_it_goes_on(self) -> None:
+        again = self._now().again
+        assert again is not None
+        if again.restored:
+            self._say(
+                f"job {VICTIM} continues on worker {again.worker}, from its checkpoint after item {again.restored}"
+            )
+            return
+        self._say(f"job {VICTIM} starts over on worker {again.worker}")
+        if not self._is_database:
+            self._say("on RabbitMQ, a checkpoint outlasts a kill once the job has run for 5 s")
+
     def _show_progress(self, now: DemoHistory) -> None:
         columns = 24
         total = len(FIRST_BATCH) + len(SECOND_BATCH)
@@ -287,6 +300,15 @@ class _Play:
         else:
             screen.line(("All guarantees held.", "1;32"))
         return not broken
+
+
+def _is_time_to_kill(now: DemoHistory) -> bool:
+    moment = time.monotonic()
+    victim = _victim(now)
+    if victim is None or victim.reached < _VICTIM_ITEMS:
+        return False
+    idle_since = [runs[-1].end if (runs := now.runs_of(worker)) else ready for worker, ready in now.ready.items()]
+    return any(since is not None and moment - since > _IDLE_FOR for since in idle_since)
 
 
 def _victim(now: DemoHistory) -> DemoRun | None:

@@ -1,17 +1,19 @@
-"""The demo's app: one task that sleeps for a given time, and records its start and its end."""
+"""The demo's app: tasks that sleep for a given time, and record their start and their end."""
 
 from __future__ import annotations
 
 import time
 
 from dibs.app import Dibs
+from dibs.checkpoint import Checkpoint
+from dibs.tools.demo.history import ITEMS
 from dibs.tools.harness.event_log import EventWriter
 
 #: Prefixes every name in the broker, so that the demo does not touch other applications' data.
 NAMESPACE = "dibs-demo"
 QUEUE = "jobs"
 #: The job whose worker is killed. It does not end before a file of this name exists beside the event logs' directory.
-VICTIM, RELEASE = "N", "released"
+VICTIM, RELEASE = "J", "released"
 #: Seconds between two checks for that file.
 _CHECK_INTERVAL = 0.02
 
@@ -31,6 +33,17 @@ def work(job: str, seconds: float) -> None:
     """Sleep for `seconds`."""
     EVENTS.write("start", job)
     time.sleep(seconds)
-    while job == VICTIM and not EVENTS.directory.with_name(RELEASE).exists():
-        time.sleep(_CHECK_INTERVAL)
+    EVENTS.write("end", job)
+
+
+@app.task(queue=QUEUE, retries=0)
+def work_in_items(job: str, seconds: float, *, last: Checkpoint[int] = Checkpoint(0)) -> None:
+    """Sleep for `seconds` in all, and save a checkpoint after each item."""
+    EVENTS.write("start", job, detail=str(last.value))
+    for item in range(last.value + 1, ITEMS + 1):
+        while item == ITEMS and not EVENTS.directory.with_name(RELEASE).exists():
+            time.sleep(_CHECK_INTERVAL)
+        time.sleep(seconds / ITEMS)
+        EVENTS.write("item", job, detail=str(item))
+        last.save(item)
     EVENTS.write("end", job)

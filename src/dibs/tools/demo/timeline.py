@@ -113,7 +113,8 @@ class TextTimeline:
         if again is not None and {above, below} == {history.kill.worker, again.worker}:
             arrow = self._glyphs.up if again.worker == above else self._glyphs.down
             column = self._column(again.start)
-            text = f"{again.job} again, {(history.restart or 0.0) * 1000:.0f} ms after the kill"
+            verb = "continues" if again.restored else "again"
+            text = f"{again.job} {verb}, {(history.restart or 0.0) * 1000:.0f} ms after the kill"
             if column + len(text) + 2 > self._columns and column > len(text):
                 cells.put(column - len(text) - 1, f"{text} {arrow}", _AGAIN[1])
             else:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from dibs.system.fifos import REPORTS_DEATHS
-from dibs.tools.demo.history import DemoHistory
+from dibs.tools.demo.history import ITEMS, DemoHistory
 from dibs.tools.harness.table import Line
 
 #: Seconds within which a dead worker's job must restart if a slot is free (P3). On RabbitMQ the guarantee has no
@@ -35,6 +35,7 @@ def judge(history: DemoHistory, ending: FinalState, *, restart_limit: float) -> 
         Line("done", str(len(history.done)), is_kept=len(history.done) == len(history.sent)),
         Line("lost", str(len(history.lost)), ", ".join(history.lost), not history.lost),
         _twice(history),
+        _repeated(history),
         _restart(history, restart_limit),
         Line("dispatch delay", _ms(history.neglect), "longest wait of a ready job for an idle worker",
              history.neglect <= NEGLECT_LIMIT),
@@ -61,6 +62,17 @@ def _twice(history: DemoHistory) -> Line:
     if others:
         note = f"{', '.join(others)} besides {cut.job}, which the kill interrupted"
     return Line("run twice", str(len(history.twice)), note, history.twice == [cut.job])
+
+
+def _repeated(history: DemoHistory) -> Line:
+    name, cut, again = "repeated work", history.cut, history.again
+    if cut is None or again is None:
+        return Line(name, "?")
+    if (items := cut.reached - again.restored) < 0:
+        return Line(name, "?", f"{cut.job} skipped {-items} of its {ITEMS} items", is_kept=False)
+    how = f"continued at item {again.restored + 1} of {ITEMS}" if again.restored else "started over"
+    note = f"{items} of {cut.reached} items; {cut.job} {how}"
+    return Line(name, f"{items * history.item_seconds:.2f} s", note, is_kept=True)
 
 
 def _restart(history: DemoHistory, limit: float) -> Line:

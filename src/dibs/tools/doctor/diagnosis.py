@@ -18,6 +18,7 @@ from dibs.tools.doctor import (
     schedules,
     server,
     storage,
+    tasks,
     topology,
     workers,
 )
@@ -40,6 +41,7 @@ _CHECKS: tuple[Callable[[DoctorSnapshot], Iterable[Finding]], ...] = (
     workers.check,
     dead.check,
     clock.check,
+    tasks.check,
 )
 
 

@@ -17,7 +17,9 @@ from dibs.tools.doctor.workers import is_too_old, report_too_old
 def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings, and a reminder of each limit that was set by hand."""
     yield from check_gate(scene.gate, scene.workers if scene.facts.has_workers else None, scene.gating)
+    yield from _check_unreconciled(scene)
     for limit in scene.gate.limits:
+        yield from _check_waits(scene, limit)
         values = [str(limit.allowed)] if limit.is_set_by_hand else []
         if limit.is_rate_set_by_hand and limit.rate:
             values.append(f"a rate of {format_rate(limit.rate, limit.per)}")
@@ -31,6 +33,51 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
                 else "No running worker declares it. The number applies again if the limit returns.",
                 mend=scene.command("limits reset", limit.name),
             )
+
+
+def _check_unreconciled(scene: DoctorSnapshot) -> Iterator[Finding]:
+    for each in scene.facts.unreconciled:
+        if each.is_unreachable:
+            yield Finding(
+                name="jobs-unreachable",
+                severity="warning",
+                what=f"Task {each.task!r} has keys, but its jobs in RabbitMQ's delay queues have none.",
+                why="No worker can update them until they are due, so later jobs can overtake or duplicate them.",
+                mend="wait for them, or cancel them and enqueue them again",
+            )
+        else:
+            yield Finding(
+                name="jobs-outdated",
+                severity="warning" if each.held_limit else "note",
+                what=f"Task {each.task!r} has changed, and workers have not updated all its waiting jobs yet.",
+                why=f"Until then, limit {each.held_limit!r} starts no job, so that none overtakes an older one."
+                if each.held_limit
+                else "Until then, some jobs keep their old keys, limit and tags.",
+                mend="wait; if this lasts, read the log of the newest worker that has the task",
+            )
+
+
+def _check_waits(scene: DoctorSnapshot, limit: LimitInfo) -> Iterator[Finding]:
+    jobs = limit.waiting + limit.delayed
+    is_served = any(queue in limit.queues for worker in scene.workers for queue in worker.queues)
+    if jobs and is_served and not limit.is_declared:
+        yield Finding(
+            name="limit-undeclared",
+            severity="warning",
+            what=f"No worker has limit {limit.name!r}, but it applies to {count(jobs, 'waiting job')} of "
+            f"{list_names(limit.tasks)}.",
+            why="A job keeps the limit that it was enqueued with, until a worker that has its task updates it.",
+            mend="start a current worker that has the task, or cancel the jobs: "
+            + scene.command("cancel", task=limit.tasks[0]),
+        )
+    if limit.paused_keys:
+        yield Finding(
+            name="limit-paused",
+            severity="note",
+            what=f"Limit {limit.name!r} has {count(limit.paused_keys, 'paused key')}.",
+            why="A job raised Retry(pause_limit=True). No job of its key starts until the pause ends.",
+            mend=scene.command("limits resume", limit.name),
+        )
 
 
 def check_gate(

@@ -80,7 +80,8 @@ def _look(broker: Broker, names: Sequence[str], now: int) -> list[MissingJobs]:
         return []
     before, workers = _count(broker, waited), broker.ledger.workers()
     deadline = time.monotonic() + _LONGEST_LISTING
-    listed = {name: _ready(broker, name, deadline) for name in waited if before[name].ready < _MOST_JOBS}
+    paused = {pause.task for pause in broker.paused_tasks()}  # no queue counts the jobs that the owner holds back
+    listed = {name: _ready(broker, name, paused, deadline) for name in waited if before[name].ready < _MOST_JOBS}
     after = _count(broker, waited)
     found = (
         compare(jobs, max(before[name], after[name], key=lambda queue: queue.ready), workers, now)
@@ -94,13 +95,13 @@ def _count(broker: Broker, names: Sequence[str]) -> dict[str, QueueInfo]:
     return deleted | {queue.name: queue for queue in broker.queues(names)}
 
 
-def _ready(broker: Broker, name: str, deadline: float) -> list[JobInfo]:
+def _ready(broker: Broker, name: str, paused: set[str], deadline: float) -> list[JobInfo]:
     selection, jobs, after = JobSelection(statuses=frozenset({"ready"}), queue=name), list[JobInfo](), None
     while len(jobs) < _MOST_JOBS and time.monotonic() < deadline:
         page = broker.ledger.jobs(selection, limit=_MOST_JOBS, after=after)
         if page.no_workers is not None:
             return []  # running jobs are listed as ready
-        jobs += page.jobs
+        jobs += [job for job in page.jobs if job.task not in paused]
         if (after := page.next) is None:
             break
     return jobs

@@ -11,15 +11,16 @@ from dibs.brokers.contract import Broker, Queue, QueueInfo
 from dibs.brokers.flows.contract import FlowSummary
 from dibs.brokers.gate import GateReport
 from dibs.client.gating import Gating
-from dibs.client.schedule_report import describe
-from dibs.client.status import RollCall, call_roll, gather_status
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError
+from dibs.functions.annotations import BadAnnotation
 from dibs.ledger.job_info import Backlog, JobInfo, JobSelection, Status
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.facts import Facts
 from dibs.model.headers import FLOW
 from dibs.model.names import family_of, is_family
 from dibs.model.pauses import PausedTask
+from dibs.operations.schedule_report import describe
+from dibs.operations.status import RollCall, call_roll, gather_status
 from dibs.schedules.info import ScheduleInfo
 from dibs.schedules.records import Definition, Record
 from dibs.text.commands import command
@@ -54,6 +55,8 @@ class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     url: str | None = None
     #: The app's tasks, or None if no app was named.
     tasks: frozenset[str] | None = None
+    #: The parameters of those tasks whose annotation does not work.
+    bad_annotations: Sequence[BadAnnotation] = ()
     #: The queues and families that the app or the user names.
     named: frozenset[str] = frozenset()
     #: Whether the app declares its queues.
@@ -232,7 +235,7 @@ def _ask_schedules(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) 
     stored = {record.name for record in records}
     records += [Record.new(each, scene.now) for each in scene.declared if each.name not in stored]
     records.sort(key=lambda record: record.name)
-    return msgspec.structs.replace(scene, schedules=describe(broker if has_ledger else None, records, {}))
+    return msgspec.structs.replace(scene, schedules=describe(broker, records, {}, reads_ledger=has_ledger))
 
 
 def _ask_jobs(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
@@ -299,10 +302,12 @@ def _jobs(broker: Broker, selection: JobSelection) -> list[JobInfo]:
 def _find_stuck(scene: DoctorSnapshot, broker: Broker, waiting: Sequence[JobInfo]) -> list[JobInfo]:
     """Return each queue's oldest job that waits while a worker is idle, if that is still so a moment later."""
     paused = {queue.name for queue in scene.queues if queue.is_paused}
+    paused_tasks = {pause.task for pause in scene.pauses}
     oldest: dict[str, JobInfo] = {}
     for job in waiting:  # newest first, so a queue's last job is its oldest
         is_old = scene.now - waits_since(job) > _STUCK_AFTER
-        if job.status == "ready" and is_old and job.queue not in paused and has_idle(scene.workers, job.queue):
+        is_paused = job.queue in paused or job.task in paused_tasks
+        if job.status == "ready" and is_old and not is_paused and has_idle(scene.workers, job.queue):
             oldest[job.queue] = job
     if not oldest:
         return []

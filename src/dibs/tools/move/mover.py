@@ -10,10 +10,13 @@ import threading
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
 
+from msgspec.structs import replace
+
 from dibs.brokers.contract import Broker, Queue
 from dibs.brokers.move_contract import Movable, MoveItem, MoveSink, MoveSource, MoveState
 from dibs.errors import BrokerError, HandoverUncertain, UsageError
 from dibs.model.names import family_of
+from dibs.model.pauses import without_pause_delay
 from dibs.tools.move.schedules import move_schedules
 from dibs.tools.move.tally import MoveCounts, Refused
 
@@ -67,7 +70,7 @@ class Mover:
         return self._stopped.is_set()
 
     def look(self, names: Collection[str]) -> tuple[dict[str, dict[MoveState, int | None]], dict[str, int | None]]:
-        """Return the number of jobs to move, by queue and state, and the number of running jobs, by queue.
+        """Return the number of waiting and dead jobs, by queue and state, and the number of running jobs, by queue.
 
         Raises:
             UnknownQueue: one of `names` does not exist.
@@ -77,6 +80,32 @@ class Mover:
             _check_apart(self._origin, source, sink)
             queues = source.queues(names)
             return queues, source.running(queues)
+
+    def plan(self, names: Collection[str]) -> dict[str, dict[str, int | None]]:
+        """Count each queue's jobs: by state those that would move, and as "running" and "in_flows" those that stay.
+
+        Raises:
+            UnknownQueue, UsageError: as for `look`.
+        """
+        with closing(_source(self._origin)) as source, closing(_sink(self._target)) as sink:
+            _check_apart(self._origin, source, sink)
+            staying = source.staying(names)
+            queues = source.queues(names)
+            running = source.running(queues)
+        plan: dict[str, dict[str, int | None]] = {}
+        for queue, counts in queues.items():
+            plan[queue] = {state: count and max(count - staying[queue, state], 0) for state, count in counts.items()}
+            plan[queue] |= {"running": running[queue], "in_flows": sum(staying[queue, state] for state in counts)}
+        return plan
+
+    def has_flows(self) -> bool:
+        """Tell whether unfinished flows stay in the source."""
+        flows = self._origin.flows.summary()
+        if not flows.has_reader:  # the unread log may have only rates and pauses
+            with closing(_source(self._origin)) as source:
+                source.staying(())  # this process then reads the log, until the source is closed
+                flows = self._origin.flows.summary()
+        return bool(flows.unfinished_flows or flows.stalled_flows or flows.unread)
 
     def run(self, names: Collection[str], *, waits: bool = False, follows: bool = False) -> None:
         """Move all ready, delayed and dead jobs.
@@ -144,8 +173,9 @@ class Mover:
         """Set the limits in the target that were set by hand in the source."""
         for name, running in self._origin.gate.overrides().items():
             self._target.gate.override(name, running)
+        periods = self._origin.gate.rate_periods()
         for name, rate in self._origin.gate.rate_overrides().items():
-            self._target.gate.override_rate(name, rate)
+            self._target.gate.override_rate(name, rate, periods.get(name))
 
     def _carry(self, source: MoveSource, sink: MoveSink, pieces: Sequence[MoveItem], state: MoveState | None) -> None:
         self._make_queues(pieces)
@@ -178,7 +208,7 @@ class Mover:
         if not pieces:
             return
         try:
-            refused = sink.store(pieces)
+            refused = sink.store([replace(piece, message=without_pause_delay(piece.message)) for piece in pieces])
         except HandoverUncertain as error:
             uncertain = [piece for piece in pieces if piece.id in error.ids]
             self._leave(source, uncertain)

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
-from dibs.client.terms import parse_search
 from dibs.errors import BadOption
+from dibs.operations.tag_search import parse_search
 from dibs.tools.top.panes import Row
 from dibs.tools.top.view import PANES, Operation, Pane, RowSelection, UiState
 

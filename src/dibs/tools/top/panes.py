@@ -7,9 +7,9 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from dibs.brokers.contract import QueueInfo
-from dibs.client.terms import format_tags
 from dibs.ledger.slots import busy, running
 from dibs.ledger.snapshot import Running, WorkerInfo
+from dibs.operations.tag_search import format_tags
 from dibs.tools.top import wording
 from dibs.tools.top.cells import Span, StyledLine, fit, left, one_line, right, width_of
 from dibs.tools.top.snapshot import Failed, FoundJob, Rates

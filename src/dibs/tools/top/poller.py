@@ -13,10 +13,10 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from dibs.app import Dibs
-from dibs.client import audit
 from dibs.errors import DibsError
 from dibs.model.backoff import Backoff
 from dibs.model.message import now_ms
+from dibs.operations import audit, reach
 from dibs.tools.top.cells import one_line
 from dibs.tools.top.snapshot import TopSnapshot, look
 from dibs.tools.top.view import Operation
@@ -138,7 +138,15 @@ def carry_out(app: Dibs, operation: Operation) -> str:
             app.control.resume(operation.target)
             return f"resumed {operation.name}"
         case "cancel":
-            return f"cancel {operation.name}: {audit.cancel(app.broker, [operation.target])[operation.target]}"
+            answer = audit.cancel(app.broker, [operation.target])[operation.target]
+            return f"cancel {operation.name}: {answer}{_others('cancel')}"
         case "replay":
             count = app.control.replay(operation.target, queue=operation.queue)
-            return f"replayed {operation.name}" if count else f"{operation.name} is no longer a dead letter"
+            if not count:
+                return f"{operation.name} is no longer a dead letter"
+            return f"replayed {operation.name}{_others('replay')}"
+
+
+def _others(action: str) -> str:
+    clause = reach.as_clause(action, audit.others(action))
+    return clause and f"; {clause}"

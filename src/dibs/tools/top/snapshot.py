@@ -8,14 +8,14 @@ import msgspec
 
 from dibs.app import Dibs
 from dibs.brokers.contract import QueueInfo
-from dibs.client.forecast import forecast_queues
-from dibs.client.status import gather_app_status
-from dibs.client.tag_hints import explain_no_match
 from dibs.ledger.forecast import Forecast
 from dibs.ledger.job_info import JobInfo, Page
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import MINUTE, Failure, Minute
 from dibs.model.raised import gist
+from dibs.operations.forecast import forecast_queues
+from dibs.operations.status import gather_app_status
+from dibs.operations.tag_hints import explain_no_match
 from dibs.tools.top.cells import one_line
 
 #: The most failures, and the most results of a search.

@@ -19,6 +19,7 @@ from dibs.worker.executor.executor import Executor, end_with
 from dibs.worker.executor.greenlets import SimpleQueue, find_gevent, start_new_thread
 from dibs.worker.executor.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
 from dibs.worker.executor.stacks import awaits, calls
+from dibs.worker.executor.start_wait import StartWait
 from dibs.worker.executor.watch import ExecutorWatch, Interrupter
 from dibs.worker.frames import Overdue, Start
 from dibs.worker.options import INTERRUPT_TIMEOUT
@@ -138,6 +139,11 @@ class _Loop:
             for delay in self._line.outcome_log.delays():
                 await asyncio.sleep(delay)
         begun = self._executor.runner.begin(start.message)
+        if self._executor.runner.needs_start_mark(start.message, begun):
+            wait = StartWait(self._line, start.number)
+            for delay in wait.delays():
+                await asyncio.sleep(delay)
+            begun = wait.instead or begun
         if not isinstance(begun, Call):
             outcome = begun
         elif begun.is_async:

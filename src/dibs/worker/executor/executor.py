@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import sys
+import threading
 import time
 import traceback
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from typing import Any, NoReturn
 
 from dibs.app import Dibs
@@ -14,11 +16,13 @@ from dibs.execution.lifespan import Lifespan
 from dibs.execution.outcome_log import has_handlers
 from dibs.execution.run import Call
 from dibs.model.url import mask
-from dibs.outcome import Dead, Outcome, RetryIn, clip_error
+from dibs.operations.schedule_catalog import describe_late
+from dibs.outcome import Dead, JobInterrupted, Outcome, RetryIn, clip_error
 from dibs.system import inspection
+from dibs.task import AnyTask
 from dibs.worker.executor import stacks
 from dibs.worker.executor.alarms import Alarms
-from dibs.worker.executor.greenlets import find_gevent, has_green_threads
+from dibs.worker.executor.greenlets import find_gevent, has_green_threads, start_new_thread
 from dibs.worker.executor.importing import absolute_url
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.isolation import Isolation
@@ -26,13 +30,22 @@ from dibs.worker.executor.joblog import listen, name_isolated_loggers
 from dibs.worker.executor.leftovers import Leftovers
 from dibs.worker.executor.logins import serve_logins
 from dibs.worker.executor.notes import ProgressSender
+from dibs.worker.executor.start_wait import StartWait
 from dibs.worker.executor.watch import FunctionWatch, Interrupter
-from dibs.worker.frames import Ready, Setup, Start, StartFailed, TimerStarted
+from dibs.worker.frames import Overruled, Ready, Revise, Revised, Setup, Start, StartFailed, TasksLoaded, TimerStarted
 
 _GREEN_THREADS = (
     "A library such as eventlet has replaced Python's threads, so all slots but one would hang. "
     "Start the worker with -c 1, or use gevent."
 )
+
+
+def _hide_handovers(gevent: Any) -> None:
+    """Print no traceback when `JobInterrupted` ends a thread or a greenlet that a task has started."""
+    report = threading.excepthook
+    threading.excepthook = lambda raised: None if raised.exc_type is JobInterrupted else report(raised)
+    if gevent is not None:
+        gevent.hub.Hub.NOT_ERROR += (JobInterrupted,)
 
 
 class Executor:
@@ -55,6 +68,7 @@ class Executor:
         self._schedules = app.schedules._pack()  # noqa: SLF001
         self._catalog = app.schedules._pack_catalog()  # noqa: SLF001
         self._app = app
+        self.runner.on_load = self._on_load
 
     @property
     def needs_loop(self) -> bool:
@@ -79,6 +93,7 @@ class Executor:
             if self.gevent is None and self.slots > 1 and not self.needs_loop:
                 self.line.send(StartFailed(_GREEN_THREADS))
                 sys.exit(1)
+        _hide_handovers(self.gevent)
         self.leftovers.trace_imported()
         inspection.listen(lambda: stacks.report(self.line, self.isolation.running))
         if (dumps := self.line.take_dump_pipe()) is not None:
@@ -88,9 +103,12 @@ class Executor:
         name_isolated_loggers()
         for warning in app._hooks.check_integrations():  # noqa: SLF001
             self.line.warn(warning)
+        for task in app.tasks.values():
+            self._check_annotations(task)
         address = app._connection.locate()  # noqa: SLF001
         if address.login is not None:
             serve_logins(self.line, address.login)
+        self.line.on_reconcile = functools.partial(self._on_reconcile, copy_context())
         self.line.send(
             Ready(
                 url=absolute_url(app),
@@ -104,9 +122,31 @@ class Executor:
                 catalog=self._catalog,
                 logs_outcomes=logs_outcomes,
                 setting=address.setting,
+                unknown_task_limit=app.unknown_task_limit,
                 gating=app._gating,  # noqa: SLF001
             )
         )
+
+    def _on_load(self, task: AnyTask) -> None:
+        self.line.send(TasksLoaded({task.name: describe_late(task)}))
+        self._check_annotations(task)
+
+    def _check_annotations(self, task: AnyTask) -> None:
+        for found in task.signature.find_bad_annotations():
+            self.line.warn("%s %s %s", *found)
+
+    def _on_reconcile(self, context: Context, frame: Revise | Overruled) -> None:
+        if isinstance(frame, Overruled):
+            self.runner.overruled = frame.tasks
+        else:  # on a thread, because every slot may be busy for hours
+            start_new_thread(lambda: context.copy().run(self._revise, frame), ())
+
+    def _revise(self, frame: Revise) -> None:
+        revised = []
+        try:
+            revised = self.runner.revise_waiting(frame.messages, frame.missing)
+        finally:
+            self.line.send(Revised(frame.number, revised))
 
     async def stop(self) -> None:
         """Run the stop hooks, and close the broker that the tasks used."""
@@ -121,6 +161,12 @@ class Executor:
             for delay in self.line.outcome_log.delays():
                 time.sleep(delay)
         begun = self.runner.begin(start.message)
+        if self.runner.needs_start_mark(start.message, begun):
+            wait = StartWait(self.line, start.number)
+            for delay in wait.delays():
+                time.sleep(delay)
+                self.line.look()
+            begun = wait.instead or begun
         if not isinstance(begun, Call):
             return begun
         if begun.is_async:  # `find_task` has loaded the app's first coroutine function

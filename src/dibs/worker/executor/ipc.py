@@ -32,13 +32,17 @@ from dibs.worker.frames import (
     Finished,
     Frame,
     FrameReader,
+    HandOver,
     Keep,
     LoginSocket,
     LogOutcome,
     Lost,
     OverMemory,
+    Overruled,
+    Revise,
     Setup,
     Start,
+    StartAnswer,
     Stop,
     Warned,
     pack,
@@ -85,13 +89,19 @@ class SupervisorLine:
         self.lost: frozenset[int] = frozenset()
         #: The numbers of the runs that must be cancelled.
         self.cancelled: frozenset[int] = frozenset()
+        #: The answers that their runs have not taken yet, by run number.
+        self.start_answers: dict[int, StartAnswer] = {}
         #: Called on the thread that reads a `CancelRuns` frame.
         self.on_cancel: Callable[[], None] = _leave
+        #: Called on the thread that reads one of these frames, which may be inside a signal handler.
+        self.on_reconcile: Callable[[Revise | Overruled], None] = lambda _: None
         self.outcome_log = OutcomeWriter(self.send)
         self._frames = poll_for(descriptor)
         self._frames_and_permits = poll_with_permits(descriptor, permits)
         #: Whether the supervisor has sent `Stop`.
         self.is_stopped = False
+        #: Whether it has sent `HandOver`.
+        self.must_hand_over = False
         self._memory_limit: MemoryLimit | None = None
         #: The limit applies after the first job. Otherwise an app that is too large by itself would run nothing.
         self._has_finished = False
@@ -142,7 +152,7 @@ class SupervisorLine:
         """Read any waiting frames, unless another thread is waiting for them or this is a forked child."""
         if self._socket.fileno() >= 0 and self.reading.acquire(blocking=False):
             try:
-                if self._frames.poll(0):
+                while self._frames.poll(0):
                     self.read()
             finally:
                 self.reading.release()
@@ -154,8 +164,12 @@ class SupervisorLine:
                 case Start():
                     self._has_jobs = True
                     self._starts.append(frame)
+                case StartAnswer():
+                    self.start_answers[frame.number] = frame
                 case Stop():
                     self.is_stopped = True
+                case HandOver():
+                    self.must_hand_over = True
                 case Lost(numbers=numbers):
                     self.lost = frozenset(numbers)
                 case CancelRuns(numbers=numbers):
@@ -163,6 +177,8 @@ class SupervisorLine:
                     self.on_cancel()
                 case LogOutcome():
                     self.outcome_log.add(frame)
+                case Revise() | Overruled():
+                    self.on_reconcile(frame)
                 case Keep():
                     continue
                 case _:

@@ -78,11 +78,11 @@ class ProgressSender:
 
     def __init__(self, line: SupervisorLine, alarms: Alarms) -> None:
         self._line = line
-        self._alarms = alarms
+        self.alarms = alarms
         self._speaking: set[Notes] = set()
         self._is_planned = False
         self._told = 0.0
-        #: Held while a thread creates a run's `Notes`.
+        #: Held while a thread creates a run's `Notes` or `SaveSender`.
         self.opening = PerProcess(allocate_lock)
         #: The tasks for which the warning about waiting for other jobs has been logged.
         self.waiting: set[str] = set()
@@ -98,7 +98,7 @@ class ProgressSender:
         if not self._is_planned:
             try:
                 self._is_planned = True
-                self._alarms.set(max(0.0, self._told + _INTERVAL - time.monotonic()), self._tell)
+                self.alarms.set(max(0.0, self._told + _INTERVAL - time.monotonic()), self._tell)
             except BaseException:  # the other runs would wait for this batch for ever
                 self._is_planned = False
                 raise

@@ -1,4 +1,4 @@
-"""Wraps a run in an executor: its progress and log, its time limit, and its cancellation.
+"""Wraps a run in an executor: its progress, log and checkpoints, its time limit, and its cancellation.
 
 A function that exceeds its time limit, or whose job is cancelled, is interrupted. A coroutine is cancelled
 (`asyncio_pool.py`). For a plain function, this module raises `JobTimeout` or `JobCancelled` in it. If the function
@@ -26,6 +26,7 @@ from dibs.outcome import JobCancelled, JobTimeout
 from dibs.worker.executor.alarms import Alarms
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.notes import Notes, ProgressSender
+from dibs.worker.executor.saves import SaveSender
 from dibs.worker.executor.stacks import calls
 from dibs.worker.frames import Overdue, ProgressFrame, RecycleRequest
 from dibs.worker.options import INTERRUPT_TIMEOUT
@@ -42,6 +43,10 @@ _AWAITS = "a job waits for another without a timeout, which can deadlock the wor
 
 class ExecutorWatch:
     """Wraps a run of any kind."""
+
+    # Only a run with checkpoints sets these.
+    _saves: SaveSender | None = None
+    is_handed_over = False
 
     def __init__(self, line: SupervisorLine, sender: ProgressSender, number: int, message: Message) -> None:
         self._line = line
@@ -84,6 +89,14 @@ class ExecutorWatch:
             self._line.look()
         return self._number in self._line.lost
 
+    def save(self, header: Callable[[], str] | None) -> bool:
+        """Send the checkpoints soon, and return whether the worker is stopping or has lost the job."""
+        saves = self._saves or self._open_saves()
+        if saves.add(header):
+            with self._masked():
+                saves.attend()
+        return self._line.must_hand_over or self._number in self._line.lost
+
     def progress(self, done: float, total: float | None, note: str) -> None:
         """Record the job's progress."""
         notes = self._notes or self._open_notes()
@@ -107,7 +120,9 @@ class ExecutorWatch:
         self._tell(notes)
 
     def lines(self) -> list[str]:
-        """Return the last log lines of the finished run, and send its latest progress."""
+        """Return the last log lines of the finished run, and send its latest checkpoints and progress."""
+        if self._saves is not None:
+            self._saves.flush()
         notes = self._notes
         if notes is None:
             return []
@@ -120,6 +135,12 @@ class ExecutorWatch:
             if self._notes is None:
                 self._notes = Notes(self._number)
             return self._notes
+
+    def _open_saves(self) -> SaveSender:
+        with self._masked(), self._sender.opening.get():
+            if self._saves is None:
+                self._saves = SaveSender(self._line, self._sender.alarms, self._number)
+            return self._saves
 
     def _tell(self, notes: Notes) -> None:
         if not self._sender.hears(notes):

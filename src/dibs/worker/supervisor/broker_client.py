@@ -7,6 +7,7 @@ import selectors
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
 from dibs.brokers.contract import Broker, Consumer, DrainCheck
@@ -16,16 +17,20 @@ from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.deaths import with_follow_ups
 from dibs.model.message import Delivery, now_ms
+from dibs.model.starts import MarkAnswer
 from dibs.model.url import Address
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn, Run
 from dibs.process.readable import is_readable
 from dibs.schedules.members import Member
 from dibs.worker.frames import Ready
 from dibs.worker.options import WorkerOptions
+from dibs.worker.supervisor.child import Child
 from dibs.worker.supervisor.consuming import consume
 from dibs.worker.supervisor.crashes import OF_ANY_CAUSE, OF_DEATHS
 from dibs.worker.supervisor.outcome_sender import OutcomeSender
+from dibs.worker.supervisor.passing import Passing
 from dibs.worker.supervisor.pause import RetryPause
+from dibs.worker.supervisor.reconciling import Reconciling
 from dibs.worker.supervisor.report import ids, report
 from dibs.worker.supervisor.scheduling import Scheduling
 
@@ -54,11 +59,12 @@ class BrokerClient:
         self._is_heard = False
         self._outcomes: list[tuple[Delivery, Outcome]] = []
         self._interrupted: list[tuple[Delivery, Note]] = []
-        #: The number of outcomes of each kind. A requeue without a run does not count.
+        #: The number of outcomes of each kind. A snooze and a requeue without a run do not count.
         self.ended: Counter[type[Outcome]] = Counter()
         #: Counts the stored outcomes if metrics are served.
         self.tally: OutcomeCounters | None = None
         self._complaint_due = 0.0
+        self._passing = Passing()
         #: The consumer's, after `connect`.
         self.faults = Faults()
         #: The backoff after a broker error. While it lasts, nothing is received, and outcomes are kept.
@@ -73,6 +79,8 @@ class BrokerClient:
         self.returns = OF_DEATHS
         self.has_atomic_settle = True
         self.scheduling = Scheduling()
+        #: Set from `connect` until the worker begins to stop.
+        self.reconciling: Reconciling | None = None
         self.outcome_log = OutcomeSender()
 
     def connect(self, address: Address, ready: Ready, options: WorkerOptions) -> None:
@@ -98,6 +106,14 @@ class BrokerClient:
             is_burst=options.is_burst,
         )
         self.scheduling.start(self._consumer.schedule(member), is_burst=options.is_burst)
+        self.reconciling = Reconciling(self._consumer.reconcile(member), member, ready)
+
+    def withdraw(self) -> None:
+        """Leave the schedules and the waiting jobs to other workers."""
+        reconciling, self.reconciling = self.reconciling, None
+        if reconciling is not None:
+            reconciling.close()
+        self.scheduling.stop()
 
     @property
     def is_connected(self) -> bool:
@@ -139,13 +155,20 @@ class BrokerClient:
         """Return the seconds until `receive` must be called even without an event, or None."""
         if self._consumer is None or self.pause.is_on:
             return self.pause.left
-        timeout, until_poll = self._consumer.timeout(), self.scheduling.due - time.monotonic()
+        due = self.scheduling.due
+        if self.reconciling is not None and self.reconciling.due < due:
+            due = self.reconciling.due
+        if self._passing.pause_end:
+            due = min(due, self._passing.pause_end)
+        timeout, until_poll = self._consumer.timeout(), due - time.monotonic()
         if self.faults.has_any:
             until_poll = min(until_poll, _FAULT_INTERVAL)
         return until_poll if timeout is None or until_poll < timeout else timeout
 
     def end(self, delivery: Delivery, outcome: Outcome) -> None:
         """Log an outcome and keep it for `record`. A dead letter gets its `on_dead` jobs."""
+        if type(outcome) is not Done and self.reconciling is not None:
+            outcome = self.reconciling.judge_unknown_task(delivery.message, outcome, self._passing)
         if type(outcome) is Dead:
             outcome = with_follow_ups(outcome, delivery.message, self.faults.on_dead)
         self._outcomes.append((delivery, outcome))
@@ -154,7 +177,7 @@ class BrokerClient:
             return
         report(delivery, outcome)
         self.outcome_log.add(delivery.message, outcome)
-        if not isinstance(outcome, RetryIn) or outcome.run is not None:
+        if not isinstance(outcome, RetryIn) or (outcome.run is not None and not outcome.is_snooze):
             self.ended[type(outcome)] += 1
 
     def interrupt(self, delivery: Delivery, run: Run) -> None:
@@ -179,6 +202,8 @@ class BrokerClient:
         try:
             if self._interrupted:
                 self._store_interrupted(consumer)
+            if self._passing.pause_end:
+                consumer.receive(0)  # withdraws this worker's room before the job is ready again
             if outcomes:
                 consumer.settle(outcomes)
         except ReceiptLost as error:
@@ -213,21 +238,37 @@ class BrokerClient:
             if self.tally is not None:
                 self.tally.count([(delivery, dead)])
 
-    def receive(self, limit: int) -> list[Delivery]:
-        """Return at most `limit` deliveries."""
+    def receive(self, limit: int, children: Sequence[Child] = ()) -> list[Delivery]:
+        """Return at most `limit` deliveries. One of the executors may get a batch of waiting jobs to revise."""
         if self._consumer is None or self.pause.is_on:
             return []
         if not self._is_heard:
             self._listen(self._consumer)
+        if self._passing.pause_end and self._passing.is_paused(time.monotonic()):
+            limit = 0
         try:
             if time.monotonic() >= self.scheduling.due:
                 self.scheduling.poll()
+            if self.reconciling is not None:
+                self.reconciling.poll(children)
             deliveries = self._consumer.receive(limit)
         except BrokerError as error:
             self._begin_pause("receive", error)
             return []
         self.faults.succeed("receive")
+        if self.reconciling is not None:
+            self.reconciling.follow_standing(children)
         return deliveries
+
+    def mark_start(self, delivery: Delivery) -> Future[MarkAnswer]:
+        """See `Consumer.mark_start`. Only the future raises."""
+        assert self._consumer is not None  # it has delivered the job
+        try:
+            return self._consumer.mark_start(delivery)
+        except BrokerError as error:
+            failed: Future[MarkAnswer] = Future()
+            failed.set_exception(error)
+            return failed
 
     def lost(self) -> frozenset[object]:
         """Return the receipts of the held deliveries that the broker has taken back."""
@@ -245,14 +286,16 @@ class BrokerClient:
         """Return the ids of the jobs whose stacks were requested since the last call."""
         return () if self._consumer is None else self._consumer.take_stack_requests()
 
-    def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
-        """Store the progress and logs of running jobs. If the broker fails, they are dropped."""
+    def note(self, notes: Sequence[tuple[Delivery, Note]]) -> bool:
+        """Store the progress, logs and checkpoints of running jobs, and return whether the broker took them."""
         if self._consumer is None or self.pause.is_on:
-            return
+            return False
         try:
             self._consumer.note(notes)
         except BrokerError as error:
             self._complain("progress and logs of running jobs could not be stored: %s", error)
+            return False
+        return True
 
     def show(self, snapshot: WorkerInfo) -> None:
         """Publish this worker's status, if the broker is available or the status says why it is not."""
@@ -273,6 +316,9 @@ class BrokerClient:
         """Return whether the broker counts no ready job in this worker's queues."""
         if self._drain_check is None or self._outcomes or self.scheduling.is_running or self.faults.has_rejection:
             return False
+        if self.reconciling is not None and not self.reconciling.is_caught_up:
+            self._drain_check.reset()
+            return False
         try:
             if not self._drain_check.poll():
                 return False
@@ -286,7 +332,7 @@ class BrokerClient:
         """Store the remaining outcomes, retrying while `timeout` returns seconds, and close the consumer."""
         if self._consumer is None:
             return
-        self.scheduling.stop()
+        self.withdraw()
         self.pause.reset()
         self.record()
         while self._outcomes and self.failure is None and (left := timeout()) > 0:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 
 from dibs.model.message import Delivery
-from dibs.outcome import Cancelled, FannedOut, Outcome, RetryIn
+from dibs.outcome import Cancelled, FannedOut, Outcome, Released, RetryIn
 from dibs.worker.options import INTERRUPT_TIMEOUT
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.child import Child
@@ -46,7 +46,7 @@ class Canceller:
         numbers = [
             number
             for number, delivery in child.running.items()
-            if delivery.receipt in self._asked and number not in child.cancelled
+            if delivery.receipt in self._asked and number not in child.cancels.deadlines
         ]
         if not child.unstarted.isdisjoint(numbers):
             for delivery in child.recall():
@@ -55,24 +55,26 @@ class Canceller:
                 else:
                     self._client.release([delivery])
         if begun := [number for number in numbers if number in child.running]:
-            child.cancel(begun, time.monotonic() + INTERRUPT_TIMEOUT)
+            child.cancels.request(begun, time.monotonic() + INTERRUPT_TIMEOUT)
 
     def wake(self, now: float) -> None:
         """Signal the executors to read their cancel requests."""
         for child in self._slots.children:
-            if child.cancelled:
-                child.wake(now)
+            if child.cancels.deadlines:
+                child.cancels.wake(now)
 
     def timeout(self, now: float) -> float | None:
         """Return the seconds until the next signal or cancel deadline, or None if there is none."""
         waits = [
-            min(child.wake_at, *child.cancelled.values()) - now
+            min(child.cancels.wake_at, *child.cancels.deadlines.values()) - now
             for child in self._slots.children
-            if child.cancelled and child.verdicts is None
+            if child.cancels.deadlines and child.verdicts is None
         ]
         return max(0.0, min(waits)) if waits else None
 
 
 def final(outcome: Outcome) -> Outcome:
-    """Return the final outcome of a job with a cancel request: a retry or a fan-out becomes a cancellation."""
+    """Return the final outcome of a job with a cancel request. One that would run again is cancelled."""
+    if isinstance(outcome, Released):
+        return Cancelled()
     return Cancelled(outcome.run) if isinstance(outcome, RetryIn | FannedOut) else outcome

@@ -2,7 +2,7 @@
 
 If an executor dies with one job running, that job killed it. If a whole worker dies, the cause is unknown, and is
 rarely one of its jobs: machines are switched off, and workers are killed manually or for lack of memory. A job
-therefore becomes a suspect only after this has happened to it repeatedly.
+therefore becomes a suspect only after this has happened to it repeatedly, without a new checkpoint.
 
 A suspect is marked and briefly delayed. It then runs alone in its executor, and as the only suspect in its worker. If
 that worker dies too, only the suspect is blamed.
@@ -17,14 +17,19 @@ import msgspec
 
 from dibs.brokers.pacing import interval_us
 from dibs.ledger.stack import StackFrame, format_stack
+from dibs.model.checkpoints import count_crash, excuse
 from dibs.model.keys import read_keys
 from dibs.model.message import Delivery
-from dibs.outcome import Dead, Outcome, RetryIn, Run
+from dibs.model.starts import bury_lost_run, has_start_mark
+from dibs.outcome import Dead, Outcome, Released, RetryIn, Run
 from dibs.worker.frames import TimerStarted
-from dibs.worker.supervisor.child import ExecutorExit
+from dibs.worker.supervisor.executor_process import ExecutorExit
 
-#: A job is buried after this many crashes.
+#: A job is buried after this many crashes without a new checkpoint, and after `_MOST_CRASHES` in any case.
 CRASH_LIMIT = 3
+_MOST_CRASHES = 100
+#: Each excuse covers at least two deaths of workers.
+_MOST_EXCUSES = _MOST_CRASHES // 2
 
 
 class RedeliveryLimits(NamedTuple):
@@ -50,8 +55,14 @@ KEPT_FREE = 5.0
 
 
 def judge_death(delivery: Delivery, death: ExecutorExit, run: Run) -> Outcome:
-    """Return the outcome of a job that killed its executor."""
-    return _crashed(delivery, f"The executor died while it ran this job: {death}.", 0.0, run)
+    """Return the outcome of a job that killed its executor, or that has a start mark and died with it."""
+    cause = f"The executor died while it ran this job: {death}."
+    return bury_lost_run(cause, run) if has_start_mark(delivery.message) else _crashed(delivery, cause, 0.0, run)
+
+
+def judge_interruption(delivery: Delivery, cause: str, run: Run) -> Outcome:
+    """Return the outcome of a job whose executor the supervisor has killed, through no fault of that job."""
+    return bury_lost_run(cause, run) if has_start_mark(delivery.message) else Released()
 
 
 def judge_return(delivery: Delivery, limits: RedeliveryLimits) -> Outcome | None:
@@ -68,9 +79,11 @@ def judge_return(delivery: Delivery, limits: RedeliveryLimits) -> Outcome | None
         return _crashed(delivery, "The worker died while this job ran alone; the cause is unknown.", _apart())
     if returns is None or message.is_suspect:
         return None  # a classic queue does not count returns, and most of its redeliveries are plain requeues
-    if returns >= limits.suspect:
+    if returns < limits.suspect:
+        return None
+    if (excused := excuse(message, _MOST_EXCUSES)) is None:
         return mark_suspect(delivery)
-    return None
+    return RetryIn(_apart(), msgspec.structs.replace(excused, returns=0, due=None))  # restarts the broker's count
 
 
 def mark_suspect(delivery: Delivery) -> Outcome:
@@ -106,8 +119,12 @@ def judge_overtime(delivery: Delivery, began: TimerStarted, run: Run, stack: lis
 
 
 def _crashed(delivery: Delivery, what: str, delay: float, run: Run | None = None) -> Outcome:
-    again = delivery.message.after_crash(f"Crash {delivery.message.crashes + 1} of {CRASH_LIMIT}. {what}")
-    if again.crashes >= CRASH_LIMIT:
+    message, count = count_crash(delivery.message)
+    limit = CRASH_LIMIT
+    if message.crashes + 1 >= _MOST_CRASHES:
+        count, limit = message.crashes + 1, _MOST_CRASHES
+    again = message.after_crash(f"Crash {count} of {limit}. {what}")
+    if count >= limit:
         return Dead("crashed", again.error or "", again.crashes, run)
     return RetryIn(delay, again, run)
 

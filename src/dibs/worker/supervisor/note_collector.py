@@ -1,4 +1,4 @@
-"""Batches the progress and logs of running jobs for the ledger, at most twice a second."""
+"""Batches the progress, logs and checkpoints of running jobs for the broker, at most twice a second."""
 
 from __future__ import annotations
 
@@ -24,6 +24,8 @@ class NoteCollector:
         self._due = self._last_due = 0.0
         #: The latest progress of each running job.
         self.progress: dict[int, Progress] = {}
+        #: When each running job last saved a checkpoint, in monotonic time.
+        self.saved: dict[int, float] = {}
 
     def hear(self, child: Child, number: int, note: Note) -> None:
         """Accept a note from an executor."""
@@ -31,13 +33,19 @@ class NoteCollector:
             return  # the note arrived late
         if note.progress is not None:
             self.progress[number] = note.progress
+        if note.checkpoint is not None:
+            delivery = child.keep_checkpoint(number, note.checkpoint)
+            self.saved[number] = time.monotonic()
         if number in self._news:
             former = self._news[number][1]
-            note = Note(note.progress or former.progress, former.log if note.log is None else note.log)
+            log = former.log if note.log is None else note.log
+            note = Note(note.progress or former.progress, log, checkpoint=note.checkpoint or former.checkpoint)
         self._news[number] = delivery, note
 
     def end(self, number: int) -> None:
-        """Record that a run has ended. Its log is part of its outcome."""
+        """Record that a run has ended. Its log and its checkpoints are stored with its outcome."""
+        if self.saved:
+            self.saved.pop(number, None)
         if self.progress and self.progress.pop(number, None) is not None:
             news = self._news.pop(number, None)
             if news is not None and news[1].progress is not None:
@@ -55,12 +63,13 @@ class NoteCollector:
             self._last_due = now + _INTERVAL
             told += self._last
         self._last.clear()
+        running: dict[int, tuple[Delivery, Note]] = {}
         if self._news and now >= self._due:
             self._due = now + _INTERVAL
-            told += self._news.values()
-            self._news.clear()
-        if told:
-            self._client.note(told)
+            running, self._news = self._news, {}
+            told += running.values()
+        if told and not self._client.note(told):  # a job may not save again for hours
+            self._news |= {number: news for number, news in running.items() if news[1].checkpoint is not None}
 
     def timeout(self, now: float) -> float | None:
         """Return the seconds until notes are due, or None if there are none."""

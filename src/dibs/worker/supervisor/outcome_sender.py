@@ -76,7 +76,7 @@ class OutcomeSender:
         if self._waiting and (readers := self._readers(children, slots)):
             for record in self._waiting:
                 record.sends += 1
-                readers[0].post(record.frame)
+                readers[0].link.post(record.frame)
                 self._sent.setdefault(readers[0], {})[record.frame.number] = record
             self._waiting = []
             self._deadline = time.monotonic() + _TIMEOUT
@@ -86,10 +86,11 @@ class OutcomeSender:
 
         A full executor reads nothing until a job ends, and that job may take hours or crash.
         """
-        able = [child for child in children if child.is_ready and not (child.is_stopped or child.overdue)]
+        ready = [child for child in children if child.lifecycle.is_ready]
+        able = [child for child in ready if not (child.lifecycle.is_stopped or child.time_limits.overdue)]
         free = [child for child in able if len(child.running) < slots]
         now = now_ms()
-        if free or now - self._waiting_since < _PATIENCE_MS or not all(child.is_ready for child in children):
+        if free or now - self._waiting_since < _PATIENCE_MS or len(ready) < len(children):
             return free
         return [child for child in able if max(child.since.values(), default=0) > now - _RECENT_MS]
 
@@ -131,4 +132,4 @@ class OutcomeSender:
 
 
 def _may_log(child: Child) -> bool:
-    return not (child.is_stopped or child.is_refused)
+    return not (child.lifecycle.is_stopped or child.lifecycle.is_refused)

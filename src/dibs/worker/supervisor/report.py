@@ -21,6 +21,8 @@ def report(delivery: Delivery, outcome: Outcome) -> None:
     message = delivery.message
     fields = (one_line(message.id), one_line(message.task or "none"), one_line(message.queue), message.attempt)
     match outcome:
+        case RetryIn(is_snooze=True):
+            pass
         case RetryIn(message=again) if again.is_suspect and (again.attempt, again.crashes) == (
             message.attempt,
             message.crashes,
@@ -30,8 +32,10 @@ def report(delivery: Delivery, outcome: Outcome) -> None:
                     "job is suspected of a crash and will run alone job=%s task=%s queue=%s",
                     *fields[:3],
                 )
-        case RetryIn(message=again, run=None) if again.headers != message.headers:
-            pass  # requeued only to store its tags or keys
+        case RetryIn(message=again, run=None) if (
+            again.headers != message.headers and again.crashes == message.crashes
+        ):
+            pass  # requeued only to store its tags, keys or checkpoints
         case RetryIn() | Dead():
             entry = describe(message, outcome)
             details = {"failed_job": message.id, "traceback": entry.traceback}

@@ -71,18 +71,20 @@ class Shutdown:
 def end_executors(children: list[Child]) -> None:
     """Let executors run their stop hooks and exit. Kill those that take too long."""
     for child in children:
-        if child.is_ready:
+        if child.lifecycle.is_ready:
             child.stop()
         else:
-            child.kill()  # it is still importing, which is not worth waiting for
+            child.process.kill()  # it is still importing, which is not worth waiting for
     deadline = time.monotonic() + STOP_TIMEOUT
     while children:
-        children = [child for child in children if child.reap() is None]
+        children = [child for child in children if child.process.reap() is None]
         if children and time.monotonic() > deadline:
-            log.warning("executors did not end in time and were killed pids=%s", [child.pid for child in children])
+            log.warning(
+                "executors did not end in time and were killed pids=%s", [child.process.pid for child in children]
+            )
             for child in children:
-                child.kill()
-                child.reap(is_waiting=True)
+                child.process.kill()
+                child.process.reap(is_waiting=True)
             return
         if children:
             time.sleep(0.005)

@@ -9,17 +9,20 @@ from collections import deque
 from collections.abc import Collection, Iterable
 
 from dibs.model.message import Delivery
-from dibs.outcome import Cancelled, Outcome, Released
-from dibs.worker.supervisor.child import Child, ExecutorExit
+from dibs.model.starts import has_start_mark
+from dibs.outcome import Cancelled, Outcome
+from dibs.worker.supervisor.child import Child
 from dibs.worker.supervisor.crashes import (
     KEPT_FREE,
     OF_DEATHS,
     judge_death,
+    judge_interruption,
     judge_return,
     mark_suspect,
     put_off,
     rate_interval,
 )
+from dibs.worker.supervisor.executor_process import ExecutorExit
 
 Ended = tuple[Delivery, Outcome]
 
@@ -77,7 +80,7 @@ class Slots:
     def is_steady(self) -> bool:
         """Whether no executor must be started or stopped, and no suspect is held or expected."""
         for child in self.children:
-            if child.is_retired or child.is_quarantine or child.worn_by:
+            if child.lifecycle.is_retired or child.lifecycle.is_quarantine or child.lifecycle.worn_by:
                 return False
         is_complete = len(self.children) == self._executors
         return is_complete and not self._suspects and time.monotonic() >= self._kept_until
@@ -85,7 +88,7 @@ class Slots:
     @property
     def has_executor(self) -> bool:
         """Whether any executor has imported the app and is not retired."""
-        return any(child.is_ready and not child.is_retired for child in self.children)
+        return any(child.lifecycle.is_ready and not child.lifecycle.is_retired for child in self.children)
 
     @property
     def free(self) -> int:
@@ -152,18 +155,19 @@ class Slots:
         """Start a marked suspect in an empty executor, if there is one and no other marked suspect is held."""
         if any(held.message.is_suspect for held in self.running):
             return False
-        empty = [child for child in self.children if child.is_ready and not child.is_retired and not child.running]
+        working = [child for child in self.children if child.lifecycle.is_ready and not child.lifecycle.is_retired]
+        empty = [child for child in working if not child.running]
         if not empty:
             return False
-        child = max(empty, key=lambda child: child.is_quarantine)
-        child.set_quarantine(is_on=True)
+        child = max(empty, key=lambda child: child.lifecycle.is_quarantine)
+        child.lifecycle.set_quarantine(is_on=True)
         child.start(self._numbers, delivery)
         return True
 
     def finish(self, child: Child, number: int) -> Delivery:
         """Free the slot of a finished run, and return its delivery."""
         delivery = child.finish(number)
-        if self._suspects or child.is_quarantine:
+        if self._suspects or child.lifecycle.is_quarantine:
             self.start_suspects()
         return delivery
 
@@ -171,21 +175,24 @@ class Slots:
         """Remove a dead executor, and return the outcomes of its jobs as far as they are known.
 
         A job that ran alone has killed it. If several ran, all are suspects, and each then runs alone. A job with a
-        cancel request is always cancelled. A suspect with a rate is requeued, because only the broker can grant
-        another start.
+        cancel request is always cancelled. Any other job with a start mark is buried. A suspect with a rate is
+        requeued, because only the broker can grant another start.
         """
         self.children.remove(child)
         held = child.take_all()
         if child.verdicts is not None:  # it was killed because of some jobs; the others are innocent
-            return [(delivery, child.verdicts.get(number, Released())) for number, delivery in held.items()]
-        cancelled = {number: delivery for number, delivery in held.items() if number in child.cancelled}
-        ended: list[Ended] = [(delivery, Cancelled(child.run_of(number))) for number, delivery in cancelled.items()]
-        if len(held) == 1 and not cancelled:
+            cause = "The executor was killed because another job ignored its time limit or its cancellation."
             return [
-                (delivery, judge_death(delivery, death, child.run_of(number))) for number, delivery in held.items()
+                (delivery, child.verdicts.get(number) or judge_interruption(delivery, cause, child.run_of(number)))
+                for number, delivery in held.items()
             ]
-        for delivery in (delivery for number, delivery in held.items() if number not in cancelled):
-            if rate_interval(delivery):
+        ended: list[Ended] = []
+        for number, delivery in held.items():
+            if number in child.cancels.deadlines:
+                ended.append((delivery, Cancelled(child.run_of(number))))
+            elif len(held) == 1 or has_start_mark(delivery.message):
+                ended.append((delivery, judge_death(delivery, death, child.run_of(number))))
+            elif rate_interval(delivery):
                 ended.append((delivery, mark_suspect(delivery)))
                 self._keep_free(delivery)
             else:
@@ -220,33 +227,35 @@ class Slots:
         This is true while there are too few, while a worn executor has no replacement yet, and while a suspect waits
         and all executors are busy, which may last for hours.
         """
-        present = [child for child in self.children if not child.is_retired and not child.is_quarantine]
+        present = [
+            child for child in self.children if not child.lifecycle.is_retired and not child.lifecycle.is_quarantine
+        ]
         if len(present) < self._executors or self.lacks_quarantine:
             return True
-        return len(present) == self._executors and any(child.worn_by for child in present)
+        return len(present) == self._executors and any(child.lifecycle.worn_by for child in present)
 
     @property
     def lacks_quarantine(self) -> bool:
         """Whether an executor must be started for a suspect."""
-        kept = [child for child in self.children if child.is_quarantine and not child.is_retired]
+        kept = [child for child in self.children if child.lifecycle.is_quarantine and not child.lifecycle.is_retired]
         empty = sum(not child.running for child in kept)
         wanted = max(len(self._suspects), int(time.monotonic() < self._kept_until))
         return wanted > empty and len(kept) < self._executors
 
     def start_suspects(self) -> None:
         """Start each suspect alone: in a quarantine executor, or in an empty one, which then becomes one."""
-        for child in [child for child in self.children if child.is_quarantine and not child.running]:
-            if child.is_retired or (not self._suspects and time.monotonic() >= self._kept_until):
-                child.set_quarantine(is_on=False)
+        for child in [child for child in self.children if child.lifecycle.is_quarantine and not child.running]:
+            if child.lifecycle.is_retired or (not self._suspects and time.monotonic() >= self._kept_until):
+                child.lifecycle.set_quarantine(is_on=False)
             elif not self._suspects:
                 continue
-            elif child.is_ready:
+            elif child.lifecycle.is_ready:
                 child.start(self._numbers, self._suspects.popleft())
         while self._suspects and self.lacks_quarantine:
             empty = next((child for child in self.children if _is_open(child) and not child.running), None)
             if empty is None:
                 return
-            empty.set_quarantine(is_on=True)
+            empty.lifecycle.set_quarantine(is_on=True)
             empty.start(self._numbers, self._suspects.popleft())
 
     def retire(self) -> list[Child]:
@@ -256,18 +265,18 @@ class Slots:
         """
         ready = [child for child in self.children if _is_open(child)]
         surplus = len(ready) - self._executors
-        worn = [child for child in ready if child.worn_by]
-        idle = [child for child in ready if not child.worn_by and not child.running]
+        worn = [child for child in ready if child.lifecycle.worn_by]
+        idle = [child for child in ready if not child.lifecycle.worn_by and not child.running]
         chosen = worn + idle
         if self._surplus:
-            busy = [child for child in ready if not child.worn_by and child.running]
+            busy = [child for child in ready if not child.lifecycle.worn_by and child.running]
             chosen += sorted(busy, key=lambda child: len(child.running))[: self._surplus]
         chosen = chosen[: max(0, surplus)]
         for child in chosen:
-            child.retire()
+            child.lifecycle.retire()
         self._surplus = max(0, self._surplus - len(chosen))
         return chosen
 
 
 def _is_open(child: Child) -> bool:
-    return child.is_ready and not child.is_quarantine and not child.is_retired
+    return child.lifecycle.is_ready and not child.lifecycle.is_quarantine and not child.lifecycle.is_retired

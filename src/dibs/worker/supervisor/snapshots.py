@@ -96,9 +96,9 @@ class SnapshotPublisher:
     def _executor(self, child: Child) -> ExecutorInfo:
         shown = list(child.running.items())[:_MOST_RUNNING]
         return ExecutorInfo(
-            pid=child.pid,
-            started=child.started,
-            memory_bytes=child.memory_bytes,
+            pid=child.process.pid,
+            started=child.process.started,
+            memory_bytes=child.process.memory_bytes,
             finished=child.finished,
             state=_state(child),
             running=[
@@ -122,8 +122,8 @@ def _read_release() -> str | None:
 
 
 def _state(child: Child) -> str:
-    if child.is_retired:
+    if child.lifecycle.is_retired:
         return "retired"
-    if not child.is_ready:
+    if not child.lifecycle.is_ready:
         return "starting"
-    return "quarantine" if child.is_quarantine else "ready"
+    return "quarantine" if child.lifecycle.is_quarantine else "ready"

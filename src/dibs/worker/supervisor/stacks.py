@@ -62,7 +62,7 @@ class StackTaker:
 
     def expect(self, child: Child, began: TimerStarted) -> None:
         """Plan to take the stack of a run whose time limit the watchdog has just recorded."""
-        if began.number in child.limited:
+        if began.number in child.time_limits.deadlines:
             self._next_overrun = min(self._next_overrun, _overrun_at(child, began.number))
             self._due = min(self._due, self._next_overrun)
 
@@ -87,7 +87,7 @@ class StackTaker:
 
     def hear(self, child: Child, stacks: dict[int, list[StackFrame]], now: float) -> None:
         """Accept an executor's report. Even a late one serves the runs that ignore their time limit."""
-        runs = dict.fromkeys(child.stacks, False)
+        runs = dict.fromkeys(child.time_limits.stacks, False)
         if (question := self._questions.pop(child, None)) is not None:
             runs |= question.runs
         for number, is_requested in runs.items():
@@ -107,17 +107,17 @@ class StackTaker:
     def _ask_about_overruns(self, now: float) -> None:
         self._next_overrun = math.inf
         for child in self._slots.children:
-            for number in child.limited.keys() & child.running.keys() - child.stacks.keys():
+            for number in child.time_limits.deadlines.keys() & child.running.keys() - child.time_limits.stacks.keys():
                 if (at := _overrun_at(child, number)) > now:
                     self._next_overrun = min(self._next_overrun, at)
                 elif not child.running[number].message.is_private:
-                    child.keep_stack(number, [])
+                    child.time_limits.keep_stack(number, [])
                     self._ask(child, now).runs.setdefault(number, False)
 
     def _ask(self, child: Child, now: float) -> _Question:
         if child not in self._questions:
             self._questions[child] = _Question(now, now + _DUMP_AFTER)
-            child.ask_for_stacks()
+            child.process.ask_for_stacks()
         return self._questions[child]
 
     def _follow_up(self, child: Child, question: _Question, now: float) -> None:
@@ -130,8 +130,8 @@ class StackTaker:
             question.runs.clear()
         elif question.dump is None:
             question.dump = b""
-            child.ask_for_dump()
-        elif more := child.read_dump():
+            child.process.ask_for_dump()
+        elif more := child.process.read_dump():
             question.dump += more
         elif question.dump:
             unstarted = child.unstarted
@@ -149,8 +149,8 @@ class StackTaker:
         if (delivery := child.running.get(number)) is None or (worker := self._snapshots.last) is None:
             return  # the operator sees in the ledger that the job has ended
         frames = with_code(frames)
-        if frames and number in child.stacks:
-            child.keep_stack(number, frames)
+        if frames and number in child.time_limits.stacks:
+            child.time_limits.keep_stack(number, frames)
         if not is_requested:
             return
         message = delivery.message
@@ -172,5 +172,5 @@ class StackTaker:
 
 def _overrun_at(child: Child, number: int) -> float:
     """Return when a run has ignored its interrupt for a while, and there is still time for a dump before the kill."""
-    deadline, _ = child.limited[number]
+    deadline, _ = child.time_limits.deadlines[number]
     return deadline - INTERRUPT_TIMEOUT

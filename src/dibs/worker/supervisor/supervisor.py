@@ -20,7 +20,9 @@ import msgspec
 
 from dibs.brokers.url import read, scheme_of
 from dibs.errors import AppNotFound, DibsError
-from dibs.outcome import Done, Outcome, Released
+from dibs.model.headers import CHECKPOINT
+from dibs.model.starts import bury_lost_run, has_start_mark
+from dibs.outcome import Cancelled, Done, Outcome, Released
 from dibs.system.children import reap_orphans
 from dibs.system.cpus import usable_cpus
 from dibs.worker.frames import (
@@ -34,9 +36,13 @@ from dibs.worker.frames import (
     ProgressFrame,
     Ready,
     RecycleRequest,
+    Revised,
     Setup,
     Stacks,
     StartFailed,
+    Starting,
+    StartRequest,
+    TasksLoaded,
     TimerStarted,
     Warned,
 )
@@ -44,7 +50,8 @@ from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.activity import Activity
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.cancelling import Canceller, final
-from dibs.worker.supervisor.child import Child, ExecutorExit, make_room_for
+from dibs.worker.supervisor.child import Child
+from dibs.worker.supervisor.executor_process import ExecutorExit, make_room_for
 from dibs.worker.supervisor.logins import ExecutorLogin, LoginLine
 from dibs.worker.supervisor.note_collector import NoteCollector
 from dibs.worker.supervisor.pause import RetryPause
@@ -55,6 +62,7 @@ from dibs.worker.supervisor.slots import Slots
 from dibs.worker.supervisor.slow_starts import SlowStarts
 from dibs.worker.supervisor.snapshots import SnapshotPublisher
 from dibs.worker.supervisor.stacks import StackTaker
+from dibs.worker.supervisor.start_marks import StartMarker
 from dibs.worker.supervisor.template import Template
 from dibs.worker.supervisor.watchdog import Watchdog
 
@@ -98,6 +106,7 @@ class Supervisor:
         self._watchdog = Watchdog()
         self._canceller = Canceller(self._slots, self._client)
         self._collector = NoteCollector(self._client)
+        self._marker = StartMarker(self._client)
         self._snapshots = SnapshotPublisher(options, self._slots, self._client, self._collector)
         self._stacks = StackTaker(self._slots, self._client, self._snapshots)
         #: Executors that are expected to exit, each with the deadline at which it is killed.
@@ -159,9 +168,8 @@ class Supervisor:
     @property
     def _is_idle(self) -> bool:
         client = self._client
-        return (
-            self._slots.is_idle and not client.has_outcomes and not client.outcome_log.is_busy(self._slots.children)
-        )
+        is_empty = self._slots.is_idle and not self._marker.orphans
+        return is_empty and not client.has_outcomes and not client.outcome_log.is_busy(self._slots.children)
 
     # A turn
 
@@ -208,7 +216,7 @@ class Supervisor:
         now, slack = time.monotonic(), math.inf
         for child in self._slots.children:
             slack = min(slack, child.window.slack(len(child.running), now))
-            if slack <= 0 or child.is_clogged:
+            if slack <= 0 or child.link.is_clogged:
                 return
         if self._slots.children:
             time.sleep(slack)
@@ -222,9 +230,9 @@ class Supervisor:
         is_cancelling = False
         for child in self._slots.children:
             waits.append(child.window.timeout(len(child.running), now))
-            if child.limited:
+            if child.time_limits.deadlines:
                 waits.append(self._watchdog.timeout(child, now))
-            if child.cancelled:
+            if child.cancels.deadlines:
                 is_cancelling = True
         if is_cancelling:
             waits.append(self._canceller.timeout(now))
@@ -252,22 +260,22 @@ class Supervisor:
         if events & selectors.EVENT_READ:
             self._snapshots.is_stale = True
             self._read(child)
-            if child.is_silent:
+            if child.link.is_silent:
                 # Either it is exiting and SIGCHLD follows, or a task closed descriptors that it does not own.
-                self._selector.unregister(child)
+                self._selector.unregister(child.link)
                 self._leaving[child] = time.monotonic() + _SILENT_TIMEOUT
 
     def _read(self, child: Child) -> None:
         try:
-            for frame in child.read():
+            for frame in child.link.read(is_ready=child.lifecycle.is_ready):
                 if type(frame) is Finished:  # one per job, and `match` is slow
                     self._on_finished(child, frame.number, frame.outcome)
                 else:
                     self._on_frame(child, frame)
         except msgspec.DecodeError as error:
-            log.error("executor killed: invalid message pid=%d error=%s", child.pid, error)
-            child.kill()
-        if child.advance() and child.started >= self._spawn_pause.began:  # older executors prove nothing
+            log.error("executor killed: invalid message pid=%d error=%s", child.process.pid, error)
+            child.process.kill()
+        if child.advance() and child.process.started >= self._spawn_pause.began:  # older executors prove nothing
             self._spawn_pause.reset()
 
     def _on_frame(self, child: Child, frame: Frame) -> None:
@@ -284,31 +292,41 @@ class Supervisor:
             case OutcomeLogged(number=number):
                 self._client.outcome_log.confirm(child, number)
             case RecycleRequest():
-                child.wear_out("a thread was interrupted")
+                child.lifecycle.wear_out("a thread was interrupted")
             case OverMemory(used_bytes=used):
-                child.retire_at_limit(f"{used / 1e6:.0f} MB in use")
+                child.lifecycle.retire_at_limit(f"{used / 1e6:.0f} MB in use")
                 self._recall(child)
             case Stacks(stacks=stacks):
                 self._stacks.hear(child, stacks, time.monotonic())
             case Warned():
                 self._on_warned(frame)
+            case Revised() | TasksLoaded():
+                if self._client.reconciling is not None:
+                    self._client.reconciling.hear(frame)
             case _:
                 self._on_start_frame(child, frame)
 
     def _on_start_frame(self, child: Child, frame: Frame) -> None:
         match frame:
             case LoginSocket(shared=shared):
-                child.accept_login_socket(shared)
+                child.link.accept_login_socket(shared)
             case Ready():
                 self._on_ready(child, frame)
             case StartFailed(error=error):
                 self._on_refused(child, error)
+            case StartRequest(number=number):
+                self._marker.hear(child, number)
+            case Starting(number=number):
+                self._marker.confirm(child, number)
             case _:
                 raise TypeError(f"An executor sent a {type(frame).__name__}.")
 
     def _on_finished(self, child: Child, number: int, outcome: Outcome) -> None:
-        if number in child.cancelled:
+        if number in child.cancels.deadlines:
             outcome = final(outcome)
+        if type(outcome) is Released and CHECKPOINT in child.running[number].message.headers:
+            self._client.interrupt(child.running[number], child.run_of(number))
+            log.info("job handed over at its checkpoint job=%s", ids([child.running[number]]))
         delivery = self._slots.finish(child, number)
         self._client.end(delivery, outcome)
         self._collector.end(number)
@@ -322,8 +340,8 @@ class Supervisor:
 
     def _on_ready(self, child: Child, ready: Ready) -> None:
         self._failed_starts = 0
-        self._starts.end(child.pid)
-        child.mark_ready()  # even if connecting fails, its stop hooks must run
+        self._starts.end(child.process.pid)
+        child.lifecycle.mark_ready()  # even if connecting fails, its stop hooks must run
         if not self._client.is_connected and self._failure is None:
             try:
                 self._connect(ready)
@@ -333,11 +351,13 @@ class Supervisor:
                 self._fail(error)
                 return
         if descriptors := self._client.descriptors:
-            child.keep_open(descriptors)
+            child.process.keep_open(descriptors)
+        if self._client.reconciling is not None:
+            self._client.reconciling.greet(child)
         self._slots.start_suspects()
 
     def _on_refused(self, child: Child, error: str) -> None:
-        child.mark_refused()
+        child.lifecycle.mark_refused()
         if not self._client.is_connected:
             self._fail(AppNotFound(error))
         elif self._slots.has_executor:
@@ -347,8 +367,9 @@ class Supervisor:
 
     def _on_overdue(self, child: Child, number: int) -> None:
         """Send no more jobs to an executor in which a run ignores its time limit. Its other runs may finish."""
-        if number in child.limited:
-            child.mark_overdue(number)
+        if number in child.time_limits.deadlines:
+            child.time_limits.mark_overdue(number)
+            child.lifecycle.retire()
             self._recall(child)
 
     def _connect(self, ready: Ready) -> None:
@@ -380,11 +401,13 @@ class Supervisor:
 
     def _login_lines(self) -> list[LoginLine]:
         """Any thread may call this."""
-        return [child.login_line for child in self._slots.children.copy() if child.login_line is not None]
+        links = [child.link for child in self._slots.children.copy()]
+        return [link.login_line for link in links if link.login_line is not None]
 
     def _hand_out(self) -> None:
         """Receive jobs for the free slots, and start them."""
-        deliveries = self._canceller.sift(self._client.receive(0 if self._shutdown.is_begun else self._slots.free))
+        free = 0 if self._shutdown.is_begun else self._slots.free
+        deliveries = self._canceller.sift(self._client.receive(free, self._slots.children))
         if ended := self._slots.assign(deliveries):
             for delivery, outcome in ended:
                 self._client.end(delivery, outcome)
@@ -394,6 +417,7 @@ class Supervisor:
             self._snapshots.is_stale = True
         if deliveries or not self._slots.is_idle:
             self._quiet_since = time.monotonic()
+        self._marker.serve()
         known, self._lost = self._lost, self._client.lost()
         for child in self._slots.children:
             if self._lost != known:
@@ -422,7 +446,9 @@ class Supervisor:
         for child in self._slots.retire():
             self._recall(child)
         for child in self._slots.children:
-            if child.is_retired and not child.running and not child.is_stopped:
+            if self._client.reconciling is not None and self._client.reconciling.waits_for(child):
+                continue
+            if child.lifecycle.is_retired and not child.running and not child.lifecycle.is_stopped:
                 child.stop()
                 self._leaving.setdefault(child, time.monotonic() + STOP_TIMEOUT)
 
@@ -477,24 +503,26 @@ class Supervisor:
             log.error("executor not started; trying again in %.1f s: %s", self._spawn_pause.seconds, error)
 
     def _add(self, child: Child) -> None:
-        child.set_quarantine(is_on=self._slots.lacks_quarantine)
+        child.lifecycle.set_quarantine(is_on=self._slots.lacks_quarantine)
         self._slots.children.append(child)
-        self._starts.begin("executor", child.pid)
-        self._selector.register(child, selectors.EVENT_READ, child)
+        self._starts.begin("executor", child.process.pid)
+        self._selector.register(child.link, selectors.EVENT_READ, child)
 
     def _flush(self, child: Child) -> None:
-        child.flush()
-        if not child.update_clogged() or child not in self._selector.get_map():
+        link = child.link
+        is_clogged = link.flush()
+        if is_clogged == link.is_clogged:
             return
-        events = selectors.EVENT_READ | (selectors.EVENT_WRITE if child.is_clogged else 0)
-        self._selector.modify(child, events, child)
+        link.set_clogged(is_on=is_clogged)
+        if link in self._selector.get_map():
+            self._selector.modify(link, selectors.EVENT_READ | (selectors.EVENT_WRITE if is_clogged else 0), child)
 
     def _reap(self) -> None:
         """Reap the dead executors, and decide the outcomes of their jobs."""
         for child in list(self._slots.children):
-            if (death := child.reap()) is not None:
+            if (death := child.process.reap()) is not None:
                 self._bury(child, death)
-        pids = [child.pid for child in self._slots.children]
+        pids = [child.process.pid for child in self._slots.children]
         if (template := self._template) is None:
             reap_orphans(pids)
             return
@@ -505,10 +533,10 @@ class Supervisor:
 
     def _bury(self, child: Child, death: ExecutorExit) -> None:
         self._read_last(child)
-        if child in self._selector.get_map():
-            self._selector.unregister(child)
+        if child.link in self._selector.get_map():
+            self._selector.unregister(child.link)
         self._leaving.pop(child, None)
-        self._starts.end(child.pid)
+        self._starts.end(child.process.pid)
         self._recall(child)  # jobs that it never started are not to blame
         child.close()
         held = list(child.running.values())
@@ -526,11 +554,11 @@ class Supervisor:
             self._client.end(delivery, outcome)
         if self._shutdown.is_begun:
             self._client.release(self._slots.release_suspects())
-        if child.is_retired and not held:
+        if child.lifecycle.is_retired and not held:
             return
-        if not child.is_refused:
-            log.warning("executor died pid=%d cause=%s jobs=%s", child.pid, death, ids(held))
-        if not child.is_ready and not self._client.is_connected:
+        if not child.lifecycle.is_refused:
+            log.warning("executor died pid=%d cause=%s jobs=%s", child.process.pid, death, ids(held))
+        if not child.lifecycle.is_ready and not self._client.is_connected:
             self._fail(AppNotFound(f"The executor died while it imported {self._options.app}: {death}."))
         if not held and not self._spawn_pause.is_on:  # several that die together are one failure
             self._note_failed_start()
@@ -539,14 +567,15 @@ class Supervisor:
         """Read a dead executor's last frames, and finish the runs whose leftovers have died with it."""
         self._read(child)
         if child.lingering and child.verdicts is not None:
-            child.retire()  # its death is not a failed start
+            child.lifecycle.retire()  # its death is not a failed start
         for number, outcome in list(child.lingering.items()):
             self._on_finished(child, number, outcome)
+        self._marker.adopt(child)
 
     def _note_failed_start(self) -> None:
         """Wait before the next start. Give up if no executor works, so that a service manager can step in."""
         self._spawn_pause.begin()
-        if self._shutdown.is_begun or any(child.is_ready for child in self._slots.children):
+        if self._shutdown.is_begun or any(child.lifecycle.is_ready for child in self._slots.children):
             return
         self._failed_starts += 1
         if self._failed_starts >= _MOST_FAILED_STARTS:
@@ -570,12 +599,12 @@ class Supervisor:
             self._activity.tick(now)
         for child, deadline in self._leaving.items():
             if now >= deadline:
-                child.kill()
+                child.process.kill()
                 self._leaving[child] = now + STOP_TIMEOUT
         was_ending = self._shutdown.is_begun
         self._look_for_the_end(now)
         if self._shutdown.is_begun and not was_ending:
-            self._client.scheduling.stop()
+            self._client.withdraw()
             self._snapshots.hurry()
         self._snapshots.look(now, is_ending=self._shutdown.is_begun)
 
@@ -595,9 +624,11 @@ class Supervisor:
                 self._shutdown.begin(grace=None)
 
     def _hand_back_unstarted(self) -> None:
-        """Requeue the jobs that no executor has started (guarantee P5, fair dispatch)."""
+        """Requeue the jobs that no executor has started (guarantee P5, fair dispatch), and those that save."""
         for child in self._slots.children:
             self._recall(child)
+            child.request_handover()
+            self._flush(child)
         self._client.release(self._slots.release_suspects())
 
     def _fail(self, error: Exception) -> None:
@@ -608,12 +639,8 @@ class Supervisor:
         """Kill the busy executors, requeue their jobs without using an attempt, and stop the idle ones gracefully."""
         busy = [child for child in self._slots.children if child.running]
         for child in busy:
-            child.kill()
-            child.reap(is_waiting=True)
-            self._read_last(child)
-            self._recall(child)
-            for number, delivery in child.running.items():
-                self._client.interrupt(delivery, child.run_of(number))
+            self._kill_busy(child)
+        self._marker.serve()
         if self._activity is not None:
             self._activity.flush()
         held = self._slots.clear()
@@ -630,3 +657,24 @@ class Supervisor:
             self._selector.close()
             for child in self._slots.children:
                 child.close()
+
+    def _kill_busy(self, child: Child) -> None:
+        """Kill an executor at the end of the grace period, and bury its jobs that have a start mark."""
+        child.process.kill()
+        child.process.reap(is_waiting=True)
+        self._read_last(child)
+        self._recall(child)
+        for number, delivery in list(child.running.items()):
+            run, is_cancelled = child.run_of(number), number in child.cancels.deadlines
+            if has_start_mark(delivery.message):
+                dead = bury_lost_run("The worker was stopped, and this job did not end within the grace period.", run)
+                self._client.end(child.finish(number), Cancelled(run) if is_cancelled else dead)
+                continue
+            self._client.interrupt(delivery, run)
+            if CHECKPOINT in delivery.message.headers:
+                self._warn_of_late_save(child, number)
+
+    def _warn_of_late_save(self, child: Child, number: int) -> None:
+        saved = self._collector.saved.get(number)
+        age = "never in this run" if saved is None else f"{time.monotonic() - saved:.1f} s ago"
+        log.warning("job was stopped before its next checkpoint job=%s saved=%s", ids([child.running[number]]), age)

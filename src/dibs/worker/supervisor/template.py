@@ -15,7 +15,9 @@ import msgspec
 
 from dibs.system.forking import NO_FORK, PID, adopt_orphans
 from dibs.worker.frames import Frame, Setup
-from dibs.worker.supervisor.child import Channels, Child, ExecutorExit
+from dibs.worker.supervisor.child import Child
+from dibs.worker.supervisor.executor_process import ExecutorExit
+from dibs.worker.supervisor.link import Channels
 from dibs.worker.supervisor.slow_starts import SlowStarts
 
 log = logging.getLogger("dibs.worker")
@@ -30,7 +32,7 @@ class Template:
         self._selector = selector
         self._on_frame = on_frame
         self._starts = starts
-        self._process: Child | None = None
+        self._child: Child | None = None
         #: The channels and the first frame of the executor that was requested.
         self._request: tuple[Channels, Setup] | None = None
         #: Whether a template has become an executor, so that the app is imported more than once.
@@ -39,7 +41,7 @@ class Template:
     @property
     def pids(self) -> list[int]:
         """The template's process id, if it runs."""
-        return [] if self._process is None else [self._process.pid]
+        return [] if self._child is None else [self._child.process.pid]
 
     @property
     def is_asked(self) -> bool:
@@ -55,19 +57,19 @@ class Template:
 
     def ask(self, setup: Setup) -> None:
         """Request an executor, and start the template if there is none."""
-        if self._process is None:
+        if self._child is None:
             adopt_orphans()
-            self._process = Child(setup, is_template=True)
-            self._selector.register(self._process, selectors.EVENT_READ, self)
+            self._child = Child(setup, is_template=True)
+            self._selector.register(self._child.link, selectors.EVENT_READ, self)
         channels = Channels()
         try:
-            self._process.keep_open([channels.theirs.fileno(), channels.permits])
+            self._child.process.keep_open([channels.theirs.fileno(), channels.permits])
         except OSError:
             channels.close()
             raise
         channels.theirs.close()
         self._request = channels, setup
-        self._starts.begin("template", self._process.pid)
+        self._starts.begin("template", self._child.process.pid)
         self._selector.register(channels.socket, selectors.EVENT_READ, self)
 
     def receive(self, max_jobs: int | None) -> Child | None:
@@ -87,57 +89,57 @@ class Template:
         except ConnectionError:
             answer = b""
         self._request = None
-        if self._process is not None:
-            self._starts.end(self._process.pid)
+        if self._child is not None:
+            self._starts.end(self._child.process.pid)
         self._selector.unregister(channels.socket)
         if len(answer) == PID.size and answer != NO_FORK:
             return Child(setup, max_jobs, forked=(channels, PID.unpack(answer)[0]))
         channels.close()
-        process = self._process
-        if answer != NO_FORK or process is None or process not in self._selector.get_map():
+        child = self._child
+        if answer != NO_FORK or child is None or child.link not in self._selector.get_map():
             raise ChildProcessError("the template did not fork it")
-        self._process = None
+        self._child = None
         self._has_become_executor = True
-        self._selector.unregister(process)
-        process.become_executor(setup, max_jobs)
-        return process
+        self._selector.unregister(child.link)
+        child.become_executor(setup, max_jobs)
+        return child
 
     def _read(self) -> None:
-        process = self._process
-        if process is None or process not in self._selector.get_map():
+        child = self._child
+        if child is None or child.link not in self._selector.get_map():
             return
         try:
-            for frame in process.read():
-                self._on_frame(process, frame)
+            for frame in child.link.read(is_ready=child.lifecycle.is_ready):
+                self._on_frame(child, frame)
         except msgspec.DecodeError as error:
-            log.error("template killed: invalid message pid=%d error=%s", process.pid, error)
+            log.error("template killed: invalid message pid=%d error=%s", child.process.pid, error)
         else:
-            if not process.is_silent and not process.is_refused:
+            if not child.link.is_silent and not child.lifecycle.is_refused:
                 return
-        self._selector.unregister(process)
-        process.kill()  # a thread of the import could keep it from exiting
+        self._selector.unregister(child.link)
+        child.process.kill()  # a thread of the import could keep it from exiting
 
     def reap(self) -> ExecutorExit | None:
         """Return how the template died, unless it is alive or has reported that it cannot import the app."""
-        process = self._process
-        if process is None or (death := process.reap()) is None:
+        child = self._child
+        if child is None or (death := child.process.reap()) is None:
             return None
         self._read()
-        if process in self._selector.get_map():
-            self._selector.unregister(process)
-        process.close()
-        self._process = None
-        self._starts.end(process.pid)
-        if process.is_refused:
+        if child.link in self._selector.get_map():
+            self._selector.unregister(child.link)
+        child.close()
+        self._child = None
+        self._starts.end(child.process.pid)
+        if child.lifecycle.is_refused:
             return None
-        log.warning("template died; the next executor needs a new import pid=%d cause=%s", process.pid, death)
+        log.warning("template died; the next executor needs a new import pid=%d cause=%s", child.process.pid, death)
         return death
 
     def close(self) -> None:
         """Kill the template. A requested executor exits when its socket closes."""
-        if self._process is not None:
-            self._process.kill()
-            self._process.reap(is_waiting=True)
-            self._process.close()
+        if self._child is not None:
+            self._child.process.kill()
+            self._child.process.reap(is_waiting=True)
+            self._child.close()
         if self._request is not None:
             self._request[0].close()

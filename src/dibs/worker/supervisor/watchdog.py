@@ -23,12 +23,13 @@ class Watchdog:
     @staticmethod
     def timeout(child: Child, now: float) -> float | None:
         """Return the seconds until the next check of an executor's time limits, or None if it has been killed."""
-        return child.next_deadline(now) - now if child.verdicts is None else None
+        return child.time_limits.next_deadline(now) - now if child.verdicts is None else None
 
     @staticmethod
     def begin(child: Child, began: TimerStarted) -> None:
         """Record that a run with a time limit has begun."""
-        child.start_timer(began, time.monotonic() + began.timeout + INTERRUPT_TIMEOUT + _SILENCE)
+        if began.number in child.running:
+            child.time_limits.start(began, time.monotonic() + began.timeout + INTERRUPT_TIMEOUT + _SILENCE)
 
     @staticmethod
     def condemn(child: Child, now: float) -> bool:
@@ -37,22 +38,26 @@ class Watchdog:
         That happens if all its jobs ignore their time limits, if one blocks it beyond its limit, or if one ignores
         a cancellation. Its other jobs are requeued without losing an attempt.
         """
-        if child.verdicts is not None or not (child.limited or child.cancelled):
+        limits, cancels = child.time_limits, child.cancels
+        if child.verdicts is not None or not (limits.deadlines or cancels.deadlines):
             return False
-        if not (child.cancelled or child.overdue) and now < child.next_deadline(now):
+        if not (cancels.deadlines or limits.overdue) and now < limits.next_deadline(now):
             return False
-        guilty = {number for number, (deadline, _) in child.limited.items() if now >= deadline} - child.overdue
-        is_ignored = any(now >= deadline for deadline in child.cancelled.values())
-        if not guilty and not is_ignored and not (child.overdue and child.overdue == set(child.running)):
+        guilty = limits.find_unreported(now)
+        is_ignored = cancels.is_ignored(now)
+        if not guilty and not is_ignored and not (limits.overdue and limits.overdue == set(child.running)):
             return False
         verdicts = {
             number: judge_overtime(
-                child.running[number], child.limited[number][1], child.run_of(number), child.stacks.get(number, [])
+                child.running[number],
+                limits.deadlines[number][1],
+                child.run_of(number),
+                limits.stacks.get(number, []),
             )
-            for number in guilty | child.overdue
+            for number in guilty | limits.overdue
         }
-        verdicts |= {number: Cancelled(child.run_of(number)) for number in child.cancelled}
+        verdicts |= {number: Cancelled(child.run_of(number)) for number in cancels.deadlines}
         what = "a cancellation" if is_ignored else "a time limit"
-        log.warning("executor killed: it ignores %s pid=%d", what, child.pid)
+        log.warning("executor killed: it ignores %s pid=%d", what, child.process.pid)
         child.kill_with(verdicts)
         return True

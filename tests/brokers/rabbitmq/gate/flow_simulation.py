@@ -1,26 +1,40 @@
 """Adds the log of flows to the simulated server."""
 
+import json
+
 from msgspec.structs import replace
 
 from dibs.brokers.flows import records
 from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Ended, Replayed
-from dibs.brokers.rabbitmq.ledger.history import JobHistory
+from dibs.brokers.rabbitmq.ledger.history.job import JobHistory
+from dibs.brokers.rabbitmq.ledger.history.outcomes import ENDS
 from dibs.brokers.rabbitmq.queues import flow_outcomes
 from dibs.brokers.rabbitmq.queues.flow_batch import REPLAY_STEP, advance
 from dibs.brokers.rabbitmq.queues.held import GatedReceipt, key_of
+from dibs.model.covering import COVERS
 from dibs.model.flows import Stencil, membership_of, with_membership
+from dibs.model.keys import to_header
 from dibs.model.message import Message
 from dibs.outcome import RetryIn
 from tests.brokers.rabbitmq.gate.simulation import Queue, Server, Worker, transmit
 
 
-def member(job_id, inputs=(), *, flow="flow", version=1, delay=0, padding="", **fields):
+def member(job_id, inputs=(), *, flow="flow", version=1, delay=0, padding="", must_succeed=True, **fields):
     """Return a job whose arguments are the results of its inputs."""
     stencil = Stencil()
-    texts = [stencil.placeholder(each, must_succeed=True, is_private=False) for each in inputs]
+    texts = [stencil.placeholder(each, must_succeed=must_succeed, is_private=False) for each in inputs]
     body = b'{"args":[%b],"kwargs":{}}' % ",".join(f'"{text}"' for text in [*texts, padding] if text).encode()
     body = stencil.write(body, delay=delay) if inputs else body
     return with_membership(Message(body=body, queue="q", id=job_id, task="task", **fields), flow, version)
+
+
+def fanned_out(job_id, children, covers=None):
+    """Return a pending job whose result is the list of its children's."""
+    stencil = Stencil()
+    texts = [stencil.placeholder(each.id, must_succeed=True, is_private=False) for each in children]
+    body = stencil.write(b"{}", result=json.dumps(texts).encode())
+    headers = {} if covers is None else {COVERS: to_header(covers)}
+    return with_membership(Message(body=body, queue="q", id=job_id, task="task", headers=headers), "flow", 2)
 
 
 class FlowWorker(Worker):
@@ -70,8 +84,8 @@ class FlowServer(Server):
     def replay(self, letter):
         self.send(advance(letter, REPLAY_STEP))
 
-    def fan_out(self, job_id, *children):
-        parent = member(job_id, [child.id for child in children], version=2)
+    def fan_out(self, job_id, *children, covers=None):
+        parent = fanned_out(job_id, children, covers)
         self.write(records.fanned_out(parent, children, self.now, with_calls=True))
 
     def request_cancel(self, job_id):
@@ -86,7 +100,9 @@ class FlowServer(Server):
                 history.add_replayed(entry.at, entry.queue)
             elif isinstance(entry, Awaiting | Ended) and entry.id == job_id:
                 history.add_ended(entry) if isinstance(entry, Ended) else history.add_awaiting(entry)
-        return "pending" if history.is_pending else {0: "ready", 3: "dead", 5: "cancelled"}[history.state]
+        history.apply_changes()
+        statuses = {state: outcome for outcome, state in ENDS.items()}
+        return "pending" if history.is_pending else statuses.get(history.outcomes.state, "ready")
 
     def replace_owner(self):
         self.log.requeue()
@@ -97,7 +113,7 @@ class FlowServer(Server):
     def step(self, crash_after=None):
         flows, owner_step, count = self.owner.flows, self.owner.step, 0
         self.now += 1
-        if self.owner.reads_jobs and not self._is_subscribed:
+        if self.owner.takeover.reads_jobs and not self._is_subscribed:
             self._is_subscribed = True
             flows.log.request_marker()
         while self._is_subscribed and self.log.ready and not self.log.is_slow and len(self.log.held) < self.prefetch:

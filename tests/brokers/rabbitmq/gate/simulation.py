@@ -160,7 +160,7 @@ class Server:
         owner = self.owner
         while self.reports.ready:
             owner.on_report(*self.reports.deliver())
-        reads_jobs = owner.reads_jobs and not self.jobs.is_slow
+        reads_jobs = owner.takeover.reads_jobs and not self.jobs.is_slow
         while self.jobs.ready and reads_jobs and len(self.jobs.held) < backlog.MAX_JOBS:
             message, receipt = self.jobs.deliver()
             owner.on_job(*message, receipt) if isinstance(message, tuple) else owner.on_notice(message, receipt)
@@ -169,6 +169,7 @@ class Server:
             (lambda record: self.ledger.append(record[0]), step.records),
             (self.jobs.ready.append, step.copies),
             (lambda receipt: receipt[0].held.pop(receipt[1]), step.acknowledged),
+            (lambda entry: self.control.reconciled.update({entry.task: entry}), step.to_control),
             (lambda addressed: self._send(*addressed), step.to_inboxes),
             (self.reports.ready.append, step.to_reports),
             (self.jobs.ready.append, step.to_jobs),

@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs, Done
+from dibs.brokers import faults
 from dibs.brokers.flows.contract import FlowSummary
 from dibs.brokers.rabbitmq.gate import flow_link, flow_releases, flow_state
 from dibs.errors import BrokerError
@@ -53,8 +54,10 @@ def large_result(size):
     return b'"%b"' % os.urandom(size // 2).hex().encode()
 
 
+@pytest.mark.everyday
 def test_a_table_above_the_servers_limit_is_replaced_and_then_forgotten(mill, snapshots, monkeypatch):
     monkeypatch.setattr(flow_state, "MIN_HELD", 1)
+    flows = mill.app.broker.flows
     members = [mill.number.prepare(value) for value in range(4)]
     job = mill.number.using(after=members).enqueue(7)
     with mill.holding(*members) as (consumer, held):
@@ -67,14 +70,18 @@ def test_a_table_above_the_servers_limit_is_replaced_and_then_forgotten(mill, sn
         monkeypatch.setattr(flow_state, "SNAPSHOT_AFTER", 1)
 
     with mill.holding(job) as (consumer, held):
-        assert mill.app.broker.flows.links(job.id).waits_for.counts[0].status == "done"
+        assert flows.links(job.id).waits_for.counts[0].status == "done"
         monkeypatch.setattr(flow_state, "REMEMBER", 0)
         consumer.settle([(held[0], Done(run=a_run()))])
         until(lambda: snapshots[-1] == 0)
 
-    until(lambda: mill.app.broker.flows.summary() == FlowSummary())
+    monkeypatch.setattr(flow_state, "REMEMBER", 600_000)
+    with mill.holding():  # an owner that is slow to close leaves its last marker, which only a successor removes
+        until(lambda: flows.summary() == FlowSummary())
+        assert flows.links(job.id) is None
 
 
+@pytest.mark.everyday
 def test_arguments_above_the_servers_limit_make_a_dead_letter(mill):
     members = [mill.number.prepare(value) for value in range(2)]
     job = mill.total.enqueue([member.output for member in members])
@@ -101,6 +108,7 @@ def test_a_flow_outlives_more_owners_than_a_policys_delivery_limit(mill, world, 
         assert mill.result(job) == 1
 
 
+@pytest.mark.everyday
 def test_a_purge_without_a_worker_cancels_members_beyond_the_window(mill, monkeypatch):
     monkeypatch.setattr(flow_releases, "WINDOW", 2)
     monkeypatch.setattr(flow_releases, "_PAGE", 2)
@@ -111,6 +119,7 @@ def test_a_purge_without_a_worker_cancels_members_beyond_the_window(mill, monkey
     mill.has("cancelled", job)
 
 
+@pytest.mark.everyday
 def test_without_an_owner_the_summary_and_the_links_say_so(mill):
     flows = mill.app.broker.flows
     assert (flows.summary(), flows.links("unknown")) == (FlowSummary(), None)
@@ -122,10 +131,13 @@ def test_without_an_owner_the_summary_and_the_links_say_so(mill):
         flows.links(job.id)
 
 
+@pytest.mark.everyday
 def test_an_owner_that_may_not_read_the_log_says_so_and_serves_limited_jobs(
     mill, world, rabbit_node, caplog, monkeypatch
 ):
     monkeypatch.setattr(flow_link, "_REOPEN", Backoff(first=0.05, limit=0.05))
+    monkeypatch.setattr(faults, "LASTS_AFTER", 0)
+    monkeypatch.setattr(faults, "OVER_AFTER", 0)
     member = mill.number.prepare(1)
     mill.total.enqueue([member.output])
     limited = mill.app.task(name="limited", limit=API)(work).enqueue(1)
@@ -138,8 +150,10 @@ def test_an_owner_that_may_not_read_the_log_says_so_and_serves_limited_jobs(
         consumer.declare_limits({"api": 1})
         assert receive(consumer, 1)[0].message.id == limited.id
         until(lambda: "Flows stand still" in caplog.text)
+        assert "Flows stand still" in str(consumer.faults.lasting())
 
         rabbit_node._call_users("set_permissions", world.namespace, "/", ".*", ".*", ".*")
 
         assert receive(consumer, 1)[0].message.id == member.id
+        until(lambda: consumer.faults.lasting() is None)
     assert caplog.text.count("Flows stand still") == 1

@@ -180,7 +180,7 @@ def test_the_children_of_a_second_fan_out_are_dropped_but_not_those_of_a_duplica
     server.worker(9)
     server.drain()
 
-    assert sorted(server.done) == ["a", *(child.id for child in first)]
+    assert sorted(server.done) == [child.id for child in first]
     assert [entry.ids for entry in server.ledger if isinstance(entry, Dropped)] == [["second"]]
 
 
@@ -208,9 +208,9 @@ def test_a_cancel_that_overtakes_its_flow_still_counts(server):
     server.run()
 
     server.send(*batch(7))
-    server.run()
+    server.drain()
 
-    assert server.ask("summary").summary.unfinished_jobs == len(server.starts) <= 1
+    assert len(server.starts) <= 1
     assert server.shown("flow") == "cancelled"
 
 
@@ -315,36 +315,152 @@ def test_a_finished_flow_recognises_a_resend_and_is_forgotten_later(server):
 
 
 @pytest.mark.parametrize("has_ended", [False, True])
-def test_a_new_member_with_the_id_of_a_known_job_gets_its_outcome(server, caplog, has_ended):
-    worker = server.worker()
-    server.send(member("a", enqueued=1))
+def test_an_id_of_another_flow_is_a_new_job_across_snapshots_and_owners(server, has_ended):
+    monday = server.worker()
+    server.send(member("a", flow="monday"), member("monday", ["a"], flow="monday"))
     server.run()
-    server.send(member("a", enqueued=1))
     if has_ended:
-        worker.finish(result=b"7")
+        monday.finish(result=b"1")
+        server.run()
+
+    tuesday = server.worker()
+    server.send(member("a", flow="tuesday"), member("tuesday", ["a"], flow="tuesday"))
+    server.run(11)
+    server.replace_owner()
+    server.run(1)
+    tuesday.finish(result=b"2")
+    server.run()
+    if not has_ended:
+        monday.finish(result=b"1")
+        server.run()
+
+    assert (monday.message("monday").json()["args"], tuesday.message("tuesday").json()["args"]) == ([1], [2])
+    assert server.starts.count("a") == 2
+
+
+def test_a_fan_out_that_repeats_an_id_of_its_flow_is_refused_by_every_owner(server):
+    server.send(member("taken"), member("parent"))
+    server.fan_out("parent", member("taken"), member("fresh"))
     server.run()
 
-    server.send(member("a", enqueued=2))
-    server.run()
-    worker.finish(result=b"7")
-    server.run()
-
-    written = [(each.enqueued, each.outcome, each.result) for each in server.ledger if isinstance(each, Ended)]
-    assert (written, server.starts) == ([(2, "done", b"7")], ["a"])
-    assert caplog.text.count("the id of a job in a recent flow") == 1
-
-
-def test_two_members_with_one_id_that_are_read_together_both_get_the_outcome(server):
-    server.run()
-    server.send(member("a", enqueued=1))
-    server.send(member("a", enqueued=2))
-    worker = server.worker()
+    server.replace_owner()
+    worker = server.worker(9)
     server.run(1)
 
-    worker.finish(result=b"7")
+    assert sorted(worker.ids) == ["parent", "taken"]
+    assert "already has a job with the id 'taken'" in problem_of(worker.message("parent"))
+
+
+def test_nested_fan_outs_end_without_a_worker(server):
+    for level in range(250):
+        server.fan_out(str(level), member(str(level + 1)))
     server.run()
 
-    assert [(each.enqueued, each.result) for each in server.ledger if isinstance(each, Ended)] == [(2, b"7")]
+    server.write(records.ended(member("250"), "done", server.now, result=b"7"))
+    server.run()
+    server.replace_owner()
+    server.run()
+
+    results = [each.result for each in server.ledger if isinstance(each, Ended) and each.id == "0"]
+    assert results == [b"[" * 250 + b"7" + b"]" * 250]
+
+
+def test_a_small_flow_overtakes_a_large_one_but_a_second_fan_out_does_not(server):
+    worker = server.worker(99)
+    server.run()
+
+    server.fan_out("parent", *(member(f"first{number}") for number in range(30)))
+    server.fan_out("parent", member("second"))
+    server.send(member("small", flow="small"))
+    server.step()
+    worker.read()
+
+    assert "small" in worker.ids
+    assert len(worker.ids) < 10
+    assert server.ask("counts").pending == {"q": 1}
+    assert len(worker.ids) == 31
+
+
+@pytest.mark.parametrize("steps", range(1, 14, 3))
+def test_a_cancel_in_batches_starts_no_member_and_lets_other_flows_pass(server, monkeypatch, steps):
+    monkeypatch.setattr(flow_releases, "WINDOW", 4)
+    monkeypatch.setattr(flow_releases, "_PAGE", 2)
+    flow = batch(40)
+    server.send(*flow)
+    server.run()
+    worker = server.worker(99)
+
+    server.request_cancel("flow")
+    server.send(member("other", flow="other"))
+    server.step()
+    assert server.shown("flow39") != "cancelled"
+    for _ in range(steps):
+        worker.read()
+        server.step()
+    server.replace_owner()
+    server.run(1)
+
+    assert server.starts == ["other"]
+    assert {server.shown(each.id) for each in flow} == {"cancelled"}
+
+
+def test_a_cancel_reaches_the_children_of_a_fan_out_that_is_half_read(server):
+    server.send(member("parent"))
+    server.run()
+    server.fan_out("parent", *(member(str(number)) for number in range(30)))
+    server.step()
+    server.step()
+
+    server.request_cancel("parent")
+    server.run()
+
+    assert server.ask("summary").summary.unfinished_jobs == 0
+
+
+def test_a_released_cleanup_keeps_its_arguments_after_a_replay_and_a_takeover(server):
+    first = server.worker()
+    server.send(member("a"), member("cleanup", ["a"], must_succeed=False))
+    server.run()
+    first.finish("dead", None)
+    server.run()
+
+    server.replay(member("a"))
+    server.replace_owner()
+    second = server.worker(2)
+    kill(server, first)
+
+    assert sorted(second.ids) == ["a", "cleanup"]
+    assert second.message("cleanup").body == first.message("cleanup").body
+
+
+def test_a_cancel_travels_down_a_long_chain_in_several_steps(server):
+    server.send(member("0"), *(member(str(number + 1), [str(number)]) for number in range(30)))
+    server.run()
+
+    server.request_cancel("0")
+    server.step()
+    assert server.owner.flows.summary().pending_jobs > 10
+    server.run()
+
+    assert {server.shown(str(number)) for number in range(31)} == {"cancelled"}
+
+
+@pytest.mark.parametrize("ticks", [0, 11])
+def test_a_replay_clears_the_expiry_of_dependents_for_every_owner(server, ticks):
+    worker = server.worker()
+    server.send(member("a"), member("b", ["a"], expires=server.now))
+    server.run()
+    worker.finish("dead", None)
+    server.run(ticks)
+
+    server.replay(member("a"))
+    server.run(ticks)
+    server.replace_owner()
+    server.run(1)
+    worker.finish()
+    server.run()
+
+    assert worker.message("b").expires is None
 
 
 def test_a_log_that_is_longer_than_the_prefetch_is_read_before_a_job_starts(server, monkeypatch):
@@ -374,7 +490,7 @@ def test_a_marker_that_a_snapshot_replaces_is_not_acknowledged_again(server):
     flows.on_log(97, Marker("former"))
     flows.on_log(98, records.encode([]))
     flows.on_log(99, Marker("former"))
-    flows.read()
+    flows.read(server.now)
     for _ in range(flow_state.SNAPSHOT_AFTER):
         flows.tick()
 

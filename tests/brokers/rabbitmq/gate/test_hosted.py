@@ -17,7 +17,7 @@ from tests.support.waiting import job, receive, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 from tests.tools.doctor.looking import found, look
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.everyday]
 
 SIZE = 524_288
 CANNOT_START = "its gate cannot start"

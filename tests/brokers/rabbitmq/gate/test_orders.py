@@ -6,7 +6,8 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate import flow_releases, flow_state, leader_state
+from dibs.brokers.rabbitmq.gate import flow_releases, flow_state
+from dibs.brokers.rabbitmq.gate.decisions import renewals
 from dibs.brokers.rabbitmq.queues import stamp
 from dibs.brokers.rabbitmq.queues.batch import batch_of
 from dibs.brokers.rabbitmq.queues.topology import Names
@@ -92,7 +93,7 @@ def test_the_end_of_a_job_starts_the_next_without_a_marker(server):
 
 @either_kind
 def test_renewals_and_snapshots_keep_the_order_for_the_next_owner(server, as_members, monkeypatch):
-    monkeypatch.setattr(leader_state, "RENEW_AFTER", 10)
+    monkeypatch.setattr(renewals, "RENEW_AFTER", 10)
     worker = server.worker()
     enqueue(server, "dcba", as_members=as_members)
     server.run()

@@ -7,7 +7,8 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.rabbitmq.gate import backlog, leader_state
+from dibs.brokers.rabbitmq.gate import backlog
+from dibs.brokers.rabbitmq.gate.decisions import lineup, renewals, takeover
 from dibs.brokers.rabbitmq.gate.intake import Intake
 from dibs.brokers.rabbitmq.gate.protocol import Order
 from dibs.brokers.rabbitmq.gate.reservation import Reservation
@@ -161,7 +162,7 @@ def test_a_merge_survives_a_crash_at_any_point(server, effects):
 
 @pytest.mark.parametrize("effects", range(4))
 def test_a_renewal_survives_a_crash_at_any_point_and_keeps_the_order(server, monkeypatch, effects):
-    monkeypatch.setattr(leader_state, "RENEW_AFTER", 2)
+    monkeypatch.setattr(renewals, "RENEW_AFTER", 2)
     server.enqueue("a")
     server.run(1)
     server.enqueue("b")
@@ -179,9 +180,9 @@ def test_a_renewal_survives_a_crash_at_any_point_and_keeps_the_order(server, mon
 def test_waiting_jobs_are_renewed_after_one_period_and_running_ones_after_two(server, holder):
     running, waiting = server.jobs.held
 
-    server.run(leader_state.RENEW_AFTER)
+    server.run(renewals.RENEW_AFTER)
     assert (running in server.jobs.held, waiting in server.jobs.held) == (True, False)
-    server.run(leader_state.RENEW_AFTER)
+    server.run(renewals.RENEW_AFTER)
 
     assert (running in server.jobs.held, len(server.jobs), server.starts) == (False, 2, ["a"])
     assert len(server.reports) < 5
@@ -238,12 +239,12 @@ def test_a_call_is_merged_into_a_job_that_a_full_worker_declines(server):
 
 
 def test_a_flood_of_calls_leaves_one_small_message(server):
-    for number in range(leader_state.MAX_REPLACES + 10):
+    for number in range(lineup.MAX_REPLACES + 10):
         server.enqueue(str(number), UNIQUE)
 
     server.run()
 
-    assert [len(stamp.replaces) for _, stamp in server.jobs.held.values()] == [leader_state.MAX_REPLACES]
+    assert [len(stamp.replaces) for _, stamp in server.jobs.held.values()] == [lineup.MAX_REPLACES]
 
 
 @pytest.mark.parametrize("state", ["running", "over", "cancelled"])
@@ -320,9 +321,9 @@ def test_an_owner_resigns_if_a_worker_has_seen_a_higher_term(server, holder):
 
 
 def test_an_owner_resigns_only_if_its_own_markers_do_not_come_back(server):
-    server.run(2 * leader_state.RESIGN_AFTER)
+    server.run(2 * takeover.RESIGN_AFTER)
 
-    for _ in range(leader_state.RESIGN_AFTER + 1):
+    for _ in range(takeover.RESIGN_AFTER + 1):
         server.owner.tick()
 
     with pytest.raises(BrokerUnavailable, match="no longer delivers"):
@@ -339,7 +340,7 @@ def test_purged_markers_are_sent_again(server):
 
     server.run()
 
-    assert server.owner.is_ready
+    assert server.owner.takeover.is_complete
 
 
 def test_a_job_counts_as_ready_until_its_worker_has_it(server):
@@ -357,7 +358,7 @@ def test_a_job_counts_as_ready_until_its_worker_has_it(server):
 @pytest.mark.parametrize("takes", [None, "ready"])
 def test_jobs_beyond_the_capacity_are_run_or_taken_later(server, monkeypatch, takes):
     monkeypatch.setattr(backlog, "MAX_JOBS", 5)
-    monkeypatch.setattr(leader_state, "RENEW_AFTER", 2)
+    monkeypatch.setattr(renewals, "RENEW_AFTER", 2)
     for number in range(20):
         server.enqueue(str(number))
     server.replace_owner()

@@ -7,9 +7,10 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
+from dibs.brokers.gate import KeyChoice
 from dibs.brokers.rabbitmq.gate import flow_state, pace_book
-from dibs.brokers.rabbitmq.gate.protocol import Paces
-from dibs.model.keys import MAX_RUNNING, Keys
+from dibs.brokers.rabbitmq.gate.protocol import Paces, Question
+from dibs.model.keys import MAX_RUNNING, Keys, RateOverride
 from tests.brokers.rabbitmq.gate.flow_simulation import FlowServer
 from tests.brokers.rabbitmq.gate.simulation import LIMITED, UNIQUE, Server
 
@@ -82,7 +83,7 @@ def test_fast_starts_are_not_stored_and_the_next_owner_takes_their_limit_for_use
     assert worker.ids[4:] == ["d", "other key"]
 
 
-def test_only_limited_jobs_wait_until_a_new_owner_has_read_the_log(server):
+def test_jobs_wait_until_a_new_owner_has_read_the_log(server):
     worker = server.worker(9)
     server.log.is_slow = True
     server.replace_owner()
@@ -91,10 +92,10 @@ def test_only_limited_jobs_wait_until_a_new_owner_has_read_the_log(server):
     server.enqueue("unique", UNIQUE)
     server.run(3)
 
-    assert worker.ids == ["unique"]
+    assert worker.ids == []
     server.log.is_slow = False
     server.run()
-    assert worker.ids == ["unique", "limited"]
+    assert worker.ids == ["limited", "unique"]
 
 
 def test_an_owner_without_the_log_keeps_rates_and_warns_once(caplog):
@@ -182,7 +183,7 @@ def test_a_raised_rate_applies_to_a_key_that_waits(server):
     server.run()
     server.wait(MINUTE)
 
-    server.control.rates = {"api": 60}
+    server.control.rates = {"api": RateOverride(60)}
     server.run()
 
     assert worker.ids == ["a", "b"]
@@ -257,3 +258,36 @@ def test_no_period_has_too_many_starts_whoever_dies(server, interval):
     assert len(times) > 30
     for (first, began), (last, ended) in itertools.combinations(enumerate(times), 2):
         assert ended - began >= (last - first - 1) * interval - 50  # each step of a run takes 1 ms
+
+
+@pytest.mark.parametrize("ticks", [0, 25], ids=["record", "snapshot"])
+def test_a_resumed_key_stays_open_although_the_next_owner_reads_the_report_of_its_pause(server, ticks):
+    worker = server.worker()
+    server.enqueue("a", LIMITED)
+    server.run()
+    worker.pause(HOUR)
+    worker.finish()
+    server.reports.ready.append(Question("asker", "", "blockers", resume=KeyChoice("", LIMITED.limit, None)))
+    server.run(ticks)
+    assert server.answers.pop().resumed == 1
+
+    server.replace_owner()
+
+    server.enqueue("b", LIMITED)
+    server.run()
+    assert worker.ids == ["b"]
+
+
+@pytest.mark.parametrize("rate", [1, 10, 20, 50])
+def test_a_rate_is_reached_and_never_exceeded_with_a_coarse_clock(server, rate):
+    server.worker(4 * rate)
+    enqueue(server, map(str, range(4 * rate)), replace(SLOW, rate=rate, per=1000))
+    began, starts = server.now, []
+
+    for tick in range(200):
+        server.now = now = began + int(tick * 15.6)
+        server.run()
+        starts += [now] * (len(server.starts) - len(starts))
+
+    assert (len(starts) - 1) * 1000 / (starts[-1] - starts[0]) >= 0.97 * rate
+    assert min(later - first for first, later in zip(starts, starts[rate:], strict=False)) >= 1000

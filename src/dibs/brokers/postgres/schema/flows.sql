@@ -44,6 +44,25 @@ CREATE TABLE dibs_inputs (
 ) WITH (vacuum_truncate = off, autovacuum_vacuum_scale_factor = 0.05);
 CREATE INDEX dibs_inputs_of ON dibs_inputs (input);
 
+-- An index of the keys that pending jobs hold.
+CREATE TABLE dibs_covers (
+    takes_calls smallint NOT NULL,          -- 0: no call is dropped for this job
+    job         text COLLATE "C" NOT NULL,
+    covered     text COLLATE "C" NOT NULL,  -- a unique key, or that of a limit
+    keys        text NOT NULL,              -- JSON
+    PRIMARY KEY (job, covered)
+) WITH (vacuum_truncate = off, autovacuum_vacuum_scale_factor = 0.05);
+CREATE INDEX dibs_covers_by_key ON dibs_covers (covered);
+
+-- What is left of large cancels.
+CREATE TABLE dibs_cancel_backlog (
+    taken bigint NOT NULL,  -- when a process last worked on its inputs, or 0
+    stage integer NOT NULL,
+    flow  text COLLATE "C" NOT NULL,
+    job   text COLLATE "C" NOT NULL,
+    PRIMARY KEY (flow, stage, job)
+) WITH (vacuum_truncate = off);
+
 -- Stores the steps of new flows, and returns the places of their rows. If some ids have a step, it returns those and
 -- stores none. new_flows.py has the format. No input of a new step has ended.
 CREATE FUNCTION dibs_add_steps_1(steps jsonb, OUT places tid[], OUT taken text[]) LANGUAGE plpgsql

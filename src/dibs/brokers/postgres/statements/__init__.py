@@ -1,6 +1,7 @@
 """The shared statements that PostgreSQL cannot run, or would run slowly, each with its replacement.
 
-Each module of this package has a dict `REPLACED` for one subject.
+Each module of this package has a dict `REPLACED` for one subject. It refers to a shared statement by the name of its
+constant, and edits it only with `editing.swap`. So a missing name or part fails at import.
 """
 
 from __future__ import annotations
@@ -9,8 +10,10 @@ import pkgutil
 from collections.abc import Mapping
 from importlib import import_module
 
-REPLACED: Mapping[str, str] = {
-    shared: own
+from dibs.brokers.postgres.editing import collect
+
+REPLACED: Mapping[str, str] = collect(
+    replacement
     for module in pkgutil.iter_modules(__path__)
-    for shared, own in import_module(f"{__name__}.{module.name}").REPLACED.items()
-}
+    for replacement in import_module(f"{__name__}.{module.name}").REPLACED.items()
+)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dibs.brokers.postgres.editing import swap
 from dibs.brokers.tables import arrivals
 
 # Served by the primary keys. OFFSET keeps the planner from reading all jobs for a join.
@@ -11,6 +12,6 @@ FROM (SELECT seq, enqueued FROM dibs_calls ORDER BY seq DESC LIMIT :newest) AS n
 """
 
 REPLACED = {
-    arrivals.COUNTS: arrivals.COUNTS.replace(arrivals.NEWEST, _NEWEST),
-    arrivals.LAST_UNREAD: arrivals.LAST_UNREAD.replace("dibs_jobs", "dibs_calls"),
+    arrivals.COUNTS: swap(arrivals.COUNTS, arrivals.NEWEST, _NEWEST),
+    arrivals.LAST_UNREAD: swap(arrivals.LAST_UNREAD, "dibs_jobs", "dibs_calls"),
 }

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from dibs.brokers.postgres.binding import ByColumns
-from dibs.brokers.tables import error_counts, letters
+from dibs.brokers.postgres.editing import swap
+from dibs.brokers.tables import error_counts, letter_groups
 
 # Served by dibs_error_counts_in_order. The rows of one key add up, and there are as many as concurrent writers.
 # The first INSERT always conflicts, with a row that is locked already. It is an UPDATE that needs no join.
@@ -27,18 +28,21 @@ _SET_GROUP = ByColumns(
     "UPDATE dibs_states SET error_group = (CAST(?3 AS text[]))[array_position(CAST(?1 AS bigint[]), seq)] "
     "WHERE seq = ANY(?1)"
 )
+_RENEW = swap(swap(error_counts.RENEW, "min(", "least("), "max(", "greatest(")
 
 
 def _skipping_locked(statement: str) -> str:
     """Change a statement that ends with `rowid IN (SELECT …)`."""
-    change, selection = statement.rstrip().removesuffix(")").split("rowid IN (")
-    return f"{change}rowid = ANY(ARRAY({selection} FOR UPDATE SKIP LOCKED))"
+    change, selection = statement.rstrip().split("rowid IN (")
+    if not selection.endswith(")"):
+        raise LookupError(f"This statement does not end with its selection: {statement}")
+    return f"{change}rowid = ANY(ARRAY({selection[:-1]} FOR UPDATE SKIP LOCKED))"
 
 
 REPLACED = {
-    letters.ADD: _SET_GROUP,
+    letter_groups.ADD: _SET_GROUP,
     error_counts.ADD: _ADD,
-    error_counts.RENEW: _skipping_locked(error_counts.RENEW).replace("min(", "least(").replace("max(", "greatest("),
+    error_counts.RENEW: _skipping_locked(_RENEW),
     error_counts.EVICT: _skipping_locked(error_counts.EVICT),
     error_counts.FORGET_GROUPS: _skipping_locked(error_counts.FORGET_GROUPS),
 }

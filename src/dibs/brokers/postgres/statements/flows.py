@@ -6,10 +6,16 @@ from __future__ import annotations
 from dibs.brokers.flows import statements
 from dibs.brokers.flows.statements import IDS, STEP_COLUMNS
 from dibs.brokers.postgres.binding import ByColumns
+from dibs.brokers.postgres.editing import swap
 
 _TEXTS = {"job", "flow", "namespace", "state", "task", "queue", "cause", "detail", "input"}
 _ENDED_COLUMNS = (*STEP_COLUMNS, "detail", "result")
 _OF_INPUT = "LATERAL (SELECT * FROM dibs_steps WHERE job = edge.input LIMIT 1) AS step"
+_OF_JOB = "LATERAL (SELECT * FROM dibs_steps WHERE job = edge.job LIMIT 1) AS step"
+
+
+def _edges(condition: str) -> str:
+    return f"LATERAL (SELECT * FROM dibs_inputs WHERE {condition} OFFSET 0) AS edge"
 
 
 def _rows(columns: tuple[str, ...]) -> str:
@@ -31,23 +37,27 @@ INSERT INTO dibs_steps ({statements.STEP}, detail) SELECT *, '' FROM {_rows(STEP
 _ADD_INPUTS = f"""
 INSERT INTO dibs_inputs ({", ".join(statements.INPUT_COLUMNS)}) SELECT * FROM {_rows(statements.INPUT_COLUMNS)}
 """
-_COUNT_FLOWS = statements.COUNT_FLOW.replace(
-    "VALUES (?, ?, ?, ?, ?, ?, ?)", f"SELECT * FROM {_rows(statements.FLOW_COLUMNS)}"
+_COUNT_FLOWS = swap(
+    statements.COUNT_FLOW, "VALUES (?, ?, ?, ?, ?, ?, ?)", f"SELECT * FROM {_rows(statements.FLOW_COLUMNS)}"
 )
 
 _NEEDED_ENDS = f"""
 SELECT {statements.NEEDED_END} FROM dibs_inputs AS edge, {_OF_INPUT} WHERE edge.job {IDS} AND needs_result = 1
 """
-_UNFINISHED_INPUTS = statements.UNFINISHED_INPUTS.replace(
-    "dibs_inputs AS edge", "LATERAL (SELECT job, input FROM dibs_inputs WHERE job = above.id OFFSET 0) AS edge"
+_UNFINISHED = swap(
+    statements.UNFINISHED,
+    "dibs_inputs AS edge CROSS JOIN dibs_steps AS step",
+    f"{_edges('job = above.id')} CROSS JOIN {_OF_INPUT}",
 )
-_BELOW = statements.BELOW.replace(
-    "dibs_inputs AS edge", "LATERAL (SELECT job, input FROM dibs_inputs WHERE input = below.id OFFSET 0) AS edge"
-)
+_INNER_FAN_OUTS = swap(statements.INNER_FAN_OUTS, "dibs_inputs AS edge", _edges("job = above.id AND place < 0"))
+_BELOW = swap(statements.BELOW, "dibs_inputs AS edge", _edges("input = below.id"))
+_FOLLOWING = {
+    statement: swap(swap(statement, "dibs_inputs AS edge", _edges("input = below.id")), "dibs_steps AS step", _OF_JOB)
+    for statement in (statements.ALL_DEPENDENTS, statements.CANCELLED_WITH, statements.REVIVED_WITH)
+}
 _WAITS_FOR = f"SELECT step.job, task, state FROM dibs_inputs AS edge, {_OF_INPUT} WHERE edge.job = ? ORDER BY place"
-_NEEDED_BY = """
-SELECT step.job, task, state FROM (SELECT job FROM dibs_inputs WHERE input = ? OFFSET 0) AS edge,
-    LATERAL (SELECT * FROM dibs_steps WHERE job = edge.job LIMIT 1) AS step
+_NEEDED_BY = f"""
+SELECT step.job, task, state FROM (SELECT job FROM dibs_inputs WHERE input = ? OFFSET 0) AS edge, {_OF_JOB}
 ORDER BY edge.job
 """
 
@@ -58,7 +68,9 @@ REPLACED = {
     statements.ADD_INPUT: ByColumns(_ADD_INPUTS),
     statements.COUNT_FLOW: ByColumns(_COUNT_FLOWS),
     statements.NEEDED_ENDS: _NEEDED_ENDS,
-    statements.UNFINISHED_INPUTS: _UNFINISHED_INPUTS,
+    statements.UNFINISHED: _UNFINISHED,
+    statements.INNER_FAN_OUTS: _INNER_FAN_OUTS,
+    **_FOLLOWING,
     statements.BELOW: _BELOW,
     statements.WAITS_FOR: _WAITS_FOR,
     statements.NEEDED_BY: _NEEDED_BY,

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from dibs.brokers.postgres.editing import swap
 from dibs.brokers.sql import pruner, scheduler
-from dibs.brokers.sql.gate import merges, order_table, pace_table, report
+from dibs.brokers.sql.cancel_backlog import ANY_FLOW
+from dibs.brokers.sql.gate import covers, merges, order_table, pace_table, report
 from dibs.brokers.sql.gate.lines import FAIR
 from dibs.brokers.sql.gate.table import HEADER
 
@@ -28,6 +30,12 @@ _UNFINISHED = """(
     SELECT * FROM dibs_states,
     LATERAL (SELECT id, task, headers, enqueued, expires FROM dibs_calls WHERE seq = dibs_states.seq LIMIT 1) AS call
 ) AS job"""
+_STEP_OF_COVER = "LATERAL (SELECT * FROM dibs_steps WHERE job = cover.job LIMIT 1)"
+_JOB_OF_COVER = """LATERAL (
+    SELECT id, headers, state, due
+    FROM dibs_calls AS call, LATERAL (SELECT * FROM dibs_states WHERE seq = call.seq LIMIT 1) AS own
+    WHERE id = cover.job LIMIT 1
+) AS found"""
 _RESOLVE = """
 SELECT call, job FROM dibs_merges
 WHERE call IN (SELECT value FROM json_each(?)) AND (SELECT seq FROM dibs_calls WHERE id = call) IS NULL
@@ -43,26 +51,28 @@ SELECT count(*) FROM (
 ) AS found
 """  # noqa: S608 -- of constants
 # Served by dibs_flows_over.
-_LEFTOVERS = """
+_LEFTOVERS = f"""
 SELECT (SELECT 1 FROM dibs_flows WHERE unfinished = 0 AND stalled = 0 AND changed <= ? ORDER BY changed LIMIT 1),
-       dibs_has_idle_paces_1(?)
-"""
+       dibs_has_idle_paces_1(?), {ANY_FLOW}
+"""  # noqa: S608
 _LISTED = "ARRAY(SELECT json_array_elements_text(CAST(? AS json)))"
 
 
-def _reading(statement: str, jobs: str) -> dict[str, str]:
-    """Return the replacement that reads from `jobs` instead of the view."""
-    return {statement: statement.replace("dibs_jobs", jobs).replace(HEADER, "dibs_keys_1(headers)")}
+def _reading_keys(statement: str, jobs: str) -> str:
+    """Make a statement read its jobs' keys from `jobs` instead of the view."""
+    return swap(swap(statement, "dibs_jobs", jobs), HEADER, "dibs_keys_1(headers)")
 
 
 REPLACED = {
-    **_reading(report.RUNNING, _UNFINISHED),
-    **_reading(report.WAITING, _UNFINISHED),
-    **_reading(report.ONE, _BY_ID.format(":id")),
-    **_reading(scheduler.QUEUE_OF, _BY_ID.format("?1")),
+    report.RUNNING: _reading_keys(report.RUNNING, _UNFINISHED),
+    report.WAITING: _reading_keys(report.WAITING, _UNFINISHED),
+    report.ONE: _reading_keys(report.ONE, _BY_ID.format(":id")),
+    scheduler.QUEUE_OF: swap(scheduler.QUEUE_OF, "dibs_jobs", _BY_ID.format("?1")),
+    covers.TAKING_CALLS: swap(covers.TAKING_CALLS, "dibs_jobs", _JOB_OF_COVER),
+    **{each: swap(each, "dibs_steps", _STEP_OF_COVER) for each in (covers.COUNT, report.COVERING)},
     report.AHEAD: _AHEAD,
     order_table.FIRSTS: f"SELECT * FROM dibs_firsts_1({_LISTED})",  # noqa: S608
-    pace_table.READ: f"SELECT limit_key, noted_at, free_at_us, paused_until FROM dibs_paces_1({_LISTED})",  # noqa: S608
+    pace_table.READ: f"SELECT {pace_table.COLUMNS} FROM dibs_paces_1({_LISTED})",  # noqa: S608
     pruner.LEFTOVERS: _LEFTOVERS,
     merges.RESOLVE: _RESOLVE,
     scheduler.JOIN: _JOIN,

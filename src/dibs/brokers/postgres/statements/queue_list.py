@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dibs.brokers.postgres.editing import swap
 from dibs.brokers.sql import queue_list
 from dibs.brokers.tables import history, occupied
 
@@ -10,7 +11,9 @@ AND NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only')
 AND has_table_privilege('dibs_queues'::regclass, 'INSERT')
 """
 
-_SEARCHES = queue_list.UNLISTED, history.UNCOUNTED, occupied.WITH_WAITING, occupied.WITH_DEAD
+_SEARCHES = history.UNCOUNTED, occupied.WITH_WAITING, occupied.WITH_DEAD
 
-REPLACED = {search: search.replace("dibs_jobs", "dibs_states") for search in _SEARCHES}
-REPLACED[queue_list.UNLISTED] += _MAY_ADD
+REPLACED = {
+    queue_list.UNLISTED: swap(queue_list.UNLISTED, "dibs_jobs", "dibs_states") + _MAY_ADD,
+    **{search: swap(search, "dibs_jobs", "dibs_states") for search in _SEARCHES},
+}

@@ -1,52 +1,56 @@
 """PostgreSQL's versions of the read statements that depend on the layout of the tables, or on a lazy cursor."""
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
 import re
 
-from dibs.brokers.sql import dead, moving, ownership
-from dibs.brokers.tables import history, letters, queries, ready, tags
+from dibs.brokers.postgres.editing import swap
+from dibs.brokers.sql import dead, moving, ownership, snoozes
+from dibs.brokers.tables import history, letter_groups, queries, ready, tags
 from dibs.brokers.tables.queries import FITS, IN_SCOPE
 from dibs.brokers.tables.schema import select_list
+from dibs.brokers.tables.states import CANCELLED, DONE, READY
 from dibs.ledger.statistics import Minute
 
+#: The bits of `:statuses` that select finished jobs.
+_FINISHED = 1 << DONE | 1 << CANCELLED
 # Served by the primary keys. OFFSET hides the selection from the planner, which sorts all jobs if it expects few
 # to fit. A table without a selected state is skipped, so that a backlog does not hide the finished jobs, nor the
-# reverse. Finished jobs have no lane, and their states are the bits 16 and 32.
+# reverse. Finished jobs have no lane.
 _FITTING = f"""
 SELECT seq, CASE WHEN {FITS} THEN seq END FROM (
     SELECT * FROM dibs_jobs WHERE seq < :before
-    AND (lane IS NULL AND (CAST(:statuses AS BIGINT) & 48 > 0) IS NOT FALSE
-         OR lane IS NOT NULL AND (CAST(:statuses AS BIGINT) & ~48 > 0) IS NOT FALSE)
+    AND (lane IS NULL AND (CAST(:statuses AS BIGINT) & {_FINISHED} > 0) IS NOT FALSE
+         OR lane IS NOT NULL AND (CAST(:statuses AS BIGINT) & ~{_FINISHED} > 0) IS NOT FALSE)
     ORDER BY seq DESC OFFSET 0) AS newest
 WHERE seq % 1021 = 0 OR {FITS} ORDER BY seq DESC LIMIT :rows
-"""  # noqa: S608 -- of constants
+"""
 # Reads the whole table. Looking up each job's queue takes far longer, and is needed only if apps share the schema.
 _TASKS = f"""
 SELECT DISTINCT task FROM dibs_calls AS call WHERE task IS NOT NULL AND (
     (SELECT bool_and({IN_SCOPE}) FROM (SELECT name AS queue FROM dibs_queues) AS known)
     OR (SELECT {IN_SCOPE} FROM dibs_jobs AS job WHERE job.seq = call.seq))
-"""  # noqa: S608
+"""
 # The server groups, which saves sending a row for each job.
 _BACKLOG = {
-    statement: f"SELECT task, count(*) FROM ({statement}) AS counted GROUP BY task"  # noqa: S608
-    for statement in queries.BACKLOG
+    statement: f"SELECT task, count(*) FROM ({statement}) AS counted GROUP BY task" for statement in queries.BACKLOG
 }
 
 # Served by dibs_ready, in its order. A priority has two lanes.
-_NEXT_PRIORITY = """
-SELECT max(lane) / 2 FROM dibs_states WHERE state = 0 AND queue = ? AND lane < 2 * least(CAST(? AS bigint), 10)
+_NEXT_PRIORITY = f"""
+SELECT max(lane) / 2 FROM dibs_states WHERE state = {READY} AND queue = ? AND lane < 2 * least(CAST(? AS bigint), 10)
 """
-_READY = """
-SELECT id, enqueued, due FROM dibs_jobs WHERE state = 0 AND queue = ?1 AND lane BETWEEN 2 * ?2 AND 2 * ?2 + 1
+_READY = f"""
+SELECT id, enqueued, due FROM dibs_jobs WHERE state = {READY} AND queue = ?1 AND lane BETWEEN 2 * ?2 AND 2 * ?2 + 1
 ORDER BY lane DESC, xid, seq LIMIT ?3
 """
 _NEXT_TO_MOVE = f"""
-{moving.CANDIDATES} WHERE state = 0 AND queue = ? AND {moving.IS_MOVABLE} ORDER BY lane DESC, xid, seq LIMIT ?
+{moving.CANDIDATES} WHERE state = {READY} AND queue = ? AND {moving.IS_MOVABLE} ORDER BY lane DESC, xid, seq LIMIT ?
 """
 # Served by dibs_dead alone, and then by the primary keys. The wide rows of other groups' letters are never read.
 _DEAD_RANGE = f"""
-FROM dibs_jobs WHERE seq = ANY(ARRAY(SELECT seq {dead.RANGE.replace("dibs_jobs", "dibs_states")}))
+FROM dibs_jobs WHERE seq = ANY(ARRAY(SELECT seq {swap(dead.RANGE, "dibs_jobs", "dibs_states")}))
 AND lane IS NOT NULL ORDER BY ended, seq
 """
 
@@ -55,12 +59,12 @@ _TOTALS = history.TOTALS | {"start": "minute", "queue": "substr(queue, length(:l
 _MINUTES = f"""
 SELECT {select_list(Minute.__struct_fields__, **_TOTALS)}
 FROM dibs_minutes WHERE minute >= :since AND {IN_SCOPE} GROUP BY minute, queue ORDER BY minute, queue
-"""  # noqa: S608
+"""
 # It deletes the minutes that it reads, so two workers never add the same one.
 _ADD_HOURS = f"""
 WITH gone AS (DELETE FROM dibs_minutes WHERE minute < ? RETURNING *)
-{history.ADD_HOURS.replace("dibs_minutes WHERE minute < ?", "gone")}
-"""  # noqa: S608
+{swap(history.ADD_HOURS, "dibs_minutes WHERE minute < ?", "gone")}
+"""
 # Served by dibs_minutes_counted.
 _SET_DEPTH = """
 INSERT INTO dibs_minutes (minute, queue, depth) VALUES (:minute, :queue, :depth)
@@ -87,38 +91,53 @@ _ID_CONDITION = re.compile(r"(?:dibs_jobs\.)?\b(id (?:IN \(SELECT value FROM jso
 
 def _by_state(statement: str) -> str:
     """Make a statement select its jobs' states first, and then look up their calls."""
-    return statement.replace("dibs_jobs", _FROM_STATES)
+    return swap(statement, "dibs_jobs", _FROM_STATES)
 
 
 def _by_id(statement: str) -> str:
     """Make a statement look up its jobs by id. No `?` may come before its one condition on the id."""
     before, condition, after = _ID_CONDITION.split(statement)
-    return f"{before}true{after}".replace("dibs_jobs", _FROM_CALLS.format(condition))
+    return swap(f"{before}true{after}", "dibs_jobs", _FROM_CALLS.format(condition))
 
 
 def _with_own_group(statement: str) -> str:
     """Make a statement read a dead letter's group from its own row, or from dibs_dead alone."""
-    return statement.replace(queries.LETTER_GROUP, "error_group").replace(letters.JOIN_GROUPS, "")
+    if queries.LETTER_GROUP in statement:
+        statement = swap(statement, queries.LETTER_GROUP, "error_group")
+    if "dibs_letters" in statement:  # PostgreSQL has no such table
+        statement = swap(statement, letter_groups.JOIN_GROUPS, "")
+    return statement
 
+
+# Served by dibs_tags_of. As a join without statistics, it would start at the tags and go through `:seqs` for each.
+_TAGS_OF_JOBS = """
+SELECT number FROM dibs_tags
+WHERE job = ANY (ARRAY(SELECT id FROM dibs_calls WHERE seq IN (SELECT value FROM json_each(:seqs))))
+AND CASE WHEN name = :name AND text BETWEEN :low AND :high AND number < :before THEN 1 END = 1 ORDER BY +number DESC
+"""
 
 _SELECTING_BY_STATE = (
-    *(queries.BY_SEQ, queries.FITTING_AMONG, tags.OF_JOBS, ready.DUE),
+    *(queries.BY_SEQ, queries.FITTING_AMONG, ready.DUE),
     *(history.OVER, history.DEAD, history.DEAD_LAST, dead.SMALL_LETTERS),
-    *(moving.NEXT["delayed"], moving.NEXT["dead"], moving.NEXT_PARKED, moving.MARKED),
-    *(letters.WITHOUT_ROW, letters.EXAMPLES),
+    *(moving.NEXT["delayed"], moving.NEXT["dead"], moving.NEXT_PARKED, moving.MARKED, *moving.COUNT_STAYING),
+    *(letter_groups.WITHOUT_ROW, letter_groups.EXAMPLES),
 )
 _SELECTING_BY_ID = (
     *(queries.BY_ID, queries.BY_IDS, queries.DETAILS, queries.PLACES_OF_IDS, queries.ENDINGS, queries.EXISTING),
     *(queries.FITTING_TAGGED, history.RUNS, history.FAILED_LAST, dead.NAMED, ownership.JOBS_IN),
-    moving.PARKED_AMONG,
+    *(moving.PARKED_AMONG, snoozes.SNOOZED),
 )
 
 _OWN = {
-    **{statement: statement for statement in (queries.PLACES_IN_GROUP, letters.COUNTS, letters.LAST_AT_TIMES)},
+    tags.OF_JOBS: _TAGS_OF_JOBS,
+    **{
+        statement: statement
+        for statement in (queries.PLACES_IN_GROUP, letter_groups.COUNTS, letter_groups.LAST_AT_TIMES)
+    },
     **{statement: _by_state(statement) for statement in _SELECTING_BY_STATE},
     **{statement: _by_id(statement) for statement in _SELECTING_BY_ID},
     **{statement: _by_state(own) for statement, own in _BACKLOG.items()},
-    **{each: _by_state(each.replace(dead.RANGE, _DEAD_RANGE)) for each in (dead.WINDOW, dead.CAUSES)},
+    **{each: _by_state(swap(each, dead.RANGE, _DEAD_RANGE)) for each in (dead.WINDOW, dead.CAUSES)},
     queries.FITTING: _by_state(_FITTING),
     queries.TASKS: _TASKS,
     ready.NEXT_PRIORITY: _NEXT_PRIORITY,

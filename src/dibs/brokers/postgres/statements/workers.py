@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dibs.brokers.postgres.editing import swap
 from dibs.brokers.sql import workers
 
-REPLACED = {workers.ADD_WITH_ID: workers.ADD_WITH_ID.replace("VALUES", "OVERRIDING SYSTEM VALUE VALUES")}
+REPLACED = {workers.ADD_WITH_ID: swap(workers.ADD_WITH_ID, "VALUES", "OVERRIDING SYSTEM VALUE VALUES")}

@@ -98,6 +98,7 @@ def _ask(api: _Api, address: Address, names: Names, queues: Collection[str]) -> 
         rows = msgspec.json.decode(api.get(f"/api/queues/{vhost}?columns={columns}"), type=list[_QueueRow])
         consumers = api.get(f"/api/consumers/{vhost}?columns=queue.name,consumer_timeout")
         own = names.exchange + "."
+        rows = [row for row in rows if not row.name.startswith(names.checkpoint(""))]  # they hold no jobs
         policies = [_policy(row) for row in rows if row.name in queues or row.name.startswith(own)]
         return ManagementFacts(
             clock_offset=api.clock_offset,

@@ -24,6 +24,7 @@ class GateSource:
 
     def __init__(self, gate: RabbitGate) -> None:
         self._gate = gate
+        self._flows = RabbitFlows(gate)
         self._leader: GateLeader | None = None
         self._has_owner = False
         #: Set during `take`. The `hold` of each piece is its assignment.
@@ -45,21 +46,40 @@ class GateSource:
             finally:
                 self.drainer = None
 
-    def is_awaited(self, letter: Message) -> bool:
-        """Tell whether other jobs of its flow may wait for the replay of this dead letter."""
-        if membership_of(letter.headers) is None:
+    def has_open_flows(self) -> bool:
+        """Tell whether a flow has an unfinished or stalled job. This process reads their log if no worker does."""
+        flows = self._flows.summary()
+        if not flows.has_reader and self._find_owner():
+            flows = self._flows.summary()
+        return bool(flows.unfinished_flows or flows.stalled_flows or flows.unread)
+
+    def count_ready_members(self) -> dict[str, int]:
+        """Return the number of ready members of flows, by queue."""
+        answer = self._gate.ask("counts")
+        return {} if answer is None else answer.members
+
+    def is_in_open_flow(self, letter: Message) -> bool:
+        """Tell whether the flow of this dead letter has an unfinished or stalled job."""
+        if membership_of(letter.headers) is None or not self._find_owner():
             return False
-        self._leader = self._leader or self._gate.stand_by()
-        if self._leader is None:
+        links = self._flows.links(letter.id)
+        if links is None:
             return False
-        flows, deadline = RabbitFlows(self._gate), time.monotonic() + self._gate.context.timeout
-        while not self._has_owner and time.monotonic() < deadline:
-            self._has_owner = flows.summary().has_reader
-            time.sleep(_ELECTION_PAUSE)
-        links = flows.links(letter.id)
-        return links is not None and any(count.status in {"pending", "dead"} for count in links.needed_by.counts)
+        # An owner of dibs 0.3.0 does not set `is_open`.
+        return links.is_open or any(count.status in {"pending", "dead"} for count in links.needed_by.counts)
 
     def close(self) -> None:
         """Resign, if this process became the owner."""
         if self._leader is not None:
             self._leader.close()
+
+    def _find_owner(self) -> bool:
+        """Wait until a worker or this process reads the log of flows. Return False if there is no gate."""
+        self._leader = self._leader or self._gate.stand_by()
+        if self._leader is None:
+            return False
+        deadline = time.monotonic() + self._gate.context.timeout
+        while not self._has_owner and time.monotonic() < deadline:
+            self._has_owner = self._flows.summary().has_reader
+            time.sleep(_ELECTION_PAUSE)
+        return True

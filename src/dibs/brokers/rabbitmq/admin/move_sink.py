@@ -21,7 +21,7 @@ from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import BrokerError, BrokerUnavailable, MessageTooLarge, UsageError
-from dibs.model import limits
+from dibs.model import sizes
 from dibs.model.message import Message, now_ms
 from dibs.model.names import DEAD_SUFFIX
 from dibs.model.url import Address
@@ -149,8 +149,8 @@ def _check_intact(message: Message) -> None:
     """Raise `MessageTooLarge` or `UsageError` if RabbitMQ would not deliver every header and property unchanged."""
     if not (message.headers or message.properties) and message.content_type == "application/json":
         return
-    limits.check_headers(message)
-    if change := limits.find_amqp_change(message.headers):
+    sizes.check_headers(message)
+    if change := sizes.find_amqp_change(message.headers):
         raise UsageError(change)
     arrived = wire.decode(wire.encode(message, "-"), b"", message.queue, redelivered=False).message
     changed = [name for name, value in message.headers.items() if (name, value) not in arrived.headers.items()]

@@ -39,12 +39,11 @@ from dibs.errors import (
     UnknownQueue,
 )
 from dibs.ledger.snapshot import WorkerInfo
-from dibs.model.limits import HEADER_DEPTH
 from dibs.model.message import new_id, now_ms
+from dibs.model.sizes import HEADER_DEPTH
 from dibs.model.url import Address
+from dibs.outcome import DeadLetter
 from dibs.text.notices import warn
-
-_AWAITED = "Other jobs of its flow wait for this dead letter. Replay or drop it first."
 
 _T = TypeVar("_T")
 
@@ -62,6 +61,7 @@ class RabbitSource:
         workers: Callable[[], list[WorkerInfo]],
         record: Callable[[entries.Entry], None],
         *,
+        letters: Callable[[str], Generator[DeadLetter]],
         gate: RabbitGate,
         streams: Streams | None,
         may_declare: bool,
@@ -70,10 +70,12 @@ class RabbitSource:
         """Connect. `timeout` applies to each step, in seconds.
 
         `count` is `Broker.queues`, `workers` is `Ledger.workers`, and `record` writes to the ledger.
+        `letters` is `Broker.each_dead`.
         """
         self._names = names
         self._gated = GateSource(gate)
         self._count = count
+        self._letters = letters
         self._workers = workers
         self._record = record
         self._may_declare = may_declare
@@ -81,7 +83,7 @@ class RabbitSource:
         self._address = address
         self._link = Link(address, "mover")
         self._reader: MoveReader | None = None
-        #: The current reader's messages that the target refused.
+        #: The current reader's messages that the target refused, or that stay with their flow.
         self._refused: list[Browsed] = []
         self._control = None if streams is None else ControlState(streams, lambda: None)
 
@@ -108,6 +110,20 @@ class RabbitSource:
             for name, info in found.items()
             if name in names or not names
         }
+
+    def staying(self, names: Collection[str]) -> Counter[tuple[str, MoveState]]:
+        """Count the jobs of open flows. Of the delayed ones, only the pending jobs can be counted."""
+        found = Counter[tuple[str, MoveState]]()
+        if not self._gated.has_open_flows():
+            return found
+        ready = self._gated.count_ready_members()
+        for info in self._count(names):
+            if info.name != LOST and (info.name in names or not names):
+                found[info.name, "ready"] = ready.get(info.name, 0)
+                found[info.name, "delayed"] = info.pending or 0
+                for letter in self._letters(info.name) if info.dead else ():
+                    found[info.name, "dead"] += self._gated.is_in_open_flow(letter.message)
+        return found
 
     def running(self, queues: Collection[str]) -> dict[str, int | None]:
         """Count the running jobs by a roll call. The counts are None without a ledger."""
@@ -190,9 +206,10 @@ class RabbitSource:
                     queue = self._names.undelayed(arrival.routing_key) if is_level else queues[0]
                     if queue in queues:  # else it stays where it is: it is held until the end
                         piece = _piece(arrival, queue, is_dead=is_dead)
-                        if is_dead and self._gated.is_awaited(piece.message):
-                            piece = msgspec.structs.replace(piece, flaw=_AWAITED)
-                        pieces.append(piece)
+                        if is_dead and self._gated.is_in_open_flow(piece.message):
+                            self._refused.append(arrival)
+                        else:
+                            pieces.append(piece)
                 yield from apart(pieces)
             if self._refused and not is_level and counts_requeues(reader.channel.connection):
                 self._replace_refused(name)  # in a delay level, a copy would wait from the start

@@ -158,6 +158,14 @@ class Link:
         self.post(self.ask)
         return asyncio.run_coroutine_threadsafe(with_connection(), self._loop)
 
+    def spawn(self, work: Coroutine[Any, Any, _T]) -> concurrent.futures.Future[_T]:
+        """Start a coroutine on the I/O thread, with or without a connection. Raises as `post` does."""
+        try:
+            return asyncio.run_coroutine_threadsafe(work, self._loop)
+        except RuntimeError as error:
+            work.close()
+            raise self._closed() from error
+
     def wait(self, future: concurrent.futures.Future[_T], timeout: float, doing: str) -> _T:
         """Return the result of a future from `begin`. Raises as `run` does."""
         is_done = threading.Event()

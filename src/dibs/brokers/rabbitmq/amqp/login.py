@@ -9,7 +9,7 @@ from typing import cast
 
 import pika
 
-from dibs.brokers.rabbitmq_options import HEARTBEAT
+from dibs.brokers.rabbitmq.url_options import HEARTBEAT
 from dibs.errors import BadURL, BrokerError
 from dibs.model.url import Address, Login
 from dibs.process.threads import in_thread

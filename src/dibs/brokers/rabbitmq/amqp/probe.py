@@ -26,6 +26,10 @@ TIMEOUT = 2.0
 _REST = 30.0
 #: The most queues that are asked at the same time.
 _AT_ONCE = 16
+#: RabbitMQ counts no messages and no consumers if a quorum queue does not answer it within this many seconds.
+_SERVER_TIMEOUT = 0.25
+#: Seconds after which a slow count of 0 is trusted, well within `TIMEOUT`. On a slow network, every count is slow.
+_RECOUNT_FOR = 1.0
 
 
 class Probe:
@@ -113,7 +117,7 @@ async def ask_each(queues: Iterable[str], ask: Callable[[str], Awaitable[_T]]) -
 
 async def _declare(channel: Channel, name: str, options: dict[str, Any]) -> Any:
     try:
-        declared = await channel.call(channel.raw.queue_declare, queue=name, **options)
+        declared = await _count(channel, name, options)
     except exceptions.ChannelClosedByBroker as error:
         if error.reply_code == errors.LOCKED:
             raise BrokerUnavailable(
@@ -124,6 +128,17 @@ async def _declare(channel: Channel, name: str, options: dict[str, Any]) -> Any:
         raise
     await channel.close()
     return declared
+
+
+async def _count(channel: Channel, name: str, options: dict[str, Any]) -> Any:
+    """Declare a queue, and repeat a passive declare whose counts of 0 may come from the server's timeout."""
+    deadline = time.monotonic() + (_RECOUNT_FOR if options.get("passive") else 0.0)
+    while True:
+        began = time.monotonic()
+        declared = await channel.call(channel.raw.queue_declare, queue=name, **options)
+        may_repeat = began + _SERVER_TIMEOUT <= time.monotonic() < deadline
+        if declared.message_count or declared.consumer_count or not may_repeat:
+            return declared
 
 
 def _silence(name: str) -> BrokerUnavailable:

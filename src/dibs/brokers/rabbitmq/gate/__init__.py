@@ -12,6 +12,6 @@ only pauses and slow starts, in the log of flows (`pace_book.py`): its successor
 The owner also reads the log of flows, `dibs.gate.flows`, into tables, and treats each member that is ready as a gated
 job. A worker stores a member's end in that log before it reports. See `flow_state.py`.
 
-`leader_state.py`, `worker_registry.py`, `worker_state.py`, `pace_book.py` and `reservation.py` need no connection and
-no clock.
+`leader_state.py` with its parts in `decisions/`, `worker_registry.py`, `worker_state.py`, `pace_book.py` and
+`reservation.py` need no connection and no clock.
 """

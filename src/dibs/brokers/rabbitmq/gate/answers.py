@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable
+from itertools import chain
 from typing import assert_never
 
 import msgspec
@@ -12,11 +13,14 @@ from dibs.brokers.contract import PurgeState
 from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_report
 from dibs.brokers.pacing import Pace
 from dibs.brokers.rabbitmq.gate.backlog import GatedJob, GatedJobs
+from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
+from dibs.brokers.rabbitmq.gate.decisions.reconciling import Passes
+from dibs.brokers.rabbitmq.gate.flow_names import plain_links
 from dibs.brokers.rabbitmq.gate.flow_state import FlowState
-from dibs.brokers.rabbitmq.gate.protocol import Answer, Question
+from dibs.brokers.rabbitmq.gate.protocol import Answer, FlowQuery, Question
+from dibs.brokers.rabbitmq.gate.waitlist import Waitlist
 from dibs.brokers.rabbitmq.gate.worker_registry import WorkerRegistry
 from dibs.brokers.rabbitmq.ledger.control import ControlState
-from dibs.brokers.waitlist import Waitlist
 from dibs.model.pauses import in_force
 
 #: No job starts while a report is built, so a report is cached for one second per this many jobs.
@@ -32,13 +36,17 @@ class Answers:
         registry: WorkerRegistry,
         waitlist: Waitlist,
         flows: FlowState,
+        covers: Covers,
         control: ControlState,
+        passes: Passes,
     ) -> None:
         self._backlog = backlog
         self._registry = registry
         self._waitlist = waitlist
         self._flows = flows
+        self._covers = covers
         self._control = control
+        self._passes = passes
         self._report = GateReport(limits=[])
         #: The time, number of jobs and limits for which `_report` was made.
         self._reported_at = self._reported_jobs = 0
@@ -48,7 +56,7 @@ class Answers:
         """Answer a question."""
         match question.topic:
             case "counts":
-                return Answer(question.id, counts=self._count_ready(now))
+                return self._count(question.id, now)
             case "report":
                 report = self._make_report(now)
                 return Answer(question.id, report=msgspec.structs.replace(report, is_full=is_full))
@@ -57,32 +65,60 @@ class Answers:
                 turns = [each for each in blockers if each.kind == "fair"]
                 return Answer(question.id, blockers=[each for each in blockers if each not in turns], turns=turns)
             case "links":
-                return Answer(question.id, links=self._flows.table.links(question.job_id))
+                if question.query is not None:
+                    return self._answer_query(question.id, question.query, now)
+                names = self._flows.find([question.job_id])
+                links = self._flows.table.links(names[-1]) if names else None
+                return Answer(question.id, links=links and plain_links(links))
             case "summary":
                 return Answer(question.id, summary=self._flows.summary())
             case _:
                 assert_never(question.topic)
 
-    def _count_ready(self, now: int) -> dict[str, int]:
+    def forget_report(self) -> None:
+        """Make the next report show a change that an operator has made."""
+        self._reported_numbers = None
+
+    def _answer_query(self, question_id: str, query: FlowQuery, now: int) -> Answer:
+        flows, table = self._flows, self._flows.table
+        if query.kind == "purge":
+            due = (job for job in self._backlog.jobs.values() if job.message.queue in query.names and job.is_due(now))
+            tokens = {job.token for job in due} - self._registry.holders.keys()
+            purged = [job for queue in query.names for job in flows.releases.find_ready(queue, tokens)]
+            return Answer(question_id, reach=table.reach("purge", purged))
+        names = flows.find(query.names)
+        if query.kind == "awaited":
+            return Answer(question_id, awaited=table.awaited(names[-1]) if names else [])
+        return Answer(question_id, reach=table.reach(query.kind, names))
+
+    def _count(self, question_id: str, now: int) -> Answer:
         """Count the due jobs. A job in an unreported order counts, or `--burst` could exit just before it arrives."""
         received = {token for peer in self._registry.peers.values() for token in peer.report.holds}
         jobs = [job for job in self._backlog.jobs.values() if job.is_due(now) and job.token not in received]
         if paused := in_force(self._control.pauses.values(), now):
             jobs = [job for job in jobs if not self._is_behind_pause(job, paused, now)]
-        return dict(Counter(job.message.queue for job in jobs) + self._flows.releases.count_ready())
+        members = Counter(job.message.queue for job in jobs if job.is_member) + self._flows.releases.count_ready()
+        counts = Counter(job.message.queue for job in jobs if not job.is_member) + members
+        waiting = self._flows.table.count_waiting()
+        pending = {queue: count for (state, queue), count in waiting.items() if state == "pending"}
+        return Answer(
+            question_id,
+            counts=dict(counts),
+            members=dict(members),
+            pending=pending,
+            unreconciled=self._passes.unreconciled,
+        )
 
     def _is_behind_pause(self, job: GatedJob, paused: Collection[str], now: int) -> bool:
-        """Tell whether a pause delays the first job of this job's ordered key. `--burst` must not wait for it."""
-        if (token := self._waitlist.orders.find_first(job.token)) is None:
-            return False
-        first = self._backlog.jobs[token]
-        return first.message.task in paused and not first.is_due(now)
+        """Tell whether a pause stops this job, or the first of its ordered key. `--burst` must not wait for it."""
+        first = self._backlog.jobs[self._waitlist.orders.find_first(job.token) or job.token]
+        return any(each.message.task in paused and not each.ticket.is_expired(now) for each in (job, first))
 
     def _make_report(self, now: int) -> GateReport:
         jobs, numbers = self._backlog.jobs.values(), self._waitlist.limits
         lifetime = min(len(jobs), self._reported_jobs) // _JOBS_PER_SECOND * 1000
         if numbers != self._reported_numbers or not 0 <= now - self._reported_at < lifetime:
-            groups = (self._group(job, now) for job in jobs if job.keys.is_gated)
+            groups = chain((self._group(job, now) for job in jobs if job.keys.is_gated), self._covering())
             paces = self._flows.paces.find_paused(now) | self._find_paces(jobs)
             declared, overrides, rates = numbers
             self._report = make_report(groups, declared, overrides, rates=rates, paces=paces, now=now)
@@ -95,10 +131,13 @@ class Answers:
         if waiting is None:
             return []
         held = (self._group(jobs[token], now) for token in holders if token in jobs)
-        running = (group for group in held if group.status == "running")
+        running = chain((group for group in held if group.status == "running"), self._covering())
         declared, overrides, rates = self._waitlist.limits
         group, paces, ahead = self._group(waiting, now), self._find_paces([waiting]), self._count_ahead(waiting, now)
         return find_blockers(group, running, declared, overrides, rates=rates, paces=paces, now=now, ahead=ahead)
+
+    def _covering(self) -> Iterable[Group]:
+        return (Group(keys, job.task or "", job.queue, "running", job.id) for job, keys in self._covers.held.values())
 
     def _find_paces(self, jobs: Iterable[GatedJob]) -> dict[str, Pace]:
         limited = {job.keys.limit_key: job.keys for job in jobs if job.keys.limit}

@@ -8,12 +8,13 @@ from __future__ import annotations
 import sqlite3
 import sys
 from collections import OrderedDict
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
-from dibs.brokers.lines import LANE, Ticket
+from dibs.brokers.rabbitmq.gate.lines import LANE, Ticket
 from dibs.brokers.rabbitmq.queues.stamp import Stamp
 from dibs.model.keys import Keys, read_keys, with_keys
 from dibs.model.message import Message
@@ -65,6 +66,8 @@ class GatedJob(msgspec.Struct, kw_only=True, gc=False):
     is_cancelled: bool = False
     #: It comes from the log of flows, so it has no receipt and is never published.
     is_member: bool = False
+    #: A worker has compared it with the declaration that counts.
+    is_checked: bool = False
     #: See `Ticket.turn`.
     turn: int = 0
 
@@ -81,7 +84,13 @@ class GatedJob(msgspec.Struct, kw_only=True, gc=False):
             due=message.due,
             expires=message.expires,
             turn=self.turn,
+            task=message.task,
         )
+
+    @property
+    def is_retry(self) -> bool:
+        """Whether it has run before."""
+        return self.message.attempt > 1 or self.message.crashes > 0
 
     def is_due(self, now: int) -> bool:
         """Return whether its delay is over."""
@@ -96,8 +105,8 @@ class GatedJobs:
         self.jobs: OrderedDict[str, GatedJob] = OrderedDict()
         #: The tokens of each job id. RabbitMQ does not refuse a duplicate id.
         self.tokens: dict[str, list[str]] = {}
-        #: By unique key, the waiting and running jobs that `add_sharing` has named.
-        self.sharing: dict[str, list[GatedJob]] = {}
+        #: By unique key, the waiting and running jobs that `add_sharing` has named, by `id()`.
+        self.sharing: dict[str, dict[int, GatedJob]] = {}
         self.size_bytes = 0
         #: It is never committed, so SQLite writes only what exceeds the cache. The tables of flows are in it too.
         self.database = sqlite3.connect("")
@@ -127,12 +136,24 @@ class GatedJobs:
 
     def add_sharing(self, job: GatedJob) -> None:
         """List an admitted job that shares its content with the others of its key."""
-        if job not in (alike := self.sharing.setdefault(job.keys.unique, [])):
-            alike.append(job)
+        alike = self.sharing.setdefault(job.keys.unique, {})
+        alike[id(job)] = alike.pop(id(job), job)
+
+    def find_sharing(self, key: str) -> Iterator[GatedJob]:
+        """Return the listed jobs of a key, beginning with the one that was listed last."""
+        return reversed(self.sharing.get(key, {}).values())
+
+    def remove_sharing(self, job: GatedJob) -> None:
+        """Undo `add_sharing`, if it was called."""
+        if self.sharing and id(job) in (alike := self.sharing.get(job.keys.unique, {})):
+            del alike[id(job)]
+            if not alike:
+                del self.sharing[job.keys.unique]
 
     def rewrite(self, job: GatedJob, message: Message) -> None:
         """Give a job another message with the same id."""
         self._discard(job)
+        job.is_checked = False
         job.row, job.size_bytes = self._store(message)
         job.keys, job.message = read_keys(message.headers) or Keys(), _strip(message, message.queue)
 
@@ -166,10 +187,7 @@ class GatedJobs:
         tokens.remove(job.token)
         if not tokens:
             del self.tokens[job.message.id]
-        if self.sharing and job in (alike := self.sharing.get(job.keys.unique, [])):
-            alike.remove(job)
-            if not alike:
-                del self.sharing[job.keys.unique]
+        self.remove_sharing(job)
         self._discard(job)
 
     def close(self) -> None:

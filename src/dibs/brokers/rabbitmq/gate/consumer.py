@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
 from pika import exceptions
 
 from dibs.brokers.pacing import drops_limit, pause_of
@@ -19,19 +19,24 @@ from dibs.brokers.rabbitmq.amqp.probe import exists
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.health import GateHealth
+from dibs.brokers.rabbitmq.gate.protocol import TICK, Marker, to_jobs
+from dibs.brokers.rabbitmq.gate.reconciler import RabbitReconciler
 from dibs.brokers.rabbitmq.gate.reservation import Reservation
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.fairness import PICKUP_TIMEOUT
 from dibs.brokers.rabbitmq.queues.held import GatedReceipt, HeldMessage, Replacement
 from dibs.brokers.rabbitmq.queues.precedence import Precedence
 from dibs.brokers.rabbitmq.queues.receiver import Receiver
+from dibs.brokers.rabbitmq.queues.stamp import enqueue_position
 from dibs.brokers.rabbitmq.queues.topology import GATE
 from dibs.brokers.schedules import Scheduler
 from dibs.errors import AccessRefused, DibsError, ReceiptLost
 from dibs.model.backoff import Backoff
-from dibs.model.keys import Declared
+from dibs.model.covering import covered_keys
+from dibs.model.keys import Declared, Keys, read_keys
+from dibs.model.merging import is_debounced_late
 from dibs.model.message import Delivery, Message, now_ms
-from dibs.model.pauses import in_force, next_check, split_paused
+from dibs.model.pauses import in_force, mark_set_aside, next_check, split_paused
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, RetryIn
 from dibs.schedules.members import Member
 
@@ -55,6 +60,7 @@ class GatedConsumer(RabbitConsumer):
         """Raises as `RabbitConsumer` does."""
         self._context = context
         self._participant: Participant | None = None
+        self._reconciler: RabbitReconciler | None = None
         self._reservation = Reservation()
         self._is_reserving = False
         self.uses_gate = False
@@ -84,14 +90,22 @@ class GatedConsumer(RabbitConsumer):
         self.uses_gate = True
         self._join().declare_limits(limits)
 
+    def reconcile(self, member: Member) -> RabbitReconciler:
+        """Take part in reconciling once the gate is in use. See `Consumer.reconcile`."""
+        self._check_process()
+        self._reconciler = RabbitReconciler(member, self._receiver, self._join_if_used)
+        if self._participant is not None:
+            self._participant.reconciler = self._reconciler
+            self._reconciler.report()
+        return self._reconciler
+
     def timeout(self) -> float | None:
         """Return a short timeout while room is reserved for jobs that may never arrive."""
         return PICKUP_TIMEOUT if self._is_reserving else None
 
     def receive(self, limit: int) -> list[Delivery]:
         """Return at most `limit` deliveries of both kinds. See `Consumer.receive`."""
-        self._check_process()
-        received = self._receive_both(limit)
+        received = super().receive(limit)
         return self._without_paused(received) if self._context.control.pauses and received else received
 
     def _without_paused(self, received: list[Delivery]) -> list[Delivery]:
@@ -101,13 +115,19 @@ class GatedConsumer(RabbitConsumer):
         free, stopped = split_paused([each for each in received if each.receipt not in cancelled], pauses, now)
         if not stopped:
             return received
-        delays = {task: (next_check(pause, now, _PAUSE_DELAY) - now) / 1000 for task, pause in pauses.items()}
+        # Such an owner sends a job only while it has not read the pause, or has already read its end.
+        is_race = self._participant is not None and self._participant.owner_knows_pauses
+        outcomes = []
+        for each, pause in stopped:
+            longest = min(TICK, _PAUSE_DELAY) if is_race and each.receipt.is_gated else _PAUSE_DELAY
+            until = next_check(pause, now, longest)
+            outcomes.append((each, RetryIn((until - now) / 1000, mark_set_aside(each.message, until))))
         with contextlib.suppress(ReceiptLost):  # the server has requeued those
-            self.settle([(each, RetryIn(delays[pause.task], each.message)) for each, pause in stopped])
+            self.settle(outcomes)
         self._mailbox.wake()  # the worker still has room
         return free + [each for each in received if each.receipt in cancelled]
 
-    def _receive_both(self, limit: int) -> list[Delivery]:
+    def _take(self, limit: int) -> list[Delivery]:
         if not self.uses_gate:
             plain = self._receiver.receive(limit)
             # The gate may have been found just now, and the line above has consumed the wake-up.
@@ -152,16 +172,16 @@ class GatedConsumer(RabbitConsumer):
         plain = min([precedence.first_unchecked(), *self._mailbox.arrived_ranks()])
         return plain, self._join().first_rank(precedence.ranks)
 
-    def close(self, timeout: Callable[[], float] | None = None) -> None:
-        """Also leave the gate. See `Consumer.close`."""
-        participant = None if self.is_closed or os.getpid() != self._pid else self._participant
+    def _disconnect(self, timeout: Callable[[], float] | None) -> None:
+        """Also leave the gate."""
+        participant = self._participant
         if participant is None or not participant.link.is_alive:
-            super().close(timeout)
+            super()._disconnect(timeout)
             return
         participant.take(0)
         leaving = participant.link.begin(participant.leave) if participant.reporter.is_connected else None
         try:
-            super().close(timeout)
+            super()._disconnect(timeout)
             if leaving is not None:
                 self._finish(participant.link, leaving, timeout)
         finally:
@@ -173,7 +193,11 @@ class GatedConsumer(RabbitConsumer):
         if isinstance(hold, GatedReceipt):
             hold.is_retried, hold.pause = isinstance(outcome, RetryIn), pause_of(outcome)
             hold.drops_limit = drops_limit(message, outcome)
-        return super()._prepare(hold, message, outcome)
+            hold.keeps_keys = isinstance(outcome, FannedOut) and covered_keys(outcome.message.headers) is not None
+        first = super()._prepare(hold, message, outcome)
+        if first is not None and isinstance(outcome, RetryIn) and _needs_position(message, outcome.message):
+            return replace(first, position=enqueue_position(message, 0 if hold.is_gated else hold.rank))
+        return first
 
     def _on_flow_outcome(self, hold: HeldMessage) -> None:
         self.use_gate()
@@ -201,6 +225,9 @@ class GatedConsumer(RabbitConsumer):
         if done or records or released:
             self._receiver.settle(done, records, released)
 
+    def _join_if_used(self) -> Participant | None:
+        return self._join() if self.uses_gate and not self.is_closed else None
+
     def _join(self) -> Participant:
         if self._participant is None:
             from dibs.brokers.rabbitmq.gate.participant import Participant  # noqa: PLC0415 -- most apps never need it
@@ -208,6 +235,7 @@ class GatedConsumer(RabbitConsumer):
             receiver = self._receiver
             health = GateHealth({} if receiver.roll is None else receiver.roll.errors, receiver.link, self._mailbox)
             self._participant = Participant(self._context, receiver.queues, self._mailbox, health)
+            self._participant.reconciler = self._reconciler
         return self._participant
 
     def _on_control(self) -> None:
@@ -218,8 +246,6 @@ class GatedConsumer(RabbitConsumer):
 
     async def _search_gate(self, _: Connection) -> None:
         """Join the gate once it exists. Any producer can start a flow, which no task of this worker foretells."""
-        from dibs.brokers.rabbitmq.gate.protocol import Marker, to_jobs  # noqa: PLC0415 -- most apps never need it
-
         names, refusals = self._context.names, 0
         with contextlib.suppress(exceptions.AMQPError, AccessRefused):  # the receiver reports both
             if await exists(await self._receiver.link.connected(), names.gate_jobs):
@@ -235,6 +261,11 @@ class GatedConsumer(RabbitConsumer):
             else:
                 if PublishState.RETURNED not in states:
                     self.use_gate()
+
+
+def _needs_position(received: Message, requeued: Message) -> bool:
+    before, after = read_keys(received.headers) or Keys(), read_keys(requeued.headers) or Keys()
+    return (after.is_ordered and not before.is_ordered) or is_debounced_late(after)
 
 
 def _is_logged(hold: HeldMessage) -> bool:

@@ -7,13 +7,14 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from dibs.brokers.lines import Ticket, queue_of
 from dibs.brokers.rabbitmq.gate.backlog import GatedJob, GatedJobs
+from dibs.brokers.rabbitmq.gate.lines import Ticket, queue_of
 from dibs.brokers.rabbitmq.gate.pace_book import PaceBook
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold
+from dibs.brokers.rabbitmq.gate.waitlist import Waitlist
 from dibs.brokers.rabbitmq.gate.worker_registry import Peer, WorkerRegistry
-from dibs.brokers.waitlist import Waitlist
 from dibs.model.keys import Keys, mark_undeclared
+from dibs.model.message import Message
 
 #: The approximate maximum bytes of jobs that one step loads for its orders, and for its copies.
 STEP_BYTES = 8 * 1024 * 1024
@@ -90,8 +91,7 @@ class Dispatcher:
             if queue not in queues:
                 queue = min(queues.intersection(ticket.keys.queues))
                 job.message = replace(job.message, queue=queue)
-            serving = (peer for peer in workers if queue in lanes[peer])
-            peer = max(serving, key=lambda peer: peer.room)
+            peer = _choose([peer for peer in workers if queue in lanes[peer]], job.message)
             if is_start := not ticket.is_expired(now):
                 turn = self._waitlist.rotation.start(ticket, queue)
                 job.turn = turn if job.keys.fair else 0
@@ -117,6 +117,17 @@ class Dispatcher:
         position = (job.position or job.place) - 1 if job.token in self._waitlist.orders else 0
         self._registry.assign(peer, Assignment(job.token, Hold(keys, message.returns), message, position))
         self._budget -= job.size_bytes
+
+
+def _choose(workers: Sequence[Peer], message: Message) -> Peer:
+    """Return the worker with the most room, if possible among those that have the job's task."""
+
+    def rank(peer: Peer) -> tuple[bool, int]:
+        if peer.code.standing is None:  # a worker of 0.3.0 does not tell its tasks
+            return message.unknown_since is None, peer.room
+        return message.task not in peer.code.standing.elsewhere, peer.room
+
+    return max(workers, key=rank)
 
 
 def _in_use(keys: Keys) -> Keys:

@@ -72,11 +72,9 @@ class Drainer:
     # The methods below run on the I/O thread.
 
     def offer(self) -> Offer:
-        """See `Recipient.offer`."""
         return self._offer
 
     def on_order(self, order: Order, jobs: Sequence[Assignment]) -> None:
-        """See `Recipient.on_order`."""
         if jobs:
             self._batch += jobs
             self._offer = replace(self._offer, room=0)
@@ -84,7 +82,6 @@ class Drainer:
         self._news.set()
 
     def on_connection(self, *, is_open: bool) -> None:
-        """See `Recipient.on_connection`."""
         self._is_lost |= not is_open
 
     async def _take(self, _: Connection) -> list[Assignment]:

@@ -41,6 +41,11 @@ class LogReader:
         return self._takeover is not None and self._takeover <= self._read
 
     @property
+    def last_marker(self) -> int:
+        """The count of the last marker that came back."""
+        return self._read
+
+    @property
     def unread_count(self) -> int:
         """The number of messages that were delivered and not read."""
         return len(self._unread)

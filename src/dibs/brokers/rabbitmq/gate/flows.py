@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Collection
 from functools import partial
 
 from msgspec.structs import replace
 
-from dibs.brokers.flows.contract import FlowSummary, Links
+from dibs.brokers.contract import PurgeState
+from dibs.brokers.flows.contract import Change, FlowSummary, Links
 from dibs.brokers.rabbitmq.gate.operations import RabbitGate
+from dibs.brokers.rabbitmq.gate.protocol import Answer, FlowQuery
 from dibs.errors import BrokerError
 
 #: Seconds that a new owner may take until it consumes the log, and between two checks.
 _TAKEOVER_TIMEOUT, _CHECK_INTERVAL = 5.0, 0.05
+#: The bytes of ids in one question. It fits a server that allows messages of 512 KiB.
+_QUERY_BYTES = 500_000
 
 
 class RabbitFlows:
-    """See `Flows`."""
+    """The `Flows` of RabbitMQ."""
 
     def __init__(self, gate: RabbitGate) -> None:
         self._gate = gate
@@ -24,15 +29,21 @@ class RabbitFlows:
 
     def links(self, job_id: str) -> Links | None:
         """Ask the owner for a job's inputs and dependents. See `Flows.links`."""
-        unread, readers = self._look_at_log()
-        if not (unread or readers):
-            return None
-        if not readers or (answer := self._gate.ask("links", job_id)) is None:
-            raise BrokerError(
-                f"No worker reads the log of flows, {self._context.names.flow_log!r}, so flows stand still. "
-                "Start a worker, and stop all workers of dibs 0.2.0."
-            )
-        return answer.links
+        return self._ask(job_id).links
+
+    def awaited(self, job_id: str) -> list[tuple[str, str]]:
+        """Ask the owner which jobs a pending job waits for now. See `Flows.awaited`."""
+        return self._ask(query=FlowQuery("awaited", [job_id])).awaited
+
+    def reach(self, change: Change, ids: Collection[str]) -> int:
+        """See `Flows.reach`. If the ids need several questions, a job may count once in each."""
+        listed = list(ids)
+        most = _QUERY_BYTES // (2 + max((len(each.encode()) for each in listed), default=0))
+        return sum(self._reach(FlowQuery(change, listed[at : at + most])) for at in range(0, len(listed), most))
+
+    def reach_of_purge(self, queue: str, states: Collection[PurgeState]) -> int:
+        """See `Flows.reach_of_purge`. Delayed jobs cannot be purged."""
+        return self._reach(FlowQuery("purge", [queue])) if "ready" in states else 0
 
     def summary(self) -> FlowSummary:
         """Ask the owner for its counts. Without an owner, only `unread` is known. See `Flows.summary`."""
@@ -42,6 +53,22 @@ class RabbitFlows:
         if not readers or (answer := self._gate.ask("summary")) is None or answer.summary is None:
             return FlowSummary(unread=unread, has_reader=False)
         return replace(answer.summary, unread=self._depth(self._context.names.flow_log)[0])
+
+    def _reach(self, query: FlowQuery) -> int:
+        if (reach := self._ask(query=query).reach) is None:
+            raise BrokerError("A worker of dibs 0.3.0 coordinates the flows, and cannot count the affected jobs.")
+        return reach
+
+    def _ask(self, job_id: str = "", *, query: FlowQuery | None = None) -> Answer:
+        unread, readers = self._look_at_log()
+        if not (unread or readers):
+            return Answer("", reach=0)
+        if not readers or (answer := self._gate.ask("links", job_id, query)) is None:
+            raise BrokerError(
+                f"No worker reads the log of flows, {self._context.names.flow_log!r}, so flows stand still. "
+                "Start a worker, and stop all workers of dibs 0.2.0."
+            )
+        return answer
 
     def _look_at_log(self) -> tuple[int, int]:
         """Return the numbers of unread messages and of consumers. An owner that has just been elected gets time."""

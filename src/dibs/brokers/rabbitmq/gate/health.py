@@ -35,6 +35,11 @@ class GateHealth:
         self._heard = -math.inf
         self._was_full = False
 
+    @property
+    def has_failed(self) -> bool:
+        """Whether the gate has stopped with an error. Thread-safe."""
+        return _PART in self._shown
+
     def watch(self, link: Candidate) -> None:
         """Report this connection's failures while no order arrives."""
         link.report_fault = self._mailbox.report

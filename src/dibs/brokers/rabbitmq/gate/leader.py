@@ -7,6 +7,7 @@ import contextlib
 import logging
 import os
 import socket
+import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable
@@ -21,11 +22,14 @@ from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
 from dibs.brokers.rabbitmq.gate import protocol
 from dibs.brokers.rabbitmq.gate.backlog import GatedJobs
 from dibs.brokers.rabbitmq.gate.context import GateContext
+from dibs.brokers.rabbitmq.gate.decisions.step import Step
+from dibs.brokers.rabbitmq.gate.decisions.takeover import RESIGN_AFTER
 from dibs.brokers.rabbitmq.gate.dispatch import STEP_BYTES
 from dibs.brokers.rabbitmq.gate.flow_link import FlowLink
 from dibs.brokers.rabbitmq.gate.inbox import to_inbox
 from dibs.brokers.rabbitmq.gate.intake import Intake
-from dibs.brokers.rabbitmq.gate.leader_state import RESIGN_AFTER, LeaderState, Step
+from dibs.brokers.rabbitmq.gate.leader_state import LeaderState
+from dibs.brokers.rabbitmq.gate.pass_log import PassLog
 from dibs.brokers.rabbitmq.gate.protocol import TICK, Gone
 from dibs.brokers.rabbitmq.gate.recorder import Recorder
 from dibs.brokers.rabbitmq.queues.stamp import address_to_gate
@@ -54,7 +58,10 @@ class GateLeader:
         self._announcing: asyncio.Task[None] | None = None
         self._has_connected = False
         self._warnings = HeaderWarnings()
-        self.link = Candidate(context.address, "gate-owner", self._serve)
+        #: The link's thread may call `_serve` before `link` is assigned.
+        self._linking = threading.Lock()
+        with self._linking:
+            self.link = Candidate(context.address, "gate-owner", self._serve)
 
     def wake(self) -> None:
         """Apply a change of the control stream. Thread-safe."""
@@ -65,12 +72,14 @@ class GateLeader:
     def close(self) -> None:
         """Process the reports that were sent so far, and resign."""
         term = self._term
-        if term is not None and term.owner.is_ready and self.link.is_alive:
+        if term is not None and term.owner.takeover.is_complete and self.link.is_alive:
             with contextlib.suppress(DibsError):
                 self.link.run(lambda _: term.finish(), _CLOSE_TIMEOUT, "resigning")
         self.link.close()
 
     async def _serve(self, connection: Connection) -> None:
+        with self._linking:
+            link = self.link
         if self._has_connected:
             await asyncio.sleep(_GRACE)
             await self._context.declare(connection)
@@ -79,7 +88,7 @@ class GateLeader:
             self._announcing = asyncio.create_task(self._announce(connection))
             await asyncio.wait([self._announcing], timeout=TICK)  # jobs must run while that stream is down
         with contextlib.closing(GatedJobs()) as backlog:
-            self._term = _Term(self._context, connection, backlog, self._warnings, self.link)
+            self._term = _Term(self._context, connection, backlog, self._warnings, link)
             try:
                 await self._term.run()
             finally:
@@ -112,7 +121,10 @@ class _Term:
         self._recorder = Recorder(context.producer) if context.has_ledger else None
         silence = max(RESIGN_AFTER, _SILENT_BEATS * heartbeat(context.address))
         worker = f"{socket.gethostname()}:{os.getpid()}"
-        self.owner = LeaderState(backlog, context.control, worker=worker, max_silence=silence)
+        self.owner = LeaderState(
+            backlog, context.control, worker=worker, max_silence=silence, has_ledger=context.has_ledger
+        )
+        self._pass_log = PassLog(context, connection)
         self.news, self._answered, self._finished = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._intake = Intake(self._names.gate_jobs, self.owner, backlog, self.news.set)
         self.flows = FlowLink(context, connection, self.owner.flows, self._recorder, self)
@@ -128,7 +140,7 @@ class _Term:
         await self._wait_for_election()
         tick_at = time.monotonic() + TICK
         while True:
-            is_full = self.owner.reads_jobs and not await self._intake.grow(self._connection)
+            is_full = self.owner.takeover.reads_jobs and not await self._intake.grow(self._connection)
             self.news.clear()
             if time.monotonic() >= tick_at:
                 tick_at = time.monotonic() + TICK
@@ -137,7 +149,7 @@ class _Term:
             step = self.owner.step(now_ms(), is_full=is_full)
             is_last = self._last_marker is not None and self.owner.flows.has_read(self._last_marker)
             flows = self.owner.flows.take_step(now_ms(), is_last=is_last)
-            await self.flows.carry_out(flows, may_open=self.owner.reads_jobs)
+            await self.flows.carry_out(flows, may_open=self.owner.takeover.reads_jobs)
             await self._carry_out(step)
             if is_last:
                 break
@@ -187,6 +199,7 @@ class _Term:
             copies = [address_to_gate(message, stamp, names, stamp.token) for message, stamp in step.copies]
             await self.store(copies)
         self._acknowledge(step.acknowledged)
+        self._pass_log.write(step, self.owner.passes.unreconciled)
         parts = [(part, inbox) for inbox, signal in step.to_inboxes for part in to_inbox(signal, inbox, names)]
         if parts:
             self._publisher.publish(parts)
@@ -206,14 +219,12 @@ class _Term:
                 self._intake.held -= len(tags)
 
     async def store(self, envelopes: list[Envelope]) -> None:
-        """See `Term.store`."""
         self.publish(envelopes)
         while not await self._wait_for(lambda: not self._unconfirmed, RESIGN_AFTER * TICK):
             if not self._is_blocked:
                 raise BrokerUnavailable(f"Queue {envelopes[0].routing_key!r} does not confirm messages.")
 
     def publish(self, envelopes: list[Envelope]) -> None:
-        """See `Term.publish`."""
         if envelopes:
             self._unconfirmed += len(envelopes)
             self._publisher.publish([(envelope, "") for envelope in envelopes])

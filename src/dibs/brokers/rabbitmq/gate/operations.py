@@ -7,24 +7,28 @@ import math
 import threading
 import time
 from collections.abc import Callable, Collection, Sequence
+from concurrent.futures import Future
 from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
 
-from dibs.brokers.gate import Blocker, GateReport, make_report
+from dibs.brokers.gate import Blocker, GateReport, KeyChoice, make_report
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.gate.context import GateContext
-from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, Topic, to_jobs
+from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, FlowQuery, Question, Topic, to_jobs
 from dibs.brokers.rabbitmq.gate.rpc_client import RpcClient
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, LimitSet, RateSet
 from dibs.brokers.rabbitmq.queues.flow_log import log_batch
 from dibs.brokers.rabbitmq.queues.topology import GATE
-from dibs.errors import AccessRefused, BrokerError, LedgerUnavailable, UsageError
+from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, LedgerUnavailable, UsageError
+from dibs.model.facts import Unreconciled
 from dibs.model.headers import FLOW
-from dibs.model.message import Message, now_ms
+from dibs.model.keys import RateOverride
+from dibs.model.message import Message, new_id, now_ms
 from dibs.model.selection import Selection
 from dibs.process.closing import close_with
+from dibs.process.threads import resolve
 
 if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.gate.leader import GateLeader
@@ -92,33 +96,53 @@ class RabbitGate:
     def rate_overrides(self) -> dict[str, float]:
         """Return the rates that are set in the control stream. See `Gate.rate_overrides`."""
         self._read_control()
-        return dict(self.context.control.rates)
+        return {name: rate.starts for name, rate in self.context.control.rates.items()}
 
-    def override_rate(self, name: str, rate: float | None) -> None:
+    def rate_periods(self) -> dict[str, int]:
+        """Return the periods of the rates in the control stream. See `Gate.rate_periods`."""
+        self._read_control()
+        return {name: rate.per for name, rate in self.context.control.rates.items() if rate.per}
+
+    def override_rate(self, name: str, rate: float | None, per: int | None = None) -> None:
         """Store a rate in the control stream. See `Gate.override_rate`."""
-        self._set(RateSet(name, rate), lambda: self.context.control.rates.get(name) == rate)
+        expected = None if rate is None else RateOverride(rate, per)
+        self._set(RateSet(name, rate, per), lambda: self.context.control.rates.get(name) == expected)
 
-    def ready_counts(self) -> dict[str, int] | None:
-        """Return the number of due gated jobs by queue, or None if no owner answers."""
+    def resume(self, name: str, key: str | None = None) -> int:
+        """Have the owner end pauses. See `Gate.resume`."""
+        if not self.is_in_use() and self._depth(self.context.names.gate_jobs) is None:
+            return 0
+        choice = KeyChoice(self.context.names.namespace, name, key)
+        answer = self._command(Question("", new_id(), "blockers", resume=choice))
+        if answer.resumed is None:
+            raise UsageError(
+                f"Limit {name!r} was not resumed, because the worker that coordinates limited jobs has an older "
+                "version of dibs. Upgrade all workers, and try again."
+            )
+        return answer.resumed
+
+    def count(self) -> Answer | None:
+        """Return the numbers of due gated jobs and of pending jobs, or None if no owner answers."""
         if not self._is_in_use():
-            return {}
+            return Answer("", pending={})
         try:
-            answer = self._open_rpc_client().ask("counts", "", min(_COUNT_TIMEOUT, self.context.timeout))
+            return self._open_rpc_client().ask("counts", "", min(_COUNT_TIMEOUT, self.context.timeout))
         except AccessRefused:
-            return {}
+            return Answer("")
         except (BrokerError, UsageError):  # under gevent there is no thread for the question
             return None
-        return None if answer is None else answer.counts
 
-    def estimate_ready(self, queues: Collection[str]) -> dict[str, int]:
-        """Count due gated jobs in the ledger. Reading them from their queue would use up its delivery limit."""
+    def estimate(self, queues: Collection[str]) -> Answer:
+        """Take `count` from the ledger. Reading the jobs from their queue would use up its delivery limit."""
         try:
             unread, consumers = self._depth(self.context.names.gate_jobs) or (0, 0)
             is_bounded = not (consumers or any(self._depth(self.context.names.flow_log) or ()))
-            counts = self._ledger().count_gated(queues) if unread or not is_bounded else {}
+            counts, pending = self._ledger().count_gated(queues) if unread or not is_bounded else ({}, {})
         except (BrokerError, LedgerUnavailable, UsageError):
-            return {}
-        return {queue: min(count, unread) for queue, count in counts.items()} if is_bounded else counts
+            return Answer("")
+        if is_bounded:
+            counts, pending = {queue: min(count, unread) for queue, count in counts.items()}, {}
+        return Answer("", counts=counts, pending=pending)
 
     def announce_cancel(self, ids: Collection[str]) -> list[str]:
         """Notify the owner of a stored cancel request. Return the jobs into which any of these ids were merged.
@@ -141,6 +165,25 @@ class RabbitGate:
         self._read_control()
         merged = self._resolve(selection.ids) if self._is_in_use() else {}
         return msgspec.structs.replace(selection, ids=selection.ids.union(merged.values()))
+
+    def retry(self, ids: Sequence[str]) -> list[str]:
+        """End the delays of the jobs that the owner holds, and return their ids. See `Broker.retry`."""
+        if not ids or not self.is_in_use():
+            return []
+        parts = (list(ids[at : at + _NOTICE_IDS]) for at in range(0, len(ids), _NOTICE_IDS))
+        answers = [self._command(Question("", new_id(), "blockers", retry=part)) for part in parts]
+        return [job_id for answer in answers for job_id in answer.retried]
+
+    def find_unreconciled(self) -> list[Unreconciled]:
+        """Return the tasks with a pass under way, and those with keys whose jobs in the delay queues have none."""
+        found: list[Unreconciled] = []
+        with contextlib.suppress(BrokerError, LedgerUnavailable, UsageError):  # other checks report the cause
+            if self.is_in_use() and (answer := self.count()) is not None:
+                found += answer.unreconciled
+            if gated := {task for task, last in self.context.control.reconciled.copy().items() if last.is_gated}:
+                delayed = gated.intersection(self._ledger().find_delayed_plain_tasks())
+                found += [Unreconciled(task=task, is_unreachable=True) for task in sorted(delayed)]
+        return found
 
     def purge(self, queue: str) -> int:
         """Delete the due gated jobs of a queue, and return their number. For its flow, a member is cancelled."""
@@ -180,9 +223,9 @@ class RabbitGate:
         self._read_control()
         return self._is_in_use()
 
-    def ask(self, topic: Topic, job_id: str = "") -> Answer | None:
+    def ask(self, topic: Topic, job_id: str = "", query: FlowQuery | None = None) -> Answer | None:
         """Return the owner's answer, or None if there is no owner."""
-        return self._open_rpc_client().ask(topic, job_id, self.context.timeout)
+        return self._open_rpc_client().ask(topic, job_id, self.context.timeout, query)
 
     def close(self) -> None:
         """Close the connection for questions."""
@@ -190,6 +233,23 @@ class RabbitGate:
             rpc_client, self._rpc_client = self._rpc_client, None
         if rpc_client is not None:
             rpc_client.close()
+
+    def _command(self, question: Question) -> Answer:
+        """Have the owner change something. Without a worker, this process is the owner meanwhile."""
+        answer = self._open_rpc_client().send(question, self.context.timeout)
+        return _run_to_end(partial(self._command_as_owner, question)) if answer is None else answer
+
+    def _command_as_owner(self, question: Question) -> Answer:
+        client, timeout, answer = self._open_rpc_client(), self.context.timeout, None
+        if (leader := self.stand_by()) is not None:
+            deadline = time.monotonic() + timeout
+            with contextlib.closing(leader):
+                while answer is None and time.monotonic() < deadline:
+                    time.sleep(_ECHO_INTERVAL)
+                    answer = client.send(question, timeout)
+        if answer is None:
+            raise BrokerUnavailable("No process coordinates unique and limited jobs. Start a worker, and try again.")
+        return answer
 
     def _set(self, entry: LimitSet | RateSet, is_read: Callable[[], bool]) -> None:
         self._write_control([entry], f"setting the limit {entry.name!r}")
@@ -235,3 +295,10 @@ class RabbitGate:
                 self._rpc_client = RpcClient(self.context.address, self.context.names)
                 close_with(self, self._rpc_client)
             return self._rpc_client
+
+
+def _run_to_end(command: Callable[[], Answer]) -> Answer:
+    """Call on another thread. An interruption of the caller could leave an owner that serves no worker."""
+    future: Future[Answer] = Future()
+    threading.Thread(target=resolve, args=(future, command), name="dibs-rabbitmq-command", daemon=True).start()
+    return future.result()

@@ -7,7 +7,7 @@ use, and the next owner treats each of its keys as just used up. It needs no con
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import islice
 
 import msgspec
@@ -22,8 +22,8 @@ _log = logging.getLogger("dibs.rabbitmq")
 
 #: Starts that are more than this many µs apart are slow.
 _SLOW_US = 5_000_000
-#: Milliseconds after which a key is asked again while the log is being read, and between searches for idle keys.
-_RETRY, _SWEEP_INTERVAL = 1000, 60_000
+#: Milliseconds between searches for idle keys.
+_SWEEP_INTERVAL = 60_000
 #: Idle keys are also searched whenever the number of keys has doubled, from this number on.
 _SWEEP_KEYS = 1000
 #: The keys or limits in one message. Even the longest fit a server that allows messages of 512 KiB.
@@ -43,7 +43,7 @@ class _Start(msgspec.Struct, gc=False):
 
 
 class PaceBook:
-    """One term. No limited job starts before `advance` has been told that the log is read or unavailable."""
+    """One term. The caller starts no job before `advance` has been told that the log is read or unavailable."""
 
     def __init__(self, owner: str) -> None:
         self._owner = owner
@@ -58,6 +58,9 @@ class PaceBook:
         self._inherited: Paces | None = Paces(owner, {}, {})
         self._unlogged = Paces(owner, {}, {})
         self._pauses: list[KeyPause] = []
+        #: The pauses that were applied, and those that were ended early, until their time is over.
+        self._applied: set[KeyPause] = set()
+        self._ended: set[KeyPause] = set()
         #: By token.
         self._starts: dict[str, _Start] = {}
         self._opened_at: int | None = None
@@ -78,10 +81,20 @@ class PaceBook:
         if self._inherited is not None and record.owner != self._owner:
             self._inherited.keys.update(record.keys)
             self._inherited.fast.update(record.fast)
+            self._ended.update(record.ended)
 
     def add_pauses(self, pauses: Iterable[KeyPause]) -> None:
         """Pause keys at the next `advance`. A repeated pause changes nothing."""
         self._pauses += pauses
+
+    def resume(self, keys: Collection[str]) -> None:
+        """End the pauses of these keys from `find_paused`. A report that repeats one does not bring it back."""
+        ended = {pause for pause in self._applied if pause.key in keys}
+        self._applied -= ended
+        self._ended |= ended
+        self._unlogged.ended.extend(ended)
+        for key in keys:
+            self._set(key, pacing.after_resume(self._paces[key]), is_durable=True)
 
     def advance(self, now: int, *, is_log_read: bool, is_log_expected: bool) -> bool:
         """Apply the log and the pauses, and forget idle keys. Return whether all keys must be reconsidered."""
@@ -93,8 +106,9 @@ class PaceBook:
             self._inherit(self._inherited, now)
             self._inherited, is_opening = None, True
         while self._pauses:
-            key, at, duration = self._pauses.pop()
-            if (left := min(duration, at + duration - now)) > 0:
+            key, at, duration = pause = self._pauses.pop()
+            if (left := min(duration, at + duration - now)) > 0 and pause not in self._ended:
+                self._applied.add(pause)
                 before = self._paces.get(key) or self._assumed.get(_limit_of(key))
                 self._set(key, pacing.after_pause(before, left, now), is_durable=True)
         if len(self._paces) > 2 * self._swept_keys + _SWEEP_KEYS or abs(now - self._swept_at) > _SWEEP_INTERVAL:
@@ -103,8 +117,6 @@ class PaceBook:
 
     def opens_at(self, keys: Keys, terms: Terms, now: int) -> int:
         """Return when the key of a limited job may start its next job."""
-        if self._opened_at is None:
-            return now + _RETRY
         pace = self.find(keys, terms) if terms.rate or self._paces else None
         return now if pace is None else pacing.opens_at(pace, terms, now)
 
@@ -160,16 +172,16 @@ class PaceBook:
         if not (self._unlogged.keys or self._unlogged.fast):
             return []
         unlogged, self._unlogged = self._unlogged, Paces(self._owner, {}, {})
-        return list(self._split(unlogged.keys, unlogged.fast))
+        return list(self._split(unlogged.keys, unlogged.fast, unlogged.ended))
 
     def dump(self, now: int) -> Iterator[Paces]:
         """Return the messages that replace all earlier ones."""
         if self._inherited is not None:
-            return self._split(dict(self._inherited.keys), dict(self._inherited.fast))
+            return self._split(dict(self._inherited.keys), dict(self._inherited.fast), list(self._ended))
         self._sweep(now)
         in_use = {*map(_limit_of, self._paces), *self._assumed}
         self._fast = {name: terms for name, terms in self._fast.items() if name in in_use}
-        return self._split({key: self._paces[key] for key in self._durable}, dict(self._fast))
+        return self._split({key: self._paces[key] for key in self._durable}, dict(self._fast), list(self._ended))
 
     def _close_gap(self, pace: Pace, declined: _Start) -> Pace:
         """Move the later starts of a key forward into a declined one's interval, but not before their own time."""
@@ -208,11 +220,14 @@ class PaceBook:
     def _sweep(self, now: int) -> None:
         self._paces, self._assumed = _without_idle(self._paces, now), _without_idle(self._assumed, now)
         self._durable = {key for key in self._durable if key in self._paces}
+        self._applied, self._ended = _without_past(self._applied, now), _without_past(self._ended, now)
         if self._inherited is not None:  # nothing takes them
             self._unlogged = Paces(self._owner, _without_idle(self._unlogged.keys, now), self._unlogged.fast)
         self._swept_at, self._swept_keys = now, len(self._paces)
 
-    def _split(self, keys: Mapping[str, Pace], fast: Mapping[str, Terms]) -> Iterator[Paces]:
+    def _split(self, keys: Mapping[str, Pace], fast: Mapping[str, Terms], ended: list[KeyPause]) -> Iterator[Paces]:
+        for first in range(0, len(ended), _PAGE):
+            yield Paces(self._owner, {}, {}, ended[first : first + _PAGE])
         paces, limits = iter(keys.items()), iter(fast.items())
         while page := dict(islice(paces, _PAGE)):
             yield Paces(self._owner, page, {})
@@ -230,3 +245,7 @@ def _limit_of(key: str) -> str:
 
 def _without_idle(paces: Mapping[str, Pace], now: int) -> dict[str, Pace]:
     return {key: pace for key, pace in paces.items() if not pacing.is_idle(pace, now)}
+
+
+def _without_past(pauses: Iterable[KeyPause], now: int) -> set[KeyPause]:
+    return {pause for pause in pauses if pause.at + pause.duration > now}

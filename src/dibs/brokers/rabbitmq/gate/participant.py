@@ -12,6 +12,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -35,6 +36,18 @@ from dibs.model.message import Delivery, now_ms
 _HINT_LIFETIME = 2 * TICK
 #: Seconds after which an outcome is stored although no owner has confirmed that its run is over.
 _OVER_TIMEOUT = 5.0
+
+
+class Reconciling(Protocol):
+    """The part of a `RabbitReconciler` that runs on this I/O thread."""
+
+    def complete(self, offer: Offer) -> Offer:
+        """Return an offer with the fields for reconciling."""
+        ...
+
+    def on_order(self, order: Order, participant: Participant) -> None:
+        """Take what an order says about reconciling, before the worker can take its jobs."""
+        ...
 
 
 class Participant:
@@ -65,6 +78,9 @@ class Participant:
         self._republisher = Republisher(context.names, context.producer, self._advance, self._advance, mailbox.report)
         self._outcomes = OutcomeWriter(context.producer, self._advance_all, lambda: len(self._receipts))
         self._leader: GateLeader | None = None
+        self.reconciler: Reconciling | None = None
+        #: Whether the owner keeps the jobs of paused tasks, which one of 0.3.0 does not.
+        self.owner_knows_pauses = False
         self.reporter = Reporter(context, self)
         self._worker_state = self.reporter.worker_state
         self.link = Candidate(context.address, "gate-worker", self.reporter.serve)
@@ -78,6 +94,11 @@ class Participant:
             declared=time.time_ns(),
         )
         self.link.post(self.reporter.report_soon)
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether an error keeps it from hearing an owner."""
+        return self._health.has_failed
 
     @property
     def arrived_count(self) -> int:
@@ -132,14 +153,13 @@ class Participant:
     # The methods below run on the I/O thread.
 
     def offer(self) -> Offer:
-        """See `Recipient.offer`."""
         queues = [queue for queue in self._queues if queue not in self._context.control.paused]
         with self._lock:
             self._reported_room, self._reported_strict = self._room, self._strict
-            return replace(self._declared, queues=queues, room=self._room, flows=True, strict=self._reported_strict)
+            offer = replace(self._declared, queues=queues, room=self._room, flows=True, strict=self._reported_strict)
+        return replace(offer, reconciles=False) if self.reconciler is None else self.reconciler.complete(offer)
 
     def on_connection(self, *, is_open: bool) -> None:
-        """See `Recipient.on_connection`."""
         if not is_open:
             self._has_more_until = 0.0
             self._decline_arrived(lambda *_: True)
@@ -149,8 +169,10 @@ class Participant:
             self._health.watch(self._leader.link)
 
     def on_order(self, order: Order, jobs: Sequence[Assignment]) -> None:
-        """See `Recipient.on_order`."""
         now, had_backlog, first = time.monotonic(), self.has_backlog, self._first
+        self.owner_knows_pauses = order.member_serial is not None
+        if self.reconciler is not None:
+            self.reconciler.on_order(order, self)
         self._health.on_order(held=len(self._worker_state.holds), is_full=self._worker_state.is_full)
         with self._lock:
             if order.has_more is not None:
@@ -185,7 +207,7 @@ class Participant:
         """Finish `done`, publish the replacements in `records`, and requeue `released`."""
         for receipt, record in records:
             gated = self._receipts[token := _token(receipt)]
-            receipt.replacement = replace(record, retried=token, position=gated.position)
+            receipt.replacement = replace(record, retried=token, position=record.position or gated.position)
             if gated.drops_limit:
                 self._worker_state.drop_limit(token)
             if gated.pause:  # other workers must stop at once, not when the outcome is stored
@@ -194,7 +216,8 @@ class Participant:
         over = [*done, *(receipt for receipt, _ in records)]
         for receipt in over:
             receipt.is_over = True
-            if self._worker_state.mark_over(token := _token(receipt)):
+            token = _token(receipt)
+            if not self._receipts[token].keeps_keys and self._worker_state.mark_over(token):
                 self._withheld[token] = asyncio.get_running_loop().call_later(
                     _OVER_TIMEOUT, self._store_withheld, [token]
                 )
@@ -271,7 +294,10 @@ class Participant:
                 unrecorded.append(receipt)
             else:
                 gated = self._receipts[_token(receipt)]
-                self._worker_state.end(self._forget(receipt), keeps_place=gated.is_retried and gated.position > 0)
+                if gated.on_acknowledged is not None:
+                    self._worker_state.after_end(_token(gated), gated.on_acknowledged)
+                keeps_place = gated.is_retried and gated.position > 0
+                self._worker_state.end(self._forget(receipt), keeps_place=keeps_place, keeps_keys=gated.keeps_keys)
         if unrecorded:
             self._outcomes.add(unrecorded)
         if ends:

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 
 from dibs.brokers.contract import PurgeState
-from dibs.brokers.flows.contract import FlowSummary, Links
-from dibs.brokers.gate import Blocker, GateReport
+from dibs.brokers.flows.contract import Change, FlowSummary, Links
+from dibs.brokers.gate import Blocker, GateReport, KeyChoice
 from dibs.brokers.pacing import Pace
 from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.amqp.channel import Envelope
 from dibs.brokers.rabbitmq.queues.flow_log import to_log
 from dibs.brokers.rabbitmq.queues.topology import Names
+from dibs.brokers.reconciling import Standing
+from dibs.model.facts import Unreconciled
 from dibs.model.keys import Keys, Terms
 from dibs.model.message import Message, new_id
+from dibs.schedules.members import Member
 
 #: Seconds between reports, and between orders, while nothing happens.
 TICK = 1.0
@@ -60,6 +63,11 @@ class Offer(_Fields, frozen=True):
     terms: dict[str, Terms] = {}
     #: In a strict order, the queues from which it takes jobs now, the most urgent first.
     strict: tuple[str, ...] = ()
+    #: Whether it answers `Order.batch`. None for a move, a purge and a worker of 0.3.0.
+    reconciles: bool | None = None
+    #: Its catalog, and a count of its changes. They are repeated until `Order.member_serial` has that count.
+    member: Member | None = None
+    member_serial: int = 0
 
 
 class KeyPause(NamedTuple):
@@ -92,6 +100,8 @@ class Report(_Fields, frozen=True, tag="report"):
     pauses: list[KeyPause] = []
     #: The keys that its jobs gave up because their limits are outdated. Repeated like `ended`.
     outdated: list[str] = []
+    #: The jobs in `ended` that have fanned out and cover their children.
+    covering: list[str] = []
 
 
 class Gone(_Fields, frozen=True, tag="gone"):
@@ -125,6 +135,41 @@ class Assignment(_Fields, frozen=True):
     position: int = 0
 
 
+class Revision(_Fields, frozen=True):
+    """What a waiting job must have under its task's present declaration."""
+
+    headers: dict[str, Any]
+    due: int | None
+
+
+class Revised(_Fields, frozen=True, tag="revised"):
+    """A part of a worker's answer to `Order.batch`."""
+
+    inbox: str
+    task: str
+    #: By token. None for a job that stays as it is.
+    jobs: dict[str, Revision | None]
+
+
+class PlainQuestion(_Fields, frozen=True):
+    """Asks a worker about the plain jobs of some tasks that were enqueued until `since`, in ms since 1970."""
+
+    round: int
+    #: By task.
+    queues: dict[str, str]
+    since: int
+
+
+class PlainAnswer(_Fields, frozen=True, tag="plain"):
+    """A worker's answer to a `PlainQuestion`."""
+
+    inbox: str
+    round: int
+    #: The tasks whose queue is empty or delivers newer jobs, and those of which the worker still holds such a job.
+    passed: list[str]
+    held: list[str]
+
+
 class Order(_Fields, frozen=True, tag="order"):
     """The owner's message to one worker."""
 
@@ -140,15 +185,37 @@ class Order(_Fields, frozen=True, tag="order"):
     over: list[str] = []
     #: For a worker with a strict order, the most urgent queue among those that `has_more` means.
     first: str = ""
+    #: The last `Offer.member_serial` that the owner has read, or 0. None for an owner of 0.3.0.
+    member_serial: int | None = None
+    #: Only after a change.
+    standing: Standing | None = None
+    #: Whether one of the worker's tasks may not be reconciled yet.
+    has_pass: bool = False
+    #: Waiting jobs of one task to compare with its declaration, by token.
+    batch: dict[str, Message] = {}
+    plain_question: PlainQuestion | None = None
+
+
+class FlowQuery(_Fields, frozen=True):
+    """A question about flows. It comes with the topic "links", so that an owner of 0.3.0 answers at all."""
+
+    kind: Change | Literal["awaited"]
+    #: Job ids, or the queue of a purge.
+    names: list[str]
 
 
 class Question(_Fields, frozen=True, tag="question"):
-    """A request to the owner. It changes nothing, so it may be answered late or twice."""
+    """A request to the owner. It may be answered late or twice."""
 
     inbox: str
     id: str
     topic: Topic
     job_id: str = ""
+    query: FlowQuery | None = None
+    #: With "blockers", so that an owner of 0.3.0 answers at all: the ids of the jobs whose delays must end.
+    retry: list[str] = []
+    #: Likewise, the keys whose pauses must end.
+    resume: KeyChoice | None = None
 
 
 class Answer(_Fields, frozen=True, tag="answer"):
@@ -163,6 +230,18 @@ class Answer(_Fields, frozen=True, tag="answer"):
     summary: FlowSummary | None = None
     #: The blockers of the kind "fair", which version 0.2.0 cannot decode.
     turns: list[Blocker] = []
+    #: With `counts`: the members of flows among them, and the pending jobs, which an owner of 0.3.0 does not count.
+    members: dict[str, int] = {}
+    pending: dict[str, int] | None = None
+    #: With `counts`: the tasks with a pass under way.
+    unreconciled: list[Unreconciled] = []
+    #: The ids of `Question.retry` that were delayed.
+    retried: list[str] = []
+    #: The number of pauses that `Question.resume` has ended. None from an owner of 0.3.0.
+    resumed: int | None = None
+    #: The answers to a `FlowQuery`.
+    reach: int | None = None
+    awaited: list[tuple[str, str]] = []
 
 
 class LogPart(_Fields, frozen=True, tag="part"):
@@ -189,11 +268,13 @@ class Paces(_Fields, frozen=True, tag="paces"):
     keys: dict[str, Pace]
     #: The limits whose starts are too frequent to be stored, by name.
     fast: dict[str, Terms]
+    #: The pauses that an operator has ended. The next owner may read their reports again.
+    ended: list[KeyPause] = []
 
 
 #: What an owner stores in the log of flows.
 Logged = LogPart | Returns | Paces
-Signal = Report | Gone | Marker | CancelNotice | Order | Question | Answer | Logged
+Signal = Report | Gone | Marker | CancelNotice | Order | Question | Answer | Revised | PlainAnswer | Logged
 _DECODER = msgspec.msgpack.Decoder(Signal)
 
 
@@ -206,7 +287,7 @@ def decode(body: bytes) -> Signal | None:
     return signal
 
 
-def to_reports(signal: Report | Gone | Marker | Question, names: Names) -> Envelope:
+def to_reports(signal: Report | Gone | Marker | Question | Revised | PlainAnswer, names: Names) -> Envelope:
     """Address a message to the queue of reports."""
     return Envelope(names.gate, names.gate_reports, _header(), msgspec.msgpack.encode(signal))
 

@@ -7,11 +7,24 @@ import time
 from collections.abc import Sequence
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.inbox import open_inbox
-from dibs.brokers.rabbitmq.gate.protocol import TICK, Assignment, Gone, Offer, Order, Report, Signal, to_reports
+from dibs.brokers.rabbitmq.gate.protocol import (
+    TICK,
+    Assignment,
+    Gone,
+    Offer,
+    Order,
+    PlainAnswer,
+    Report,
+    Revised,
+    Signal,
+    to_reports,
+)
 from dibs.brokers.rabbitmq.gate.worker_state import WorkerState
 
 #: Further changes are batched while this many reports are unconfirmed.
@@ -45,7 +58,7 @@ class Reporter:
         self.worker_state = WorkerState()
         #: Seconds that the last confirm took.
         self.latency = 0.0
-        self._publisher: Publisher[tuple[Report, float]] | None = None
+        self._publisher: Publisher[tuple[Report | None, float]] | None = None
         self._is_changed = self._is_rejected = self._is_blocked = False
         self._answered = asyncio.Event()
 
@@ -83,6 +96,12 @@ class Reporter:
             report = self.worker_state.report(self._recipient.offer())
             publisher.publish([(to_reports(report, self._context.names), (report, time.monotonic()))])
 
+    def send(self, answer: Revised | PlainAnswer) -> None:
+        """Send an answer in the name of this inbox. If it is lost, the owner asks again."""
+        if self._publisher is not None and self._publisher.channel.is_open:
+            envelope = to_reports(replace(answer, inbox=self.worker_state.inbox), self._context.names)
+            self._publisher.publish([(envelope, (None, time.monotonic()))])
+
     async def flush(self) -> None:
         """Wait until a report with the current state is confirmed."""
         self.report_now()
@@ -116,13 +135,13 @@ class Reporter:
         if self._is_changed and self._publisher is not None and self._publisher.pending_count < _IN_FLIGHT:
             self.report_now()
 
-    def _on_answer(self, token: tuple[Report, float], state: PublishState) -> None:
+    def _on_answer(self, token: tuple[Report | None, float], state: PublishState) -> None:
         report, sent = token
         self.latency = time.monotonic() - sent
-        if state == PublishState.STORED:
-            self.worker_state.confirm(report)
-        else:
+        if state != PublishState.STORED:
             self._is_rejected = True
+        elif report is not None:
+            self.worker_state.confirm(report)
         self._answered.set()
 
     def _on_signal(self, signal: Signal) -> None:

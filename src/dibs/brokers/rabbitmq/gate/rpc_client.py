@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from functools import partial
 
 from msgspec.structs import replace
@@ -14,16 +13,11 @@ from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.amqp.probe import Probe
 from dibs.brokers.rabbitmq.amqp.publisher import publish_confirmed
 from dibs.brokers.rabbitmq.gate.inbox import open_inbox
-from dibs.brokers.rabbitmq.gate.protocol import TICK, Answer, Question, Signal, Topic, to_reports
+from dibs.brokers.rabbitmq.gate.protocol import TICK, Answer, FlowQuery, Question, Signal, Topic, to_reports
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import BrokerBusy, BrokerError
 from dibs.model.message import new_id
 from dibs.model.url import Address
-
-#: RabbitMQ counts no consumers if a quorum queue does not answer it within this many seconds.
-_SERVER_TIMEOUT = 0.25
-#: After this many slow counts of 0, the count is trusted. On a slow network, every count takes that long.
-_SLOW_COUNTS = 5
 
 
 class RpcClient:
@@ -37,9 +31,13 @@ class RpcClient:
         self._alarm: str | None = None
         self.link = Link(address, "gate-asker", on_open=self._on_open)
 
-    def ask(self, topic: Topic, job_id: str, timeout: float) -> Answer | None:
+    def ask(self, topic: Topic, job_id: str, timeout: float, query: FlowQuery | None = None) -> Answer | None:
         """Return the owner's answer, or None if there is no owner. Raises a `BrokerError` otherwise."""
-        return self.link.run(partial(self._ask, topic, job_id), timeout, "asking about unique and limited jobs")
+        return self.send(Question("", new_id(), topic, job_id, query), timeout)
+
+    def send(self, question: Question, timeout: float) -> Answer | None:
+        """Do as `ask` does. The question gets this client's inbox."""
+        return self.link.run(partial(self._ask, question), timeout, "asking about unique and limited jobs")
 
     def close(self) -> None:
         """Disconnect."""
@@ -60,10 +58,10 @@ class RpcClient:
         if isinstance(signal, Answer) and signal.id in self._pending:
             resolve(self._pending[signal.id], signal)
 
-    async def _ask(self, topic: Topic, job_id: str, connection: Connection) -> Answer | None:
+    async def _ask(self, question: Question, connection: Connection) -> Answer | None:
         self._check_alarm()
-        answer = self._pending[question_id := new_id()] = asyncio.get_running_loop().create_future()
-        asking = asyncio.create_task(self._ask_while_owned(connection, Question("", question_id, topic, job_id)))
+        answer = self._pending[question.id] = asyncio.get_running_loop().create_future()
+        asking = asyncio.create_task(self._ask_while_owned(connection, question))
         try:
             await asyncio.wait([answer, asking], return_when=asyncio.FIRST_COMPLETED)
             if asking.done():
@@ -71,24 +69,18 @@ class RpcClient:
             self._check_alarm()
             return answer.result() if answer.done() else None
         finally:
-            del self._pending[question_id]
+            del self._pending[question.id]
             asking.add_done_callback(lambda done: done.cancelled() or done.exception())  # asyncio logs unread errors
 
     async def _ask_while_owned(self, connection: Connection, question: Question) -> None:
         """Send a question, and return when the last candidate has left. An owner passes it on to its successor."""
-        slow_counts = 0
         while question.id in self._pending:
-            began = time.monotonic()
             depth = await self._probe.depth(connection, self._names.gate_reports)
             if depth is None:  # there is no gate, so nothing waits
-                self._on_signal(Answer(question.id))
+                self._on_signal(Answer(question.id, pending={}, resumed=0))
                 return
             if not depth[1]:
-                slow_counts += 1
-                if time.monotonic() - began < _SERVER_TIMEOUT or slow_counts == _SLOW_COUNTS:
-                    return
-                continue
-            slow_counts = 0
+                return
             if not question.inbox:
                 question = replace(question, inbox=await self._open_inbox(connection))
                 await publish_confirmed(connection, [to_reports(question, self._names)])

@@ -6,16 +6,49 @@ A worker holds the jobs in its newest report, and those in the orders above that
 from __future__ import annotations
 
 from collections import deque
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
 
 from dibs.brokers.rabbitmq.gate.backlog import flow_lane
-from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, Number, Order, Report
-from dibs.brokers.waitlist import Waitlist
+from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, Number, Order, PlainAnswer, PlainQuestion, Report
+from dibs.brokers.rabbitmq.gate.waitlist import Waitlist
+from dibs.brokers.reconciling import Standing
 from dibs.model.keys import Declared
+from dibs.model.message import Message
+from dibs.schedules.members import Member
 
 #: Ticks without a report after which a worker gets no more jobs. It may be frozen.
 _QUIET = 3
 #: Ticks without a report after which a worker whose inbox refuses orders is gone. Its node is down.
 _UNREACHABLE = 5
+
+
+@dataclass(slots=True)
+class PeerCode:
+    """A worker's part in reconciling. The fields are those of `Offer` and `Order`."""
+
+    member: Member | None = None
+    member_serial: int = 0
+    standing: Standing | None = None
+    needs_standing: bool = False
+    has_pass: bool = False
+    batch: dict[str, Message] = field(default_factory=dict)
+    plain_question: PlainQuestion | None = None
+    plain_answer: PlainAnswer | None = None
+
+    def complete(self, order: Order) -> Order:
+        """Return an order with the news for this worker."""
+        order = replace(
+            order,
+            member_serial=self.member_serial,
+            standing=self.standing if self.needs_standing else None,
+            has_pass=self.has_pass,
+            batch=self.batch,
+            plain_question=self.plain_question,
+        )
+        self.needs_standing, self.batch, self.plain_question = False, {}, None
+        return order
 
 
 class Peer:
@@ -32,6 +65,7 @@ class Peer:
         #: Ticks since its last report.
         self.silence = 0
         self.is_gone = False
+        self.code = PeerCode()
         #: The last value of `Order.has_more`.
         self.has_more: bool | None = None
         #: The last value of `Order.first`.
@@ -56,6 +90,11 @@ class Peer:
         offer = self.report.offer
         return [*offer.queues, *map(flow_lane, offer.queues)] if offer.flows else offer.queues
 
+    def may_reconcile(self, task: str) -> bool:
+        """Return whether it answers batches, and has the declaration that counts for this task."""
+        standing = self.code.standing
+        return bool(self.report.offer.reconciles) and standing is not None and task in standing.current
+
 
 class WorkerRegistry:
     """Keeps the waitlist's keys in use equal to those of all peers."""
@@ -71,6 +110,8 @@ class WorkerRegistry:
         self._unique: dict[str, str] = {}
         #: Each limit's terms, from the worker that declared it last. The dict is replaced, never mutated.
         self.declared_limits: dict[str, Declared] = {}
+        #: A worker has come, left or changed its catalog. `Declarations` resets it.
+        self.are_standings_outdated = False
         #: 0 until the roll call begins.
         self.term = 0
         self._count = 1
@@ -101,6 +142,10 @@ class WorkerRegistry:
     def update(self, peer: Peer, report: Report) -> list[str]:
         """Apply a peer's newest report, and return the tokens that it no longer holds."""
         is_declaring = peer.inbox not in self.peers or report.offer.declared != peer.report.offer.declared
+        self.are_standings_outdated |= is_declaring or report.offer.reconciles != peer.report.offer.reconciles
+        if report.offer.member_serial > peer.code.member_serial:
+            peer.code.member, peer.code.member_serial = report.offer.member, report.offer.member_serial
+            self.are_standings_outdated = peer.code.has_pass = peer.needs_order = True
         self.peers[peer.inbox] = peer
         peer.report, peer.silence = report, 0
         if is_declaring:
@@ -116,6 +161,7 @@ class WorkerRegistry:
     def remove(self, peer: Peer) -> list[str]:
         """Remove a peer, and return the tokens that it held."""
         del self.peers[peer.inbox]
+        self.are_standings_outdated = True
         self._collect_limits()
         return self._free(peer, list(peer.holds))
 
@@ -135,6 +181,8 @@ class WorkerRegistry:
     def on_undelivered(self, inbox: str, *, is_returned: bool) -> None:
         """Record that the server returned or refused an order."""
         peer = self.peers.get(inbox)
+        if peer is not None:
+            peer.code.needs_standing = True
         if peer is not None and not peer.is_gone and (is_returned or peer.silence >= _UNREACHABLE):
             peer.is_gone = peer.needs_order = True
 
@@ -145,7 +193,7 @@ class WorkerRegistry:
             if self.term and (peer.needs_order or peer.assigned or peer.cancelled):
                 regained = [token for token in peer.report.lost if self.holders.get(token) == [peer]]
                 order = Order(number, peer.assigned, peer.has_more, peer.cancelled, regained, peer.over, peer.first)
-                orders.append((peer, order))
+                orders.append((peer, peer.code.complete(order)))
                 peer.needs_order, peer.assigned, peer.cancelled = False, [], []
         self._count += 1
         return orders

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import msgspec
 from msgspec.structs import replace
 
@@ -28,6 +30,8 @@ class WorkerState:
         self._retried: dict[str, str] = {}
         self._pauses: set[KeyPause] = set()
         self._outdated: set[str] = set()
+        self._covering: set[str] = set()
+        self._on_confirmed: dict[str, Callable[[], None]] = {}
         self._serial = 0
         self._declined: list[str] = []
         self._lost: set[str] = set()
@@ -35,6 +39,7 @@ class WorkerState:
     def reconnect(self, inbox: str) -> None:
         """Begin with a new inbox, which no owner knows."""
         self.inbox, self.seen, self._lost = inbox, (0, 0), set(self.holds)
+        self._on_confirmed.clear()  # other workers may have these jobs by now
 
     def accept(self, order: Order) -> list[Assignment] | None:
         """Return the jobs of an order that are new here, or None if it is a late order of a former owner."""
@@ -64,8 +69,18 @@ class WorkerState:
         if key := self._limit_key(token):
             self._outdated.add(key)
 
-    def end(self, token: str, *, keeps_place: bool = False) -> None:
-        """End a job. Its outcome must be confirmed by now. `keeps_place` marks the retry of an ordered job."""
+    def after_end(self, token: str, function: Callable[[], None]) -> None:
+        """Call a function when a report with this job's end is confirmed, unless the job is lost before that."""
+        if token not in self._lost:
+            self._on_confirmed[token] = function
+
+    def end(self, token: str, *, keeps_place: bool = False, keeps_keys: bool = False) -> None:
+        """End a job. Its outcome must be confirmed by now.
+
+        `keeps_place` marks the retry of an ordered job, and `keeps_keys` a fan-out that covers its children.
+        """
+        if keeps_keys:
+            self._covering.add(token)
         if keeps_place:
             self._retried[token] = self._limit_key(token)
         self.give_back(token)
@@ -97,6 +112,7 @@ class WorkerState:
             retried=dict(self._retried),
             pauses=list(self._pauses),
             outdated=list(self._outdated),
+            covering=list(self._covering),
         )
         room = offer.room if offer.takes else min(offer.room, _count_fitting(report))
         self.is_full = room == 0 < offer.room
@@ -107,8 +123,11 @@ class WorkerState:
         self.ended.difference_update(report.ended)
         self._pauses.difference_update(report.pauses)
         self._outdated.difference_update(report.outdated)
+        self._covering.difference_update(report.covering)
         for token in report.retried:
             self._retried.pop(token, None)
+        for token in self._on_confirmed.keys() & report.ended if self._on_confirmed else ():
+            self._on_confirmed.pop(token)()
 
     def _limit_key(self, token: str) -> str:
         keys = self.holds[token].keys

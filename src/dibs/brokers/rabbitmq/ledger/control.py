@@ -17,12 +17,23 @@ from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.entries import Cancel, Entry, InUse, LimitSet, Pause, RateSet, Replayed, TaskPause
+from dibs.brokers.rabbitmq.ledger.entries import (
+    Cancel,
+    Entry,
+    InUse,
+    LimitSet,
+    Pause,
+    RateSet,
+    Reconciled,
+    Replayed,
+    TaskPause,
+)
 from dibs.brokers.rabbitmq.ledger.fitting import fit_entries
 from dibs.brokers.rabbitmq.ledger.reader import Batch, Start, StreamReader, end_of, offset_at
 from dibs.brokers.rabbitmq.ledger.streams import CRASHES, Streams
 from dibs.errors import BrokerError, LedgerUnavailable
 from dibs.model.backoff import Backoff
+from dibs.model.keys import RateOverride
 from dibs.model.message import Message, is_its_own, now_ms
 from dibs.model.pauses import PausedTask
 
@@ -30,16 +41,16 @@ _log = logging.getLogger("dibs.rabbitmq")
 
 #: Seconds that are read besides, so that no age is too young by a rounding, or by two clocks.
 _SLACK = 60
-#: Seconds that reading what was asked for until now may go without a step.
+#: Seconds without progress after which reading the existing requests times out.
 _CATCH_UP_TIMEOUT = 10.0
-#: How many entries may be on their way at a time, live.
+#: The most entries that may be in transit to the live reader.
 _WINDOW = 100
 #: Seconds between checks of a stream that is starting.
 _LOOK = 0.1
 #: The pause before the stream is read again; the second applies if an attempt closes the connection.
 _BACKOFF = Backoff(first=2.0, limit=60.0, jitter=False)
 _COSTLY_BACKOFF = Backoff(first=2.0, limit=600.0, jitter=False)
-#: Seconds within which workers have heard what stands in the stream.
+#: Seconds within which workers have received a new entry.
 _HEARD = 0.1
 
 #: The consequence of an unreadable stream, for the log.
@@ -161,7 +172,9 @@ class ControlState:
         self.cancels: dict[str, int] = {}
         #: The numbers and rates that were set by hand, by the limit's name. A change replaces the dictionary.
         self.limits: dict[str, int] = {}
-        self.rates: dict[str, float] = {}
+        self.rates: dict[str, RateOverride] = {}
+        #: By task.
+        self.reconciled: dict[str, Reconciled] = {}
         self.features: set[str] = set()
         self._on_use: dict[str, Callable[[], object]] = {}
 
@@ -236,7 +249,7 @@ class ControlState:
             retry.cancel()
 
     async def _catch_up(self, connection: Connection, limit: asyncio.Timeout) -> bool:
-        """Read what there is. False: the server has not brought the stream up yet."""
+        """Read the existing entries. Return False if the server has not started the stream yet."""
         try:
             await self._read(connection, limit)
         except exceptions.ChannelClosedByBroker as error:
@@ -252,7 +265,7 @@ class ControlState:
         async with self._streams.turn():
             end = await end_of(connection, stream)
         limit.reschedule(asyncio.get_running_loop().time() + _CATCH_UP_TIMEOUT)
-        if end < self._next:  # it was deleted meanwhile, and is another one
+        if end < self._next:  # the stream was deleted and created again
             self._next = 0
         if not self._next:
             self.paused, self.pauses, self.cancels, self.limits, self.rates = frozenset(), {}, {}, {}, {}
@@ -320,13 +333,13 @@ class ControlState:
                     case LimitSet(name=name, running=running):
                         limits = {**self.limits, name: running}
                         self.limits = {each: number for each, number in limits.items() if number and number > 0}
-                    case RateSet(name=name, rate=rate):
-                        rates = {**self.rates, name: rate}
-                        self.rates = {each: number for each, number in rates.items() if number and number > 0}
-                    case Pause(queue=queue, is_paused=True):
-                        self.paused |= {queue}
-                    case Pause(queue=queue):
-                        self.paused -= {queue}
+                    case RateSet(name=name, rate=rate, per=per):
+                        rates = {**self.rates, name: RateOverride(rate or 0, per)}
+                        self.rates = {each: value for each, value in rates.items() if value.starts > 0}
+                    case Reconciled(task=task):
+                        self.reconciled[task] = entry
+                    case Pause(queue=queue, is_paused=is_paused):
+                        self.paused = self.paused | {queue} if is_paused else self.paused - {queue}
                     case TaskPause(task=task, is_paused=is_paused, at=at, until=until):
                         pauses = {**self.pauses, task: PausedTask(task=task, since=at, until=until)}
                         self.pauses = {name: each for name, each in pauses.items() if is_paused or name != task}

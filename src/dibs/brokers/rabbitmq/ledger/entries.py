@@ -1,11 +1,11 @@
-"""What stands in the streams `dibs.ledger` and `dibs.control`: entries, many to a message, in msgpack.
+"""The entries of the streams `dibs.ledger` and `dibs.control`. A message holds many of them, in msgpack.
 
 A message's body is a msgpack array of entries. An entry is an array that begins with its kind; later versions may
-append fields to it, so readers leave alone what they don't know. Queue names are without the namespace: each
-namespace has streams of its own. All times are ms since 1970, as the clock of whoever writes says.
+append fields to it, so readers ignore unknown fields. Queue names are without the namespace: each
+namespace has streams of its own. All times are ms since 1970, by the writer's clock.
 
-Entries come in any order, as producers and workers write independently: a job's end may stand before its beginning.
-Whoever reads them must come to the same in whatever order (see `index.py`).
+Entries come in any order, as producers and workers write independently: a job's end may precede its enqueue.
+A reader must reach the same result in every order (see `history/`).
 """
 
 from __future__ import annotations
@@ -16,8 +16,9 @@ from typing import assert_never
 import msgspec
 
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE, body_note
+from dibs.model.checkpoints import count_snoozes, read_saved
 from dibs.model.codec import ENCODER
-from dibs.model.headers import FLOW, TAGS, user_headers
+from dibs.model.headers import CHECKPOINT, FLOW, SNOOZE_REASON, SNOOZES, TAGS, user_headers
 from dibs.model.keys import read_keys
 from dibs.model.message import Message, now_ms
 from dibs.model.selection import visible_tags
@@ -28,7 +29,7 @@ GATED = "dibs-gated"
 
 
 class Enqueued(msgspec.Struct, frozen=True, tag=0, array_like=True):
-    """A job was handed over."""
+    """A job was enqueued."""
 
     id: str
     queue: str
@@ -45,17 +46,17 @@ class Enqueued(msgspec.Struct, frozen=True, tag=0, array_like=True):
     content_type: str | None = None
     #: Why the body is not here.
     note: str | None = None
-    #: As JSON: the tags, and the headers that `JobInfo` shows.
+    #: As JSON: the tags, and the headers that `JobInfo` shows or derives its fields from.
     headers: str | None = None
 
 
 class Ended(msgspec.Struct, frozen=True, tag=1, array_like=True):
-    """A run of a job ended, or the job did without one. Says enough where the job's beginning is not known."""
+    """A run ended, or a job ended without a run. It describes the job well enough if the enqueue is not recorded."""
 
     id: str
     queue: str
     task: str | None
-    #: When it was handed over, as its message says: mostly rounded down to seconds. None: it does not say.
+    #: The enqueue time in its message, usually rounded down to seconds. None: the message has none.
     enqueued: int | None
     #: "done", "retry", "dead" or "cancelled".
     outcome: str
@@ -63,12 +64,12 @@ class Ended(msgspec.Struct, frozen=True, tag=1, array_like=True):
     at: int
     #: `host:pid`.
     worker: str
-    #: Which run it was; where none is over (`started` is None), which one the next would have been.
+    #: The number of the run, or of the next run if `started` is None.
     attempt: int
     crashes: int
     keep: int
     is_private: bool
-    #: Of the run that is over; None: there was none.
+    #: The times of the run. None: there was no run.
     started: int | None = None
     ended: int | None = None
     result: bytes | None = None
@@ -82,15 +83,19 @@ class Ended(msgspec.Struct, frozen=True, tag=1, array_like=True):
     again: int | None = None
     #: As in `Enqueued`, but only the tags. A worker may have added them.
     headers: str | None = None
+    #: Whether the "retry" is a snooze.
+    is_snooze: bool = False
+    #: The job's headers `SNOOZES` and `SNOOZE_REASON` after this outcome. None if it has never snoozed.
+    snoozes: tuple[int, str | None] | None = None
 
     @property
     def is_final(self) -> bool:
-        """Whether the job is over."""
+        """Whether the job has ended."""
         return self.outcome != "retry"
 
 
 class Noted(msgspec.Struct, frozen=True, tag=2, array_like=True):
-    """A running job said something of itself."""
+    """A running job reported progress, log lines or checkpoints."""
 
     id: str
     at: int
@@ -98,6 +103,8 @@ class Noted(msgspec.Struct, frozen=True, tag=2, array_like=True):
     progress: bytes | None
     #: None: nothing new.
     log: list[str] | None
+    #: The job's header `CHECKPOINT`; None: nothing new.
+    checkpoint: str | None = None
 
 
 class Replayed(msgspec.Struct, frozen=True, tag=3, array_like=True):
@@ -106,10 +113,12 @@ class Replayed(msgspec.Struct, frozen=True, tag=3, array_like=True):
     ids: list[str]
     queue: str
     at: int
+    #: As in `Ended`, if it must not affect a later job with the same id.
+    enqueued: int | None = None
 
 
 class Dropped(msgspec.Struct, frozen=True, tag=4, array_like=True):
-    """Dead letters were deleted for good; or jobs that were told to be handed over were not stored after all."""
+    """Dead letters were deleted, or jobs whose enqueue was recorded were not stored after all."""
 
     #: None: all that the queue had.
     ids: list[str] | None
@@ -125,14 +134,14 @@ class Purged(msgspec.Struct, frozen=True, tag=5, array_like=True):
 
 
 class Cancel(msgspec.Struct, frozen=True, tag=6, array_like=True):
-    """In `dibs.control`: these jobs are to be cancelled: those of their ids that were handed over before `at`."""
+    """In `dibs.control`: cancel the jobs with these ids that were enqueued before `at`."""
 
     ids: list[str]
     at: int
 
 
 class Pause(msgspec.Struct, frozen=True, tag=7, array_like=True):
-    """In `dibs.control`: a queue is paused, or resumed. The last word counts."""
+    """In `dibs.control`: a queue is paused, or resumed. The last entry counts."""
 
     queue: str
     is_paused: bool
@@ -140,9 +149,9 @@ class Pause(msgspec.Struct, frozen=True, tag=7, array_like=True):
 
 
 class Moved(msgspec.Struct, frozen=True, tag=8, array_like=True):
-    """Jobs that `dibs move` brought here are stored, each in its queue: written behind their confirms.
+    """`dibs move` has stored these jobs in their queues. It is written after their confirms.
 
-    A mover that begins writes one without jobs first, so that whoever looks for its others knows where to start.
+    A move first writes an entry without jobs, which marks where a search for its other entries can start.
     """
 
     ids: list[str]
@@ -152,7 +161,7 @@ class Moved(msgspec.Struct, frozen=True, tag=8, array_like=True):
 
 
 class Began(msgspec.Struct, frozen=True, tag=9, array_like=True):
-    """A run has gone on for a while, so that it is known of should its worker die with it. Short ones have none."""
+    """A long run has started. This keeps the run visible if its worker dies. Short runs have no such entry."""
 
     id: str
     queue: str
@@ -215,6 +224,8 @@ class RateSet(msgspec.Struct, frozen=True, tag=32, array_like=True):
 
     name: str
     rate: float | None
+    #: See `RateOverride.per`.
+    per: int | None = None
 
 
 class Acted(msgspec.Struct, frozen=True, tag=70, array_like=True):
@@ -231,6 +242,15 @@ class TaskPause(msgspec.Struct, frozen=True, tag=33, array_like=True):
     is_paused: bool
     at: int
     until: int | None = None
+
+
+class Reconciled(msgspec.Struct, frozen=True, tag=35, array_like=True):
+    """In `dibs.control`: the owner's waiting jobs of a task follow this declaration. The last entry counts."""
+
+    task: str
+    declaration: str
+    #: Whether the task gives its jobs any key.
+    is_gated: bool
 
 
 class Awaiting(msgspec.Struct, frozen=True, tag=40, array_like=True):
@@ -288,19 +308,27 @@ Entry = (
     | LimitSet
     | RateSet
     | TaskPause
+    | Reconciled
     | InUse
     | Awaiting
     | ReleaseSeen
     | FanOut
 )
 
-#: Begins a msgpack array of up to 15; so many of them are written together at the most, or about so many bytes.
+#: The first byte of a msgpack array of up to 15 items; the most entries in a message, and roughly the most bytes.
 _FEW, _MOST_FEW, _MOST_BYTES = 0x90, 1000, 64 * 1024
 
 _ENCODER = msgspec.msgpack.Encoder()
 _MESSAGE = msgspec.msgpack.Decoder(list[msgspec.Raw])
 _ENTRY = msgspec.msgpack.Decoder(Entry)
 _ENTRIES = msgspec.msgpack.Decoder(list[Entry])
+
+
+def is_earlier(enqueued: int | None, other: int | None) -> bool:
+    """Tell whether an enqueue time is of an earlier job with the same id. A whole second may be rounded down."""
+    if enqueued is None or other is None:
+        return False
+    return enqueued < other if enqueued % 1000 else enqueued // 1000 < other // 1000
 
 
 def encode(entries: Iterable[Entry]) -> bytes:
@@ -333,7 +361,7 @@ def _joined(few: Sequence[bytes]) -> bytes:
 
 
 def decode(body: bytes) -> list[Entry]:
-    """Return the entries of a message that this version knows. Never fails, whoever wrote it."""
+    """Return the entries of a message that this version knows. Never fails, whatever the body is."""
     try:
         return _ENTRIES.decode(body)
     except msgspec.DecodeError:
@@ -352,7 +380,7 @@ def decode(body: bytes) -> list[Entry]:
 
 
 def enqueued(message: Message) -> Enqueued:
-    """Return the entry for a message that is handed over now."""
+    """Return the entry for a message that is being enqueued."""
     body, note = None if message.is_private else message.body, None
     if body is not None and len(body) > BODY_BYTES:
         note = body_note(len(body))
@@ -382,11 +410,11 @@ def interrupted(message: Message, run: Run, worker: str, at: int) -> Interrupted
 
 
 def ended(message: Message, outcome: Done | RetryIn | Dead | Cancelled | FannedOut, worker: str, at: int) -> Ended:
-    """Return the entry for what came of a message.
+    """Return the entry for the outcome of a message.
 
     Args:
         message: as it was delivered.
-        outcome: what came of it.
+        outcome: the result of its run.
         worker: `host:pid`.
         at: now.
     """
@@ -433,12 +461,24 @@ def ended(message: Message, outcome: Done | RetryIn | Dead | Cancelled | FannedO
         [] if run is None or message.is_private else run.log,
         next_attempt,
         _tags_header(latest) if latest.headers else None,
+        type(outcome) is RetryIn and outcome.is_snooze,
+        _snoozes(latest) if SNOOZES in latest.headers else None,
     )
 
 
+def _snoozes(message: Message) -> tuple[int, str | None]:
+    reason = message.headers.get(SNOOZE_REASON)
+    return count_snoozes(message.headers), ("" if message.is_private else reason) if isinstance(reason, str) else None
+
+
 def _visible_headers(message: Message) -> str | None:
-    if message.task is not None and not message.is_private and (headers := user_headers(message.headers)):
-        data = ENCODER.encode(headers | {TAGS: message.tags} | _gated_mark(message))
+    headers = {} if message.task is None or message.is_private else user_headers(message.headers)
+    if SNOOZES in message.headers:  # this and the checkpoints come with a moved job
+        headers[SNOOZES], headers[SNOOZE_REASON] = _snoozes(message)
+    if CHECKPOINT in message.headers and not message.is_private and read_saved(message.headers).values:
+        headers[CHECKPOINT] = message.headers[CHECKPOINT]
+    if headers:
+        data = ENCODER.encode(headers | {TAGS: visible_tags(message)} | _gated_mark(message))
         if len(data) <= BODY_BYTES:
             return data.decode()
     return _tags_header(message)

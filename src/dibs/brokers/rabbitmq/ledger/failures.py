@@ -7,9 +7,10 @@ import sqlite3
 from collections.abc import Collection, Iterable
 
 from dibs.brokers.rabbitmq.ledger.entries import Ended
-from dibs.brokers.rabbitmq.ledger.history import DEAD, JobHistory
-from dibs.brokers.tables import error_counts, letters, pruning
+from dibs.brokers.rabbitmq.ledger.history.job import JobHistory
+from dibs.brokers.tables import error_counts, letter_groups, pruning
 from dibs.brokers.tables.error_counts import Failed
+from dibs.brokers.tables.states import DEAD
 from dibs.ledger.periods import DAY
 from dibs.model.error_groups import kind_of
 
@@ -22,7 +23,7 @@ def count(connection: sqlite3.Connection, ended: Iterable[tuple[Ended, JobHistor
     failures = []
     for entry, _ in ended:
         is_dead = entry.outcome == "dead" and entry.reason != "dependency"
-        if is_dead or (entry.outcome == "retry" and entry.started is not None):
+        if is_dead or (entry.outcome == "retry" and entry.started is not None and not entry.is_snooze):
             at = entry.at if entry.ended is None else entry.ended
             error = None if entry.is_private else entry.error
             if 0 <= at <= now + DAY:
@@ -35,10 +36,14 @@ def count(connection: sqlite3.Connection, ended: Iterable[tuple[Ended, JobHistor
 def group_letters(connection: sqlite3.Connection, jobs: Iterable[JobHistory], deleted: Collection[int]) -> None:
     """Complete a write of these jobs, which has also deleted the rows with the `seq` in `deleted`."""
     pruning.forget_letters(connection, deleted)
-    if dead := {job.id: job for job in jobs if job.state == DEAD and job.reason != "dependency"}:
+    dead = {job.id: job for job in jobs if job.outcomes.state == DEAD and job.outcomes.reason != "dependency"}
+    if dead:
         seqs = connection.execute(_SEQS, (json.dumps(list(dead)),)).fetchall()
-        letters.add(connection, [(seq, dead[job_id].ended or 0, _group_of(dead[job_id])) for job_id, seq in seqs])
+        letter_groups.add(
+            connection, [(seq, dead[job_id].outcomes.ended or 0, _group_of(dead[job_id])) for job_id, seq in seqs]
+        )
 
 
 def _group_of(job: JobHistory) -> str:
-    return kind_of(job.task, job.reason or "", None if job.is_private else job.death_error).id
+    error = None if job.call.is_private else job.outcomes.death_error
+    return kind_of(job.call.task, job.outcomes.reason or "", error).id

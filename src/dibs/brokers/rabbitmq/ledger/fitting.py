@@ -76,6 +76,8 @@ def _shrink(entry: Entry, limit: int) -> list[Entry]:
             return [replace(entry, result=None, note=note)]
         case Ended(log=[_, *_] as lines) | Noted(log=[_, *_] as lines):
             return [replace(entry, log=lines[len(lines) // 2 + 1 :])]
+        case Noted(checkpoint=str()):
+            return [replace(entry, checkpoint=None)]
         case Ended(error=str(error)) if len(error) > _ERROR_END:
             return [replace(entry, error=error[-_ERROR_END:])]
         case Enqueued(body=bytes(body)):

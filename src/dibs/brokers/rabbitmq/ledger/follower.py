@@ -1,8 +1,8 @@
-"""Keeps a process's view of the ledger up to date: its index, written here or by another process, and its reader.
+"""Keeps a process's index of the ledger up to date, by writing it or by waiting for the process that does.
 
-One process at a time writes an index; the others wait for what it writes, and one of them takes over when it is gone
-or does nothing. Once asked, it goes on live until it is closed. On a connection of its own, as reading may keep its
-I/O thread busy for long.
+One process at a time writes an index. Another one takes over if the writer exits or makes no progress. After the
+first request, the follower reads the stream until it is closed. It has a connection of its own, because reading can
+keep the I/O thread busy for a long time.
 """
 
 from __future__ import annotations
@@ -36,19 +36,19 @@ _log = logging.getLogger("dibs.rabbitmq")
 
 T = TypeVar("T")
 
-#: How long what came waits for more, so that it is written together; and how much is written together at the most.
+#: Seconds for which received messages are collected into one write, and the largest size of a write.
 _GATHERED_WITHIN, _MOST_GATHERED = 0.005, 2000
-#: How long one look at how far the index is takes at the most.
+#: The longest wait, in seconds, before the position of the index is checked again.
 _SLICE = 0.25
-#: How often is looked whether another process has written.
+#: Seconds between checks whether another process has written.
 _PAUSE = 0.01
-#: How often is tried again what the server could not do yet.
+#: Seconds before a request is retried that the server could not serve yet.
 _DOWN_PAUSE = 0.1
-#: So often a damaged index is made anew; after that it is no accident.
+#: How many times a damaged index is rebuilt before the damage is reported as an error.
 _MOST_DAMAGES = 3
-#: After so long without a step the other one is taken for dead or stopped.
+#: Seconds without progress after which the writing process counts as dead or stopped.
 _DEAD_AFTER = 3.0
-#: What the server says to who may not read the stream, or when it is not there.
+#: The server's reply codes for a stream that is forbidden or missing.
 _FINAL = frozenset({errors.ACCESS_REFUSED, errors.NOT_FOUND, errors.PRECONDITION_FAILED})
 
 
@@ -71,7 +71,7 @@ class Follower:
                 f"This Python has SQLite {sqlite3.sqlite_version}; the local index of RabbitMQ's ledger needs 3.37 "
                 "or newer. Use a newer Python build. Enqueueing and running jobs work without the index."
             )
-        #: How many entries were deleted by the server before they were read.
+        #: How many entries the server deleted before they were read.
         self.missed = 0
         self.path = path_of(address, streams.names.ledger)
         self._address = address
@@ -83,12 +83,12 @@ class Follower:
         #: None: another process has it.
         self._index: Index | None = None
         self._reader: StreamReader | None = None
-        #: Tells what the reader brings from what one before it, which read for another index, still brings.
+        #: Distinguishes the current reader's messages from late ones of a reader for an earlier index.
         self._reading = object()
-        #: What came and is not written.
+        #: The messages that were received and are not written yet.
         self._gathered: Batch = []
         self._timer: asyncio.TimerHandle | None = None
-        #: The message before the first one that is wanted came not yet: it tells whether the stream is the same.
+        #: The last indexed message has not been received again yet. It shows whether the stream is still the same.
         self._is_checking = False
         self._trouble: LedgerUnavailable | None = None
         self._closing: asyncio.Task[None] | None = None
@@ -97,12 +97,12 @@ class Follower:
         self._cancels = CancelRequests(streams.names.control)
         #: How often the file was found damaged.
         self._damages = 0
-        #: When the other one was seen to take a step, and how far it was.
+        #: When the writing process last made progress, and its position.
         self._step = (0.0, -1)
         self._link = Link(address, "ledger", on_lost=self._on_lost)
 
     def refresh(self, on_progress: Callable[[int, int], None] | None = None) -> None:
-        """Take in what stands in the ledger now. See `Ledger.refresh`."""
+        """Bring the index up to the current end of the ledger. See `Ledger.refresh`."""
         start: int | None = None
         place, end = -1, 0
         moved = time.monotonic()
@@ -127,7 +127,7 @@ class Follower:
                 )
 
     def ask(self, question: Callable[[sqlite3.Connection], T]) -> T:
-        """Return what `question` finds in the index. One that turns out to be damaged is made anew, and asked again.
+        """Run `question` on the index. If the index is damaged, rebuild it and run `question` again.
 
         Raises:
             LedgerUnavailable: it can't be read.
@@ -148,7 +148,7 @@ class Follower:
         return self._link.run(partial(self._cancels.find, id=id, enqueued=enqueued), self._timeout, self._doing)
 
     def close(self) -> None:
-        """Let go of the connection, and of the index. Safe to call twice."""
+        """Close the connection and the index. Safe to call twice."""
         self._link.close()
         self._step_down()  # the I/O thread has ended
 
@@ -167,20 +167,22 @@ class Follower:
             if self._index is None and self._claim.take():
                 self._index = Index(self.path, identity_of(self._address, self._name))
             if self._index is not None:
-                self._index.prune()  # nothing may have come for long
+                self._index.prune()  # there may have been no write for a long time
         if self._index is not None and end < (known := self._index.next):
-            end = await self._explained(self._find_end(connection))  # something may have come since it was looked for
+            end = await self._explained(
+                self._find_end(connection)
+            )  # entries may have been added since the last check
             if self._index is not None and end < known:
-                self._make_anew("the stream is shorter than the index")
-        await self._follow(connection)  # even if there is nothing to read now, as others wait for what we write
+                self._rebuild("the stream is shorter than the index")
+        await self._follow(connection)  # even if there is nothing to read now, as other processes wait for our writes
         return end, self._place()
 
     async def _replace(self, reason: str, connection: Connection) -> None:  # noqa: ARG002 -- what a link runs
-        """Do away with an index that can't be read."""
+        """Discard an index that cannot be read."""
         if self._index is not None:
-            self._make_anew(reason)
+            self._rebuild(reason)
             return
-        with self._writing():  # who writes it notices, and steps down
+        with self._writing():  # its writer notices, and steps down
             remove(self.path)
 
     async def _find_end(self, connection: Connection) -> int:
@@ -198,7 +200,7 @@ class Follower:
                     raise
 
     async def _advance(self, end: int, connection: Connection) -> int:
-        """Go on for a moment, or until `end`. Returns how far the index is."""
+        """Wait for a moment, or until the index reaches `end`. Return its position."""
         deadline = time.monotonic() + _SLICE
         while (place := self._place()) < end and time.monotonic() < deadline:
             if self._index is None:
@@ -215,10 +217,10 @@ class Follower:
                 version, place = connection.execute("SELECT version, next FROM dibs_index").fetchone()
                 return int(place) if version == VERSION else 0  # another version's index is taken over
         except (sqlite3.Error, TypeError):
-            return 0  # who writes it has not made it yet
+            return 0  # its writer has not created it yet
 
     def _take_over(self, place: int) -> None:
-        """Write it ourselves if the other one is gone, or takes no step for long."""
+        """Become the writer if the current one has exited, or has made no progress for a long time."""
         now = time.monotonic()
         if self._step[1] != place:
             self._step = now, place
@@ -232,7 +234,7 @@ class Follower:
                 self._index = Index(self.path, identity_of(self._address, self._name))
 
     async def _follow(self, connection: Connection) -> None:
-        """See to it that the stream is read, if the index is ours.
+        """Make sure that the stream is being read, if this process writes the index.
 
         Raises:
             LedgerUnavailable: it can't be written.
@@ -243,7 +245,7 @@ class Follower:
             await self._explained(self._read(connection))
 
     async def _read(self, connection: Connection) -> None:
-        """Begin to read where the index ends: with the message before, to see whether the stream is the same."""
+        """Start reading at the last indexed message, which shows whether the stream is still the same."""
         index = self._index
         if index is None:
             return
@@ -255,7 +257,7 @@ class Follower:
         if self._reading is reading:
             self._reader = reader
             self._end.close()
-        else:  # the index was made anew meanwhile
+        else:  # the index was rebuilt in the meantime
             await reader.close()
 
     def _take(self, reading: object, batch: Batch) -> None:
@@ -267,7 +269,7 @@ class Follower:
             self._timer = loop.call_later(_GATHERED_WITHIN, self._flush)
 
     def _flush(self) -> None:
-        """Write what came."""
+        """Write the received messages."""
         self._timer = None
         batch, self._gathered = self._gathered, []
         index = self._index
@@ -300,7 +302,7 @@ class Follower:
                 start = position
             expected, tolerated = offset + 1, OWN_ENTRIES
         if start is not None:
-            index.make_anew()
+            index.reset()
         return batch[start:]
 
     def _miss(self, expected: int, offset: int) -> None:
@@ -314,21 +316,21 @@ class Follower:
 
     @contextlib.contextmanager
     def _writing(self) -> Iterator[None]:
-        """Do without the index where it is another's by now, make it anew where it is damaged."""
+        """Step down if another process has taken the index over, and rebuild the index if it is damaged."""
         try:
             with delaying_forks():
                 yield
         except Overtaken:
             self._step_down()
         except _Changed:
-            self._make_anew("the stream was replaced")
+            self._rebuild("the stream was replaced")
         except OSError as error:
             self._fail(error)
         except sqlite3.OperationalError as error:
-            # Nobody else writes, so whoever blocks it was stopped in the middle of it.
+            # No other process writes, so the one that holds the lock was stopped during a write.
             is_blocked = error.sqlite_errorcode in {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED}
             if is_blocked and self._claim.is_held():
-                self._make_anew(str(error))
+                self._rebuild(str(error))
             else:
                 self._fail(error)
         except (sqlite3.DatabaseError, msgspec.DecodeError) as error:
@@ -336,7 +338,7 @@ class Follower:
             if self._damages > _MOST_DAMAGES:
                 self._fail(error)
             else:
-                self._make_anew(str(error))
+                self._rebuild(str(error))
 
     def _fail(self, error: Exception) -> None:
         self._trouble = LedgerUnavailable(
@@ -344,13 +346,13 @@ class Follower:
         )
         self._step_down()
 
-    def _make_anew(self, reason: str) -> None:
+    def _rebuild(self, reason: str) -> None:
         _log.info("Rebuilding the ledger index. path=%s reason=%s", self.path, reason)
         self._stop_reading()
         try:
             if self._index is not None:
                 with delaying_forks():
-                    self._index.make_anew()
+                    self._index.reset()
         except (OSError, sqlite3.Error) as error:
             self._fail(error)
 
@@ -362,7 +364,7 @@ class Follower:
             self._closing = asyncio.get_running_loop().create_task(reader.close())
 
     def _step_down(self) -> None:
-        """Leave the index to others."""
+        """Stop writing the index, so that another process can."""
         with contextlib.suppress(RuntimeError):  # there is no loop any more
             self._stop_reading()
         if self._index is not None:
@@ -372,7 +374,7 @@ class Follower:
         self._claim.release()
 
     async def _explained(self, work: Coroutine[Any, Any, Any]) -> Any:
-        """Wait for `work`; say so where the server does not let it be done."""
+        """Wait for `work`, and explain the error if the server refuses it."""
         try:
             return await work
         except (exceptions.ChannelClosedByBroker, exceptions.ConnectionClosedByBroker) as error:
@@ -387,7 +389,7 @@ class _Changed(Exception):
 
 
 def _is_damage(error: sqlite3.Error) -> bool:
-    code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT)  # without one: somebody has removed the file
+    code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT)  # no code: the file was removed
     is_of_older_version = str(error).startswith("no such table")
     return is_of_older_version or code & 0xFF in {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
 

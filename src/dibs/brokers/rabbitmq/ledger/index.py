@@ -1,9 +1,8 @@
-"""The index that a reader keeps of the ledger's stream: a SQLite file with the tables of the embedded broker.
+"""A reader's index of the ledger's stream: a SQLite file with the tables of the SQL brokers.
 
-It is a cache: whatever is wrong with the file, it is made anew from the stream. What an entry changes and the offset
-behind it are one transaction, so a reader that is killed at any moment goes on exactly where it was. Should two write
-at a time (one was stopped, and taken for dead), the offset that was not expected tells the later one. Knows entries;
-not where they come from.
+It is a cache: an unusable file is rebuilt from the stream. An entry's changes and the next offset are written in one
+transaction, so a reader that is killed resumes exactly where it stopped. If two processes write (one was stopped, and
+taken for dead), the later one finds an unexpected offset and gives up. This module does not read the stream.
 """
 
 from __future__ import annotations
@@ -38,49 +37,51 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     Pause,
     Purged,
     RateSet,
+    Reconciled,
     ReleaseSeen,
     Replayed,
     TaskPause,
+    is_earlier,
 )
-from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DONE, JobHistory
+from dibs.brokers.rabbitmq.ledger.history.job import JobHistory
 from dibs.brokers.rabbitmq.ledger.rows import COLUMNS
 from dibs.brokers.tables import audit, pruning, releases, schema, tags
+from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, READY
 from dibs.model.headers import read_tags
 from dibs.model.message import now_ms
 
 _log = logging.getLogger("dibs.rabbitmq")
 
-#: How many jobs that are told no more are remembered, so that late words of them don't bring them back.
+#: How many jobs are remembered after they are gone, so that late entries do not bring them back.
 _MOST_GONE = 200_000
-#: The least number of jobs that may be forgotten at a time, and of entries between two such times.
+#: A pruning may delete at least this many jobs, and happens after this many entries.
 _PRUNED, _PRUNED_EVERY = 2000, 500
-#: So many jobs are looked at at a time where a whole queue is concerned.
+#: The most jobs that are loaded together.
 _CHUNK = 5000
-#: Larger than any number that means something.
+#: Larger than any valid number in an entry.
 _LARGEST = 2**60
 
 _TABLES = (
-    # One row. `next` is the offset of the entry to come, `digest` that of the message before it: whether the stream
-    # is still the same is told by looking at that message again. `first` is the offset at which it begins.
+    # One row. `next` is the next offset to read, and `digest` the hash of the message before it. Reading that message
+    # again shows whether the stream is still the same. `first` is the offset at which the index begins.
     """CREATE TABLE dibs_index (
         version INTEGER NOT NULL, stream TEXT NOT NULL, next INTEGER NOT NULL, digest BLOB, first INTEGER
     ) STRICT""",
-    # What is known of jobs beside what dibs_jobs has room for, and all that is known of those that are told no more:
-    # `gone` numbers these.
+    # The state that dibs_jobs cannot hold, and all state of jobs that are no longer shown. `gone` numbers these.
     "CREATE TABLE dibs_index_beside (id TEXT PRIMARY KEY, gone INTEGER, data BLOB NOT NULL) STRICT, WITHOUT ROWID",
     "CREATE INDEX dibs_index_gone ON dibs_index_beside (gone) WHERE gone IS NOT NULL",
-    # When all that was ready, and all that was dead, in a queue was deleted last.
+    # When each queue was last purged, and when all its dead letters were last dropped.
     """CREATE TABLE dibs_index_queues (
         name TEXT PRIMARY KEY, purged INTEGER NOT NULL, dropped INTEGER NOT NULL
     ) STRICT""",
-    # For who looks for the few of one task among a million others. Here it costs nobody's job anything.
+    # Finds the few jobs of one task among a million. Unlike in a broker, this index slows no job down.
     "CREATE INDEX dibs_index_tasks ON dibs_jobs (task)",
 )
 # All are served by the index of the ids, or the primary key.
 _LOAD = f"SELECT id, seq, {', '.join(COLUMNS)} FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"  # noqa: S608
 _LOAD_BESIDE = "SELECT id, gone, data FROM dibs_index_beside WHERE id IN (SELECT value FROM json_each(?))"
 _INSERT = schema.insert_into("dibs_jobs", ("id", "suspect", *COLUMNS))
-# Without the id: SQLite would write its index anew.
+# Without the id: SQLite would rewrite its index.
 _UPDATE = f"UPDATE dibs_jobs SET {', '.join(f'{name} = ?' for name in COLUMNS)} WHERE seq = ?"  # noqa: S608
 _DELETE = "DELETE FROM dibs_jobs WHERE seq = ?"
 _PUT_BESIDE = "INSERT OR REPLACE INTO dibs_index_beside (id, gone, data) VALUES (?, ?, ?)"
@@ -103,43 +104,40 @@ WHERE NOT EXISTS (SELECT 1 FROM dibs_runs WHERE job = :job AND attempt = :attemp
                   AND worker = :worker AND outcome <> 'lost')
 """
 # Served by dibs_ready, dibs_delayed and dibs_dead.
-_OF_QUEUE = {
-    "purged": (
-        "SELECT id FROM dibs_jobs WHERE state = 0 AND queue = ?",
-        "SELECT id FROM dibs_jobs WHERE state = 1 AND queue = ?",
-    ),
-    "dropped": ("SELECT id FROM dibs_jobs WHERE state = 3 AND queue = ?",),
-}
+_IN_STATE = "SELECT id FROM dibs_jobs WHERE state = {} AND queue = ?"
+_OF_QUEUE = {"purged": (_IN_STATE.format(READY), _IN_STATE.format(DELAYED)), "dropped": (_IN_STATE.format(DEAD),)}
 # Served by dibs_over.
-_OVER = "SELECT id FROM dibs_jobs WHERE state IN (4, 5) AND state >= 4 AND ended + keep <= ? LIMIT ?"
+_OVER = f"""
+SELECT id FROM dibs_jobs WHERE state IN ({DONE}, {CANCELLED}) AND state >= {DONE} AND ended + keep <= ? LIMIT ?
+"""  # noqa: S608 -- of constants
 # Served by dibs_index_gone.
 _FORGET_GONE = "DELETE FROM dibs_index_beside WHERE gone IS NOT NULL AND gone < ?"
 
 
 class Overtaken(Exception):
-    """Somebody else has written to the index, or made it anew. What was to be written is there, or will be."""
+    """Another process has written to the index, or rebuilt it. That process also writes these entries."""
 
 
 class Index:
     """The one writer of an index. Used by one thread."""
 
     def __init__(self, path: Path, stream: str) -> None:
-        """Open the index; make it where there is none, or none that can be used.
+        """Open the index. Create it if it is missing or unusable.
 
         Args:
-            path: of the file. Whoever opens it keeps other writers out.
-            stream: what it is an index of.
+            path: of the file. The caller keeps other writers out.
+            stream: identifies the stream that it indexes.
 
         Raises:
-            sqlite3.Error, OSError: it can't be made.
+            sqlite3.Error, OSError: it cannot be created.
         """
         self.path = path
         self._stream = stream
-        #: The offset of the entry to come.
+        #: The next offset to read.
         self.next = 0
-        #: Of the message before it; None: there is none.
+        #: The hash of the message before it, if any.
         self.digest: bytes | None = None
-        #: How many entries were read since something was forgotten.
+        #: How many entries were read since the last pruning.
         self._unpruned = 0
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         try:
@@ -148,10 +146,10 @@ class Index:
             if path.exists():
                 indexfile.refuse_other(path)
                 _log.info("The ledger index is unusable; rebuilding it. path=%s error=%s", path, error)
-            self.make_anew()
+            self.reset()
 
-    def make_anew(self) -> None:
-        """Begin with an empty one."""
+    def reset(self) -> None:
+        """Replace the file with an empty index."""
         self.close()
         indexfile.remove(self.path)
         os.close(os.open(self.path, os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600))
@@ -167,22 +165,22 @@ class Index:
         self._prepare()
 
     def apply(self, batch: list[tuple[int, bytes]]) -> None:
-        """Take in messages of the stream, and that they were.
+        """Apply messages of the stream, and store the next offset.
 
         Raises:
-            Overtaken: somebody else has written meanwhile.
+            Overtaken: another process has written in the meantime.
             sqlite3.Error: it can't be written.
         """
-        said = [entry for _, body in batch for entry in entries.decode(body)]
+        decoded = [entry for _, body in batch for entry in entries.decode(body)]
         offsets, digest = range(batch[0][0], batch[-1][0] + 1), digest_of(batch[-1][1])
         try:
-            self._write(said, offsets, digest)
-        except OverflowError:  # anybody may have written it
+            self._write(decoded, offsets, digest)
+        except OverflowError:  # any client can write to the stream
             self._prepare()
-            self._write([entry for entry in said if _is_sound(entry)], offsets, digest)
+            self._write([entry for entry in decoded if _is_sound(entry)], offsets, digest)
 
     def prune(self) -> None:
-        """Forget some of what was over for longer than it is to be kept, if there is any."""
+        """Delete a batch of the ended jobs whose `keep` has passed, if there are any."""
         if pruning.has_forgettable(self._connection, now := now_ms()):
             with self._transaction():
                 self._prune(now)
@@ -229,16 +227,16 @@ class Index:
             raise
         self._connection.execute("COMMIT")
 
-    def _write(self, said: Sequence[Entry], offsets: range, digest: bytes) -> None:
+    def _write(self, decoded: Sequence[Entry], offsets: range, digest: bytes) -> None:
         now = now_ms()
         with self._transaction():
             place = self._connection.execute("SELECT next FROM dibs_index").fetchone()
             if place != (self.next,) or not self._is_in_place():
                 raise Overtaken
-            self._add(said, now)
-            if actions := [entry.record for entry in said if type(entry) is Acted]:
+            self._add(decoded, now)
+            if actions := [entry.record for entry in decoded if type(entry) is Acted]:
                 audit.store(self._connection, audit.decode(actions))
-            self._unpruned += len(said)
+            self._unpruned += len(decoded)
             if self._unpruned >= _PRUNED_EVERY:
                 self._prune(now)
             self._connection.execute(_ADVANCE, (offsets.stop, digest, offsets.start))
@@ -250,44 +248,45 @@ class Index:
         except FileNotFoundError:
             return False
 
-    def _add(self, said: Iterable[Entry], now: int) -> None:  # noqa: C901 -- one case per kind of entry
-        words: list[tuple[str, Entry]] = []
+    def _add(self, decoded: Iterable[Entry], now: int) -> None:  # noqa: C901 -- one case per kind of entry
+        by_job: list[tuple[str, Entry]] = []
         wide: dict[tuple[str, str], None] = {}
-        for entry in said:
+        for entry in decoded:
             match entry:
                 case Began() | Enqueued() | Ended() | Noted() | Interrupted() | Awaiting():
-                    words.append((entry.id, entry))
+                    by_job.append((entry.id, entry))
                 case Merged():
                     merges.store(self._connection, entry)
-                    words.append((entry.into, entry))
+                    by_job.append((entry.into, entry))
                 case ReleaseSeen():
                     releases.add(self._connection, entry.queue, entry.name, entry.started)
                 case Replayed():
-                    words += [(job_id, entry) for job_id in entry.ids]
+                    by_job += [(job_id, entry) for job_id in entry.ids]
                 case Dropped(ids=None):
                     self._mark(entry.queue, dropped=entry.at)
                     wide[entry.queue, "dropped"] = None
                 case Dropped():
-                    words += [(job_id, entry) for job_id in entry.ids or ()]
+                    by_job += [(job_id, entry) for job_id in entry.ids or ()]
                 case Purged():
                     self._mark(entry.queue, purged=entry.at)
                     wide[entry.queue, "purged"] = None
-                case Cancel() | Pause() | LimitSet() | RateSet() | TaskPause() | InUse():
-                    pass  # belongs into the other stream
+                case Cancel() | Pause() | LimitSet() | RateSet() | TaskPause() | InUse() | Reconciled():
+                    pass  # belongs to the other stream
                 case Moved() | Acted():
-                    pass  # each moved job has told that it was handed over, and an action changes no job
+                    pass  # each moved job has its own `Enqueued`, and an action changes no job
                 case _:
                     assert_never(entry)
-        words = [(job_id, entry) for job_id, entry in words if "\0" not in job_id]  # SQLite's JSON can't carry it
-        for start in range(0, len(words), _CHUNK):
-            self._add_words(words[start : start + _CHUNK], now)
-        for queue, what in wide:
-            self._reconsider(queue, what, now)
+        by_job = [(job_id, entry) for job_id, entry in by_job if "\0" not in job_id]  # SQLite's JSON can't carry it
+        for start in range(0, len(by_job), _CHUNK):
+            self._add_to_jobs(by_job[start : start + _CHUNK], now)
+        for queue, mark in wide:
+            self._reconsider(queue, mark, now)
 
-    def _add_words(self, words: list[tuple[str, Entry]], now: int) -> None:
-        books = self._load(dict.fromkeys(job_id for job_id, _ in words))  # in order: new ones get their places so
-        for job_id, entry in words:
-            job = books[job_id]
+    def _add_to_jobs(self, by_job: list[tuple[str, Entry]], now: int) -> None:
+        # In the order of the entries, which becomes the order of `seq` for new jobs.
+        histories = self._load(dict.fromkeys(job_id for job_id, _ in by_job))
+        for job_id, entry in by_job:
+            job = histories[job_id]
             kind = type(entry)
             if kind is Ended:
                 job.add_ended(entry)  # type: ignore[arg-type]  # `match` costs ten times as much
@@ -295,29 +294,31 @@ class Index:
                 job.add_enqueued(entry)  # type: ignore[arg-type]
             else:
                 _add_rare(job, entry)
-        for job in books.values():
+        for job in histories.values():
             job.apply_changes()
-        ends = [(entry, books[job_id]) for job_id, entry in words if isinstance(entry, Ended)]
-        statistics.count(self._connection, ends, now)
+        ends = [(entry, histories[job_id]) for job_id, entry in by_job if isinstance(entry, Ended)]
+        statistics.count(self._connection, ends, [entry for _, entry in by_job if type(entry) is Interrupted], now)
         failures.count(self._connection, ends, now)
-        self._store(books.values(), now)
+        self._store(histories.values(), now)
 
     def _load(self, ids: Collection[str]) -> dict[str, JobHistory]:
-        """Return the accounts of these jobs, new ones among them."""
+        """Return the histories of these jobs. An unknown job gets an empty one."""
         named = json.dumps(list(ids))
-        books: dict[str, JobHistory] = {}
+        histories: dict[str, JobHistory] = {}
         for job_id, seq, *values in self._connection.execute(_LOAD, (named,)):
-            books[job_id] = rows.from_columns(job_id, values, seq)
+            histories[job_id] = rows.from_columns(job_id, values, seq)
         if self._has_beside:
             for job_id, _, data in self._connection.execute(_LOAD_BESIDE, (named,)):
                 beside = rows.DECODER.decode(data)
                 if beside.columns is not None:
-                    books[job_id] = rows.from_columns(job_id, beside.columns, None)
-                rows.add_beside(books.setdefault(job_id, JobHistory(job_id)), beside)
+                    histories[job_id] = rows.from_columns(job_id, beside.columns, None)
+                elif job_id not in histories:
+                    histories[job_id] = JobHistory(job_id)
+                rows.add_beside(histories[job_id], beside)
         for job_id in ids:
-            if job_id not in books:
-                books[job_id] = JobHistory(job_id)
-        return books
+            if job_id not in histories:
+                histories[job_id] = JobHistory(job_id)
+        return histories
 
     def _store(self, jobs: Collection[JobHistory], now: int) -> None:
         inserted, updated, deleted = [], [], []
@@ -326,11 +327,12 @@ class Index:
         noted: list[JobHistory] = []
         for job in jobs:
             lostruns.find(self._connection, job)
-            purged, dropped = self._marks.get(job.queue or "", (0, 0))
+            queue = job.call.queue
+            purged, dropped = self._marks.get(queue or "", (0, 0))
             is_gone = job.is_gone(now, purged, dropped)
-            if job.queue is not None and job.queue not in self._queues:
-                self._name(job.queue)
-            if job.seq is not None and (is_gone or job.is_anew):
+            if queue is not None and queue not in self._queues:
+                self._name(queue)
+            if job.seq is not None and (is_gone or job.is_requeued):
                 deleted.append((job.seq,))
                 job.seq = None
             if is_gone:
@@ -340,7 +342,7 @@ class Index:
                 beside.append((job.id, None, rows.to_beside(job, is_gone=False)))
             elif job.has_beside:
                 plain.append((job.id,))
-            if job.is_rare or job.has_beside or job.forget_runs_before or job.runs:
+            if job.is_rare or job.has_beside or job.runs.valid_from or job.runs.added:
                 noted.append(job)
             if not is_gone:
                 row = rows.to_columns(job, now)
@@ -365,7 +367,7 @@ class Index:
     def _store_tags(self, jobs: Iterable[JobHistory], gone: Collection[str]) -> None:
         changed = {}
         for job in jobs:
-            headers = None if job.id in gone else job.headers
+            headers = None if job.id in gone else job.call.headers
             if headers != job.indexed_headers:
                 changed[job.id] = read_tags(tags.read_headers(headers))
         tags.store(self._connection, changed)
@@ -373,22 +375,21 @@ class Index:
     def _store_lives(self, jobs: Collection[JobHistory], gone: Collection[str]) -> None:
         """Store runs, progress and logs."""
         many = self._connection.executemany
-        # What was purged or dropped may come back, when it turns out that it was running, or replayed. What is over
-        # for so long that it was forgotten may not.
-        past = {a.id for a in jobs if a.id in gone and a.state in {DONE, CANCELLED}}
+        # A purged or dropped job comes back if it turns out that it was running or replayed. A pruned job never does.
+        past = {job.id for job in jobs if job.id in gone and job.outcomes.state in {DONE, CANCELLED}}
         pruning.forget_lives(self._connection, past)
-        living = [a for a in jobs if a.id not in past]
-        told = [a for a in living if a.id not in gone]
-        many(_DELETE_NOTES, [(a.id,) for a in living if a.id in gone])
-        many(_DELETE_RUNS, [(a.id, a.forget_runs_before) for a in living if a.forget_runs_before])
+        living = [job for job in jobs if job.id not in past]
+        many(_DELETE_NOTES, [(job.id,) for job in living if job.id in gone])
+        many(_DELETE_RUNS, [(job.id, job.runs.valid_from) for job in living if job.runs.valid_from])
         columns = ("attempt", "started", "ended", "worker", "outcome", "error")
-        runs = [dict(zip(columns, run, strict=True), job=a.id) for a in living for run in a.runs]
+        runs = [dict(zip(columns, run, strict=True), job=job.id) for job in living for run in job.runs.added]
         many(_PUT_RUN, runs)
         many(_COMPLETE_RUN, runs)
         # A stored run may have turned out to be the job's last, which the job's own columns hold.
-        many(_DELETE_RUN, [(a.id, a.attempt, a.started, a.worker) for a in living if a.last_run])
-        lostruns.store(self._connection, [a for a in living if a.had_begun])
-        notes = [(a.id, a.shown_progress, a.log) for a in told]
+        ends = [(job.id, job.outcomes) for job in living if job.outcomes.last_run]
+        many(_DELETE_RUN, [(job_id, end.attempt, end.started, end.worker) for job_id, end in ends])
+        lostruns.store(self._connection, [job for job in living if job.runs.had_begun])
+        notes = [(job.id, job.shown_progress, job.notes.log) for job in living if job.id not in gone]
         many(
             _PUT_NOTES,
             [
@@ -409,14 +410,14 @@ class Index:
         self._queues.add(queue)
         self._connection.execute("INSERT OR IGNORE INTO dibs_queues (name) VALUES (?)", (queue,))
 
-    def _reconsider(self, queue: str, what: str, now: int) -> None:
-        """Look again at all jobs of a queue that was purged, or whose dead letters were dropped."""
-        ids = [job_id for select in _OF_QUEUE[what] for (job_id,) in self._connection.execute(select, (queue,))]
+    def _reconsider(self, queue: str, mark: str, now: int) -> None:
+        """Check all jobs of a queue that was purged, or whose dead letters were dropped."""
+        ids = [job_id for select in _OF_QUEUE[mark] for (job_id,) in self._connection.execute(select, (queue,))]
         for start in range(0, len(ids), _CHUNK):
             self._store(self._load(ids[start : start + _CHUNK]).values(), now)
 
     def _prune(self, now: int) -> None:
-        """Forget some of what was over for longer than it is to be kept."""
+        """Delete a batch of the ended jobs whose `keep` has passed."""
         most, self._unpruned = max(_PRUNED, self._unpruned), 0  # fewer than were added would let the index grow
         ids = [job_id for (job_id,) in self._connection.execute(_OVER, (now, most))]
         for start in range(0, len(ids), _CHUNK):
@@ -432,7 +433,7 @@ def _add_rare(job: JobHistory, entry: Entry) -> None:
         job.add_began(entry)
     elif isinstance(entry, Interrupted):
         job.add_interrupted(entry)
-    elif isinstance(entry, Replayed):
+    elif isinstance(entry, Replayed) and not is_earlier(entry.enqueued, job.enqueued):
         job.add_replayed(entry.at, entry.queue)
     elif isinstance(entry, Merged):
         job.merge = entry
@@ -451,9 +452,9 @@ def _is_sound(entry: Entry) -> bool:
 
 
 def digest_of(body: bytes) -> bytes:
-    """Return what tells a message from others."""
+    """Return a hash that identifies a message."""
     return hashlib.blake2b(body, digest_size=8).digest()
 
 
 class _Unusable(Exception):
-    """The file is no index, or not this one."""
+    """The file is not an index, or belongs to another stream or version."""

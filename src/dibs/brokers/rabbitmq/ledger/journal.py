@@ -40,7 +40,7 @@ _COMPANY, _ENOUGH = 0.02, 32 * 1024
 MOST_BYTES = 16 * 1024 * 1024
 #: How many withdrawn jobs are remembered.
 _MOST_WITHDRAWN = 10_000
-#: Seconds before what failed is tried again.
+#: Seconds before a failed write is retried.
 _PAUSE = 1.0
 #: How often the streams are made before anything was stored in them. A server that has just started takes seconds
 #: to bring them up.
@@ -159,11 +159,11 @@ class Journal:
         self._is_blocked = False
         self._flush()
 
-    def call_when_told(self, on_told: Callable[[], object]) -> None:
-        """Call `on_told` once all records written so far are stored."""
+    def call_when_told(self, on_stored: Callable[[], object]) -> None:
+        """Call `on_stored` once all records written so far are stored."""
         self._flush()
-        self._asked.append((next(self._numbers), on_told))
-        self._tell_who_asked()
+        self._asked.append((next(self._numbers), on_stored))
+        self._notify_waiters()
 
     def _flush(self, records: Iterable[JournalMessage] = ()) -> None:
         """Take on records, and send all that can be sent now."""
@@ -255,7 +255,7 @@ class Journal:
             await asyncio.sleep(pause)
             if declares and self._streams.may_declare:
                 await self._streams.declare(connection)
-            publisher = await Publisher.open(connection, self._answer, self._tell_who_asked)
+            publisher = await Publisher.open(connection, self._answer, self._notify_waiters)
         except exceptions.ChannelClosedByBroker as error:
             is_down = errors.is_down(error)
             if self._connection is connection and not is_down:
@@ -300,7 +300,7 @@ class Journal:
         if not self._has_worked:
             self._waiting.clear()
             self._bytes = 0
-        self._tell_who_asked()
+        self._notify_waiters()
         if self._next_try is None:
             self._misses += 1
             pause = AFTER_REFUSAL.delay_after(self._misses)
@@ -378,13 +378,13 @@ class Journal:
     def _unstored(self) -> list[JournalMessage]:
         return [*(() if self._publisher is None else self._publisher.pending()), *self._waiting]
 
-    def _tell_who_asked(self) -> None:
+    def _notify_waiters(self) -> None:
         while self._asked:
-            number, on_told = self._asked[0]
+            number, on_stored = self._asked[0]
             if not self._is_missing and any(record.number < number for record in self._unstored()):
                 return
             self._asked.popleft()
-            on_told()
+            on_stored()
 
 
 async def _close(channel: Channel) -> None:

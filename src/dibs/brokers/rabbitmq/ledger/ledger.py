@@ -1,4 +1,4 @@
-"""`RabbitLedger`: what became of jobs, read from the ledger's stream by way of an index, and told by workers."""
+"""RabbitMQ's ledger: past events come from a local index of the stream, and running jobs from the workers."""
 
 from __future__ import annotations
 
@@ -16,48 +16,43 @@ import msgspec
 from dibs.brokers.rabbitmq.ledger import merges
 from dibs.brokers.rabbitmq.ledger.replies import Replies, made_at
 from dibs.brokers.rabbitmq.ledger.streams import Streams
-from dibs.brokers.tables import history, queries, releases, task_sums
+from dibs.brokers.tables import queries, releases
+from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.ledger import TableLedger
 from dibs.brokers.tables.ready import ready_times
+from dibs.brokers.tables.states import DELAYED, PARKED, PENDING
 from dibs.errors import BrokerBusy
-from dibs.ledger.job_info import ENDED, Backlog, Ending, JobInfo, JobSelection, Page, Status
+from dibs.ledger.job_info import ENDED, Ending, JobInfo, JobSelection, Page, Status
 from dibs.ledger.snapshot import Running, WorkerInfo
-from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.model.message import now_ms
 from dibs.model.url import Address
 from dibs.process.closing import close_with
 from dibs.system.forks import PerProcess
 
-# Who asks the workers alone does without.
 if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.ledger.follower import Follower
-    from dibs.ledger.audit import AuditRecord
-    from dibs.ledger.error_report import ErrorReport
-    from dibs.ledger.forecast import Arrivals
-    from dibs.ledger.periods import Window
     from dibs.ledger.releases import Release
-    from dibs.ledger.task_sums import SumsByStart
-    from dibs.model.error_groups import LetterGroup
-    from dibs.model.selection import Selection
 
-#: For so many ms after an id was made its record may still be on its way.
+#: A job's entry may still be in transit for this many ms after its id was generated.
 _LATE = 2000
-#: What only workers can tell.
+#: The status that only workers know.
 _RUNNING: frozenset[Status] = frozenset({"running"})
 _WAITING: frozenset[Status] = frozenset({"ready", "delayed"})
-#: How often is asked for such a one.
+#: Seconds between the lookups of a job whose entry may be in transit.
 _PAUSE = 0.1
 
-#: Seconds that looking for jobs may take: connecting and the roll call have their share of what somebody waits.
+#: Seconds that a search for jobs may take. The caller also waits for the connection and the roll call.
 _BUDGET = 0.03
 
 # Served by the index of the ids, and by its one row.
-_KNOWN = "SELECT id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"
+_KNOWN = "SELECT id, enqueued FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"
 _PLACE = "SELECT next FROM dibs_index"
 # Served by the primary key.
 _BESIDE = "SELECT id, data FROM dibs_index_beside WHERE id IN (SELECT value FROM json_each(?))"
 _GONE = "SELECT id FROM dibs_index_beside WHERE gone IS NOT NULL AND id IN (SELECT value FROM json_each(?))"
 # Served by dibs_delayed.
-_GATED = "SELECT count(*) FROM dibs_jobs WHERE state = 1 AND queue = ? AND due BETWEEN ? AND ?"
+_GATED = f"SELECT count(*) FROM dibs_jobs WHERE state = {DELAYED} AND queue = ? AND due BETWEEN ? AND ?"  # noqa: S608
+_DELAYED_TASKS = f"SELECT DISTINCT task FROM dibs_jobs WHERE state = {DELAYED} AND due > ? AND due < ?"  # noqa: S608
 
 # The starts of workers that follow a known one. Reads the whole table, which is small.
 _KNOWN_CHANGES = """
@@ -69,7 +64,7 @@ _T = TypeVar("_T")
 
 
 class _Question(NamedTuple):
-    """Is this job over?"""
+    """A pending lookup of whether a job has ended."""
 
     id: str
     future: Future[Ending | None]
@@ -88,8 +83,8 @@ class _Opened:
         self.asker: threading.Thread | None = None
 
 
-class RabbitLedger:
-    """See `Ledger`. Connects when it is first asked; a forked child gets connections of its own."""
+class RabbitLedger(TableLedger):
+    """See `Ledger`. Connects on first use; a forked child gets connections of its own."""
 
     def __init__(
         self,
@@ -107,7 +102,7 @@ class RabbitLedger:
             streams: of the namespace.
             timeout: seconds that the server may take for a step.
             on_queue: is called with the name of the reply queue, once this process has one.
-            on_ask: is called before it is read: who has handed over a job here is to find it.
+            on_ask: is called before each read, so that this process finds the jobs that it has enqueued.
         """
         self._address = address
         self._streams = streams
@@ -123,7 +118,7 @@ class RabbitLedger:
         return self._follower().missed
 
     def refresh(self) -> None:
-        """Take in what has been recorded until now. See `Ledger.refresh`."""
+        """Bring the index up to date. See `Ledger.refresh`."""
         self._on_ask()
         self._follower().refresh(self.on_progress)
 
@@ -134,9 +129,9 @@ class RabbitLedger:
         found = follower.ask(lambda connection: queries.job(connection, merges.resolve(connection, [id]).get(id, id)))
         if found is None or found.status in ENDED:
             return found
-        told = self._replies().call_roll(self._timeout)
+        roll_call = self._replies().call_roll(self._timeout)
         found = msgspec.structs.replace(found, cancel_asked=follower.cancel_asked(found.id, found.enqueued))
-        running = _running(told)[0].get(found.id)
+        running = _running(roll_call)[0].get(found.id)
         return found if running is None else _as_running(found, *running)
 
     def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
@@ -153,49 +148,50 @@ class RabbitLedger:
         self.refresh()
         return self._follower().ask(lambda connection: merges.resolve(connection, ids))
 
-    def count_gated(self, queues: Collection[str]) -> dict[str, int]:
-        """Return the number of unique and limited jobs that are due and have not ended, by queue."""
+    def count_gated(self, queues: Collection[str]) -> tuple[dict[str, int], dict[str, int]]:
+        """Return the numbers of gated jobs that are due and have not ended, and of pending jobs, by queue."""
+
+        def count(connection: sqlite3.Connection, *times: int) -> dict[str, int]:
+            return {queue: connection.execute(_GATED, (queue, *times)).fetchone()[0] for queue in queues}
+
         self.refresh()
-        times = queries.PARKED, queries.PARKED + now_ms()
         return self._follower().ask(
-            lambda connection: {queue: connection.execute(_GATED, (queue, *times)).fetchone()[0] for queue in queues}
+            lambda connection: (count(connection, PARKED, PARKED + now_ms()), count(connection, PENDING, PENDING))
+        )
+
+    def find_delayed_plain_tasks(self) -> list[str]:
+        """Return the tasks that have jobs in the delay queues."""
+        self.refresh()
+        times = now_ms(), min(PARKED, PENDING)
+        return self._follower().ask(
+            lambda connection: [task for (task,) in connection.execute(_DELAYED_TASKS, times)]
         )
 
     def jobs(self, selection: JobSelection, *, limit: int, after: str | None = None) -> Page:
         """Return a page of jobs. See `Ledger.jobs`.
 
-        What runs is known from the workers alone, who tell of a hundred jobs each at the most.
+        Only the workers know which jobs run, and each reports at most a hundred.
         """
         statuses, ask = selection.statuses, self._follower().ask
         if statuses is not None and not statuses & (_RUNNING | _WAITING):
             self.refresh()
             return ask(lambda connection: _page(connection, selection, limit, after))
-        told_by_workers = self._replies().call_roll(self._timeout)  # they answer while the index is brought up to now
+        roll_call = self._replies().call_roll(self._timeout)  # they answer while the index is updated
         self.refresh()
-        running, no_workers = _running(told_by_workers)
+        running, no_workers = _running(roll_call)
         wanted = selection
         if statuses == _RUNNING:  # only the workers know their start, so the range is applied below
             ids = frozenset(running)
             wanted = msgspec.structs.replace(selection, statuses=_WAITING, ids=ids, since=None, until=None)
-        elif statuses is not None and "running" in statuses:  # they stand among those that wait
+        elif statuses is not None and "running" in statuses:  # the index lists them as waiting
             wanted = msgspec.structs.replace(selection, statuses=statuses - _RUNNING | _WAITING)
         page = ask(lambda connection: _page(connection, wanted, limit, after))
-        told = [_as_running(job, *running[job.id]) if job.id in running else job for job in page.jobs]
-        kept = [job for job in told if statuses is None or job.status in statuses]
+        shown = [_as_running(job, *running[job.id]) if job.id in running else job for job in page.jobs]
+        kept = [job for job in shown if statuses is None or job.status in statuses]
         if statuses == _RUNNING:
             times = range(selection.since or 0, queries.LAST_MS if selection.until is None else selection.until)
             kept = [job for job in kept if (job.enqueued or 0) in times or (job.started or 0) in times]
         return msgspec.structs.replace(page, jobs=kept, no_workers=no_workers)
-
-    def queues(self) -> frozenset[str]:
-        """Return the names of the queues that it has heard of."""
-        self.refresh()
-        return self._follower().ask(queries.queues)
-
-    def tasks(self) -> frozenset[str]:
-        """Return the names of the tasks whose jobs it knows."""
-        self.refresh()
-        return self._follower().ask(queries.tasks)
 
     def ready_since(self, queues: Collection[str]) -> dict[str, int]:
         """Return when the oldest ready job of each queue became ready. See `Ledger.ready_since`."""
@@ -203,21 +199,9 @@ class RabbitLedger:
         self.refresh()
         return self._follower().ask(lambda connection: _ready_since(connection, queues, running))
 
-    def arrivals(self, since: int) -> Arrivals:
-        """Return the numbers of jobs that were enqueued since then. See `Ledger.arrivals`."""
-        from dibs.brokers.tables import arrivals  # noqa: PLC0415 -- only operators need it
-
-        self.refresh()
-        return self._follower().ask(lambda connection: arrivals.count(connection, since, now=now_ms()))
-
     def ask_for_stack(self, id: str) -> None:  # noqa: A002
         """Send the request to all workers, in a roll call. See `Ledger.ask_for_stack`."""
         self._replies().call_roll(self._timeout, stack_of=id)()
-
-    def backlog(self) -> Backlog:
-        """Return how many jobs are not over, by queue and task. See `Ledger.backlog`."""
-        self.refresh()
-        return self._follower().ask(queries.backlog)
 
     def watch(self, id: str, *, is_ours: bool) -> Future[Ending | None]:  # noqa: A002
         """Return a future of how the job ends. See `Ledger.watch`."""
@@ -226,7 +210,7 @@ class RabbitLedger:
             self._replies().watch(id, future)
             return future
         if is_ours:
-            self._replies()  # the next one need not be asked for
+            self._replies()  # later jobs get a reply, and need no lookup
         opened = self._opened.get()
         with opened.lock:
             if opened.asker is None:
@@ -236,70 +220,21 @@ class RabbitLedger:
             opened.asked.append(_Question(id, future, is_ours))
         return future
 
-    def audit(self, since: int, until: int | None, *, limit: int) -> list[AuditRecord]:
-        """Return the actions of operators, newest first. See `Ledger.audit`."""
-        from dibs.brokers.tables import audit  # noqa: PLC0415 -- loaded with the index
-
-        self.refresh()
-        return self._follower().ask(lambda connection: audit.read(connection, since, until, limit=limit))
-
     def workers(self) -> list[WorkerInfo]:
-        """Return what each worker last said of itself. See `Ledger.workers`."""
+        """Return the latest status of each worker. See `Ledger.workers`."""
         return self._replies().call_roll(self._timeout)()
 
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
-        """Return how those of these jobs ended that are over. See `Ledger.endings`."""
+        """Return the endings of the jobs among these that have ended. See `Ledger.endings`."""
         self.refresh()
         return self._follower().ask(lambda connection: _follow_merges(connection, ids, queries.endings))
 
-    def minutes(self, since: int) -> list[Minute]:
-        """Return what was recorded by minute and queue. See `Ledger.minutes`."""
-        self.refresh()
-        return self._follower().ask(lambda connection: history.minutes(connection, since))
-
-    def errors(self, window: Window, *, task: str | None, error: str | None, limit: int) -> ErrorReport:
-        """Return the largest groups of errors in the window. See `Ledger.errors`."""
-        from dibs.brokers.tables.errors import report  # noqa: PLC0415 -- only operators need it
-
-        self.refresh()
-        return self._follower().ask(
-            lambda connection: report(_frozen(connection), window, task=task, error=error, limit=limit, now=now_ms())
-        )
-
-    def letter_groups(self, queue: str, selection: Selection) -> list[LetterGroup]:
-        """Return the groups of the dead letters that the ledger has recorded. See `Ledger.letter_groups`."""
-        from dibs.brokers.tables.letters import summarize  # noqa: PLC0415 -- only operators need it
-
-        self.refresh()
-        return self._follower().ask(lambda connection: summarize(_frozen(connection), queue, selection))
-
-    def queue_sums(self, window: Window, step: int) -> list[Minute]:
-        """Return the statistics by column and queue. See `Ledger.queue_sums`."""
-        self.refresh()
-        return self._follower().ask(lambda connection: history.queue_sums(connection, window, step))
-
-    def task_sums(self, window: Window, step: int | None = None) -> SumsByStart:
-        """Return the sums of each task by column. See `Ledger.task_sums`."""
-        self.refresh()
-        return self._follower().ask(lambda connection: task_sums.read(_frozen(connection), window, step))
-
     def releases(self) -> list[Release]:
         """Return the changes of the release. See `Ledger.releases`."""
-        self.refresh()
-        return self._follower().ask(_releases)
-
-    def runs(self, since: int, *, limit: int) -> PastRuns:
-        """Return the runs that ended since then, the latest end first. See `Ledger.runs`."""
-        self.refresh()
-        return self._follower().ask(lambda connection: history.runs(connection, since, now=now_ms(), limit=limit))
-
-    def failures(self, *, limit: int) -> list[Failure]:
-        """Return how jobs failed last that are dead or not over yet. See `Ledger.failures`."""
-        self.refresh()
-        return self._follower().ask(lambda connection: history.failures(connection, limit=limit))
+        return self._read(_releases)
 
     def close(self) -> None:
-        """Close what was opened here. Safe to call twice."""
+        """Close this process's connections. Safe to call twice."""
         opened = self._opened.get()
         with opened.lock:
             follower, opened.follower = opened.follower, None
@@ -309,11 +244,15 @@ class RabbitLedger:
         if replies is not None:
             replies.close()
 
+    def _read(self, query: Callable[[Connection], _T], *, needs_queue_list: bool = False) -> _T:  # noqa: ARG002
+        self.refresh()
+        return self._follower().ask(lambda connection: query(_frozen(connection)))
+
     def _follower(self) -> Follower:
         opened = self._opened.get()
         with opened.lock:
             if opened.follower is None:
-                from dibs.brokers.rabbitmq.ledger.follower import Follower  # noqa: PLC0415
+                from dibs.brokers.rabbitmq.ledger.follower import Follower  # noqa: PLC0415 -- slow to load
 
                 opened.follower = Follower(self._address, self._streams, timeout=self._timeout)
                 close_with(self, opened.follower)
@@ -328,7 +267,7 @@ class RabbitLedger:
             return opened.replies
 
     def _ask(self) -> None:
-        """Find out of jobs whether they are over, all that were asked for together; have what goes on looked for."""
+        """Look up the requested jobs in batches, and watch those that have not ended."""
         opened = self._opened.get()
         while True:
             with opened.lock:
@@ -338,7 +277,7 @@ class RabbitLedger:
                     return
             try:
                 later = self._tell(asked)
-            except Exception as error:  # noqa: BLE001 -- raised again where somebody waits
+            except Exception as error:  # noqa: BLE001 -- raised again in the waiting thread
                 for question in asked:
                     if not question.future.done() and question.future.set_running_or_notify_cancel():
                         question.future.set_exception(error)
@@ -349,7 +288,7 @@ class RabbitLedger:
                     opened.asked += later
 
     def _tell(self, asked: list[_Question]) -> list[_Question]:
-        """Tell what is known. Returns those of which nothing is known yet."""
+        """Answer the questions, and return those whose job may not be recorded yet."""
         self.refresh()
         follower = self._follower()
         ids = {question.id for question in asked}
@@ -365,7 +304,7 @@ class RabbitLedger:
                 if future.set_running_or_notify_cancel():
                     future.set_result(Ending(status="forgotten"))
             elif job_id in known or is_ours:
-                self._replies().watch_from(place, job_id, future)
+                self._replies().watch_from(place, job_id, known.get(job_id), future)
             elif now_ms() - (made_at(job_id) or 0) < _LATE:
                 later.append(question)
             elif future.set_running_or_notify_cancel():
@@ -387,13 +326,14 @@ def _frozen(connection: sqlite3.Connection) -> sqlite3.Connection:
 
 def _look_up(
     connection: sqlite3.Connection, ids: Collection[str]
-) -> tuple[int, dict[str, str], dict[str, Ending], set[str], set[str]]:
-    """Return how far the index is, how those of these jobs ended that are over, which are known, and which were."""
+) -> tuple[int, dict[str, str], dict[str, Ending], dict[str, int | None], set[str]]:
+    """Return the index's offset, and for these ids the merges, the endings, the enqueue times and the gone jobs."""
     place = int(connection.execute(_PLACE).fetchone()[0])
     merged = merges.resolve(connection, ids)
     ids = {merged.get(job_id, job_id) for job_id in ids}
     listed = json.dumps(list(ids))
-    known, gone = ({job_id for (job_id,) in connection.execute(each, (listed,))} for each in (_KNOWN, _GONE))
+    known = dict(connection.execute(_KNOWN, (listed,)).fetchall())
+    gone = {job_id for (job_id,) in connection.execute(_GONE, (listed,))}
     return place, merged, queries.endings(connection, ids), known, gone
 
 
@@ -426,9 +366,9 @@ def _ready_since(connection: sqlite3.Connection, queues: Collection[str], runnin
     return oldest
 
 
-def _releases(connection: sqlite3.Connection) -> list[Release]:
+def _releases(connection: Connection) -> list[Release]:
     """If the ledger's beginning is deleted, a queue's first known worker may only have restarted an older release."""
-    known = {started for (started,) in _frozen(connection).execute(_KNOWN_CHANGES)}
+    known = {started for (started,) in connection.execute(_KNOWN_CHANGES)}
     return [release for release in releases.read(connection) if release.at in known]
 
 
@@ -437,7 +377,7 @@ def _page(connection: sqlite3.Connection, selection: JobSelection, limit: int, a
 
 
 def _running(ask: Callable[[], list[WorkerInfo]]) -> tuple[dict[str, tuple[Running, WorkerInfo]], str | None]:
-    """Return what runs, by the job's id; where the workers can't be asked just now nothing, and why."""
+    """Return the running jobs by id. If the workers cannot be reached, return no jobs and the reason."""
     try:
         workers = ask()
     except BrokerBusy as error:
@@ -452,9 +392,9 @@ def _running(ask: Callable[[], list[WorkerInfo]]) -> tuple[dict[str, tuple[Runni
 
 
 def _as_running(job: JobInfo, running: Running, worker: WorkerInfo) -> JobInfo:
-    """Return a job that waits as one that a worker says it runs."""
+    """Return a waiting job as running, with the values that its worker reports."""
     if job.status not in _WAITING:
-        return job  # it is over meanwhile
+        return job  # it has ended in the meantime
     return msgspec.structs.replace(
         job,
         status="running",

@@ -25,7 +25,7 @@ class LongRuns:
         self._held = held
         self._tell = tell
         self._running: list[Running] = []
-        self._told: set[tuple[str, int, int]] = set()
+        self._recorded: set[tuple[str, int, int]] = set()
         self._timer: asyncio.TimerHandle | None = None
 
     def see(self, snapshot: WorkerInfo) -> None:
@@ -44,9 +44,9 @@ class LongRuns:
         began = [
             _began(held[running.id], running, self._worker)
             for key, running in lasting.items()
-            if key not in self._told
+            if key not in self._recorded
         ]
-        self._told = set(lasting)
+        self._recorded = set(lasting)
         if began:
             self._tell(began)
         if len(lasting) < len(going_on):

@@ -212,17 +212,23 @@ class StreamEnd:
         async with self._lock:
             if self._idle is not None:
                 self._idle.cancel()
-            self._idle = asyncio.get_running_loop().call_later(LINGER, self.close)
-            if self._reader is not None and self._reader.is_open:
-                return await self._reader.end()
-            self.close()
-            end = await end_of(connection, self._name)
-            if self._was_asked:  # a command asks only once
-                start: Start = end - 1 if end else "first"  # see `end_of` for why not at the end
-                self._reader = await StreamReader.open(connection, self._name, start=start, on_batch=lambda _: None)
-                self._reader.known_end = end
-            self._was_asked = True
-            return end
+            loop = asyncio.get_running_loop()
+            try:
+                return await self._find(connection)
+            finally:
+                self._idle = loop.call_later(LINGER, self.close)
+
+    async def _find(self, connection: Connection) -> int:
+        if self._reader is not None and self._reader.is_open:
+            return await self._reader.end()
+        self.close()
+        end = await end_of(connection, self._name)
+        if self._was_asked:  # a command asks only once
+            start: Start = end - 1 if end else "first"  # see `end_of` for why not at the end
+            self._reader = await StreamReader.open(connection, self._name, start=start, on_batch=lambda _: None)
+            self._reader.known_end = end
+        self._was_asked = True
+        return end
 
     def close(self) -> None:
         """Stop reading until the next `find`."""

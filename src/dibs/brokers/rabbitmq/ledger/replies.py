@@ -16,6 +16,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection
 from concurrent.futures import Future
 from typing import Any
+from weakref import WeakKeyDictionary
 
 import msgspec
 import pika
@@ -27,7 +28,7 @@ from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.amqp.login import heartbeat
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.entries import Ended, Merged
+from dibs.brokers.rabbitmq.ledger.entries import Ended, Merged, is_earlier
 from dibs.brokers.rabbitmq.ledger.results import ResultWatcher
 from dibs.brokers.rabbitmq.ledger.streams import Streams, refusal
 from dibs.errors import AccessRefused, BrokerBusy, DibsError, UsageError
@@ -55,7 +56,7 @@ class _Call:
 
     def __init__(self) -> None:
         #: By their names, which containers on one machine may share, and when they were started.
-        self.said: dict[tuple[str, int], WorkerInfo] = {}
+        self.answers: dict[tuple[str, int], WorkerInfo] = {}
         #: How many have answered.
         self.heard = 0
         #: No worker can hear it.
@@ -63,10 +64,10 @@ class _Call:
         self.is_news = asyncio.Event()
 
     def take(self, body: bytes) -> None:
-        """Take in an answer. It may be of another version, or say nothing."""
+        """Record an answer. It may come from another version, or be empty."""
         with contextlib.suppress(msgspec.DecodeError):
             snapshot = _SNAPSHOT.decode(body)
-            self.said[snapshot.worker, snapshot.started] = snapshot
+            self.answers[snapshot.worker, snapshot.started] = snapshot
         self.heard += 1
         self.is_news.set()
 
@@ -97,8 +98,10 @@ class Replies:
         #: Recent outcomes and merges, oldest first.
         self._remembered: OrderedDict[str, Ended | Merged] = OrderedDict()
         self._remembered_bytes = 0
+        #: The enqueue time of the job that a future waits for, by id. An earlier job with that id may still end.
+        self._enqueued: WeakKeyDictionary[Future[Ending | None], dict[str, int]] = WeakKeyDictionary()
         self._watcher = ResultWatcher(streams, self._on_ended, self._on_unreadable)
-        #: Roll calls that go on, by what they are marked with.
+        #: The running roll calls, by their marks.
         self._calls: dict[str, _Call] = {}
         self._counting: asyncio.Task[int] | None = None
         #: During an alarm the server reads nothing more here, once something was published.
@@ -111,10 +114,10 @@ class Replies:
         self._need_thread()
         self._link.post(self._watch, id, future, made_at(id))
 
-    def watch_from(self, offset: int, id: str, future: Future[Ending | None]) -> None:  # noqa: A002
+    def watch_from(self, offset: int, id: str, enqueued: int | None, future: Future[Ending | None]) -> None:  # noqa: A002
         """Resolve a future with the outcome of a job that had not ended before this ledger offset."""
         self._need_thread()
-        self._link.post(self._watch, id, future, None, offset)
+        self._link.post(self._watch, id, future, None, offset, enqueued)
 
     def call_roll(self, timeout: float, *, stack_of: str = "") -> Callable[[], list[WorkerInfo]]:
         """Ask all workers for their snapshots. Return a function that waits for the answers.
@@ -168,7 +171,7 @@ class Replies:
                     future.set_exception(why)
 
     async def _set_up(self, connection: Connection) -> None:
-        """Make the queue. Where that can't be, all is looked for in the stream."""
+        """Declare the reply queue. If that fails, all outcomes are read from the stream."""
         names = self._names
         try:
             await _declare(connection, names.reply)
@@ -205,21 +208,24 @@ class Replies:
         future: Future[Ending | None],
         made: int | None,
         offset: int | None = None,
+        enqueued: int | None = None,
     ) -> None:
-        told = (self._remembered.get(id) or self._watcher.passed.get(id)) if offset is None else None
-        may_come_again = isinstance(told, Ended) and told.outcome == "dead"  # by a replay: the stream knows
-        if isinstance(told, Ended) and not may_come_again:
-            _resolve(future, _ending_of(told))
+        known = (self._remembered.get(id) or self._watcher.passed.get(id)) if offset is None else None
+        may_come_again = isinstance(known, Ended) and known.outcome == "dead"  # by a replay: the stream knows
+        if isinstance(known, Ended) and not may_come_again:
+            _resolve(future, _ending_of(known))
             return
         self._link.ask()
         self._waiting.setdefault(id, []).append(future)
+        if enqueued is not None:
+            self._enqueued[future] = {id: enqueued}
         future.add_done_callback(
             lambda future: self._link.post(self._leave, id, future) if future.cancelled() else None
         )
         if may_come_again or offset is not None or self._since is None or made is None or made <= self._since:
             self._watcher.look_for(id, since=made or 0, offset=offset)
-        if isinstance(told, Merged):
-            self._follow_merge(told)
+        if isinstance(known, Merged):
+            self._follow_merge(known)
 
     def _follow_merge(self, merge: Merged) -> None:
         """Also wait for the job that does a call's work. After an owner's crash, the call may still run itself."""
@@ -256,11 +262,13 @@ class Replies:
         if isinstance(entry, Merged):
             self._follow_merge(entry)
             return
-        futures = self._waiting.pop(entry.id, None)
-        if futures is not None:
-            self._watcher.forget(entry.id)
-            for future in futures:
+        for future in self._waiting.pop(entry.id, ()):
+            if is_earlier(entry.enqueued, self._enqueued.get(future, {}).get(entry.id)):
+                self._waiting.setdefault(entry.id, []).append(future)
+            else:
                 _resolve(future, _ending_of(entry))
+        if entry.id not in self._waiting:
+            self._watcher.forget(entry.id)
 
     def _remember(self, entry: Ended | Merged) -> None:
         """Cache an outcome. Evicted ones are searched in the stream."""
@@ -321,8 +329,8 @@ class Replies:
         if channel.reason is not None and errors.code_of(channel.reason) != errors.NOT_FOUND:
             raise channel.reason
         await channel.close()
-        # Where there is no exchange there never was a worker.
-        return sorted(call.said.values(), key=lambda snapshot: snapshot.worker)
+        # Without the exchange, there has never been a worker.
+        return sorted(call.answers.values(), key=lambda snapshot: snapshot.worker)
 
     async def _count_workers(self, connection: Connection, timeout: float) -> int:
         """Return the number of workers, or 0. If the queue's node is dead, the server may take a minute to say so."""

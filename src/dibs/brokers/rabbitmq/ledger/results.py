@@ -18,7 +18,7 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Ended, Enqueued, Merged, Replayed
+from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Ended, Enqueued, Merged, Replayed, is_earlier
 from dibs.brokers.rabbitmq.ledger.reader import LINGER, Batch, StreamReader, end_of, offset_at
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.model.message import now_ms
@@ -33,7 +33,7 @@ _PAUSE = 1.0
 _PASSED_BYTES, _ENTRY_BYTES = 16 * 1024 * 1024, 1000
 #: The most bytes of the newest entries that are kept, and what each counts for besides.
 _RECENT_BYTES, _MESSAGE_BYTES = 4 * 1024 * 1024, 200
-#: A generated id begins with so many characters that sort by its time.
+#: A generated id begins with this many characters that sort by its time.
 _TIME_LENGTH = 13
 
 
@@ -95,7 +95,7 @@ class ResultWatcher:
         self._idle: asyncio.TimerHandle | None = None
 
     def look_for(self, id: str, *, since: int, offset: int | None = None) -> None:  # noqa: A002 -- the API's word
-        """Watch a job until it ends or is forgotten. It did not end before the local time `since` or `offset`."""
+        """Watch a job until it is forgotten. It did not end before the local time `since` or `offset`."""
         if id not in self._wanted or offset is not None:
             self._wanted[id] = since, offset
         self._fresh.add(id)
@@ -155,7 +155,7 @@ class ResultWatcher:
         self.passed, self._first_time, self._room = {}, min(looked)[:_TIME_LENGTH], _PASSED_BYTES
         if (recent := await self._read_recent(offset, since)) is not None:
             self._take_old(recent)
-            self._tell_found()
+            self._report_found()
             return
         start = end = await end_of(connection, self._stream)
         if since < math.inf:
@@ -170,7 +170,7 @@ class ResultWatcher:
             on_closed=self._on_closed,
         )
         await reader.reach(end)
-        self._tell_found()
+        self._report_found()
         if self._live is None or not self._live.is_open:
             self._live, self._recent = reader, _Recent(reader.next or 0)
             reader.on_batch = self._take_live
@@ -184,10 +184,10 @@ class ResultWatcher:
         await live.reach(await live.end())  # a replay may void an outcome
         return self._recent.read(offset, since)
 
-    def _tell_found(self) -> None:
+    def _report_found(self) -> None:
         for ends in tuple(self._found.values()):
-            if ends:
-                self._tell(ends[0])
+            for end in ends:
+                self._report(end)
         self._found.clear()
 
     def _on_closed(self, error: BaseException) -> None:
@@ -208,15 +208,18 @@ class ResultWatcher:
                 elif isinstance(entry, Merged) and entry.id in self._wanted:
                     self._on_ended(entry)
                 elif isinstance(entry, Enqueued) and entry.id in self._found:  # the id may have had an earlier job
-                    second = entry.enqueued // 1000 * 1000
                     self._found[entry.id] = [
-                        end for end in self._found[entry.id] if (end.enqueued or second) >= second
+                        end for end in self._found[entry.id] if not is_earlier(end.enqueued, entry.enqueued)
                     ]
                 elif isinstance(entry, Awaiting) and (ends := self._found.get(entry.id)):
                     ends[:] = [end for end in ends if not entry.revives(end.reason, end.at)]
                 elif isinstance(entry, Replayed):
                     for job_id in self._found.keys() & entry.ids:
-                        self._found[job_id] = [end for end in self._found[job_id] if end.at >= entry.at]
+                        self._found[job_id] = [
+                            end
+                            for end in self._found[job_id]
+                            if end.at >= entry.at or is_earlier(entry.enqueued, end.enqueued)
+                        ]
 
     def _pass(self, entry: Ended) -> None:
         self._room -= _ENTRY_BYTES + len(entry.result or b"") + sum(map(len, entry.log))
@@ -228,13 +231,12 @@ class ResultWatcher:
         for _, body in batch if wanted else ():
             for entry in entries.decode(body):
                 if isinstance(entry, Ended) and entry.id in wanted and entry.is_final:
-                    self._tell(entry)
+                    self._report(entry)
                 elif isinstance(entry, Merged) and entry.id in wanted:
                     self._on_ended(entry)
 
-    def _tell(self, entry: Ended) -> None:
+    def _report(self, entry: Ended) -> None:
         if entry.id in self._wanted:
-            self.forget(entry.id)
             self._on_ended(entry)
 
     def _rest(self) -> None:

@@ -1,29 +1,28 @@
-"""An account in the form in which the index keeps it: the columns of its job, and what those have no room for."""
+"""The stored form of a job's history: its columns in `dibs_jobs`, and extra fields in `dibs_index_beside`."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from operator import attrgetter
 from typing import Any
 
 import msgspec
 
 from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Ended, Merged
-from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DELAYED, DONE, READY, Beginning, JobHistory
-from dibs.brokers.tables.queries import PARKED, PENDING
+from dibs.brokers.rabbitmq.ledger.history.job import JobHistory
+from dibs.brokers.rabbitmq.ledger.history.runs import Beginning, RunSpan
+from dibs.brokers.tables.states import CANCELLED, DELAYED, DONE, PARKED, PENDING, READY
 
-#: The columns of `dibs_jobs` that an index fills besides the id, in the order of `to_columns`.
+#: The columns of `dibs_jobs` that an index fills besides the id. `ExtraFields.columns` stores them in this order.
 COLUMNS = (
-    "state", "queue", "priority", "due", "expires", "attempt", "crashes", "enqueued", "keep", "private", "started",
-    "ended", "worker", "task", "content_type", "headers", "error", "reason", "death_error", "note", "result", "body",
+    "state", "queue", "priority", "due", "expires", "attempt", "crashes",
+    "enqueued", "keep", "private", "started", "ended", "worker",
+    "task", "content_type", "headers", "error", "reason",
+    "death_error", "note", "result", "body",
 )  # fmt: skip
-_ATTRIBUTES = tuple("is_private" if name == "private" else name for name in COLUMNS)
-_all_but_state = attrgetter(*(name for name in _ATTRIBUTES if name != "state"))
-_DUE = COLUMNS.index("due")
 
 
 class ExtraFields(msgspec.Struct, frozen=True, array_like=True):
-    """What is known of a job beside its columns."""
+    """The state of a job that its columns cannot hold."""
 
     replayed: int = 0
     dropped: int = 0
@@ -31,12 +30,15 @@ class ExtraFields(msgspec.Struct, frozen=True, array_like=True):
     ends: list[Ended] = []
     progress: tuple[int, bytes] | None = None
     log: tuple[int, list[str]] | None = None
-    #: Its columns, where it is told no more.
+    #: Its columns, if it is gone from `dibs_jobs`.
     columns: tuple[Any, ...] | None = None
     begun: list[Beginning] = []
     was_interrupted: bool = False
     merge: Merged | None = None
     awaiting: Awaiting | None = None
+    checkpoint: tuple[int, int, str] | None = None
+    snoozes: tuple[int, int, bool, str] | None = None
+    snoozed: list[RunSpan] = []
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -44,60 +46,79 @@ DECODER = msgspec.msgpack.Decoder(ExtraFields)
 
 
 def from_columns(job_id: str, values: Sequence[Any], seq: int | None) -> JobHistory:
-    job = JobHistory(job_id)
-    for name, value in zip(_ATTRIBUTES, values, strict=True):
-        setattr(job, name, value)
-    job.indexed_headers = None if seq is None else job.headers
-    if job.state == DELAYED:
-        job.state = READY
-        if job.due == PENDING:
-            job.due = None  # the release brings it
-        elif job.due is not None and job.due >= PARKED:
-            job.due = job.due - PARKED or None
-    job.seq = seq
+    """Return the history that has these values of `COLUMNS`."""
+    job = JobHistory(job_id, seq=seq)
+    call, outcomes = job.call, job.outcomes
+    (
+        state, call.queue, call.priority, due, call.expires, outcomes.attempt, outcomes.crashes,
+        job.enqueued, call.keep, call.is_private, outcomes.started, outcomes.ended, outcomes.worker,
+        call.task, call.content_type, call.headers, outcomes.error, outcomes.reason,
+        outcomes.death_error, outcomes.note, outcomes.result, call.body,
+    ) = values  # fmt: skip
+    if state == DELAYED:
+        state = READY
+        if due == PENDING:
+            due = None  # the release brings it
+        elif due is not None and due >= PARKED:
+            due = due - PARKED or None
+    outcomes.state, outcomes.due = state, due
+    job.indexed_headers = None if seq is None else call.headers
     return job
 
 
-def to_columns(a: JobHistory, now: int) -> tuple[str | int | bytes | None, ...]:
-    if a.state == READY and (a.is_gated or a.is_pending):  # parked, as in the SQLite broker
-        row = [DELAYED, *_all_but_state(a)]
-        row[_DUE] = PENDING if a.is_pending else PARKED + (a.due or 0)
-        return tuple(row)
-    state = DELAYED if a.state == READY and a.due is not None and a.due > now else a.state
-    return (state, *_all_but_state(a))
+def to_columns(job: JobHistory, now: int) -> tuple[str | int | bytes | None, ...]:
+    """Return the values of `COLUMNS`. Pending and gated jobs are marked as in the SQL brokers."""
+    call, outcomes = job.call, job.outcomes
+    state, due = outcomes.state, outcomes.due
+    if state == READY:
+        if job.is_pending:
+            state, due = DELAYED, PENDING
+        elif call.is_gated:
+            state, due = DELAYED, PARKED + (due or 0)
+        elif due is not None and due > now:
+            state = DELAYED
+    return (
+        state, call.queue, call.priority, due, call.expires, outcomes.attempt, outcomes.crashes,
+        job.enqueued, call.keep, call.is_private, outcomes.started, outcomes.ended, outcomes.worker,
+        call.task, call.content_type, call.headers, outcomes.error, outcomes.reason,
+        outcomes.death_error, outcomes.note, outcomes.result, call.body,
+    )  # fmt: skip
 
 
 def add_beside(job: JobHistory, beside: ExtraFields) -> None:
+    """Add the extra fields to a history."""
     job.has_beside = True
     job.replayed, job.dropped = beside.replayed, beside.dropped
-    job.retry, job.ends = beside.retry, list(beside.ends)
-    job.progress, job.log = beside.progress, beside.log
-    job.begun, job.had_begun = list(beside.begun), bool(beside.begun)
     job.merge, job.awaiting = beside.merge, beside.awaiting
-    job.was_interrupted = beside.was_interrupted
+    job.outcomes.retry, job.outcomes.further_ends = beside.retry, list(beside.ends)
+    job.notes.progress, job.notes.log = beside.progress, beside.log
+    job.runs.begun, job.runs.had_begun = list(beside.begun), bool(beside.begun)
+    job.runs.was_interrupted, job.runs.snoozed = beside.was_interrupted, list(beside.snoozed)
+    job.notes.checkpoint, job.notes.snoozes = beside.checkpoint, beside.snoozes
 
 
 def to_beside(job: JobHistory, *, is_gone: bool) -> bytes:
-    columns = None
-    if is_gone:
-        columns = to_columns(job, 2**62)
-        if job.state in {DONE, CANCELLED}:  # for good, so only its times are of use
-            job.body, job.result, job.error, job.death_error = b"", None, None, None
-            job.headers = job.awaiting = None
-            job.merge = job.merge and msgspec.structs.replace(job.merge, call=None)
-            columns = to_columns(job, 2**62)
+    """Return the encoded extra fields. A job that is gone for good also loses its contents."""
+    call, outcomes = job.call, job.outcomes
+    if is_gone and outcomes.state in {DONE, CANCELLED}:  # only its times are still of use
+        call.body, outcomes.result, outcomes.error, outcomes.death_error = b"", None, None, None
+        call.headers = job.awaiting = job.notes.checkpoint = job.notes.snoozes = None
+        job.merge = job.merge and msgspec.structs.replace(job.merge, call=None)
     return _ENCODER.encode(
         ExtraFields(
             job.replayed,
             job.dropped,
-            job.retry,
-            job.ends,
-            job.progress,
-            job.log,
-            columns,
-            job.begun,
-            job.was_interrupted,
+            outcomes.retry,
+            outcomes.further_ends,
+            job.notes.progress,
+            job.notes.log,
+            to_columns(job, 2**62) if is_gone else None,
+            job.runs.begun,
+            job.runs.was_interrupted,
             job.merge,
             job.awaiting,
+            job.notes.checkpoint,
+            job.notes.snoozes,
+            job.runs.last_snoozed if job.runs.snoozed else [],
         )
     )

@@ -1,4 +1,4 @@
-"""Says that a part of a worker cannot start although the worker is connected: once in the log, and in roll calls."""
+"""Reports that a part of a worker cannot start although the worker is connected: in the log, and in roll calls."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Standstill:
 
         Args:
             part: its key in `WorkerInfo.errors`.
-            effect: a sentence that says what stands still.
+            effect: a sentence that names the work that has stopped.
             shown: the errors with which the worker answers roll calls.
             is_worker_connected: an outage of the whole server has its own warning.
         """
@@ -41,7 +41,7 @@ class Standstill:
             self._check(link, 0)
 
     def report(self, cause: str) -> None:
-        """Say why the part stands still."""
+        """Report why the part cannot start."""
         if self._part not in self._shown:
             _log.error("%s error=%s", self._effect, cause)
         self._shown[self._part] = f"{self._effect} {cause}"

@@ -18,18 +18,18 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel, request
 from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq_options import Retention
+from dibs.brokers.rabbitmq.url_options import Retention
 from dibs.errors import LedgerUnavailable
 from dibs.model.backoff import Backoff
 
 _log = logging.getLogger("dibs.rabbitmq")
 
-#: What makes a queue a stream.
+#: The arguments that declare a queue as a stream.
 STREAM: dict[str, object] = {"x-queue-type": "stream"}
 #: How many connections in a row a stream may cost before dibs pauses using it. RabbitMQ 3.10 also ends a connection
 #: that uses a healthy stream while it is being created or elects a leader.
 CRASHES = 4
-#: The largest segment of a stream. What is old goes segment by segment.
+#: The largest segment of a stream. Old entries are deleted one segment at a time.
 _SEGMENT_BYTES = 50 * 1000 * 1000
 #: Of how many segments the ledger has room for at the least.
 _SEGMENTS = 4
@@ -70,7 +70,7 @@ class Streams:
         #: The error that showed that the server has no streams. Only a writer detects this.
         self.absence: BaseException | None = None
         #: The warnings that were already logged.
-        self._told: set[str] = set()
+        self._logged: set[str] = set()
         #: By process: a forked child must not inherit a held lock.
         self._turns: dict[int, threading.Lock] = {}
 
@@ -103,7 +103,7 @@ class Streams:
                 await _declare(connection, name, arguments)
 
     def arguments(self) -> dict[str, dict[str, object]]:
-        """Return what each stream is made with, by its name."""
+        """Return the arguments of each stream, by its name."""
         segment = min(_SEGMENT_BYTES, max(1, self._keeping.size_bytes // _SEGMENTS))
         limits = {"x-max-age": self._keeping.age, "x-max-length-bytes": self._keeping.size_bytes}
         return {
@@ -112,10 +112,10 @@ class Streams:
         }
 
     def tell(self, missing: str, reason: str) -> None:
-        """Say once that this program goes on without the ledger, or without a part of it."""
-        if missing not in self._told:
-            level = logging.INFO if self._told else logging.WARNING  # most have one cause, and one warning will do
-            self._told.add(missing)
+        """Log once that this program continues without the ledger, or without a part of it."""
+        if missing not in self._logged:
+            level = logging.INFO if self._logged else logging.WARNING  # most have one cause, and one warning will do
+            self._logged.add(missing)
             advice = errors.limit_advice(reason) or "Grant the documented permissions, or add ledger=off to the URL."
             _log.log(level, "%s. Jobs still run. %s error=%s", missing, advice, reason)
 
@@ -137,10 +137,10 @@ async def _declare(connection: Connection, name: str, arguments: Mapping[str, ob
 
 
 async def _refuse_other_type(connection: Connection, name: str) -> None:
-    """Raise what the server says of a queue that is no stream: of several differences it tells one only.
+    """Raise the server's error if the queue is not a stream. The server names only one difference at a time.
 
     Raises:
-        AMQPError: it is none, and would keep all records for ever.
+        AMQPError: it is not a stream, and would keep all records for ever.
     """
     try:
         await request(connection, "queue_declare", queue=name, durable=True, arguments=STREAM)

@@ -94,6 +94,8 @@ class PublishBatch:
         #: The jobs of each message that holds a flow, by index, and their ledger records, which follow the confirm.
         self.members: dict[int, list[str]] = {}
         self.flow_records: Sequence[bytes] = ()
+        #: A number for each message, by which they are published. Empty: by their indexes.
+        self.order: Sequence[int] = ()
 
     def add_flow(self, envelope: Envelope, members: Sequence[Message]) -> None:
         """Add the message that holds a flow, before the batch is submitted."""
@@ -125,8 +127,9 @@ class PublishBatch:
         return had_high
 
     def unstored(self) -> list[int]:
-        """Return the indexes of the unconfirmed messages."""
-        return [index for index, state in enumerate(self.states) if state != PublishState.STORED]
+        """Return the indexes of the unconfirmed messages, in the order of publishing."""
+        indexes = [index for index, state in enumerate(self.states) if state != PublishState.STORED]
+        return sorted(indexes, key=self.order.__getitem__) if self.order else indexes
 
     def certainly_not_stored(self) -> list[str]:
         """Return the ids of the messages that the server cannot have stored."""
@@ -169,12 +172,12 @@ def batch_of(
     reply_to: str | None = None,
     is_call: bool = False,
     retried: str | None = None,
-    position: int = 0,
+    positions: Sequence[int] = (),
 ) -> PublishBatch:
     """Address messages to their queues, through the delay levels if they are due later.
 
     `reply_to` is the queue on which this process receives outcomes. A unique or limited job goes to the gate;
-    `is_call`, `retried` and `position` are for its stamp.
+    `is_call`, `retried` and its item of `positions` are for its stamp.
 
     Raises:
         BadOption: a delay is too long.
@@ -184,6 +187,7 @@ def batch_of(
     envelopes, later, place = [], {}, 0
     for index, message in enumerate(messages):
         if message.headers and read_keys(message.headers) is not None:
+            position = positions[index] if positions else 0
             stamp = new_stamp(message.queue, is_call=is_call, retried=retried, position=position, after=place)
             place = stamp.place
             envelopes.append(address_to_gate(message, stamp, names, f"{nonce}-{index}", reply_to))

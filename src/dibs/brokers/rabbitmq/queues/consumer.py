@@ -8,7 +8,7 @@ import logging
 import math
 import os
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Container, Coroutine, Sequence
 from typing import Any
 
 import msgspec
@@ -17,15 +17,18 @@ from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Interrupted, Noted
+from dibs.brokers.rabbitmq.queues.checkpoints import HeldCheckpoints
 from dibs.brokers.rabbitmq.queues.held import HeldMessage, Replacement, replacement_of
 from dibs.brokers.rabbitmq.queues.receiver import Receiver
+from dibs.brokers.rabbitmq.queues.start_marks import StartMarks
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.schedules import Scheduler
 from dibs.errors import BrokerError, BrokerUnavailable, DibsError, ReceiptLost
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
-from dibs.model.headers import FLOW
+from dibs.model.headers import CHECKPOINT, FLOW, STARTED
 from dibs.model.message import Delivery, Message, now_ms
+from dibs.model.starts import MarkAnswer
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, Released, RetryIn
 from dibs.schedules.members import Member
 
@@ -62,6 +65,8 @@ class RabbitConsumer:
         self._pid = os.getpid()
         self._worker = receiver.worker
         self._mailbox = receiver.mailbox
+        self._checkpoints = HeldCheckpoints(receiver)
+        self._marks = StartMarks(receiver)
         #: See `Consumer.faults`.
         self.faults = receiver.mailbox.faults
         if receiver.roll is not None:
@@ -75,7 +80,6 @@ class RabbitConsumer:
             )
 
     def use_strict_order(self) -> None:
-        """See `Consumer.use_strict_order`."""
         self._receiver.use_strict_order()
 
     def run_in_background(self) -> None:
@@ -96,7 +100,43 @@ class RabbitConsumer:
     def receive(self, limit: int) -> list[Delivery]:
         """Return at most `limit` deliveries, at once. See `Consumer.receive`."""
         self._check_process()
+        checkpoints = self._checkpoints
+        received = self._take(max(0, limit - len(checkpoints.loading)))
+        for delivery in received:
+            if CHECKPOINT in delivery.message.headers:
+                received = checkpoints.admit(received)
+                break
+        return self._add_loaded(received, limit) if checkpoints.loading else received
+
+    @property
+    def is_loading(self) -> bool:
+        """Whether a delivery with checkpoints has left its queue and has not reached the worker. Thread-safe."""
+        checkpoints = self._checkpoints
+        holds = (each.receipt for each in self._mailbox.deliveries() if CHECKPOINT in each.message.headers)
+        return any(hold not in checkpoints.jobs or hold in checkpoints.loading for hold in holds)
+
+    def _take(self, limit: int) -> list[Delivery]:
         return self._receiver.receive(limit)
+
+    def _add_loaded(self, received: list[Delivery], limit: int) -> list[Delivery]:
+        """Put the deliveries whose checkpoints have been read first. Release those that are lost or find no room."""
+        loaded: list[Delivery] = []
+        for delivery in self._checkpoints.take_loaded():
+            if len(loaded) + len(received) < limit and not self._mailbox.is_lost(delivery.receipt):
+                loaded.append(delivery)
+            else:
+                self._release([delivery])
+                self._mailbox.wake()  # the worker must report its room again
+        return loaded + received
+
+    def _release(self, deliveries: Sequence[Delivery]) -> None:
+        with contextlib.suppress(ReceiptLost):  # the server has requeued those
+            self.settle([(delivery, Released()) for delivery in deliveries])
+
+    def mark_start(self, delivery: Delivery) -> concurrent.futures.Future[MarkAnswer]:
+        """Store a start mark. See `Consumer.mark_start`."""
+        self._check_process()
+        return self._marks.mark(delivery)
 
     def settle(self, outcomes: Sequence[tuple[Delivery, Outcome]]) -> None:
         """Record outcomes. See `Consumer.settle`.
@@ -106,24 +146,35 @@ class RabbitConsumer:
         """
         self._check_process()
         held: list[tuple[HeldMessage, Message, Outcome]] = []
+        handovers: set[HeldMessage] = set()
         refused: list[Delivery] = []
         lost_runs: list[tuple[Delivery, Note]] = []
         removed = self._mailbox.remove([delivery.receipt for delivery, _ in outcomes])
         for (delivery, outcome), (is_accepted, is_lost) in zip(outcomes, removed, strict=True):
             if is_lost and not isinstance(outcome, Released) and outcome.run is not None:
                 lost_runs.append((delivery, Note(interrupted=outcome.run)))
+            hold, message, handover = delivery.receipt, delivery.message, None
+            if self._marks.asked or STARTED in message.headers:
+                message = self._marks.settle(hold, message, outcome, is_lost=is_lost)
+            if self._checkpoints.jobs and (
+                handover := self._checkpoints.settle(hold, message, outcome, is_lost=is_lost)
+            ):
+                handovers.add(hold)
             if is_accepted:
-                held.append((delivery.receipt, delivery.message, outcome))
+                held.append((hold, message, handover or outcome))
             else:
                 refused.append(delivery)
         if lost_runs:  # their outcomes are never recorded if another worker gets the jobs
             self.note(lost_runs)
         if held:
-            self._settle(held)
+            self._settle(held, handovers)
         if refused:
             raise ReceiptLost(refused)
 
-    def _settle(self, held: Sequence[tuple[HeldMessage, Message, Outcome]]) -> None:
+    def _settle(
+        self, held: Sequence[tuple[HeldMessage, Message, Outcome]], handovers: Container[HeldMessage]
+    ) -> None:
+        """The `handovers` are published like retries, but the ledger has only their interrupted runs."""
         now = now_ms()
         done: list[HeldMessage] = []
         records: list[tuple[HeldMessage, Replacement]] = []
@@ -132,7 +183,7 @@ class RabbitConsumer:
             if isinstance(outcome, Released):
                 released.append((hold, message))
                 continue
-            if self._has_ledger:
+            if self._has_ledger and hold not in handovers:
                 hold.entry = entries.ended(message, outcome, self._worker, now)
                 if message.properties:
                     hold.reply_to = self._names.reply_queue(message.properties.get("reply_to"))
@@ -172,11 +223,15 @@ class RabbitConsumer:
 
     def lost(self) -> Sequence[Delivery]:
         """Return the worker's deliveries that the server has requeued. See `Consumer.lost`."""
-        return self._mailbox.lost()
+        return self._without_loading(self._mailbox.lost())
 
     def cancelled(self) -> Sequence[Delivery]:
         """Return the worker's deliveries that have a cancel request. See `Consumer.cancelled`."""
-        return self._mailbox.cancelled()
+        return self._without_loading(self._mailbox.cancelled())
+
+    def _without_loading(self, deliveries: Sequence[Delivery]) -> Sequence[Delivery]:
+        loading = self._checkpoints.loading
+        return [each for each in deliveries if each.receipt not in loading] if loading else deliveries
 
     def take_stack_requests(self) -> Sequence[str]:
         """Return the ids of the jobs whose stacks are requested. See `Consumer.take_stack_requests`."""
@@ -184,11 +239,17 @@ class RabbitConsumer:
         return () if roll is None else roll.take_stack_requests()
 
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
-        """Write the progress of running jobs to the ledger. See `Consumer.note`."""
+        """Store the checkpoints of running jobs, and write their progress to the ledger. See `Consumer.note`."""
         self._check_process()
-        if self._has_ledger and notes:
-            now = now_ms()
-            self._receiver.write([_noted(delivery.message, note, self._worker, now) for delivery, note in notes])
+        now, written = now_ms(), list[Noted | Interrupted]()
+        for delivery, note in notes:
+            header = None if note.checkpoint is None else self._checkpoints.note(delivery, note.checkpoint)
+            if note.interrupted is not None:
+                written.append(entries.interrupted(delivery.message, note.interrupted, self._worker, now))
+            if header is not None or note.progress is not None or note.log is not None:
+                written.append(_noted(delivery.message, note, header, now))
+        if self._has_ledger and written:
+            self._receiver.write(written)
 
     def show(self, snapshot: WorkerInfo) -> None:
         """Publish the worker's state. See `Consumer.show`."""
@@ -202,12 +263,21 @@ class RabbitConsumer:
         """Store pending outcomes, requeue the other deliveries, and disconnect. See `Consumer.close`."""
         if self.is_closed or os.getpid() != self._pid:
             return
+        try:
+            if self._receiver.link.is_alive:
+                self._release(self._checkpoints.take_unsettled())
+        finally:
+            self._disconnect(timeout)
+        self._checkpoints.close(timeout)
+
+    def _disconnect(self, timeout: Callable[[], float] | None) -> None:
         self.is_closed = True
         receiver = self._receiver
         if receiver.link.trouble is None:
             self._run(receiver.stop, _GIVE_BACK_TIMEOUT, "ending its subscriptions")
             self._finish(receiver.link, receiver.link.begin(receiver.finish), timeout)
             self._run(receiver.requeue, _GIVE_BACK_TIMEOUT, "requeueing deliveries")
+            self._marks.close()
         receiver.link.close()
         self._mailbox.close()
 
@@ -246,8 +316,6 @@ def _is_member(message: Message) -> bool:
     return membership_of(message.headers) is not None
 
 
-def _noted(message: Message, note: Note, worker: str, now: int) -> Noted | Interrupted:
-    if note.interrupted is not None:
-        return entries.interrupted(message, note.interrupted, worker, now)
+def _noted(message: Message, note: Note, checkpoint: str | None, now: int) -> Noted:
     progress = None if note.progress is None else msgspec.json.encode(note.progress)
-    return Noted(message.id, now, progress, None if message.is_private else note.log)
+    return Noted(message.id, now, progress, None if message.is_private else note.log, checkpoint)

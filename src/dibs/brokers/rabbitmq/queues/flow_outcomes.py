@@ -16,13 +16,13 @@ from dibs.brokers.flows import records
 from dibs.brokers.flows.records import Record
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of
-from dibs.brokers.rabbitmq.queues.flow_batch import REPLAY_STEP, advance, ledger_records
+from dibs.brokers.rabbitmq.queues.flow_batch import REPLAY_STEP, advance, in_flow, ledger_records, unique_flow
 from dibs.brokers.rabbitmq.queues.flow_log import to_log
 from dibs.brokers.rabbitmq.queues.held import GatedReceipt, HeldMessage, Replacement, replacement_of
 from dibs.brokers.rabbitmq.queues.stamp import POSITION
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import MessageTooLarge
-from dibs.model.flows import death_detail, membership_of
+from dibs.model.flows import FLOW, death_detail, membership_of
 from dibs.model.message import Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, RetryIn, Run
 
@@ -56,8 +56,7 @@ def prepare(
     children: Sequence[Message] = ()
     match outcome:
         case Done():
-            result, note = (None, None) if message.is_private else (outcome.result, outcome.note)
-            _add_end(hold, message, records.ended(message, "done", now, result=result, detail=note or ""))
+            _add_end(hold, message, done_record(message, outcome, now))
             return None
         case Cancelled():
             _add_end(hold, message, records.ended(message, "cancelled", now))
@@ -70,7 +69,9 @@ def prepare(
                 job = replace(job, headers={**job.headers, POSITION: hold.position})
             (record,) = records.enqueued([job], now, with_calls=True)
         case FannedOut():
-            job, children = advance(outcome.message, behind), outcome.children
+            job, *children = _in_flow_of(message, [advance(outcome.message, behind), *outcome.children])
+            if hold.entry is not None:  # it has the job's tags
+                hold.entry = entries.ended(message, replace(outcome, message=job), worker, hold.entry.at)
             record = records.fanned_out(job, children, now, with_calls=True)
         case _:
             assert_never(outcome)
@@ -82,6 +83,12 @@ def prepare(
         records=[record],
         children=children,
     )
+
+
+def done_record(message: Message, outcome: Done, now: int) -> Record:
+    """Return the record of a member that is done."""
+    result, note = (None, None) if message.is_private else (outcome.result, outcome.note)
+    return records.ended(message, "done", now, result=result, detail=note or "")
 
 
 def join_ends(holds: Iterable[HeldMessage]) -> Iterator[tuple[LogWrite, list[HeldMessage]]]:
@@ -100,6 +107,13 @@ def join_ends(holds: Iterable[HeldMessage]) -> Iterator[tuple[LogWrite, list[Hel
         first, ends = part[0][1], [write.records[0] for _, write in part]
         joined = first if len(part) == 1 else LogWrite(first.message, records=ends)
         yield joined, [hold for hold, _ in part]
+
+
+def _in_flow_of(parent: Message, members: list[Message]) -> list[Message]:
+    """Give the members of a fan-out the unique id of their flow in the header, and the plain one in the tag."""
+    own = membership_of(parent.headers)
+    flow, tag = (unique_flow(parent), parent.id) if own is None else (own.flow, parent.tags.get(FLOW, own.flow))
+    return members if flow == tag else [in_flow(member, flow, tag=tag) for member in members]
 
 
 def _add_end(hold: HeldMessage, message: Message, record: Record) -> None:

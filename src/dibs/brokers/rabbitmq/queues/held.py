@@ -22,6 +22,8 @@ from dibs.outcome import Dead, RetryIn
 
 #: Identifies a message: queue, job id, attempt, crashes and `dibs-put`.
 Key = tuple[str, str, int, int, str]
+#: The ranks below this number are those of arrivals.
+_ARRIVALS = 100_000
 
 
 def key_of(message: Message, put: str | None) -> Key | None:
@@ -55,7 +57,7 @@ class Replacement(msgspec.Struct, frozen=True):
     def batch(self, names: Names) -> PublishBatch:
         """Return the batch that publishes it."""
         if self.death is None:
-            batch = batch_of([self.message], names, retried=self.retried, position=self.position)
+            batch = batch_of([self.message], names, retried=self.retried, positions=[self.position])
             if self.is_new_job:
                 batch.records = enqueued_by([self.message])
             return batch
@@ -65,8 +67,8 @@ class Replacement(msgspec.Struct, frozen=True):
 def replacement_of(message: Message, outcome: RetryIn | Dead, worker: str) -> Replacement:
     """Return the retry or the dead letter of a message. `worker` is `host:pid`."""
     match outcome:
-        case RetryIn(delay=delay, message=again):
-            due = now_ms() + round(min(delay, LONGEST_DELAY) * 1000) if delay > 0 else None
+        case RetryIn(delay=delay, message=again, is_snooze=is_snooze):  # the age of a queue needs a snooze's end
+            due = now_ms() + round(min(delay, LONGEST_DELAY) * 1000) if delay > 0 or is_snooze else None
             return Replacement(msgspec.structs.replace(again, due=due), original=message)
         case Dead(reason=reason, error=error, crashes=crashes):
             dead = message if crashes is None else msgspec.structs.replace(message, crashes=crashes)
@@ -81,8 +83,10 @@ class HeldMessage:
         "entry",
         "follow_ups",
         "generation",
+        "is_again",
         "is_over",
         "key",
+        "on_acknowledged",
         "own_returns",
         "replacement",
         "reply_to",
@@ -104,6 +108,8 @@ class HeldMessage:
         self.own_returns = 0
         #: The returns that a copy carries, because the server counts a copy from 0.
         self.carried = 0
+        #: It was delivered before, even if the server has not counted that.
+        self.is_again = False
         #: Its outcome is known.
         self.is_over = False
         #: Must be confirmed before the acknowledgement.
@@ -114,6 +120,14 @@ class HeldMessage:
         #: The jobs of `on_dead`. They are published after the ledger's entry, so that they find the job dead.
         #: The end of a flow's member follows them.
         self.follow_ups: Sequence[Replacement] = ()
+        #: Is called after the acknowledgement or, for a gated job, after the confirm of its end's report.
+        self.on_acknowledged: Callable[[], None] | None = None
+
+    @property
+    def rank(self) -> int:
+        """Its order among the jobs of one millisecond: by its index in a batch, or else by its arrival."""
+        index = self.key[-1].rpartition("-")[2][:6] if self.key else ""
+        return _ARRIVALS + int(index) if index.isdecimal() and int(index) else self.tag % _ARRIVALS
 
     @property
     def is_from_log(self) -> bool:
@@ -124,7 +138,7 @@ class HeldMessage:
 class GatedReceipt(HeldMessage):
     """The receipt of a gated job. It has no session, because the owner holds the message."""
 
-    __slots__ = ("drops_limit", "is_forgotten", "is_retried", "pause", "position")
+    __slots__ = ("drops_limit", "is_forgotten", "is_retried", "keeps_keys", "pause", "position")
     is_gated = True
 
     def __init__(self, key: Key | None, position: int = 0) -> None:
@@ -133,6 +147,8 @@ class GatedReceipt(HeldMessage):
         self.position = position
         #: Whether its outcome is a retry. The other two are `pacing.drops_limit` and `pause_of` of the outcome.
         self.is_retried, self.drops_limit, self.pause = False, False, 0
+        #: Its outcome is a fan-out that covers its children.
+        self.keeps_keys = False
         #: The worker's reports no longer hold it.
         self.is_forgotten = False
 
@@ -176,6 +192,8 @@ class ChannelSession:
             hold.session = None
             if hold.key is not None:
                 self.acknowledged.append(hold.key)
+            if hold.on_acknowledged is not None:
+                hold.on_acknowledged()
 
     def requeue(self, holds: Sequence[HeldMessage]) -> None:
         """Requeue messages."""

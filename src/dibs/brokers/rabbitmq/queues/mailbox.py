@@ -100,10 +100,19 @@ class Mailbox:
         with self._lock:
             return dict(self._taken)
 
+    def deliveries(self) -> list[Delivery]:
+        """Return the deliveries that are not settled, taken or not."""
+        with self._lock:
+            return [*self._taken.values(), *(delivery for _, delivery in self._arrived)]
+
     def lost(self) -> Sequence[Delivery]:
         """Return the taken deliveries whose channel has closed."""
         with self._lock:
             return tuple(self._lost.values())
+
+    def is_lost(self, hold: HeldMessage) -> bool:
+        """Tell whether this delivery is among those of `lost`."""
+        return hold in self._lost
 
     def cancelled(self) -> Sequence[Delivery]:
         """Return the taken deliveries that have a cancel request."""

@@ -71,7 +71,7 @@ class Receiver:
         self.address = address
         self.streams = streams
         self.topology = topology
-        self._producer = producer
+        self.producer = producer
         self._background = BackgroundTasks()
         self._subscriptions = {queue: Subscription(queue, topology, self) for queue in queues}
         #: Subscriptions that have neither opened a channel nor failed yet.
@@ -113,7 +113,6 @@ class Receiver:
         return True
 
     def use_strict_order(self) -> None:
-        """See `Consumer.use_strict_order`."""
         subscriptions, mailbox = list(self._subscriptions.values()), self.mailbox
         self.precedence = Precedence(subscriptions, mailbox, lambda: mailbox.unfilled_room(self.limit))
         mailbox.ranks = self.precedence.ranks
@@ -154,7 +153,7 @@ class Receiver:
 
     def write(self, noted: Sequence[Entry]) -> None:
         """Write entries to the ledger, without waiting."""
-        self._producer().write_entries(noted)
+        self.producer().write_entries(noted)
 
     # The methods below run on the I/O thread.
 
@@ -168,6 +167,12 @@ class Receiver:
         self.mailbox.report(self, errors.from_channel(reason, self._location, "consuming"))
         while self._extra_connections:
             self._extra_connections.pop().cancel()
+
+    def unacknowledged(self) -> list[Message]:
+        """Return the plain jobs that have no outcome yet, or whose replacement is not confirmed."""
+        holds = [hold for session in self.settlement.sessions for hold in session.open.values()]
+        replaced = [hold.replacement.message for hold in holds if hold.replacement is not None]
+        return replaced + [each.message for each in self.mailbox.deliveries() if not each.receipt.is_gated]
 
     def want(self, room: int) -> None:
         """Raise the prefetch so that the worker's free room can be filled."""
@@ -253,6 +258,7 @@ class Receiver:
             hold = HeldMessage(key, generation)
             session.take(hold, tag)
             if received.is_again or message.returns:
+                hold.is_again = True
                 message, returns = add_earlier(hold, message, self.settlement.returns.arrive(hold, returns))
             if message.headers and read_keys(message.headers) is not None:  # an older version replayed or moved it
                 self.settlement.settle((), [(hold, Replacement(message))])

@@ -12,9 +12,9 @@ import msgspec
 from dibs.brokers.rabbitmq.amqp.channel import Envelope
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.topology import Names
-from dibs.model.message import Message
+from dibs.model.message import Message, enqueue_time
 
-#: In the log of flows, the header with the `Stamp.position` of a member's retry.
+#: In the log of flows, the header with the `Stamp.position` of a member.
 POSITION = "dibs-position"
 _TOKEN_BYTES = 12
 
@@ -52,9 +52,15 @@ def new_stamp(
     """
     place = max(time.time_ns(), after + 1)
     if retried is None:
-        return Stamp(new_token(), queue, place, is_call)
+        return Stamp(new_token(), queue, place, is_call, position=position)
     token = hashlib.blake2b(retried.encode(), digest_size=_TOKEN_BYTES).hexdigest()
     return Stamp(token, queue, place, replaces=[retried], position=position)
+
+
+def enqueue_position(message: Message, rank: int = 0) -> int:
+    """Return the position of a job that enters an order late. `rank` orders the jobs of one millisecond."""
+    enqueued = enqueue_time(message)
+    return 0 if enqueued is None else round(enqueued.timestamp() * 1000) * 1_000_000 + min(rank, 999_999)
 
 
 def read_stamp(header: Any) -> Stamp | None:

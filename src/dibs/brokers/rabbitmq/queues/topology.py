@@ -70,6 +70,7 @@ class Names(LedgerNames):
     """The names of one namespace's exchanges and queues."""
 
     def __init__(self, namespace: str) -> None:
+        self.namespace = namespace
         self._prefix = f"{namespace}." if namespace else ""
         super().__init__(self._prefix)
         #: The exchange that jobs are published to.
@@ -106,6 +107,10 @@ class Names(LedgerNames):
     def lease(self, consumer: str, queue: str) -> str:
         """Return the name of the queue by which one consumer renews its hold on messages of `queue`."""
         return f"{self._prefix}dibs.lease.{consumer}.{queue}"
+
+    def checkpoint(self, digest: str) -> str:
+        """Return the name of the queue that holds the checkpoints of one running job."""
+        return f"{self._prefix}dibs.checkpoint.{digest}"
 
     def walk(self, queue: str) -> str:
         """Return the name of the exclusive queue that locks the dead letters of `queue`."""

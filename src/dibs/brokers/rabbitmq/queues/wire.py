@@ -17,9 +17,9 @@ import msgspec
 from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.queues import fastpath
 from dibs.brokers.rabbitmq.queues.fastpath import Plain
-from dibs.model.limits import HEADER_BYTES
 from dibs.model.merging import mark_replay
 from dibs.model.message import DEFAULT_PRIORITY, Message, new_id
+from dibs.model.sizes import HEADER_BYTES
 from dibs.outcome import DeadLetter, clip_error
 
 _log = logging.getLogger("dibs.rabbitmq")

@@ -41,7 +41,6 @@ class RabbitScheduler:
 
     @property
     def is_caught_up(self) -> bool:
-        """See `Scheduler.is_caught_up`."""
         if self._discovery is not None and not self._discovery.done():
             return False
         return self._candidacy is None or self._candidacy.is_over

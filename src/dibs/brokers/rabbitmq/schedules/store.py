@@ -21,9 +21,11 @@ from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.schedules import topology
 from dibs.brokers.rabbitmq.schedules.log import ScheduleLog
+from dibs.brokers.rabbitmq.schedules.state import State
 from dibs.brokers.schedules import check_overlap
 from dibs.errors import BrokerUnavailable
 from dibs.schedules.changes import Change, Put, Ran, Restore, apply
+from dibs.schedules.members import Member
 from dibs.schedules.records import Record
 
 _T = TypeVar("_T")
@@ -54,6 +56,10 @@ class RabbitSchedules:
     def read(self, name: str | None = None) -> list[Record]:
         """Return all schedules, or the one with this name."""
         return self._retry(partial(self._read, name))
+
+    def members(self) -> list[Member]:
+        """See `ScheduleStore.members`."""
+        return self._retry(self._read_members)
 
     def change(self, changes: Sequence[Change]) -> None:
         """Append changes to the log."""
@@ -115,13 +121,19 @@ class RabbitSchedules:
             raise refusals[0]
 
     async def _read(self, name: str | None, connection: Connection) -> list[Record]:
+        records = (await self._read_state(connection)).records
+        return list(records.values()) if name is None else list(filter(None, [records.get(name)]))
+
+    async def _read_members(self, connection: Connection) -> list[Member]:
+        return list((await self._read_state(connection)).members.values())
+
+    async def _read_state(self, connection: Connection) -> State:
         try:
             if (log := await self._open(connection, creates=False)) is None:
-                return []
+                return State()
             await log.catch_up()
         except exceptions.ChannelClosedByBroker as error:
             if error.reply_code != errors.NOT_FOUND or errors.is_down(error):
                 raise
-            return []  # it has just been deleted
-        records = log.state.records
-        return list(records.values()) if name is None else list(filter(None, [records.get(name)]))
+            return State()  # it has just been deleted
+        return log.state

@@ -4,5 +4,5 @@ A waiting gated job is parked: it is stored as delayed, with `PARKED` added to i
 older worker takes it. The keys in use are read from the running jobs, so the end of a job needs no statement.
 `dibs_waiting` only indexes the parked jobs. An older version leaves stale rows there, so the job's own row decides.
 
-Rates, turns and orders have their own tables, which are read only for the jobs that need them.
+Rates, turns, orders and covers have their own tables, which are read only when they are needed.
 """

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import heapq
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from dibs.brokers.sql.gate import lines, turns
@@ -25,6 +25,10 @@ from dibs.model.message import now_ms
 _AT_ONCE = 2000
 #: A claim compares this many more resting lines than it wants jobs. Beyond that, the keys that opened first go first.
 _WOKEN = 32
+#: Beyond this many lines, those of covered keys rest, because the number of pending jobs has no bound.
+_CROWD = 64
+#: The ms after which such a line is read again. An older version frees its key without waking it.
+_COVERED_REST = 10_000
 
 
 class Choice(NamedTuple):
@@ -74,7 +78,7 @@ def choose(
     *,
     rivals: Collection[str] = (),
     avoided: Collection[str] = (),
-    served: Iterable[str] = (),
+    served: turns.Served | None = None,
     limit: int,
     now: int,
     clock: Callable[[], int] = now_ms,
@@ -92,10 +96,10 @@ def choose(
     use.close(avoided)
     chosen, blocked = list[Candidate](), defaultdict[str, list[Candidate]](list)
     stale, passed = list[int](), 0
-    for seen, job in enumerate(found.walk(), 1):
+    for seen, (job, own_line) in enumerate(found.walk(), 1):
         if not job.capacities:
             stale.append(job.seq)
-        elif (line := use.acquire(job)) is not None:
+        elif (line := own_line or use.acquire(job)) is not None:
             blocked[line].append(job)
         elif job.queue not in rivals:
             chosen.append(job)
@@ -109,13 +113,14 @@ def choose(
     found.joined = {line: jobs[0] for line, jobs in blocked.items() if line.startswith(lines.RESTING)}
     fitting, busy = chosen, set[str]()
     if chosen and (locked := gate.lock_keys(connection, {key for job in chosen for key in job.capacities})):
-        use.reset(locked.holders, clock())
+        use.reset(locked.holders, locked.covered, clock())
         use.close(busy := locked.busy)
         use.load(chosen)
         fitting = [job for job in chosen if use.acquire(job) is None]
     if not fitting:
         found.confirm(())
     is_cut = passed >= _AT_ONCE or len(fitting) < len(chosen) or bool(released)
+    is_cut |= found.has_sent_back and len(chosen) < limit
     has_timers = bool(found.joined) or any(each.has_timers for each in times.values())
     return Choice(fitting, is_cut, found.numbers, busy, has_timers, bool(found.rounds), released, found.confirm)
 
@@ -144,6 +149,8 @@ def _hold_back(connection: Connection, gate: GateTable, blocked: Mapping[str, Se
 
 #: The next job of a line, the line's queue and name, and its further jobs.
 _Head = tuple[InLine, str, str, Iterator[InLine]]
+#: Heads that compare with each other: their queue, whether they have turns, and whether they are deferred.
+_Group = tuple[str, bool, bool]
 
 
 class _Lines:
@@ -157,7 +164,7 @@ class _Lines:
         prefix: str,
         *,
         rivals: Collection[str] = (),
-        served: Iterable[str] = (),
+        served: turns.Served | None = None,
         wanted: int,
         now: int,
     ) -> None:
@@ -171,8 +178,10 @@ class _Lines:
         self.numbers = gate.numbers(connection, prefix) if found or timed else Numbers()
         holders = gate.holders(connection) if found or timed else []
         self.use = KeyUse(connection, gate, self.numbers, holders, now)
+        self.use.is_crowded = len(found) > _CROWD
         most = wanted + len(holders) + _WOKEN  # the line of a full key keeps its timer
         found += [(queue, *line) for queue in timed for line in gate.woken_lines(connection, queue, now, most)]
+        self.use.load_covers(lines.key_of(line) for _, line, _ in found)
         self._heads: list[_Head] = [
             (first, queue, line, rest) for queue, line, rest in found if (first := next(rest, None)) is not None
         ]
@@ -187,35 +196,52 @@ class _Lines:
         #: A job of each resting line to which this claim has moved jobs.
         self.joined: dict[str, Candidate] = {}
         fair = {queue for _, queue, line, _ in self._heads if lines.has_turns(line)}
+        #: By queue, priority and key, the lines that were deferred, and whether `walk` has sent a job to one.
+        self._deferred: dict[tuple[str, int, str], str] = {}
+        self.has_sent_back = False
         #: None if no line has turns.
         self.rounds: turns.Rounds | None = None
         if fair:
             clocks = {queue: gate.turns.clocks(connection, queue) for queue in fair if queue in queues}
-            self.rounds = turns.Rounds(clocks, served)
+            self.rounds = turns.Rounds(clocks, served or turns.Served())
 
-    def walk(self) -> Iterator[Candidate]:
-        """Yield the jobs, best first, while their line is open."""
-        heaps = defaultdict[tuple[str, bool], list[_Head]](list)
+    def walk(self) -> Iterator[tuple[Candidate, str | None]]:
+        """Yield the jobs, best first, while their line is open. A job that comes with a line must move there."""
+        heaps = defaultdict[_Group, list[_Head]](list)
         for head in self._heads:
-            heapq.heappush(heaps[(head[1], lines.has_turns(head[2])) if self.rounds else ("", False)], head)
+            heapq.heappush(heaps[self._group(head)], head)
         while heaps:
-            group = min(heaps, key=lambda each: self._place(heaps[each][0])) if len(heaps) > 1 else next(iter(heaps))
-            heap = heaps[group]
-            _, queue, line, rest = head = heapq.heappop(heap)
-            job = self._candidate(head)
-            if not line or self._is_open(line, job):
-                yield job
-                if (not line or self._is_open(line, job)) and (row := next(rest, None)) is not None:
-                    heapq.heappush(heap, (row, queue, line, rest))
-            if not heap:
+            group = (
+                min(heaps, key=lambda each: self._place(each, heaps[each][0]))
+                if len(heaps) > 1
+                else next(iter(heaps))
+            )
+            _, queue, line, rest = head = heapq.heappop(heaps[group])
+            if not heaps[group]:
                 del heaps[group]
+            job, later = self._candidate(head), (queue, True, True)
+            if line and not self._is_open(line, job):
+                continue
+            if self.rounds and lines.key_of(line) and self.rounds.is_deferred(job) and group != later:
+                self._deferred[queue, job.rank, lines.key_of(line)] = line
+                heapq.heappush(heaps[later], head)
+                continue
+            yield job, self._send_back(job) if line == lines.FAIR else None
+            if (not line or self._is_open(line, job)) and (row := next(rest, None)) is not None:
+                heapq.heappush(heaps[self._group(head)], (row, queue, line, rest))
+            deferred = heaps.get(later)
+            if deferred and self.rounds and not self.rounds.is_deferred(self._candidate(deferred[0])):  # a new round
+                for each in heaps.pop(later):
+                    heapq.heappush(heaps[self._group(each)], each)
 
     def timers(self, started: Collection[str]) -> dict[str, int]:
         """Return the resting lines that need a new timer. A key in `started` goes behind the open ones."""
         jobs, wakes = self._woken | self.joined, dict.fromkeys(self._emptied, self.use.now)
         self.use.load(list(jobs.values()))
         for line, job in jobs.items():
-            if (wake := self.use.opens_at(job)) > self.use.now or job.key in started or line in self.joined:
+            if self.use.is_covered(lines.key_of(line), job):
+                wakes[line] = self.use.now + _COVERED_REST
+            elif (wake := self.use.opens_at(job)) > self.use.now or job.key in started or line in self.joined:
                 wakes[line] = wake
         return wakes
 
@@ -227,18 +253,40 @@ class _Lines:
         if self.rounds and (clocks := self.rounds.confirm(started)):
             gate.turns.advance(connection, clocks)
         if (self._woken or self._emptied or self.joined) and (wakes := self.timers({job.key for job in started})):
+            if paused := set(filter(self.use.is_paused, map(lines.key_of, wakes))):
+                resumed = paused.difference(gate.paces.hold_pauses(connection, paused))
+                wakes |= dict.fromkeys(lines.resting(resumed), self.use.now)
             gate.paces.set_timers(connection, wakes, self.use.now)
 
     def _candidate(self, head: _Head) -> Candidate:
         (rank, turn, seq, _, header), queue, line, _ = head
         return self.use.candidate(queue, seq, header, -rank, turn if line and lines.has_turns(line) else None)
 
-    def _place(self, head: _Head) -> tuple[float, ...]:
-        (rank, turn, seq, is_foreign, _), queue, line, _ = head
-        place = self.rounds.place(queue, -rank, turn if lines.has_turns(line) else None) if self.rounds else ()
+    def _send_back(self, job: Candidate) -> str | None:
+        """Return its key's line for a job that would overtake that line, or keep other values from their turns."""
+        if not (self.rounds and (key := job.keys.limit_key)):
+            return None
+        line = self._deferred.get((job.queue, job.rank, key))
+        if line is None and self.rounds.is_deferred(job):
+            line = self._deferred[job.queue, job.rank, key] = lines.name(key, is_fair=True)
+        self.has_sent_back |= line is not None
+        return line
+
+    def _group(self, head: _Head) -> _Group:
+        _, queue, line, _ = head
+        return (queue, lines.has_turns(line), False) if self.rounds else ("", False, False)
+
+    def _place(self, group: _Group, head: _Head) -> tuple[float, ...]:
+        (rank, turn, seq, is_foreign, _), *_ = head
+        queue, has_turns, is_deferred = group
+        place = (
+            self.rounds.place(queue, -rank, turn if has_turns else None, is_deferred=is_deferred)
+            if self.rounds
+            else ()
+        )
         return rank, *place, seq, is_foreign
 
     def _is_open(self, line: str, job: Candidate) -> bool:
         if self.use.is_full(lines.key_of(line), job):
-            return False
+            return not line.startswith(lines.RESTING) and self.use.must_rest(lines.key_of(line), job)
         return not line.startswith(lines.RESTING) or self.use.opens_at(job) <= self.use.now

@@ -12,6 +12,7 @@ from dibs.brokers.gate import Turns
 from dibs.brokers.sql.gate import choosing
 from dibs.brokers.sql.gate.key_use import Candidate
 from dibs.brokers.sql.gate.ordering import OrderCheck
+from dibs.brokers.sql.gate.turns import Served
 from dibs.brokers.sql.job_table import JobTable, QueueHead
 from dibs.brokers.sql.transitions import Transaction
 from dibs.brokers.tables.connection import Connection
@@ -49,8 +50,7 @@ class Claimer:
         #: Keys that the last claims could not lock. The next one avoids them, so a frozen process stops no other key.
         self._busy: set[str] = set()
         self._last_limit = 1
-        #: The queues, beginning with the one whose last start of a parked job is longest ago.
-        self._served: list[str] = []
+        self._served = Served()
         self._order_check = OrderCheck(connection, jobs.gate, prefix)
         #: The limits that were declared as ordered at any claim. Their jobs may be in an order without saying so.
         self.ordered: set[str] = set()
@@ -170,7 +170,7 @@ class Claimer:
         places = {job.seq: place for place, job in enumerate(jobs)}
         got.sort(key=lambda each: places[each.receipt[0]])
         latest = list(dict.fromkeys(job.queue for job in reversed(jobs)))
-        self._served = [queue for queue in self._served if queue not in latest] + latest[::-1]
+        self._served.queues = [queue for queue in self._served.queues if queue not in latest] + latest[::-1]
 
 
 def _is_declared(delivery: Delivery, declared: Container[str]) -> bool:

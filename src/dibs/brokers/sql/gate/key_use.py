@@ -1,17 +1,20 @@
-"""Which keys are open during one claim: their running jobs, their paces, and the first job of each order."""
+"""Which keys are open during one claim: their holders, their paces, and the first job of each order."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from dibs.brokers import pacing
 from dibs.brokers.sql.gate import lines
-from dibs.brokers.sql.gate.numbers import Numbers
+from dibs.brokers.sql.gate.numbers import Numbers, debounce_hold
 from dibs.brokers.sql.gate.table import GateTable, Header, decode_keys
 from dibs.brokers.tables.connection import Connection
-from dibs.model.keys import MAX_RUNNING, Terms
+from dibs.model.keys import MAX_RUNNING, Keys, Terms
+
+#: The ms after which a key of a held limit is tried again. The end of the hold wakes it earlier.
+_HELD_REST = 60_000
 
 
 class Candidate(NamedTuple):
@@ -24,11 +27,10 @@ class Candidate(NamedTuple):
     rank: int = 0
     #: None if it has no `fair` value.
     turn: int | None = None
+    keys: Keys = Keys()
     #: Its limit's key and terms, only if a rate, a pause or an order can hold the job back.
     key: str = ""
     terms: Terms = Terms()
-    #: It joined the order of its key when it was parked.
-    is_listed: bool = False
 
 
 class KeyUse:
@@ -41,12 +43,16 @@ class KeyUse:
         self._gate = gate
         self._numbers = numbers
         self._running = {**numbers.declared, **numbers.overrides}
-        self.reset(holders, now)
+        #: The claim has read many lines.
+        self.is_crowded = False
+        self.reset(holders, {}, now)
 
-    def reset(self, holders: Iterable[Header], now: int) -> None:
-        """Count the keys of these jobs as used, and forget everything else."""
+    def reset(self, holders: Iterable[Header], covered: Mapping[str, int], now: int) -> None:
+        """Count the keys of these jobs as used, and forget everything else. See `Locked` for `covered`."""
         self.now = now
+        self._covered = dict(covered)
         self._used = defaultdict[str, int](int)
+        self.close(self._numbers.held)
         for header in holders:
             if keys := decode_keys(header):
                 self._used[keys.unique] += 1
@@ -65,12 +71,14 @@ class KeyUse:
         if (keys := decode_keys(header)) is None:
             return Candidate(queue, seq, {})
         numbers, name = self._numbers, keys.limit
+        if keys.debounce and (hold := debounce_hold(keys.debounce)) in numbers.held:
+            return Candidate(queue, seq, {hold: 1}, rank, turn, keys)
         if name and (keys.rate or keys.is_ordered or numbers.has_pauses or name in numbers.with_terms):
             terms = numbers.terms(keys)
             capacities = keys.capacities({name: terms})
-            return Candidate(queue, seq, capacities, rank, turn, keys.limit_key, terms, keys.is_ordered)
+            return Candidate(queue, seq, capacities, rank, turn, keys, keys.limit_key, terms)
         # A job without keys is its own key, so that concurrent claims can lock it and avoid it.
-        return Candidate(queue, seq, keys.capacities(self._running) or {f"#{seq}": 1}, rank, turn)
+        return Candidate(queue, seq, keys.capacities(self._running) or {f"#{seq}": 1}, rank, turn, keys)
 
     def load(self, jobs: Sequence[Candidate]) -> None:
         """Read at once what `acquire` needs for these jobs."""
@@ -81,25 +89,45 @@ class KeyUse:
             found = self._gate.order.firsts(self._connection, keys)
             self._firsts |= {key: found[key].seq if key in found else None for key in keys}
 
+    def load_covers(self, keys: Iterable[str]) -> None:
+        """Read at once how many pending jobs hold these keys."""
+        if self._numbers.has_covers and (missing := set(filter(None, keys)).difference(self._covered)):
+            self._covered |= dict.fromkeys(missing, 0) | self._gate.covered(self._connection, missing)
+
     def is_full(self, key: str, job: Candidate) -> bool:
         """Tell whether this is a key of the job, and has no room for it."""
         most = job.capacities.get(key)
-        return most is not None and self._used[key] >= most
+        return most is not None and self._used[key] + self._count_covers(key) >= most
+
+    def is_covered(self, key: str, job: Candidate) -> bool:
+        """Do as `is_full` for the pending jobs alone."""
+        return key in job.capacities and self._count_covers(key) >= job.capacities[key]
+
+    def must_rest(self, key: str, job: Candidate) -> bool:
+        """Tell whether the job belongs in the resting line of this full key."""
+        return self.is_crowded and self.is_covered(key, job)
 
     def opens_at(self, job: Candidate) -> int:
-        """Return when the rate and the pause of the job's key allow a start. It is `now` or later."""
+        """Return when the rate, the pause and the hold of the job's key allow a start. It is `now` or later."""
+        if self._numbers.held and job.key.rpartition(":")[0] in self._numbers.held:
+            return self.now + _HELD_REST
         self._load_paces([job])
         return pacing.opens_at(self._paces.get(job.key), job.terms, self.now)
 
+    def is_paused(self, key: str) -> bool:
+        """Tell whether a key that was loaded is paused."""
+        return pacing.paused_until(self._paces.get(key), self.now) is not None
+
     def acquire(self, job: Candidate) -> str | None:
         """Count a start of the job, or return the line in which it must wait."""
-        for key, most in job.capacities.items():
-            if self._used[key] >= most:
-                return lines.name(key, is_fair=job.turn is not None)
+        for key in job.capacities:
+            if self.is_full(key, job):
+                line = lines.name(key, is_fair=job.turn is not None)
+                return lines.RESTING + line if self.must_rest(key, job) else line
         if job.key:
             self.load([job])
             if job.terms.is_ordered and self._firsts[job.key] != job.seq:
-                if not job.is_listed:  # it may be older than the first of the listed jobs
+                if not job.keys.is_ordered:  # it has not joined the order, and may be older than its first job
                     self._firsts[job.key] = None
                 return lines.BEHIND + job.key
             if self.opens_at(job) > self.now:
@@ -116,6 +144,11 @@ class KeyUse:
         for job in paced:
             self._start(job)
         return {job.key: pace for job in paced if (pace := self._paces[job.key]) is not None}
+
+    def _count_covers(self, key: str) -> int:
+        if self._numbers.has_covers and key not in self._covered:
+            self.load_covers([key])
+        return self._covered.get(key, 0)
 
     def _load_paces(self, jobs: Sequence[Candidate]) -> None:
         paced = {job.key for job in jobs if job.key and (job.terms.rate or self._numbers.has_pauses)}

@@ -6,7 +6,9 @@ those has no bound. No key begins with a mark, because keys are printable. Versi
 
 from __future__ import annotations
 
-#: The key waits for its rate or for the end of a pause. A claim reads the line when its timer has run out.
+from collections.abc import Iterable
+
+#: The key waits for its rate, the end of a pause, or a pending job. The line is read when its timer has run out.
 RESTING = "\x01"
 #: The jobs are not the first of their ordered key. Each leaves the line when it becomes the first.
 BEHIND = "\x02"
@@ -17,6 +19,11 @@ FAIR = "\x03"
 def name(key: str, *, is_fair: bool) -> str:
     """Return the line of a key."""
     return FAIR + key if is_fair else key
+
+
+def resting(keys: Iterable[str]) -> list[str]:
+    """Return all resting lines that these keys can have."""
+    return [RESTING + name(key, is_fair=is_fair) for key in keys for is_fair in (False, True)]
 
 
 def key_of(line: str) -> str:

@@ -11,17 +11,20 @@ from collections.abc import Mapping
 import msgspec
 
 from dibs.brokers.tables.connection import Connection
-from dibs.model.keys import Declared, Keys, Terms, running_of
+from dibs.model.keys import Declared, Keys, RateOverride, Terms, running_of
 
 #: In place of a worker's id. The highest id counts, and workers' ids grow for 8 million starts.
 _BY_HAND = 2**63 - 1
 _IS_VALID = f"(worker = {_BY_HAND} OR worker IN (SELECT id FROM dibs_workers))"  # noqa: S608 -- of constants
 
-# Served by the primary keys and dibs_rates_paused. A worker's terms follow its number, and replace it.
+# Served by the primary keys and dibs_rates_paused. A worker's terms follow its number, and replace it. The rows
+# without a name are the two flags, and the others without a worker are holds.
 _READ = f"""
 SELECT worker, name, running, '' FROM dibs_limits WHERE namespace = ?1 AND {_IS_VALID}
 UNION ALL SELECT worker, name, 0, terms FROM dibs_terms WHERE namespace = ?1 AND {_IS_VALID}
+UNION ALL SELECT 0, name, 0, '' FROM dibs_holds WHERE namespace = ?1 AND {_IS_VALID}
 UNION ALL SELECT 0, '', 0, '' WHERE (SELECT max(paused_until) FROM dibs_rates WHERE paused_until > 0) > 0
+UNION ALL SELECT 0, '', 1, '' WHERE (SELECT max(job) FROM dibs_covers) IS NOT NULL
 ORDER BY 1, 4
 """  # noqa: S608
 _SET = """
@@ -44,11 +47,15 @@ class Numbers(msgspec.Struct):
     declared: dict[str, Declared] = {}
     #: The numbers and the rates that were set by hand.
     overrides: dict[str, int] = {}
-    rates: dict[str, float] = {}
+    rates: dict[str, RateOverride] = {}
     #: The limits that have more than a number.
     with_terms: set[str] = set()
     #: A key of any limit may be paused. Otherwise only the keys with a rate have a pace.
     has_pauses: bool = False
+    #: A pending job may hold a key.
+    has_covers: bool = False
+    #: The ordered limits that start no job, because their waiting jobs are being reconciled. Also `debounce_hold`.
+    held: set[str] = set()
 
     def terms(self, keys: Keys) -> Terms:
         """Return the terms that count for a limited job."""
@@ -59,18 +66,27 @@ class Numbers(msgspec.Struct):
         return {name for name, terms in self.declared.items() if isinstance(terms, Terms) and terms.is_ordered}
 
 
+def debounce_hold(debounce_ms: int) -> str:
+    """Return the name that holds the jobs with this debounce. A claim knows a job's keys, but not its task."""
+    return f"debounce={debounce_ms}"
+
+
 def read(connection: Connection, prefix: str) -> Numbers:
     """Return what counts now."""
     found = Numbers()
     for worker, name, running, terms in connection.execute(_READ, (prefix,)):
         if terms:
             found.with_terms.add(name)
-        if not name:
+        if not name and running:
+            found.has_covers = True
+        elif not name:
             found.has_pauses = True
+        elif not worker:
+            found.held.add(name)
         elif worker != _BY_HAND:
             found.declared[name] = _decode(terms) if terms else running
         elif terms:
-            found.rates[name] = float(terms)
+            found.rates[name] = _decode_rate(terms)
         else:
             found.overrides[name] = running
     return found
@@ -94,12 +110,22 @@ def override(connection: Connection, prefix: str, name: str, running: int | None
         connection.execute(_SET, (prefix, _BY_HAND, name, running))
 
 
-def override_rate(connection: Connection, prefix: str, name: str, rate: float | None) -> None:
+def override_rate(connection: Connection, prefix: str, name: str, rate: float | None, per: int | None) -> None:
     """Set a rate by hand; None resets it."""
     if rate is None:
         connection.execute(_RESET_TERMS, (prefix, _BY_HAND, name))
     else:
-        connection.execute(_SET_TERMS, (prefix, _BY_HAND, name, repr(rate)))
+        connection.execute(_SET_TERMS, (prefix, _BY_HAND, name, _encode_rate(rate, per)))
+
+
+def _encode_rate(rate: float, per: int | None) -> str:
+    # Version 0.3.0 passes the whole text to float(), which reads the period as decimals too small to change the rate.
+    return repr(rate) if per is None else f"{rate:.30f}_{per}"
+
+
+def _decode_rate(text: str) -> RateOverride:
+    starts, _, per = text.partition("_")
+    return RateOverride(float(starts), int(per) if per else None)
 
 
 @functools.lru_cache(1024)

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Mapping
+from collections.abc import Collection, Container, Iterable, Mapping
 from typing import Any
 
 from dibs.brokers.sql.gate.table import GateTable
 from dibs.brokers.tables.connection import Connection
+from dibs.model.headers import SNOOZES
 from dibs.model.keys import KEYS, read_keys
+from dibs.model.message import Message
 
 #: The keys of a queue that one check reads, which takes 1 ms, and the ms between two checks.
 _CHECKED_AT_ONCE, _CHECK_EVERY = 200, 1000
 #: The most jobs that one transaction releases from an order that no longer exists.
 _RELEASED_AT_ONCE = 2000
+#: Added to a time, it gives a position before every `seq`.
+_BEFORE_ALL = -(2**61)
 
 
 def listed_key(headers: Mapping[str, Any], ordered: Container[str] | None) -> str:
@@ -24,6 +28,22 @@ def listed_key(headers: Mapping[str, Any], ordered: Container[str] | None) -> st
         return ""
     is_listed = ordered is None or name in ordered or header.get("is_ordered")
     return keys.limit_key if is_listed and (keys := read_keys(headers)) else ""
+
+
+def place_newcomers(connection: Connection, gate: GateTable, jobs: Iterable[tuple[int, Message, Message]]) -> None:
+    """Put the jobs that have joined an order with new keys where their age belongs.
+
+    Each is given as its `seq` until now, and its message before and after. A retry or a snooze has lost its first
+    `seq`, but it has started before the jobs that have never run.
+    """
+    positions = {}
+    for seq, before, after in jobs:
+        if listed_key(after.headers, ()) not in ("", listed_key(before.headers, ())):
+            has_first_seq = before.attempt == 1 and not before.crashes and before.unknown_since is None
+            has_first_seq &= SNOOZES not in before.headers
+            positions[after.id] = seq if has_first_seq else _BEFORE_ALL + (before.enqueued or 0)
+    if positions:
+        gate.order.place(connection, positions)
 
 
 def leave(connection: Connection, gate: GateTable, ids: Collection[str]) -> list[str]:

@@ -4,21 +4,31 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Container, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 import msgspec
+from msgspec.structs import replace
 
-from dibs.brokers.sql.gate import lines, turns
+from dibs.brokers.sql.gate import covers, lines, turns
 from dibs.brokers.sql.gate.table import GatedJob, WaitingRow
 from dibs.brokers.sql.gate.turn_table import Value
+from dibs.brokers.sql.job_table import JobTable
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.queries import IS_PARKED
+from dibs.brokers.tables.states import IS_PARKED
+from dibs.model.checkpoints import start_over
 from dibs.model.keys import KEYS, Keys, read_keys, with_keys
-from dibs.model.merging import Merges, bring_forward, is_debounced, mark_replay, refresh, shares_content
+from dibs.model.merging import (
+    Merges,
+    bring_forward,
+    count_older_call,
+    is_debounced,
+    is_debounced_late,
+    mark_replay,
+    refresh,
+    restarts,
+    shares_content,
+)
 from dibs.model.message import Message
-
-if TYPE_CHECKING:
-    from dibs.brokers.sql.job_table import JobTable
 
 #: Where jobs that are parked come from. None if they are new.
 Origin = Literal["run", "death"] | None
@@ -28,6 +38,8 @@ _LONG_LINE = 1000
 #: The most calls that one claim merges.
 _MERGED_AT_ONCE = 1000
 
+# Served by the primary key.
+_ENQUEUED = "SELECT seq, enqueued FROM dibs_jobs WHERE seq IN (SELECT value FROM json_each(?))"
 # Served by dibs_delayed alone, except for the jobs that it finds.
 _UNINDEXED = f"""
 SELECT id FROM dibs_jobs WHERE queue IN (SELECT value FROM json_each(?)) AND {IS_PARKED}
@@ -60,6 +72,22 @@ def admit_unmerged(connection: Connection, jobs: JobTable, queues: Collection[st
     return merger.store()
 
 
+def lock_revised(connection: Connection, jobs: JobTable, revised: Iterable[Message]) -> None:
+    """Lock the keys that `admit_revised` needs. Like a producer, the caller must do that before it locks jobs."""
+    keyed = [(job, read_keys(job.headers)) for job in revised]
+    if unique := {keys.unique for job, keys in keyed if keys and _meets_others(job, keys)}:
+        jobs.gate.find_waiting(connection, unique)
+
+
+def admit_revised(connection: Connection, jobs: JobTable, ids: Sequence[str], prefix: str) -> Merges:
+    """Do as `admit` for waiting jobs that have got other keys. They keep their turns."""
+    found = sorted(jobs.gate.find(connection, ids), key=lambda job: job.seq)
+    merger = _Merger(connection, jobs, [job.keys for job in found if _meets_others(job, job.keys)])
+    for job in found:
+        merger.add_revised(job, prefix)
+    return merger.store(keeps_turns=True)
+
+
 def park(
     connection: Connection, jobs: JobTable, ids: Sequence[str], returning: Container[str] = (), origin: Origin = None
 ) -> None:
@@ -77,6 +105,15 @@ def park(
                 _set_headers(job, mark_replay(_to_message(job, "", 0)))
                 jobs.gate.set_keys(connection, job)
         _park(connection, jobs, found, jobs.now(), {}, given_back)
+
+
+def keep_seqs(connection: Connection, jobs: JobTable, requeued: Iterable[tuple[int, Message, Message]]) -> None:
+    """Store `called_seq` in the requeued jobs that are debounced late. See `ordering.place_newcomers`."""
+    keyed = [(seq, after.id, keys) for seq, _, after in requeued if (keys := read_keys(after.headers))]
+    if seqs := {job_id: seq for seq, job_id, keys in keyed if is_debounced_late(keys) and not keys.called_seq}:
+        for job in list(jobs.gate.find(connection, list(seqs))):
+            job.keys = replace(job.keys, called_seq=seqs[job.id])
+            jobs.gate.set_keys(connection, job)
 
 
 def gated_ids(messages: Iterable[Message]) -> list[str]:
@@ -97,14 +134,20 @@ class _Merger:
         self._jobs = jobs
         unique = {each.unique for each in keys if each.unique}
         skipping = {each.unique for each in keys if each.unique and each.skips}
-        # In this order, so that a job that another transaction starts meanwhile is found.
+        # In this order, so that a job that another transaction starts or fans out meanwhile is found.
         waiting = jobs.gate.find_waiting(connection, unique) if unique else ()
         running = jobs.gate.find_running(connection, skipping) if skipping else ()
+        covering = covers.taking_calls(connection, skipping) if skipping else {}
         self._waiting = defaultdict[str, list[GatedJob]](list)
+        #: Those that are `is_debounced_late`, by `seq`. They can be many, and nothing is merged into them.
+        self._late = defaultdict[str, dict[int, GatedJob]](dict)
         for job in waiting:
             if not job.keys.is_member:
-                self._waiting[job.keys.unique].append(job)
-        self._running = {job.keys.unique: job for job in running if not job.keys.is_member}
+                self._add_waiting(job)
+        #: By key, the id and the headers of the job that holds it.
+        self._holders = covering | {
+            job.keys.unique: (job.id, job.headers) for job in running if not job.keys.is_member
+        }
         self._now = jobs.now()
         self._changed: dict[int, GatedJob] = {}
         #: By `seq`, the jobs that take the content of a debounced call or job, with the id of the last one.
@@ -129,11 +172,31 @@ class _Merger:
                 self._bring_forward(job, waiting, message)
                 if is_debounced(message):
                     job.last_call = call.seq
-        elif key and call.keys.skips and (job := self._running.get(key)):
-            self._merged.add(_to_message(call, prefix, self._skew), job.id, _decode_headers(job.headers))
+            else:
+                self._count_older_call(job, waiting, message)
+        elif key and call.keys.skips and key in self._holders:
+            job_id, headers = self._holders[key]
+            self._merged.add(_to_message(call, prefix, self._skew), job_id, _decode_headers(headers))
         else:
             self._changed[call.seq] = call
             self._waiting[key].append(call)
+
+    def add_revised(self, revised: GatedJob, prefix: str) -> None:
+        """Merge a job with new keys into a waiting one, unless it has run. The newer debounced content wins."""
+        keys = revised.keys
+        if not _may_merge(revised, keys):
+            self.add_back([revised])
+            return
+        job = self._next_waiting(keys)
+        if job is None:
+            self._changed[revised.seq] = revised
+            self._waiting[keys.unique].append(revised)
+            return
+        message, waiting = _to_message(revised, prefix, self._skew), _to_message(job, prefix, self._skew)
+        self._merged.add(message, job.id, waiting.headers)
+        if not keys.debounce or _recency(revised) > _recency(job):
+            self._bring_forward(job, waiting, with_keys(message, replace(keys, called_seq=_recency(revised)[1])))
+            job.last_call = max(job.last_call, revised.last_call)
 
     def add_back(self, back: Iterable[GatedJob]) -> None:
         """Let jobs wait again after a run. They are never merged."""
@@ -142,23 +205,30 @@ class _Merger:
             self._back.add(job.seq)
             if shares_content(job.keys):
                 key = job.keys.unique
-                self._waiting[key] = [*(other for other in self._waiting[key] if other.seq != job.seq), job]
+                self._waiting[key] = [other for other in self._waiting[key] if other.seq != job.seq]
+                self._add_waiting(job)
                 self._unshared.add(key)
 
-    def store(self, returning: Collection[int] = ()) -> Merges:
+    def store(self, returning: Collection[int] = (), *, keeps_turns: bool = False) -> Merges:
         """Write the results, and return the merged calls. See `turns.give` for `returning`."""
         connection, gate = self._connection, self._jobs.gate
         for key in self._unshared:
-            if len(waiting := self._waiting[key]) > 1:
+            if len(waiting := [*self._waiting[key], *self._late[key].values()]) > 1:
                 self._share([job for job in waiting if shares_content(job.keys)])
         if self._taken:
             gate.take_content(connection, list(self._taken.values()))
-        fair = [seq for seq, job in self._changed.items() if job.keys.fair and job.keys.unique]
-        kept = gate.turns.of_jobs(connection, fair) if fair and (self._merged or self._taken) else {}
+        fair = [seq for seq, job in self._changed.items() if job.keys.fair and (job.keys.unique or keeps_turns)]
+        kept = gate.turns.of_jobs(connection, fair) if fair and (self._merged or self._taken or keeps_turns) else {}
         _park(connection, self._jobs, list(self._changed.values()), self._now, kept, returning)
         if self._merged:
             gate.drop_calls(connection, list(self._merged))
         return self._merged
+
+    def _add_waiting(self, job: GatedJob) -> None:
+        if is_debounced_late(job.keys):
+            self._late[job.keys.unique][job.seq] = job
+        else:
+            self._waiting[job.keys.unique].append(job)
 
     def _share(self, waiting: list[GatedJob]) -> None:
         """Give these jobs of one key the newest content among them."""
@@ -166,19 +236,39 @@ class _Merger:
         def newness(job: GatedJob) -> tuple[int, bool]:
             return job.last_call, job.seq not in self._back
 
-        if (newest := max(waiting, key=newness, default=None)) is None:
+        givers = [job for job in waiting if not is_debounced_late(job.keys)]
+        if not givers:
             return
+        newest = max(givers, key=newness)
+        earlier = self._enqueued_before(givers, waiting) if len(givers) < len(waiting) else ()
         _, source = self._taken.get(newest.seq, (newest, newest.id))
         for job in waiting:
-            if newness(job) < newness(newest):
+            is_older = job.seq in earlier if is_debounced_late(job.keys) else newness(job) < newness(newest)
+            if is_older:
                 _set_headers(job, refresh(_to_message(job, "", 0), _to_message(newest, "", 0)))
                 job.last_call = newest.last_call
                 self._taken[job.seq], self._changed[job.seq] = (job, source), job
+
+    def _enqueued_before(self, givers: Iterable[GatedJob], waiting: Sequence[GatedJob]) -> set[int]:
+        """Return the `seq` of the jobs that are older than a giver. A requeue changes `seq`, so that is no age."""
+        seqs = msgspec.json.encode([job.seq for job in waiting]).decode()
+        enqueued = {seq: time or 0 for seq, time in self._connection.execute(_ENQUEUED, (seqs,))}
+        ages = {job.seq: (job.keys.called or enqueued[job.seq], _recency(job)[1]) for job in waiting}
+        last = max(ages[job.seq] for job in givers)
+        return {seq for seq, age in ages.items() if age < last}
 
     def _next_waiting(self, keys: Keys) -> GatedJob | None:
         now, found = self._now, self._waiting[keys.unique]
         fit = (job for job in found if job.id != keys.follows and (job.expires is None or job.expires >= now))
         return min(fit, key=lambda job: (max(job.not_before, now), job.seq), default=None)
+
+    def _count_older_call(self, job: GatedJob, waiting: Message, call: Message) -> None:
+        """Its transaction has committed late, so it too may be about an item that the job has passed."""
+        after = count_older_call(start_over(waiting) if restarts(waiting.headers, call) else waiting, call)
+        if after != waiting:
+            _set_headers(job, after)
+            self._jobs.gate.set_headers(self._connection, job)
+            job.due, self._changed[job.seq] = after.due and after.due + self._skew, job
 
     def _bring_forward(self, job: GatedJob, waiting: Message, call: Message) -> None:
         if (keys := job.keys.with_queue(waiting.queue, call.queue)) is not job.keys:
@@ -191,9 +281,27 @@ class _Merger:
         if is_debounced(call):
             _set_headers(job, after)
             self._taken[job.seq] = job, call.id
+        elif restarts(waiting.headers, call):
+            _set_headers(job, after)
+            self._jobs.gate.set_headers(self._connection, job)
         if after != waiting:
             job.due, job.priority, job.expires = after.due and after.due + self._skew, after.priority, after.expires
             self._changed[job.seq] = job
+
+
+def _may_merge(job: GatedJob | Message, keys: Keys) -> bool:
+    has_run = keys.is_replay or job.attempt > 1 or job.crashes
+    return bool(keys.unique) and not (keys.is_member or has_run or is_debounced_late(keys))
+
+
+def _meets_others(job: GatedJob | Message, keys: Keys) -> bool:
+    """Tell whether a revised job needs the waiting jobs of its key. Those that never merge can be many."""
+    return _may_merge(job, keys) or shares_content(keys)
+
+
+def _recency(job: GatedJob) -> tuple[int, int]:
+    """Sort debounced jobs by their last call."""
+    return job.keys.called or job.keys.first_call, job.keys.called_seq or max(job.last_call, job.seq)
 
 
 def _to_message(job: GatedJob, prefix: str, skew: int) -> Message:

@@ -7,17 +7,20 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
-from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_report
+from dibs.brokers.gate import Blocker, GateReport, Group, KeyChoice, find_blockers, make_report
 from dibs.brokers.pacing import Pace
 from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.engine import Engine
-from dibs.brokers.sql.gate import numbers, order_table, pace_table
+from dibs.brokers.sql.gate import covers, numbers, order_table, pace_table
 from dibs.brokers.sql.gate.lines import FAIR
 from dibs.brokers.sql.gate.table import HEADER, HOLDERS, decode_keys
 from dibs.brokers.sql.ownership import Ownership
 from dibs.brokers.sql.transitions import transaction
+from dibs.brokers.tables import states
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.queries import IS_PARKED, PARKED
+
+#: The most keys that one transaction resumes.
+_RESUMED_AT_ONCE = 500
 
 _IS_OURS = """queue IN (
     SELECT name FROM dibs_queues
@@ -25,18 +28,24 @@ _IS_OURS = """queue IN (
 """
 _COLUMNS = f"""
 {HEADER}, coalesce(task, ''), substr(queue, length(:prefix) + 1),
-CASE WHEN state = 2 THEN 'running' WHEN due <= {PARKED} + :now THEN 'ready' ELSE 'delayed' END
+CASE WHEN state = {states.RUNNING} THEN 'running' WHEN due <= {states.PARKED} + :now THEN 'ready' ELSE 'delayed' END
 """
 RUNNING = f"SELECT {_COLUMNS}, id FROM {HOLDERS} AND {_IS_OURS}"  # noqa: S608 -- of constants
+COVERING = f"""
+SELECT DISTINCT keys, task, substr(queue, length(:prefix) + 1), 'running', job FROM (
+    SELECT keys, task, (SELECT namespace FROM dibs_flows WHERE flow = step.flow) || queue AS queue, step.job
+    FROM {covers.COVERING}
+) AS holder WHERE {_IS_OURS}
+"""  # noqa: S608
 # Served by dibs_delayed. Each of the jobs `apart` is a group of its own.
 WAITING = f"""
 SELECT {_COLUMNS}, min(id), count(*),
-       min(CASE WHEN enqueued > due - {PARKED} THEN enqueued ELSE due - {PARKED} END)
-FROM dibs_jobs WHERE {IS_PARKED} AND {_IS_OURS}
+       min(CASE WHEN enqueued > due - {states.PARKED} THEN enqueued ELSE due - {states.PARKED} END)
+FROM dibs_jobs WHERE {states.IS_PARKED} AND {_IS_OURS}
 GROUP BY 1, 2, 3, 4, CASE WHEN id IN (SELECT value FROM json_each(:apart)) THEN id END
 """  # noqa: S608
 # Served by the index of the ids.
-ONE = f"SELECT {_COLUMNS}, id FROM dibs_jobs WHERE id = :id AND +{IS_PARKED} AND {_IS_OURS}"  # noqa: S608
+ONE = f"SELECT {_COLUMNS}, id FROM dibs_jobs WHERE id = :id AND +{states.IS_PARKED} AND {_IS_OURS}"  # noqa: S608
 # Served by the primary key and dibs_waiting_turn. It stops counting early.
 AHEAD = f"""
 SELECT count(*) FROM (
@@ -48,7 +57,7 @@ SELECT count(*) FROM (
 
 
 class SqlGate:
-    """See `Gate`."""
+    """The `Gate` of one database: its reports, and the changes that operators make."""
 
     def __init__(self, engine: Engine, ownership: Ownership) -> None:
         self._engine = engine
@@ -63,9 +72,8 @@ class SqlGate:
             if firsts := _find_firsts(connection, waiting, limits):
                 apart = json.dumps(list(firsts.values()))
                 waiting = [_with_first(group, firsts) for group in self._groups(connection, WAITING, apart=apart)]
-            groups = self._groups(connection, RUNNING) + waiting
-            paused = connection.execute(pace_table.PAUSED, {"now": now, "prefix": self._prefix})
-            paces = _find_paces(connection, groups, limits, [key for (key,) in paused])
+            groups = self._holders(connection) + waiting
+            paces = _find_paces(connection, groups, limits, self._paused(connection, now))
         return make_report(groups, limits.declared, limits.overrides, rates=limits.rates, paces=paces, now=now)
 
     def blockers(self, job_id: str) -> list[Blocker]:
@@ -76,7 +84,7 @@ class SqlGate:
             limits, keys = numbers.read(connection, self._prefix), found[0].keys
             return find_blockers(
                 _with_first(found[0], _find_firsts(connection, found, limits)),
-                self._groups(connection, RUNNING),
+                self._holders(connection),
                 limits.declared,
                 limits.overrides,
                 rates=limits.rates,
@@ -99,13 +107,41 @@ class SqlGate:
     def rate_overrides(self) -> dict[str, float]:
         """Return the rates that were set by hand."""
         with self._engine.snapshot() as connection:
-            return numbers.read(connection, self._prefix).rates
+            return {name: rate.starts for name, rate in numbers.read(connection, self._prefix).rates.items()}
 
-    def override_rate(self, name: str, rate: float | None) -> None:
+    def rate_periods(self) -> dict[str, int]:
+        """Return the periods of the rates that were set by hand."""
+        with self._engine.snapshot() as connection:
+            return {name: rate.per for name, rate in numbers.read(connection, self._prefix).rates.items() if rate.per}
+
+    def override_rate(self, name: str, rate: float | None, per: int | None = None) -> None:
         """Set a limit's rate for all workers; None resets it."""
         with self._engine.session() as session, transaction(session) as changing:
-            numbers.override_rate(session.connection, self._prefix, name, rate)
+            numbers.override_rate(session.connection, self._prefix, name, rate, per)
             changing.apply_terms()
+
+    def resume(self, name: str, key: str | None = None) -> int:
+        """End the pauses of a limit's keys, and return their number."""
+        choice, count = KeyChoice(self._prefix.removesuffix("."), name, key), 0
+        with queue_list.snapshot(self._engine) as connection:
+            jobs = (
+                job.keys
+                for query in (RUNNING, COVERING, WAITING)
+                for job in self._groups(connection, query, apart="[]")
+            )
+            keys = list(choice.among(self._paused(connection, self._engine.now()), jobs))
+        for first in range(0, len(keys), _RESUMED_AT_ONCE):
+            batch = keys[first : first + _RESUMED_AT_ONCE]
+            with self._engine.session() as session, transaction(session) as changing:
+                count += session.jobs.gate.paces.resume(session.connection, batch, session.jobs.now())
+                changing.wake_blocked()
+        return count
+
+    def _paused(self, connection: Connection, now: int) -> list[str]:
+        return [key for (key,) in connection.execute(pace_table.PAUSED, {"now": now, "prefix": self._prefix})]
+
+    def _holders(self, connection: Connection) -> list[Group]:
+        return self._groups(connection, RUNNING) + self._groups(connection, COVERING)
 
     def _groups(self, connection: Connection, query: str, **values: str) -> list[Group]:
         hidden = json.dumps(list(self._ownership.foreign_queues(connection)))

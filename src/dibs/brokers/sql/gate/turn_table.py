@@ -1,38 +1,19 @@
-"""The statements of fair turns: the column `turn` of `dibs_waiting`, and the clocks in `dibs_turns`.
+"""What an engine must provide for fair turns: a `TurnTable`.
 
-A value of `fair` has no row of its own. Its turns are read from its waiting jobs, so it leaves nothing behind.
+The turns are a column of `dibs_waiting`, and the clocks are in `dibs_turns`. A value of `fair` has no row of its own.
+Its turns are read from its waiting jobs, so it leaves nothing behind.
 """
 
 from __future__ import annotations
 
-import json
+from abc import abstractmethod
 from collections.abc import Collection, Mapping, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
-from dibs.brokers.sql.gate.lines import FAIR, RESTING
 from dibs.brokers.tables.connection import Connection
 
-# Served by the primary key and dibs_waiting_fair. A plus sign hides a type from the converters of `enqueue_in`.
-_OF_VALUE = "FROM dibs_waiting WHERE of_queue = ?1 AND rank = ?2 AND fair = ?3 AND turn NOTNULL"
-_SPAN = f"""
-SELECT ifnull((SELECT clock FROM dibs_turns WHERE of_queue = ?1 AND rank = ?2), 0),
-       (SELECT min(turn) {_OF_VALUE}) + 0, (SELECT max(turn) {_OF_VALUE}) + 0
-"""  # noqa: S608 -- of constants
-# Served by dibs_waiting_turn.
-_FRONT = (
-    "SELECT min(turn) AS first FROM dibs_waiting WHERE of_queue = ?1 AND rank = ?2 AND line = {} AND turn NOTNULL"
-)
-_FRONT_OF_KEY = f"""
-SELECT min(first) FROM ({_FRONT.format(f"'{FAIR}' || ?3")} UNION ALL {_FRONT.format(f"'{RESTING}{FAIR}' || ?3")})
-"""  # noqa: S608 -- of constants
-# Served by the primary keys.
-_OF_JOBS = """
-SELECT +place, +of_queue, +rank, +fair, +turn FROM dibs_waiting
-WHERE place IN (SELECT value FROM json_each(?)) AND +turn NOTNULL
-"""
-_ASSIGN = f"UPDATE dibs_waiting SET turn = ?, line = '{FAIR}' WHERE place = ? AND of_queue = ?"  # noqa: S608
+# Served by the primary key.
 _CLOCKS = "SELECT rank, clock, shared FROM dibs_turns WHERE of_queue = ?"
-_ADVANCE = "INSERT OR REPLACE INTO dibs_turns (of_queue, rank, clock, shared) VALUES (?, ?, ?, ?)"
 
 
 class Value(NamedTuple):
@@ -60,30 +41,34 @@ class Clock(NamedTuple):
     shared: int = 0
 
 
-class TurnTable:
+class TurnTable(Protocol):
     """As `GateTable`. Concurrent writers may give one turn twice, which does no harm."""
 
+    @abstractmethod
     def spans(self, connection: Connection, values: Collection[Value]) -> dict[Value, Span]:
         """Return the span of each value."""
-        return {value: Span(*connection.execute(_SPAN, value).fetchone()) for value in values}
 
+    @abstractmethod
     def fronts(self, connection: Connection, keys: Sequence[tuple[str, int, str]]) -> list[int | None]:
         """Return the lowest turn in the lines of each limit's key, which follows a queue and a priority."""
-        return [connection.execute(_FRONT_OF_KEY, key).fetchone()[0] for key in keys]
 
+    @abstractmethod
     def of_jobs(self, connection: Connection, seqs: Sequence[int]) -> dict[tuple[int, Value], int]:
         """Return the turns that these jobs have, by their `seq` and value."""
-        found = connection.execute(_OF_JOBS, (json.dumps(seqs),))
-        return {(seq, Value(*value)): turn for seq, *value, turn in found}
 
+    @abstractmethod
     def assign(self, connection: Connection, turns: Sequence[tuple[int, int, str]]) -> None:
         """Put rows that `GateTable.promote` returned in the line `FAIR`. Each is a turn, a `seq` and a queue."""
-        connection.executemany(_ASSIGN, turns)
 
+    @abstractmethod
     def clocks(self, connection: Connection, queue: str) -> dict[int, Clock]:
         """Return the clocks of a queue by priority."""
-        return {rank: Clock(*clock) for rank, *clock in connection.execute(_CLOCKS, (queue,))}
 
+    @abstractmethod
     def advance(self, connection: Connection, clocks: Mapping[tuple[str, int], Clock]) -> None:
         """Store clocks by queue and priority. An engine may skip one that another claim has locked."""
-        connection.executemany(_ADVANCE, [(*of, *clock) for of, clock in clocks.items()])
+
+
+def read_clocks(connection: Connection, queue: str) -> dict[int, Clock]:
+    """Return the clocks of a queue by priority."""
+    return {rank: Clock(*clock) for rank, *clock in connection.execute(_CLOCKS, (queue,))}

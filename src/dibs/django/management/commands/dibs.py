@@ -24,6 +24,7 @@ from dibs.django.config import is_dibs, is_test_run, project_directory, settings
 from dibs.django.registry import app_for
 from dibs.django.worker import LAUNCH_VARIABLE
 from dibs.system.children import replace_process
+from dibs.system.tether import run_tethered
 
 _DIBS = (sys.executable, "-P", "-m", "dibs")
 #: Read by `dibs.text.commands`.
@@ -55,8 +56,9 @@ class Command(BaseCommand):
 
     def print_help(self, prog_name: str, subcommand: str) -> None:
         """Print Django's options, then the commands."""
-        self.stdout.write(self.create_parser(prog_name, subcommand).format_help() + "\n")
-        self.stdout.write(subprocess.check_output([*_DIBS, "--help"], text=True))
+        options = self.create_parser(prog_name, subcommand).format_help()
+        commands = subprocess.check_output([*_DIBS, "--help"], text=True)
+        self.stdout.write(f"{options}\n{commands}")  # at once, because `head` closes the pipe after the first part
 
     def run_from_argv(self, argv: list[str]) -> None:
         """Run from a shell, where the command may replace this process."""
@@ -92,9 +94,8 @@ class Command(BaseCommand):
                 os.chdir(directory)
             replace_process([*_DIBS, *words], environment)
         out, errors = (subprocess.PIPE if options.get(name) else None for name in ("stdout", "stderr"))
-        ran = subprocess.run(
-            [*_DIBS, *words], env=environment, cwd=directory, stdout=out, stderr=errors, text=True, check=False
-        )
+        run = run_tethered if words[0] == "worker" else subprocess.run
+        ran = run([*_DIBS, *words], env=environment, cwd=directory, stdout=out, stderr=errors, text=True)
         self.stdout.write(ran.stdout or "", ending="")
         self.stderr.write(ran.stderr or "", ending="")
         if ran.returncode:

@@ -1,0 +1,150 @@
+"""Lets the owner's jobs wait, publishes them again, and ends them."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import Any
+
+from dibs.brokers.rabbitmq.gate.backlog import GatedJob, GatedJobs
+from dibs.brokers.rabbitmq.gate.decisions.markers import Markers, Orphans
+from dibs.brokers.rabbitmq.gate.decisions.ordering import Ordering
+from dibs.brokers.rabbitmq.gate.decisions.step import Step
+from dibs.brokers.rabbitmq.gate.waitlist import Waitlist
+from dibs.brokers.rabbitmq.gate.worker_registry import WorkerRegistry
+from dibs.brokers.rabbitmq.ledger.control import ControlState
+from dibs.brokers.rabbitmq.queues.stamp import Stamp, new_token
+from dibs.model.merging import shares_content
+
+#: How many ended tokens are remembered.
+_MAX_ENDED = 200_000
+#: The most tokens in `replaces`, which must fit one frame. After a crash, further calls are merged again.
+MAX_REPLACES = 1000
+
+
+class Lineup:
+    """Keeps the backlog, the waitlist and the orders in agreement. Other parts read its fields."""
+
+    def __init__(
+        self,
+        backlog: GatedJobs,
+        waitlist: Waitlist,
+        registry: WorkerRegistry,
+        control: ControlState,
+        markers: Markers,
+        step: Step,
+    ) -> None:
+        self.backlog = backlog
+        self.waitlist = waitlist
+        self.registry = registry
+        self.control = control
+        self.step = step
+        self.ordering = Ordering(waitlist, markers, self.line_up)
+        #: The age of the term, by which jobs are renewed.
+        self.ticks = 0
+        #: The tokens that have ended recently.
+        self.ended: OrderedDict[str, None] = OrderedDict()
+        #: The jobs that a lost worker held. Their ends or fan-outs may be in the unread part of the log.
+        self.orphans: set[str] = set()
+        #: The debounced keys whose waiting jobs may differ in their content.
+        self.unshared: set[str] = set()
+        #: The ids to compare with the cancel requests.
+        self._unchecked: set[str] = set()
+        #: The tokens to compare with the declarations.
+        self._lined_up: set[str] = set()
+        self._markers = markers
+
+    def tick(self) -> None:
+        """Count one tick."""
+        self.ticks += 1
+
+    def line_up(self, token: str) -> None:
+        """Let a job wait, if it is admitted and no worker may have it."""
+        job = self.backlog.jobs.get(token)
+        if job is not None and job.keys.debounce and job.is_admitted and shares_content(job.keys):
+            self.backlog.add_sharing(job)
+            self.unshared.add(job.keys.unique)
+        if job is not None and job.is_admitted and token not in self.registry.holders and token not in self.orphans:
+            self.waitlist.add(job.ticket)
+            self._lined_up.add(token)
+            if job.is_cancelled or job.message.id in self.control.cancels:
+                self._unchecked.add(job.message.id)
+
+    def is_waiting(self, job: GatedJob) -> bool:
+        """Return whether a job is still here, and no worker may have it."""
+        is_here = self.backlog.jobs.get(job.token) is job and job.is_admitted and not job.is_cancelled
+        return is_here and job.token not in self.registry.holders and job.token not in self.orphans
+
+    def take_lined_up(self) -> set[str]:
+        """Return the tokens that began to wait since the last call."""
+        tokens, self._lined_up = self._lined_up, set()
+        return tokens
+
+    def hold_orphans(self, tokens: list[str]) -> None:
+        """Keep the jobs of a lost worker from waiting until the log has been read."""
+        self.orphans.update(tokens)
+        self._markers.defer(Orphans(tokens))
+
+    def release_orphans(self, tokens: list[str]) -> None:
+        """Let these members wait again, unless they have ended."""
+        self.orphans.difference_update(tokens)
+        for token in tokens:
+            self.line_up(token)
+
+    def mark_unshared(self, key: str) -> None:
+        """Record that the waiting jobs of a debounced key may differ in their content."""
+        self.unshared.add(key)
+
+    def take_unshared(self) -> set[str]:
+        """Return and empty `unshared`."""
+        keys, self.unshared = self.unshared, set()
+        return keys
+
+    def take_unchecked(self) -> set[str]:
+        """Return the ids that may be cancelled, among the jobs that were lined up since the last call."""
+        ids, self._unchecked = self._unchecked, set()
+        return ids
+
+    def replace(self, job: GatedJob, calls: list[str]) -> None:
+        """Publish a changed job under a new token, so that no run that began before the change can end it."""
+        token = job.token
+        self.backlog.rename(job, new_token())
+        self.end(token)
+        self.ordering.keep(job)
+        self.line_up(job.token)
+        self.publish(job, [token, *calls][:MAX_REPLACES])
+
+    def publish(self, job: GatedJob, replaces: list[str]) -> None:
+        """Publish a copy of a job, which ends the tokens `replaces`, and acknowledge its delivery."""
+        stamp = Stamp(
+            job.token, job.message.queue, job.place, replaces=replaces, position=job.position, called=job.called
+        )
+        self.step.copies.append((self.backlog.load(job), stamp))
+        self.acknowledge(job)
+        self.backlog.touch(job, self.ticks)
+        if self.backlog.is_crowded and job.token not in self.registry.holders:  # an unread job will take its place
+            self.waitlist.remove(job.token)
+            self.waitlist.orders.leave(job.token)
+            self.backlog.remove(job)
+
+    def end(self, token: str) -> None:
+        """Forget a job, and remember that its token has ended."""
+        remember(self.ended, token, None, _MAX_ENDED)
+        self._lined_up.discard(token)
+        self.waitlist.remove(token)
+        self.waitlist.orders.leave(token)
+        if (job := self.backlog.jobs.get(token)) is not None:
+            self.acknowledge(job)
+            self.backlog.remove(job)
+
+    def acknowledge(self, job: GatedJob) -> None:
+        """Acknowledge a job's delivery, if it has one."""
+        if job.receipt is not None:
+            self.step.acknowledged.append(job.receipt)
+            job.receipt = None
+
+
+def remember(memory: OrderedDict[str, Any], key: str, value: str | None, limit: int) -> None:
+    """Add an entry, and drop the oldest one if there are more than `limit`."""
+    memory[key] = value
+    if len(memory) > limit:
+        memory.popitem(last=False)

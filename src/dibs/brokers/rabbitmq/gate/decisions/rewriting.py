@@ -1,0 +1,67 @@
+"""Changes a waiting job in place: its keys after a deployment, and its time after `dibs retry`.
+
+A member of a flow changes only in this owner's memory. The next owner reads it from the log as it was.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from dibs.brokers.rabbitmq.gate.backlog import GatedJob
+from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
+from dibs.brokers.rabbitmq.gate.decisions.merging import Merger
+from dibs.brokers.rabbitmq.gate.protocol import Revision
+from dibs.brokers.rabbitmq.ledger import entries
+from dibs.brokers.rabbitmq.ledger.entries import Enqueued, Merged
+from dibs.brokers.rabbitmq.queues.stamp import enqueue_position
+from dibs.model.merging import is_debounced_late
+
+
+class Rewriter:
+    """Stores a change in the ledger and in the queue of jobs."""
+
+    def __init__(self, lineup: Lineup, merger: Merger) -> None:
+        self._lineup = lineup
+        self._backlog = lineup.backlog
+        self._merger = merger
+
+    def revise(self, job: GatedJob, revision: Revision, now: int) -> None:
+        """Give a waiting job other keys and tags. Without any key it stays here, and waits only for a worker."""
+        before = job.keys
+        due = revision.due if (revision.due or 0) < (job.message.due or 0) else job.message.due
+        message = replace(self._backlog.load(job), headers=revision.headers, due=due)
+        self._lineup.waitlist.remove(job.token)
+        self._backlog.remove_sharing(job)
+        self._backlog.rewrite(job, message)
+        job.is_checked = True
+        if not job.position and job.is_retry:
+            job.position = enqueue_position(message)
+        if job.keys.debounce and not job.called and not job.is_retry:
+            job.called = job.position or job.place
+        self._store(job, entries.enqueued(message), now)
+        if job.keys.unique and (job.keys.unique != before.unique or is_debounced_late(before)):
+            self._merger.merge_duplicate(job, now)
+
+    def make_due(self, ids: Iterable[str], now: int) -> list[str]:
+        """End the delay of these jobs, and return the ids that had one. See `Broker.retry`."""
+        changed = []
+        for job_id in ids:
+            for job in self._backlog.find(job_id):
+                if self._lineup.is_waiting(job) and not job.is_due(now):
+                    job.message = replace(job.message, due=now)
+                    self._store(job, None, now)
+                    changed.append(job_id)
+        return list(dict.fromkeys(changed))
+
+    def _store(self, job: GatedJob, content: Enqueued | None, now: int) -> None:
+        lineup, message = self._lineup, job.message
+        entry = Merged(message.id, message.id, now, message.due, message.priority, message.expires, content)
+        lineup.step.records.append((entry, None))
+        if job.is_member:
+            lineup.waitlist.orders.leave(job.token)
+            lineup.ordering.keep(job)
+            lineup.line_up(job.token)
+        else:
+            lineup.replace(job, [])

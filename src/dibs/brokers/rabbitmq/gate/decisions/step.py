@@ -1,0 +1,44 @@
+"""What the owner must publish and acknowledge after its decisions."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from dibs.brokers.rabbitmq.gate.protocol import Answer, Gone, Marker, Order
+from dibs.brokers.rabbitmq.ledger.entries import Entry
+from dibs.brokers.rabbitmq.queues.stamp import Stamp
+from dibs.model.merging import DroppedHeader
+from dibs.model.message import Message
+
+
+class Step(msgspec.Struct):
+    """The effects of decisions, in the order in which they must take place. A crash between any two loses nothing."""
+
+    #: Ledger entries, each with the `reply_to` of its job. Wait for their confirm.
+    records: list[tuple[Entry, object]] = []
+    #: Jobs to publish again. Wait for their confirm.
+    copies: list[tuple[Message, Stamp]] = []
+    #: The receipts to acknowledge.
+    acknowledged: list[Any] = []
+    to_inboxes: list[tuple[str, Order | Answer]] = []
+    to_reports: list[Marker | Gone] = []
+    to_jobs: list[Marker] = []
+    #: The passes that are complete.
+    to_control: list[Entry] = []
+    #: For the log: the tasks that may have had no keys until now.
+    newly_gated: list[str] = []
+    dropped_headers: list[DroppedHeader] = []
+    #: When to take the next step even if nothing arrives, in ms since 1970.
+    next_at: int | None = None
+    #: Whether `acknowledged` has copies of jobs that have ended.
+    drops_copies: bool = False
+
+    def take(self) -> Step:
+        """Return the effects so far, and begin the next step in this object."""
+        taken, empty = replace(self), Step()
+        for field in self.__struct_fields__:
+            setattr(self, field, getattr(empty, field))
+        return taken

@@ -1,0 +1,226 @@
+"""Keeps a running job's newest checkpoints in a classic queue of length one, so that they outlast its worker.
+
+Any value in such a queue is a true position of its job. So a failure here only repeats work, and is logged once.
+Reads use the consumer's connection, which no alarm blocks. Writes and deletions use the publisher's I/O thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import logging
+import time
+from collections.abc import AsyncGenerator, Callable
+
+import msgspec
+from pika import exceptions
+
+from dibs.brokers.rabbitmq.amqp import codec, errors
+from dibs.brokers.rabbitmq.amqp.background import wait_at_most
+from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, Channel, Envelope
+from dibs.brokers.rabbitmq.amqp.connection import Connection, resolve
+from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
+from dibs.brokers.rabbitmq.queues.topology import Names
+from dibs.errors import BrokerError, BrokerUnavailable
+from dibs.model.backoff import Backoff
+from dibs.model.checkpoints import read_saved
+from dibs.model.message import Message
+
+_log = logging.getLogger("dibs.rabbitmq")
+
+#: The server deletes a queue that was not declared or read for a week. A publish does not count.
+_ARGUMENTS = CLASSIC | {"x-max-length": 1, "x-expires": 7 * 86_400_000}
+#: Seconds after which a write declares its queue again, which resets the expiry.
+_DECLARE_INTERVAL = 3600.0
+#: Seconds for one request. A queue whose node is down can stay silent for over a minute.
+_TIMEOUT = 15.0
+#: The most temporary channels that are open at once on each connection.
+_AT_ONCE = 8
+#: The pause after a failed request.
+_BACKOFF = Backoff(first=1.0, limit=60.0)
+#: Seconds between checks whether a lost delivery is held again.
+_LOST_INTERVAL = 0.5
+#: How often a read or a deletion is tried if the connection is lost meanwhile.
+_TRIES = 3
+_FAILURES = (exceptions.AMQPError, BrokerError, TimeoutError)
+
+
+def queue_of(message: Message, names: Names) -> str:
+    """Return the queue of a job as it was published. A copy with newer checkpoints has another one."""
+    saved = read_saved(message.headers)
+    identity = msgspec.msgpack.encode((message.id, message.enqueued, message.task, saved.epoch, str(saved.count)))
+    digest = hashlib.blake2b(identity, digest_size=16)
+    digest.update(message.body)  # an owner of 0.3.0 gives a debounced job other arguments without a new epoch
+    return names.checkpoint(digest.hexdigest())
+
+
+class CheckpointQueue:
+    """The queue of one delivery. Once `CheckpointQueues.serve` runs, only the publisher's I/O thread changes it."""
+
+    def __init__(self, name: str, first_write: float, is_lost: Callable[[], bool], *, may_exist: bool) -> None:
+        self.name = name
+        #: In monotonic time, like `declare_due`.
+        self.first_write = first_write
+        self.declare_due = 0.0
+        self.is_lost = is_lost
+        self.may_exist = may_exist
+        self.unwritten: str | None = None
+        self.is_settled = asyncio.Event()
+        self.has_news = asyncio.Event()
+
+    def put(self, header: str) -> None:
+        """Replace the value that waits to be written."""
+        self.unwritten = header
+        self.has_news.set()
+
+    def stop(self) -> None:
+        """Write nothing more."""
+        self.is_settled.set()
+        self.has_news.set()
+
+
+class CheckpointQueues:
+    """Makes the requests of one consumer."""
+
+    def __init__(self, names: Names) -> None:
+        self._names = names
+        self._reads, self._changes = asyncio.Semaphore(_AT_ONCE), asyncio.Semaphore(_AT_ONCE)
+        self._opening = asyncio.Lock()
+        self._publisher: Publisher[asyncio.Future[PublishState]] | None = None
+        self._has_warned = False
+
+    def warn(self, reason: str) -> None:
+        """Log the first failure."""
+        if not self._has_warned:
+            self._has_warned = True
+            _log.warning(
+                "Checkpoints of running jobs cannot be kept in the queues %s. If a worker is killed, its jobs repeat "
+                "their whole run. Graceful stops and retries are not affected. error=%s",
+                self._names.checkpoint("*"),
+                reason,
+            )
+
+    async def read(self, link: Link, name: str) -> str | None:
+        """Return a queue's value and leave it there. It is "" if the queue is empty or down, and None without one."""
+        for _ in range(_TRIES):
+            try:
+                async with self._channel(link, self._reads) as channel:
+                    found = await channel.get(name)
+                return "" if found is None else found[2].decode(errors="replace")
+            except _FAILURES as error:
+                if errors.code_of(error) == errors.NOT_FOUND and "no queue" in errors.words_of(error):
+                    return None
+                if not _is_outage(error):
+                    self.warn(errors.text_of(error))
+                    return None if errors.code_of(error) == errors.ACCESS_REFUSED else ""
+        return ""
+
+    async def serve(self, link: Link, queue: CheckpointQueue) -> None:
+        """Write each newest value, until the delivery is settled."""
+        await wait_at_most(queue.is_settled, queue.first_write - time.monotonic())
+        failures = 0
+        while not queue.is_settled.is_set():
+            queue.has_news.clear()
+            if queue.unwritten is None:
+                await queue.has_news.wait()
+            elif queue.is_lost() or link.trouble is not None:
+                await wait_at_most(queue.is_settled, _LOST_INTERVAL)
+            else:
+                try:
+                    await self._write(link, queue)
+                    failures = 0
+                except _FAILURES as error:
+                    queue.declare_due = 0.0
+                    failures = 1 if _is_outage(error) else failures + 1
+                    if not _is_outage(error):
+                        self.warn(errors.text_of(error))
+                    await wait_at_most(queue.is_settled, _BACKOFF.delay_after(failures))
+
+    async def delete(self, link: Link, queue: CheckpointQueue) -> None:
+        """Delete a queue after `serve` has ended. If that fails, the queue expires."""
+        for _ in range(_TRIES if queue.may_exist else 0):
+            try:
+                async with self._channel(link, self._changes) as channel:
+                    await channel.call(channel.raw.queue_delete, queue=queue.name)
+                return
+            except _FAILURES as error:
+                if not _is_outage(error):
+                    self.warn(errors.text_of(error))
+                    return
+
+    async def close(self) -> None:
+        """Close the channel for writes. The connection outlives the consumer."""
+        if self._publisher is not None:
+            await self._publisher.channel.close()
+
+    async def _write(self, link: Link, queue: CheckpointQueue) -> None:
+        is_new = time.monotonic() >= queue.declare_due
+        if is_new:
+            await self._declare(link, queue)
+        async with asyncio.timeout(_TIMEOUT):
+            publisher = await self._open(await link.connected())
+            if (header := queue.unwritten) is None or queue.is_settled.is_set() or queue.is_lost():
+                return
+            properties = codec.encode({"delivery_mode": 2, "message_id": queue.name})
+            answer: asyncio.Future[PublishState] = asyncio.get_running_loop().create_future()
+            publisher.publish([(Envelope(self._names.exchange, queue.name, properties, header.encode()), answer)])
+            state = await answer
+        if state == PublishState.STORED:
+            queue.unwritten = None if queue.unwritten is header else queue.unwritten
+        elif state == PublishState.RETURNED and not is_new:  # it was deleted
+            queue.declare_due = 0.0
+        else:
+            publisher.channel.check()
+            raise BrokerUnavailable(f"Queue {queue.name!r} takes no message. Check that its node is running.")
+
+    async def _declare(self, link: Link, queue: CheckpointQueue) -> None:
+        async with self._channel(link, self._changes) as channel:
+            if queue.is_settled.is_set() or queue.is_lost():
+                return
+            existed, queue.may_exist, raw = queue.may_exist, True, channel.raw
+            try:
+                await channel.call(raw.queue_declare, queue=queue.name, durable=True, arguments=_ARGUMENTS)
+            except exceptions.ChannelClosedByBroker:
+                queue.may_exist = existed
+                raise
+            await channel.call(
+                raw.queue_bind, queue=queue.name, exchange=self._names.exchange, routing_key=queue.name
+            )
+            queue.declare_due = time.monotonic() + _DECLARE_INTERVAL
+
+    async def _open(self, connection: Connection) -> Publisher[asyncio.Future[PublishState]]:
+        """Return the channel for writes. A queue that is down must not hold up the channel of the jobs."""
+        async with self._opening:
+            if self._publisher is None or not self._publisher.channel.is_open:
+                opened = await Publisher[asyncio.Future[PublishState]].open(connection, resolve, lambda: None)
+
+                def refuse_pending(_: Exception) -> None:
+                    for answer in opened.abandon():
+                        resolve(answer, PublishState.REFUSED)
+
+                opened.channel.watch(refuse_pending)
+                opened.channel.check()
+                self._publisher = opened
+            return self._publisher
+
+    @contextlib.asynccontextmanager
+    async def _channel(self, link: Link, room: asyncio.Semaphore) -> AsyncGenerator[Channel]:
+        """Open a temporary channel. Closing it requeues the value that it has read."""
+        async with room:
+            connection = await link.connected()
+            async with asyncio.timeout(_TIMEOUT):
+                channel = await Channel.open(connection)
+                try:
+                    yield channel
+                    await channel.close()
+                finally:
+                    if channel.is_open:
+                        channel.raw.close()
+
+
+def _is_outage(error: Exception) -> bool:
+    """Tell whether the whole connection was lost, which has a warning of its own."""
+    is_of_queue = isinstance(error, exceptions.ChannelClosedByBroker | exceptions.NoFreeChannels)
+    return isinstance(error, exceptions.AMQPError) and not is_of_queue

@@ -1,0 +1,72 @@
+"""The table `dibs_covers`, an index of the keys that jobs keep while they wait for their children.
+
+A row counts only while its job's step is pending, so a key is free however the job ends, also in an older version.
+The step of a purged job is pending until its children have ended. A claim asks by key, because the number of pending
+jobs has no bound. An ordered key has room for one job, so its order needs nothing more.
+"""
+# ruff: noqa: S608 -- built from constants
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Mapping
+
+import msgspec
+
+from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.states import DELAYED, PENDING
+from dibs.model.keys import Keys
+
+#: The rows that count, with their steps. Served by the primary key of the steps.
+COVERING = "dibs_covers AS cover CROSS JOIN dibs_steps AS step WHERE step.job = cover.job AND state = 'pending'"
+# Served by dibs_covers_by_key and the index of the ids.
+_OF_KEYS = "covered IN (SELECT value FROM json_each(?))"
+COUNT = f"SELECT covered, count(*) FROM {COVERING} AND {_OF_KEYS} GROUP BY covered"
+# The expressions hide the columns' types from the converters of the connection of `enqueue_in`.
+TAKING_CALLS = f"""
+SELECT covered || '', id || '', headers || '' FROM dibs_covers AS cover CROSS JOIN dibs_jobs
+WHERE id = cover.job AND +state = {DELAYED} AND +due = {PENDING} AND {_OF_KEYS} AND takes_calls = 1
+"""
+# Served by the primary key.
+_ADD = "INSERT INTO dibs_covers (job, covered, keys, takes_calls) VALUES (?, ?, ?, ?)"
+_REFUSE_CALLS = "UPDATE dibs_covers SET takes_calls = 0 WHERE job IN (SELECT value FROM json_each(?))"
+_REMOVE = "DELETE FROM dibs_covers WHERE job IN (SELECT value FROM json_each(?)) RETURNING covered"
+_PRUNE = "DELETE FROM dibs_covers WHERE (SELECT 1 FROM dibs_steps AS step WHERE step.job = dibs_covers.job) IS NULL"
+
+
+def add(connection: Connection, jobs: Mapping[str, Keys]) -> None:
+    """Let pending jobs hold these keys."""
+    if jobs:
+        remove(connection, jobs)  # an older version may have left rows
+        rows = [
+            (job_id, key, msgspec.json.encode(keys).decode(), int(not keys.is_member))
+            for job_id, keys in jobs.items()
+            for key in keys.capacities({})
+        ]
+        connection.executemany(_ADD, rows)
+
+
+def count(connection: Connection, keys: Collection[str]) -> dict[str, int]:
+    """Return the number of pending jobs for each of these keys that has any."""
+    return dict(connection.execute(COUNT, (json.dumps(list(keys)),)).fetchall())
+
+
+def taking_calls(connection: Connection, unique: Collection[str]) -> dict[str, tuple[str, bytes]]:
+    """Return by key the id and the headers of the job for which `while_running="skip"` drops a call."""
+    found = connection.execute(TAKING_CALLS, (json.dumps(list(unique)),))
+    return {key: (job_id, headers.encode()) for key, job_id, headers in found}
+
+
+def refuse_calls(connection: Connection, ids: Collection[str]) -> None:
+    """Take cancelled jobs out of `taking_calls`. They still hold their keys."""
+    connection.execute(_REFUSE_CALLS, (json.dumps(list(ids)),))
+
+
+def remove(connection: Connection, ids: Collection[str]) -> list[str]:
+    """Delete the rows of these jobs, and return their keys."""
+    return [key for (key,) in connection.execute(_REMOVE, (json.dumps(list(ids)),)).fetchall()]
+
+
+def prune(connection: Connection) -> None:
+    """Delete the rows of forgotten flows, whose jobs an older version has ended."""
+    connection.execute(_PRUNE)

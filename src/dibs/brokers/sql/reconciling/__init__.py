@@ -1,0 +1,12 @@
+"""Applies changed declarations to the waiting jobs. `dibs.brokers.reconciling` states the contract.
+
+Each worker stores its catalog (`roster.py`). Of the workers with a task's current declaration, the last to join
+*leads* the task, and only it reads the task's jobs (`reading.py`). It has three scans by `seq` (`scans.py`):
+
+- The *pass* follows a change, and hands over every waiting job. Its cursor is stored (`passes.py`).
+- The *catch-up* continues from that cursor, and hands over the parked jobs whose keys look outdated.
+- The *sweep* does the same slowly from the beginning, because a job can appear behind the cursor: it is requeued,
+  its transaction commits late, or its `seq` is used again.
+
+`reconciler.py` decides what is due, and `revisions.py` stores the changes.
+"""

@@ -1,0 +1,228 @@
+"""One worker's share in reconciling: follows the other workers, and runs the scans of the tasks that it leads."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
+
+from msgspec.structs import replace
+
+from dibs.brokers.reconciling import Standing, find_standing, mark_disputed
+from dibs.brokers.sql.engine import WorkerSession
+from dibs.brokers.sql.reconciling import passes, reading, revisions, roster
+from dibs.brokers.sql.reconciling.scans import CatchUp, PassScan, Step
+from dibs.brokers.sql.transitions import Transaction, transaction
+from dibs.errors import BrokerError
+from dibs.model.keys import KEYS, read_keys
+from dibs.model.message import Delivery, Message
+from dibs.schedules.catalog import PLAIN, unpack_catalog
+from dibs.schedules.members import Member
+
+_LOG = logging.getLogger("dibs.worker")
+
+#: Seconds between two checks for other workers and outdated jobs. It grows with every `_READERS` workers.
+_CHECK_EVERY, _READERS = 2.0, 16
+#: Seconds between two checks while a pass waits for stragglers or is led by another worker.
+_WAIT = 0.2
+#: Seconds until the next step after an error. The worker must get to its jobs in between.
+_AFTER_ERROR = 3.0
+
+
+class SqlReconciler:
+    """See `Reconciler`. It uses the session of its consumer, whose `queues` include the namespace."""
+
+    def __init__(self, session: WorkerSession, member: Member, queues: Collection[str], *, prefix: str) -> None:
+        self.standing = Standing()
+        self.is_caught_up = False
+        self._session = session
+        self._prefix = prefix
+        self._member = member
+        self._has_joined = self._is_closed = False
+        self._roster = roster.Roster([], {}, {})
+        #: The roster's version at the last `_plan`.
+        self._version = ""
+        #: The current tasks whose pass has not ended, each with the name that it holds, or "".
+        self._awaited: dict[str, str] = {}
+        self._pass: PassScan | None = None
+        self._catch_up = CatchUp(prefix, queues)
+        #: The batch that the owner has, until a `_plan` voids it.
+        self._step: Step | None = None
+        #: The monotonic time of the next step. Infinite while the owner has a batch, and after `close`.
+        self._due = 0.0
+        self.update(member)
+
+    def update(self, member: Member) -> None:
+        self._member = replace(member, declared=b"", started=member.started + self._session.jobs.skew)
+        self._has_joined = self.is_caught_up = False
+        with suppress(BrokerError):  # the next `take` or claim tries again
+            self.join()
+
+    def join(self) -> None:
+        """Store the worker's catalog and holds, unless that is done. No claim may come before it."""
+        if not (self._has_joined or self._is_closed):
+            self._plan()
+
+    def timeout(self) -> float:
+        """Return the seconds until `take` has work. A routine check waits for the worker's next turn."""
+        return math.inf if self.is_caught_up else max(0.0, self._due - time.monotonic())
+
+    def inspect(self, claimed: Sequence[Delivery]) -> None:
+        """Update `standing` if a task's first job looks outdated, because a new worker may have revised it."""
+        tasks, current = self._roster.tasks, self.standing.current
+        firsts = {each.message.task or "": each.message.headers for each in reversed(claimed)}
+        for name, headers in firsts.items():
+            may_differ = name in current and (KEYS in headers or tasks[name].declaration != PLAIN)
+            if may_differ and not tasks[name].fits(read_keys(headers)):
+                with suppress(BrokerError):  # the jobs are claimed, and the next `take` meets the error again
+                    self._follow_workers()
+                return
+
+    def take(self) -> Sequence[Message]:
+        if time.monotonic() < self._due:
+            return ()
+        with self._pausing_after_error():
+            self._follow_workers()
+            step = self._read_step()
+        if step is None:
+            self._rest()
+            return ()
+        self._step = step
+        if not step.jobs:
+            self.store(())
+            return ()
+        self._due, self.is_caught_up = math.inf, False
+        return [job.to_message(self._prefix, self._session.jobs.skew) for job in step.jobs.values()]
+
+    def store(self, revised: Sequence[Message]) -> None:
+        step, self._step = self._step, None
+        self._due = math.inf if self._is_closed else 0.0
+        if step is None:
+            return
+        if revised or self._pass is not None:
+            with self._pausing_after_error():
+                step = self._write(step, revised)
+            if step is None:
+                return
+        if self._pass is None:
+            has_more = self._catch_up.confirm(step, {step.jobs[job.id].seq for job in revised})
+        else:
+            self._pass.confirm(step)
+            has_more = step.has_more or not step.stragglers
+            if not (step.has_more or step.stragglers):
+                self._pass = None
+        if has_more:
+            self._due, self.is_caught_up = 0.0, False
+        else:
+            self._rest()
+
+    def close(self) -> None:
+        """See `Reconciler.close`. If it fails, the worker's catalog and holds end with the consumer."""
+        session, connection = self._session, self._session.connection
+        if session.is_open and not self._is_closed:
+            with suppress(BrokerError), self._transaction() as changing:
+                if not self._awaited and roster.version(connection, self._prefix) == self._version:
+                    passes.advance(connection, self._prefix, self._catch_up.tasks, self._catch_up.position)
+                roster.leave(connection, session.id)
+                if passes.set_holds(connection, self._prefix, session.id, {}):
+                    changing.apply_terms()
+        self._is_closed, self._step, self._due = True, None, math.inf
+
+    def _follow_workers(self) -> None:
+        self.join()
+        if not self._is_closed:
+            with self._session.read():
+                version = roster.version(self._session.connection, self._prefix)
+            if version != self._version:
+                self._plan()
+
+    def _plan(self) -> None:
+        """Begin the passes that the present workers require, and take up those that this worker leads."""
+        session, connection, prefix = self._session, self._session.connection, self._prefix
+        with self._transaction() as changing:
+            if not self._has_joined:
+                roster.join(connection, prefix, session.id, self._member)
+            version, workers = roster.version(connection, prefix), roster.read(session, prefix)
+            current = {name: workers.tasks[name] for name in workers.current_of(session.id, workers.tasks)}
+            current = mark_disputed(current, find_standing(self._member, workers.members).disputed)
+            rows = passes.begin(connection, prefix, current, reading.last_seq(connection))
+            awaited = {name: rows[name].hold(task) for name, task in current.items() if rows[name].last_seq}
+            holds = {name: limit for name, limit in awaited.items() if limit}
+            if passes.set_holds(connection, prefix, session.id, holds):
+                changing.apply_terms()
+        for name in sorted(holds.keys() - self._awaited.keys()):
+            if limit := rows[name].held_limit(current[name]):
+                _LOG.info("limit starts no job until the waiting jobs are in order task=%s limit=%s", name, limit)
+        self._has_joined, self._version, self._roster, self._awaited = True, version, workers, awaited
+        led = {name: rows[name] for name, leader in workers.leaders().items() if leader == session.id}
+        unfinished = {name: row for name, row in led.items() if name in awaited}
+        self._pass = PassScan(prefix, workers, unfinished) if unfinished else None
+        self._catch_up.lead({name: current[name] for name in led}, rows)
+        self._step, self.is_caught_up = None, False
+        if self._due < math.inf:
+            self._due = 0.0
+        self._update_standing()
+
+    def _read_step(self) -> Step | None:
+        """Return the next step of the pass, or else of the catch-up. None if this worker has neither."""
+        connection, seen = self._session.connection, len(self._catch_up.seen)
+        with self._session.read():
+            if self._pass is not None:
+                return self._pass.read(connection)
+            if self._awaited:
+                # A task has no row after an older backup was restored.
+                running = {name for name, row in passes.read(connection, self._prefix).items() if row.last_seq}
+                self._awaited = {name: limit for name, limit in self._awaited.items() if name in running}
+            if not self._catch_up.tasks and unpack_catalog(self._member.catalog).is_complete:
+                return None
+            step = self._catch_up.read(connection)
+        if len(self._catch_up.seen) > seen:
+            self._update_standing()
+        return step
+
+    def _write(self, step: Step, revised: Sequence[Message]) -> Step | None:
+        """Store a step, and return it with its stragglers. None: the workers have changed, so it may be outdated."""
+        connection, prefix = self._session.connection, self._prefix
+        with self._transaction(revised) as changing:
+            if roster.version(connection, prefix) != self._version:
+                return None
+            skipped = revisions.store(self._session, changing, prefix, step.jobs, revised) if revised else []
+            if self._pass is None:
+                return step
+            step = self._pass.with_skipped(step, skipped)
+            if step.has_more or step.stragglers:
+                first_open = min(step.stragglers, default=step.position + 1)
+                passes.advance(connection, prefix, self._pass.tasks, first_open - 1)
+            else:
+                passes.end(connection, prefix, self._pass.tasks, step.position)
+                changing.apply_terms()
+        return step
+
+    def _rest(self) -> None:
+        self.is_caught_up = not self._awaited
+        wait = _CHECK_EVERY if self.is_caught_up else _WAIT
+        self._due = time.monotonic() + wait * (1 + len(self._roster.members) // _READERS)
+
+    def _update_standing(self) -> None:
+        standing = find_standing(self._member, self._roster.members, self._catch_up.seen)
+        if standing != self.standing:
+            self.standing = standing
+
+    @contextmanager
+    def _pausing_after_error(self) -> Iterator[None]:
+        try:
+            yield
+        except BrokerError:
+            self._due = time.monotonic() + _AFTER_ERROR
+            raise
+
+    @contextmanager
+    def _transaction(self, revised: Sequence[Message] = ()) -> Iterator[Transaction]:
+        session = self._session
+        with transaction(session, self._prefix, size=sum(1024 + len(job.body) for job in revised)) as changing:
+            if revised:
+                session.jobs.lock_flows(session.connection, None)
+            session.jobs.lock(session.connection, [f"passes of {self._prefix}"])
+            yield changing

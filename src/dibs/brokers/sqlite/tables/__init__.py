@@ -1,0 +1,4 @@
+"""SQLite's implementations of `JobTable` and of the gate's tables, for a file and for `memory://`.
+
+Their statements assume one writer at a time, so they need no locks.
+"""

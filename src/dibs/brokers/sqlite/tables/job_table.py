@@ -1,0 +1,491 @@
+"""The job table on SQLite: the statements on `dibs_jobs`, the driver's faults, and the shortcuts for plain jobs."""
+# ruff: noqa: S608 -- built from constants
+
+from __future__ import annotations
+
+import functools
+import json
+import sqlite3
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import closing
+from itertools import chain, groupby, starmap
+from operator import attrgetter, itemgetter
+from typing import Any, TypeVar, cast
+
+import msgspec
+from msgspec.structs import astuple
+
+from dibs.brokers.contract import PurgeState
+from dibs.brokers.sql import pauses, rows
+from dibs.brokers.sql.job_table import (
+    MARK_FOR_MOVE,
+    MOVING,
+    RESCHEDULABLE,
+    WAITING,
+    JobTable,
+    Place,
+    QueueHead,
+    Removed,
+    Rescheduling,
+)
+from dibs.brokers.sql.settlement import FinishedRow, Receipt, Settlement
+from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
+from dibs.brokers.sqlite.tables.gate_table import SqliteGateTable
+from dibs.brokers.tables import history, pruning
+from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.schema import SCHEMA_VERSION, insert_into
+from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, PENDING, READY, RUNNING, STALLED
+from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE
+from dibs.ledger.tally import MinuteSums
+from dibs.model.keys import KEYS
+from dibs.model.message import Delivery, Message, now_ms
+
+_T = TypeVar("_T")
+
+#: See `JobTable.faults`.
+FAULTS = (sqlite3.IntegrityError, sqlite3.ProgrammingError, sqlite3.InterfaceError, OverflowError, UnicodeError)
+
+_REMOVED = ", ".join(Removed._fields)
+
+#: The most rows that one statement inserts. More gain nothing, and each connection must parse the statement.
+_AT_ONCE = 64
+#: The columns that are the same for every plain job.
+_CONSTANTS = {"state": READY, "attempt": 1, "crashes": 0, "suspect": 0, "private": 0}
+_INSERT_PLAIN = f"INSERT INTO dibs_jobs ({', '.join([*_CONSTANTS, *rows.SHARED, *rows.OWN])})"
+# The database chooses `seq`: one more than the largest.
+_INSERT = insert_into("dibs_jobs", rows.JobRow.__struct_fields__)
+# An existing body belongs to the same job, which is being retried.
+_INSERT_BODY = "INSERT OR REPLACE INTO dibs_bodies (job, body) VALUES (?, ?)"
+# Served by the index of the ids. The plus sign hides the column's type from the converters of a caller's connection.
+_TAKEN = "SELECT +id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"
+
+# Served by dibs_ready, dibs_delayed and the primary key of the queues, with one lookup in each per queue.
+_PEEK = f"""
+SELECT value, EXISTS (SELECT 1 FROM dibs_jobs WHERE state = {READY} AND queue = value),
+       (SELECT min(due) FROM dibs_jobs WHERE state = {DELAYED} AND queue = value),
+       EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = value), {pauses.ANY}
+FROM json_each(?) WHERE NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = value AND paused = 1)
+"""
+# Served by dibs_delayed, the earliest first.
+_PROMOTE = f"""
+UPDATE dibs_jobs SET state = {READY} WHERE seq IN (
+    SELECT seq FROM dibs_jobs WHERE state = {DELAYED} AND queue = ? AND due <= ? ORDER BY due LIMIT ?)
+"""
+CLAIMED = rows.columns(rows.ClaimedRow)
+# Served by dibs_ready, in its order. It checks for a pause again, because one may have begun since `_PEEK`.
+_FROM_READY = f"""
+FROM dibs_jobs
+WHERE state = {READY} AND queue = ?1 AND NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = ?1 AND paused = 1)
+ORDER BY priority DESC, seq LIMIT ?2
+"""
+_READY = f"SELECT {CLAIMED} {_FROM_READY}"
+# Served by the primary key.
+_HOLD = (
+    f"UPDATE dibs_jobs SET state = {RUNNING}, receipt = ?, started = ? WHERE seq IN (SELECT value FROM json_each(?))"
+)
+_HOLD_RANGE = f"UPDATE dibs_jobs SET state = {RUNNING}, receipt = ?, started = ? WHERE seq BETWEEN ? AND ?"
+_RESTART = "UPDATE dibs_jobs SET started = ? WHERE seq = ? AND receipt = ?"
+_SET_HELD_HEADERS = "UPDATE dibs_jobs SET headers = ? WHERE seq = ? AND receipt = ?"
+
+# Served by the primary key.
+_HELD = "SELECT 1 FROM dibs_jobs WHERE seq = ? AND receipt = ?"
+_REMOVE = "DELETE FROM dibs_jobs WHERE seq = ? AND receipt = ?"
+_RELEASE = f"UPDATE dibs_jobs SET state = {READY}, receipt = NULL, started = NULL WHERE seq = ? AND receipt = ?"
+_SET_DONE = (
+    f"UPDATE dibs_jobs SET state = {DONE}, receipt = NULL, started = ifnull(?, started), ended = ?, worker = ?, "
+    "note = ?"
+)
+_FINISH = f"{_SET_DONE}, result = ? WHERE seq = ? AND receipt = ?"
+_CANCEL = f"""
+UPDATE dibs_jobs SET state = {CANCELLED}, receipt = NULL, started = ?, ended = ?, worker = ?, note = ?
+WHERE seq = ? AND receipt = ?
+"""
+_BURY = f"""
+UPDATE dibs_jobs SET state = {DEAD}, receipt = NULL, started = ?, ended = ?, worker = ?, reason = ?, death_error = ?,
+       crashes = ifnull(?, crashes)
+WHERE seq = ? AND receipt = ?
+"""
+# It runs before the outcome is recorded, because each change rewrites the whole row.
+_EMPTY = """
+UPDATE dibs_jobs SET body = x'', error = iif(private, NULL, error), headers = iif(private, NULL, headers),
+       properties = nullif(rtrim(properties), '{}')
+WHERE seq = ? AND receipt = ?
+"""
+_DROP_BODY = "DELETE FROM dibs_bodies WHERE job = ?"
+
+# Served by dibs_running: one worker's receipts are a range.
+_REQUEUE_WORKER = f"""
+UPDATE dibs_jobs SET state = {READY}, receipt = NULL, started = NULL, returns = returns + ?
+WHERE seq IN (SELECT seq FROM dibs_jobs WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?
+              ORDER BY receipt, seq LIMIT ?)
+RETURNING id, queue
+"""
+# Served by the primary key.
+_REQUEUE = f"""
+UPDATE dibs_jobs SET state = {READY}, receipt = NULL, started = NULL
+WHERE (seq, receipt) IN (SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]') FROM json_each(?))
+RETURNING id, queue
+"""
+
+# Served by the index of the ids.
+_IS_PENDING = f"id IN (SELECT value FROM json_each(?)) AND +state = {DELAYED} AND +due IN ({STALLED}, {PENDING})"
+_PENDING = f"SELECT {rows.columns(rows.JobRow)} FROM dibs_jobs WHERE {_IS_PENDING} ORDER BY +seq"
+_DELETE_PENDING = f"DELETE FROM dibs_jobs WHERE {_IS_PENDING}"
+_HOLD_NEW = f"""
+UPDATE dibs_jobs SET state = {RUNNING}, receipt = 0 WHERE id IN (SELECT value FROM json_each(?)) RETURNING id, seq
+"""
+
+# Served by the index of the ids, as there are few requests. The plus sign rules out the indexes of the states.
+_IS_CANCELLABLE = f"id IN (SELECT job FROM dibs_cancels) AND +state IN ({READY}, {DELAYED})"
+_CANCELLABLE = f"SELECT {_REMOVED} FROM dibs_jobs WHERE {_IS_CANCELLABLE}"
+_CANCEL_KEPT = f"""
+UPDATE dibs_jobs SET state = {CANCELLED}, started = NULL, ended = ?1, worker = NULL, reason = NULL,
+       death_error = NULL, headers = iif(private, NULL, headers), properties = nullif(rtrim(properties), '{{}}'),
+       note = iif(private, ?2, NULL), error = iif(private, NULL, error), body = iif(private, x'', body)
+WHERE {_IS_CANCELLABLE} AND keep > 0
+"""
+_CANCEL_UNKEPT = f"DELETE FROM dibs_jobs WHERE {_IS_CANCELLABLE} AND keep <= 0"
+# Served by the indexes of the states.
+_PURGE = {
+    state: f"""
+        DELETE FROM dibs_jobs WHERE seq IN (
+            {" UNION ALL ".join(f"SELECT seq FROM dibs_jobs WHERE {part} AND queue = :queue" for part in parts)}
+            LIMIT :most)
+        RETURNING {_REMOVED}"""
+    for state, parts in WAITING.items()
+}
+
+# Served by the index of the ids.
+_RESCHEDULE: dict[Rescheduling, str] = {
+    change: f"""
+        UPDATE dibs_jobs SET state = :state, due = :due, receipt = :receipt
+        WHERE id IN (SELECT value FROM json_each(:ids)) AND {condition} RETURNING id, queue"""
+    for change, condition in RESCHEDULABLE.items()
+}
+
+# Served by the primary key.
+_SET_HEADERS = "UPDATE dibs_jobs SET headers = ?, properties = ? WHERE seq = ?"
+_UNPARK = "UPDATE dibs_jobs SET state = ?, due = ?, receipt = NULL WHERE seq = ?"
+
+# Served by the primary key. The job goes to the end of its queue, and its waiting time starts again.
+_REPLAY = f"""
+UPDATE dibs_jobs SET seq = (SELECT max(seq) + 1 FROM dibs_jobs), state = {READY}, expires = NULL, returns = 0,
+       due = ?, attempt = 1, crashes = 0, suspect = 0, unknown_since = NULL, started = NULL, ended = NULL,
+       worker = NULL, error = NULL, reason = NULL, death_error = NULL
+WHERE seq = ? AND +id = ? AND +state = {DEAD}
+"""
+_DROP = f"DELETE FROM dibs_jobs WHERE seq = ? AND +id = ? AND +state = {DEAD}"
+# Served by the primary key. No worker has the id 0, so no worker makes such a receipt.
+_HOLD_FOR_MOVE = f"""
+UPDATE dibs_jobs SET {MARK_FOR_MOVE}
+WHERE seq IN (SELECT value FROM json_each(?)) RETURNING {MOVING}
+"""
+_IS_MOVING = f"seq IN (SELECT value FROM json_each(?)) AND +state = {RUNNING} AND +receipt < 1 << {CLAIM_BITS}"
+_RETURN_FROM_MOVE = f"UPDATE dibs_jobs SET state = receipt & 3, receipt = NULL WHERE {_IS_MOVING} RETURNING id, queue"
+_DELETE_MOVED = f"DELETE FROM dibs_jobs WHERE {_IS_MOVING} RETURNING {_REMOVED}"
+
+#: A claim in one statement, which is faster for one job and slower for a hundred. It takes no job with keys. It takes
+#: nothing if the schema has changed, a task is paused, or a due or parked job may have to go first. Newer SQLite
+#: would turn an EXISTS for the version into a join, and then sort all ready jobs.
+CLAIM_ALONE = f"""
+UPDATE dibs_jobs SET state = {RUNNING}, receipt = ?1, started = ?4 WHERE seq IN (
+    SELECT seq FROM dibs_jobs WHERE state = {READY} AND queue = ?2
+        AND NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = ?2 AND paused = 1)
+        AND (SELECT version FROM dibs_meta) = {SCHEMA_VERSION}
+        AND NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE state = {DELAYED} AND queue = ?2 AND due <= ?4)
+        AND NOT EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = ?2)
+        AND NOT {pauses.ANY}
+    ORDER BY priority DESC, seq LIMIT ?3)
+AND (headers ISNULL OR NOT instr(headers, '{KEYS}'))
+RETURNING {CLAIMED}
+"""
+_READY_PLAIN = f"SELECT {rows.PLAIN} {_FROM_READY}"
+# Served by the primary key. A list of results in the statement, or a join with one, is as slow as single updates.
+_FINISH_TOGETHER = (
+    f"{_SET_DONE}, result = dibs_result(seq) WHERE receipt = ? AND seq IN (SELECT value FROM json_each(?))"
+)
+#: The number of jobs from which it is faster than single updates.
+_TOGETHER = 4
+_shared_values = attrgetter("started", "ended", "worker", "note", "receipt")
+
+
+class JobConnection(sqlite3.Connection):
+    """A connection on which `SqliteJobTable` can finish jobs."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        #: The result for each `seq`, while a statement stores them.
+        self.results: dict[int, bytes | None] = {}
+        self.create_function("dibs_result", 1, self.results.get)
+
+
+class SqliteJobTable(JobTable):
+    faults = FAULTS
+    gate = SqliteGateTable()
+    rescheduling = _RESCHEDULE
+
+    @property
+    def skew(self) -> int:
+        return 0
+
+    def lock(self, connection: Connection, keys: Iterable[str]) -> None:
+        """Do nothing: there is one writer at a time."""
+
+    def try_lock(self, connection: Connection, key: str) -> bool:  # noqa: ARG002
+        return True
+
+    def lock_jobs(self, connection: Connection, ids: Collection[str]) -> Collection[str]:  # noqa: ARG002
+        return ids
+
+    def lock_flows(self, connection: Connection, flows: Collection[str] | None) -> None:
+        """Do nothing: there is one writer at a time."""
+
+    def try_lock_flow(self, connection: Connection, flow: str) -> bool:  # noqa: ARG002
+        return True
+
+    def is_duplicate(self, fault: Exception) -> bool:
+        code = getattr(fault, "sqlite_errorcode", None)
+        return code in (sqlite3.SQLITE_CONSTRAINT_UNIQUE, sqlite3.SQLITE_CONSTRAINT_PRIMARYKEY)
+
+    def find_taken(self, connection: Connection, ids: Sequence[str]) -> set[str]:
+        return {job_id for (job_id,) in connection.execute(_TAKEN, (json.dumps(ids),))}
+
+    def insert(self, connection: Connection, jobs: Iterable[rows.JobRow]) -> None:
+        connection.executemany(_INSERT, map(astuple, jobs))
+
+    def insert_plain(self, connection: Connection, plain: Iterable[rows.Alike]) -> None:
+        """Bind the shared values of neighbours once, in one statement.
+
+        Most jobs are enqueued together with others of their task. Such a statement takes half the time of single
+        inserts, and does not release the GIL in between.
+        """
+        width = len(rows.OWN)
+        for shared, alike in groupby(plain, itemgetter(0)):
+            own = list(chain.from_iterable(each for _, each in alike))
+            done = 0
+            while left := (len(own) - done) // width:
+                count = min(_AT_ONCE, 1 << left.bit_length() - 1)
+                end = done + count * width
+                connection.execute(_insertion(count), (*shared, *own[done:end]))
+                done = end
+
+    def store_bodies(self, connection: Connection, messages: Iterable[Message]) -> None:
+        # The length comes first, which saves a call for each small job.
+        if large := [
+            (each.id, each.body) for each in messages if len(each.body) > BODY_BYTES and rows.is_apart(each)
+        ]:
+            connection.executemany(_INSERT_BODY, large)
+
+    def peek(self, connection: Connection, queues_json: str) -> list[QueueHead]:
+        return [QueueHead(*row) for row in connection.execute(_PEEK, (queues_json,))]
+
+    def promote(self, connection: Connection, queue: str, limit: int) -> None:
+        connection.execute(_PROMOTE, (queue, now_ms(), limit))
+
+    def claim_plain(
+        self, connection: Connection, queue: str, receipt: int, limit: int, *, name: str
+    ) -> list[Delivery] | None:
+        """Read only the columns that plain jobs use. The driver's cost is per column."""
+        found = _read(connection, _read_plain, queue, limit)
+        if found is None:
+            return None
+        _hold(connection, [row[0] for row in found], receipt)
+        return rows.to_plain_deliveries(found, name, receipt)
+
+    def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> list[rows.ClaimedRow]:
+        claimed = list(starmap(rows.ClaimedRow, self.read_ready(connection, queue, limit)))
+        _hold(connection, [row.seq for row in claimed], receipt)
+        return claimed
+
+    def read_ready(self, connection: Connection, queue: str, limit: int) -> list[Any]:
+        """Return the columns `CLAIMED` of the jobs that `claim` takes."""
+        return _read(connection, _read_ready, queue, limit)
+
+    def restart(self, connection: Connection, receipt: Receipt, started: int) -> None:
+        connection.execute(_RESTART, (started, *receipt))
+
+    def set_held_headers(self, connection: Connection, jobs: Mapping[Receipt, rows.JobRow]) -> None:
+        connection.executemany(_SET_HELD_HEADERS, [(row.headers, *receipt) for receipt, row in jobs.items()])
+
+    def find_held(self, connection: Connection, receipts: Collection[Receipt]) -> set[Receipt]:
+        return {receipt for receipt in receipts if connection.execute(_HELD, receipt).fetchone()}
+
+    def settle(self, connection: Connection, settlement: Settlement) -> bool:
+        if settlement.count == len(settlement.finished) == 1 and not (settlement.large or settlement.emptied):
+            return self.finish(connection, settlement.finished) == 1  # one fenced statement has nothing to undo
+        connection.execute("SAVEPOINT settle")
+        if settlement.large:
+            self.drop_large_bodies(connection, settlement.large)
+        if settlement.emptied:
+            connection.executemany(_EMPTY, [delivery.receipt for delivery in settlement.emptied])
+            connection.executemany(_DROP_BODY, [(delivery.message.id,) for delivery in settlement.emptied])
+        found = self.finish(connection, settlement.finished) if settlement.finished else 0
+        for statement, values in (
+            (_REMOVE, settlement.removed),
+            (_CANCEL, settlement.cancelled),
+            (_BURY, settlement.buried),
+            (_RELEASE, settlement.released),
+        ):
+            if values:
+                found += connection.executemany(statement, values).rowcount
+        if found < settlement.count:
+            connection.execute("ROLLBACK TO settle")
+        connection.execute("RELEASE settle")
+        return found >= settlement.count
+
+    def finish(self, connection: Connection, finished: Sequence[FinishedRow]) -> int:
+        """Record jobs that are done, and return how many were held.
+
+        Neighbours with the same times share one statement, which takes less than half of the time. This cost matters
+        only for jobs that take less than a millisecond, and most of those have such neighbours.
+        """
+        results = cast("JobConnection", connection).results
+        found = 0
+        single: list[FinishedRow] = []
+        for values, group in groupby(finished, _shared_values):
+            together = list(group)
+            if len(together) < _TOGETHER:
+                single += together
+                continue
+            try:
+                results |= {each.seq: each.result for each in together}
+                found += connection.execute(
+                    _FINISH_TOGETHER, (*values, msgspec.json.encode([*results]).decode())
+                ).rowcount
+            finally:
+                results.clear()
+        return found + (connection.executemany(_FINISH, map(astuple, single)).rowcount if single else 0)
+
+    def tally(self, connection: Connection, sums: MinuteSums) -> list[history.Begun]:
+        return history.add(connection, sums)
+
+    def drop_large_bodies(self, connection: Connection, ids: Iterable[str]) -> None:
+        """Delete the separate bodies of jobs that are not private. Overwriting their pages would triple the cost."""
+        try:
+            connection.execute("PRAGMA secure_delete = FAST")
+            connection.executemany(_DROP_BODY, [(job_id,) for job_id in ids])
+        finally:
+            connection.execute("PRAGMA secure_delete = ON")
+
+    def requeue(self, connection: Connection, receipts: Collection[Receipt]) -> dict[str, str]:
+        return dict(connection.execute(_REQUEUE, (json.dumps(list(receipts)),)).fetchall())
+
+    def requeue_worker(self, connection: Connection, worker: int, most: int, *, has_died: bool) -> dict[str, str]:
+        return dict(connection.execute(_REQUEUE_WORKER, (int(has_died), *receipts_of(worker), most)).fetchall())
+
+    def take_pending(self, connection: Connection, ids: Collection[str]) -> list[rows.JobRow]:
+        named = (json.dumps(list(ids)),)
+        taken = list(starmap(rows.JobRow, connection.execute(_PENDING, named).fetchall()))
+        connection.execute(_DELETE_PENDING, named)
+        if large := [(row.id,) for row in taken if len(row.body) > BODY_BYTES]:
+            connection.executemany(_DROP_BODY, large)
+        return taken
+
+    def hold(self, connection: Connection, ids: Collection[str]) -> dict[str, Receipt]:
+        return {job_id: (seq, 0) for job_id, seq in connection.execute(_HOLD_NEW, (json.dumps(list(ids)),))}
+
+    def cancel_requested(self, connection: Connection) -> list[Removed]:
+        jobs = list(starmap(Removed, connection.execute(_CANCELLABLE).fetchall()))
+        if jobs:
+            connection.execute(_CANCEL_KEPT, (now_ms(), PRIVATE_NOTE))
+            connection.executemany(_DROP_BODY, [(job.id,) for job in jobs if job.private])
+            connection.execute(_CANCEL_UNKEPT)
+        return jobs
+
+    def purge(self, connection: Connection, queue: str, state: PurgeState, most: int) -> list[Removed]:
+        values = {"queue": queue, "now": now_ms(), "most": most}
+        return list(starmap(Removed, connection.execute(_PURGE[state], values).fetchall()))
+
+    def set_headers(self, connection: Connection, jobs: Mapping[int, rows.JobRow]) -> None:
+        connection.executemany(_SET_HEADERS, [(row.headers, row.properties, seq) for seq, row in jobs.items()])
+
+    def unpark(self, connection: Connection, jobs: Mapping[int, rows.JobRow]) -> None:
+        connection.executemany(_UNPARK, [(row.state, row.due, seq) for seq, row in jobs.items()])
+
+    def replay(self, connection: Connection, places: Sequence[Place]) -> list[str]:
+        now = now_ms()
+        pruning.forget_letters(connection, [seq for seq, _ in places])
+        return [job_id for seq, job_id in places if connection.execute(_REPLAY, (now, seq, job_id)).rowcount]
+
+    def drop(self, connection: Connection, places: Sequence[Place]) -> list[str]:
+        pruning.forget_letters(connection, [seq for seq, _ in places])
+        return [job_id for seq, job_id in places if connection.execute(_DROP, (seq, job_id)).rowcount]
+
+    def hold_for_move(self, connection: Connection, seqs: Sequence[int], mark: int) -> list[rows.MovingRow]:
+        return list(starmap(rows.MovingRow, connection.execute(_HOLD_FOR_MOVE, (mark, json.dumps(seqs))).fetchall()))
+
+    def return_from_move(self, connection: Connection, seqs: Collection[int]) -> dict[str, str]:
+        return dict(connection.execute(_RETURN_FROM_MOVE, (json.dumps(list(seqs)),)).fetchall())
+
+    def delete_moved(self, connection: Connection, seqs: Sequence[int]) -> list[Removed]:
+        moved = list(starmap(Removed, connection.execute(_DELETE_MOVED, (json.dumps(seqs),)).fetchall()))
+        pruning.forget_letters(connection, [job.seq for job in moved])
+        return moved
+
+    def has_forgettable(self, connection: Connection) -> bool:
+        return pruning.has_forgettable(connection, now_ms())
+
+    def prune(self, connection: Connection, most: int) -> int:
+        return pruning.prune(connection, now_ms(), most)
+
+    def forget(self, connection: Connection, ids: Collection[str]) -> None:
+        pruning.forget(connection, ids)
+
+
+def _plain_values(index: int) -> str:
+    """Return the values of one job for `_INSERT_PLAIN`. The shared parameters come first, then those of each job."""
+    shared = range(1, 1 + len(rows.SHARED))
+    first = shared.stop + index * len(rows.OWN)
+    parameters = [f"?{number}" for number in (*shared, *range(first, first + len(rows.OWN)))]
+    return ", ".join([*map(str, _CONSTANTS.values()), *parameters])
+
+
+#: Takes the shared and the own values of one plain job. Inserts nothing if the schema's version has changed.
+INSERT_ONE = f"{_INSERT_PLAIN} SELECT {_plain_values(0)} FROM dibs_meta WHERE version = {SCHEMA_VERSION}"
+JOBS = SqliteJobTable()
+
+
+@functools.cache
+def _insertion(count: int) -> str:
+    """Return the statement for `count` plain jobs, which is a power of two."""
+    return f"{_INSERT_PLAIN} VALUES " + ", ".join(f"({_plain_values(index)})" for index in range(count))
+
+
+def _hold(connection: Connection, seqs: Sequence[int], receipt: int) -> None:
+    """Make these jobs running."""
+    if not seqs:
+        return
+    first, last = min(seqs), max(seqs)
+    if last - first < len(seqs):  # a range needs no lookup per job
+        connection.execute(_HOLD_RANGE, (receipt, now_ms(), first, last))
+    else:
+        connection.execute(_HOLD, (receipt, now_ms(), msgspec.json.encode(seqs).decode()))
+
+
+def _read(connection: Connection, read: Callable[[Connection, str, int], _T], queue: str, limit: int) -> _T:
+    """Read with the driver's fast decoding, and with the connection's lenient one only for invalid UTF-8."""
+    driver = cast("sqlite3.Connection", connection)
+    lenient, driver.text_factory = driver.text_factory, str
+    try:
+        return read(connection, queue, limit)
+    except sqlite3.OperationalError as error:
+        if hasattr(error, "sqlite_errorcode"):  # from SQLite, not from the decoding
+            raise
+    finally:
+        driver.text_factory = lenient
+    return read(connection, queue, limit)
+
+
+def _read_ready(connection: Connection, queue: str, limit: int) -> list[Any]:
+    return connection.execute(_READY, (queue, limit)).fetchall()
+
+
+def _read_plain(connection: Connection, queue: str, limit: int) -> list[Any] | None:
+    """Return the next ready jobs, or None at the first that is not plain."""
+    found = []
+    with closing(cast("sqlite3.Cursor", connection.execute(_READY_PLAIN, (queue, limit)))) as cursor:
+        for row in cursor:
+            if row[0] is None:
+                return None
+            found.append(row)
+    return found

@@ -1,0 +1,136 @@
+"""The reports of a `Ledger` that the tables alone can answer, for the SQL brokers and for RabbitMQ's index.
+
+A subclass lends the connection, and adds the methods that need more than the tables. Four queries are imported on
+first use: only operators need them, and every process that enqueues on a SQL broker loads this module.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING, TypedDict, TypeVar
+
+from dibs.brokers.tables import history, queries, releases, task_sums
+from dibs.brokers.tables.connection import Connection
+from dibs.ledger.job_info import Backlog
+from dibs.ledger.statistics import Failure, Minute, PastRuns
+from dibs.model.message import now_ms
+
+if TYPE_CHECKING:
+    from dibs.ledger.audit import AuditRecord
+    from dibs.ledger.error_report import ErrorReport
+    from dibs.ledger.forecast import Arrivals
+    from dibs.ledger.periods import Window
+    from dibs.ledger.releases import Release
+    from dibs.ledger.task_sums import SumsByStart
+    from dibs.model.error_groups import LetterGroup
+    from dibs.model.selection import Selection
+
+_T = TypeVar("_T")
+
+
+class _Scope(TypedDict):
+    """The arguments that limit a query to one app's queues. See `queries.scope`."""
+
+    prefix: str
+    hidden: Collection[str]
+
+
+class TableLedger(ABC):
+    """The shared part of both ledgers. `dibs.ledger.ledger.Ledger` has the contract of each report."""
+
+    #: The start of the stored names of this app's queues.
+    _prefix = ""
+
+    @abstractmethod
+    def _read(self, query: Callable[[Connection], _T], *, needs_queue_list: bool = False) -> _T:
+        """Run a query on a current snapshot. With `needs_queue_list`, `dibs_queues` has every queue with jobs."""
+
+    def _now(self) -> int:
+        """Return the time by which stored times are compared, in ms since 1970."""
+        return now_ms()
+
+    def _hidden(self, connection: Connection) -> Collection[str]:  # noqa: ARG002
+        """Return the stored names of the queues that begin with the prefix, but belong to other apps."""
+        return ()
+
+    def _audit_prefix(self) -> str | None:
+        """Return the prefix whose actions the audit shows, or None for all."""
+        return self._prefix
+
+    def queues(self) -> frozenset[str]:
+        """Return the names of the known queues."""
+        return self._read(
+            lambda connection: queries.queues(connection, **self._scope(connection)), needs_queue_list=True
+        )
+
+    def tasks(self) -> frozenset[str]:
+        """Return the names of the tasks that have recorded jobs."""
+        return self._read(
+            lambda connection: queries.tasks(connection, **self._scope(connection)), needs_queue_list=True
+        )
+
+    def backlog(self) -> Backlog:
+        """Return how many jobs are ready or delayed, by queue and task."""
+        return self._read(
+            lambda connection: queries.backlog(connection, **self._scope(connection)), needs_queue_list=True
+        )
+
+    def arrivals(self, since: int) -> Arrivals:
+        """Return the numbers of jobs that were enqueued since then."""
+        from dibs.brokers.tables.arrivals import count  # noqa: PLC0415
+
+        return self._read(lambda connection: count(connection, since, now=self._now(), **self._scope(connection)))
+
+    def minutes(self, since: int) -> list[Minute]:
+        """Return the statistics by minute and queue."""
+        return self._read(lambda connection: history.minutes(connection, since, **self._scope(connection)))
+
+    def queue_sums(self, window: Window, step: int) -> list[Minute]:
+        """Return the statistics by column and queue."""
+        return self._read(lambda connection: history.queue_sums(connection, window, step, **self._scope(connection)))
+
+    def task_sums(self, window: Window, step: int | None = None) -> SumsByStart:
+        """Return the sums of each task by column."""
+        return self._read(lambda connection: task_sums.read(connection, window, step, **self._scope(connection)))
+
+    def runs(self, since: int, *, limit: int) -> PastRuns:
+        """Return the runs that ended since then, the latest end first."""
+        return self._read(
+            lambda connection: history.runs(
+                connection, since, now=self._now(), limit=limit, **self._scope(connection)
+            )
+        )
+
+    def failures(self, *, limit: int) -> list[Failure]:
+        """Return the latest failures of dead and unfinished jobs."""
+        return self._read(lambda connection: history.failures(connection, limit=limit, **self._scope(connection)))
+
+    def errors(self, window: Window, *, task: str | None, error: str | None, limit: int) -> ErrorReport:
+        """Return the largest groups of errors in the window."""
+        from dibs.brokers.tables.errors import report  # noqa: PLC0415
+
+        return self._read(
+            lambda connection: report(
+                connection, window, task=task, error=error, limit=limit, now=self._now(), **self._scope(connection)
+            )
+        )
+
+    def letter_groups(self, queue: str, selection: Selection) -> list[LetterGroup]:
+        """Return the groups of a queue's selected dead letters."""
+        from dibs.brokers.tables.letter_groups import summarize  # noqa: PLC0415
+
+        return self._read(lambda connection: summarize(connection, self._prefix + queue, selection))
+
+    def releases(self) -> list[Release]:
+        """Return the changes of the release."""
+        return self._read(lambda connection: releases.read(connection, **self._scope(connection)))
+
+    def audit(self, since: int, until: int | None, *, limit: int) -> list[AuditRecord]:
+        """Return the actions of operators, newest first."""
+        from dibs.brokers.tables.audit import read  # noqa: PLC0415
+
+        return self._read(lambda connection: read(connection, since, until, limit=limit, prefix=self._audit_prefix()))
+
+    def _scope(self, connection: Connection) -> _Scope:
+        return {"prefix": self._prefix, "hidden": self._hidden(connection)}

@@ -1,0 +1,109 @@
+"""The checkpoints of one run: restores them, checks each value that is saved, and passes it to the run's watch."""
+
+from __future__ import annotations
+
+from _thread import allocate_lock  # bound before gevent can patch it
+from collections.abc import Callable, Sequence
+from copy import deepcopy
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from msgspec.structs import replace
+
+from dibs.checkpoint import Checkpoint
+from dibs.errors import MessageTooLarge, UsageError
+from dibs.model.checkpoints import CHECKPOINT_BYTES, read_saved, with_checkpoint
+from dibs.model.message import Message, now_ms
+from dibs.outcome import JobInterrupted
+from dibs.system.forks import PID
+
+if TYPE_CHECKING:
+    from dibs.current import Watch
+    from dibs.functions.function import Signature
+
+
+class Saver:
+    """Any thread of the run may save. Each of the `guards` can refuse a save by raising.
+
+    Raises:
+        BadArguments: a stored value does not fit its annotation.
+    """
+
+    def __init__(self, message: Message, signature: Signature, guards: Sequence[Callable[[], None]]) -> None:
+        self._message = message
+        self._signature = signature
+        self._guards = guards
+        self._pid = PID.get()
+        self._lock = allocate_lock()
+        self._restored = saved = read_saved(message.headers)
+        #: The JSON of each saved value, and the number of changes. They are replaced together.
+        self._state = {name: bytes(data) for name, data in saved.values.items() if name in signature.checkpoints}, 0
+        #: The type of each checkpoint's last value that was compared with the annotation.
+        self._checked: dict[str, type] = {}
+        #: Set when the run begins.
+        self.watch: Watch | None = None
+        #: The task's arguments for its checkpoints.
+        self.arguments = {name: _RunCheckpoint(self._restore(name), self, name) for name in signature.checkpoints}
+
+    def _restore(self, name: str) -> Any:
+        if (data := self._state[0].get(name)) is None:
+            return deepcopy(self._signature.checkpoints[name].value)
+        return self._signature.decode_checkpoint(name, data)
+
+    def store(self, name: str, value: Any) -> bool:
+        """Replace a value, and return whether it has changed. See `Checkpoint.save` for the errors."""
+        __tracebackhide__ = True
+        if PID.get() != self._pid:
+            raise UsageError("A forked child cannot save a checkpoint. Return the position, and save it in the task.")
+        for guard in self._guards:
+            guard()
+        is_checked = self._checked.get(name) is type(value)  # a mistake must show now, not at the next deployment
+        data = self._signature.encode_checkpoint(name, value, is_checked=is_checked)
+        self._checked[name] = type(value)
+        with self._lock:
+            values, changes = self._state
+            if values.get(name) == data:
+                return False
+            values = {**values, name: data}
+            if (size_bytes := sum(map(len, values.values()))) > CHECKPOINT_BYTES:
+                raise MessageTooLarge(
+                    f"Checkpoint {name!r} was not saved: the job's checkpoints would have {size_bytes:,} bytes of "
+                    f"JSON, and the limit is {CHECKPOINT_BYTES:,}. Store large data elsewhere, and save its address."
+                )
+            if not self._restored.first_save:
+                self._restored = replace(self._restored, first_save=now_ms())
+            self._state = values, changes + 1
+        return True
+
+    def report(self, *, has_changed: bool) -> None:
+        """Tell the watch about a save, and raise `JobInterrupted` if the job must continue in another run."""
+        __tracebackhide__ = True
+        watch, expires = self.watch, self._message.expires
+        is_wanted = watch is not None and watch.save(self.encode if has_changed else None)
+        if watch is not None and is_wanted and (expires is None or now_ms() < expires):  # or it could not start again
+            watch.is_handed_over = True
+            raise JobInterrupted("The job will continue from this checkpoint in another run.")
+
+    def encode(self) -> str:
+        """Return the header with the newest values."""
+        values, changes = self._state
+        raw = {name: msgspec.Raw(data) for name, data in values.items()}
+        return replace(self._restored, values=raw, count=self._restored.count + changes).encode()
+
+    @property
+    def message(self) -> Message:
+        """The job with the newest values."""
+        return with_checkpoint(self._message, self.encode()) if self._state[1] else self._message
+
+
+class _RunCheckpoint(Checkpoint[Any]):
+    def __init__(self, value: Any, saver: Saver, name: str) -> None:
+        super().__init__(value)
+        self._saver = saver
+        self._name = name
+
+    def save(self, value: Any) -> None:
+        __tracebackhide__ = True
+        has_changed = self._saver.store(self._name, value)
+        self._value = value
+        self._saver.report(has_changed=has_changed)

@@ -1,0 +1,92 @@
+"""Turns a result with placeholders into an outcome: the job's children, what they inherit, and the keys it keeps."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from msgspec.structs import replace
+
+from dibs.errors import BadArguments
+from dibs.flows.graph import Step, collect_children, join
+from dibs.flows.inputs import Inputs
+from dibs.functions.keys import KeyRule
+from dibs.job import Prepared
+from dibs.model import codec, covering
+from dibs.model.flows import FIRST_VERSION, Membership, membership_of, with_membership
+from dibs.model.headers import OF_DJANGO_CALL
+from dibs.model.keys import MAX_RUNNING, Keys, read_keys
+from dibs.model.message import Message
+from dibs.outcome import Bury, FannedOut
+from dibs.text.logformat import one_line
+
+#: Runs the `on_enqueue` hooks, which start with the given headers.
+AddHeaders = Callable[[Sequence[Message], Mapping[str, Any]], Sequence[Message]]
+
+_NOT_COVERED = (
+    "keys do not cover the children of a fan-out, so the next job of the key may run beside them; set "
+    "covers_children=True or False on the task's %s job=%s task=%s"
+)
+
+
+def fan_out(
+    message: Message, result: Any, rule: KeyRule | None, *, namespace: str, add_headers: AddHeaders, send: Step
+) -> FannedOut:
+    """Return the outcome of a job whose result has placeholders. `send` checks the children, but stores nothing.
+
+    Raises:
+        BadArguments: the rest of the result has no JSON form.
+        Bury: a child needs a key that the job or one of its ancestors keeps. A retry would not change that.
+        BadOption, JobExists, MessageTooLarge: see `Batch`.
+    """
+    inputs = Inputs()
+    body = inputs.stencil.write(message.body, result=inputs.encode(result))
+    own = membership_of(message.headers) or Membership(message.id, FIRST_VERSION)
+    headers = covering.cover(
+        message.headers, unique=bool(rule and rule.unique_covers), limit=bool(rule and rule.limit_covers)
+    )
+    pending = replace(
+        message, body=body, headers=headers, due=None, expires=None, unknown_since=None, is_suspect=False, returns=0
+    )
+    calls = collect_children(inputs.calls(namespace), message.id)
+    children = _inherit(calls, pending, add_headers)
+    if ancestry := covering.ancestry_below(headers):
+        children = [replace(child, headers=child.headers | ancestry) for child in children]
+        for child in children:
+            if deadlock := covering.find_deadlock(child):
+                raise Bury(deadlock)
+    children = send(join(children, own.flow))
+    return FannedOut(with_membership(pending, own.flow, own.version + 1), tuple(children))
+
+
+def _inherit(calls: Sequence[Prepared[Any]], parent: Message, add_headers: AddHeaders) -> Sequence[Message]:
+    priority, headers = parent.priority, _inheritable(parent.headers)
+    children = [call.message if call._has_priority else replace(call.message, priority=priority) for call in calls]  # noqa: SLF001
+    if parent.is_private:  # the ledger shows the headers of a child that is not private
+        return [add_headers((child,), headers if child.is_private else {})[0] for child in children]
+    return add_headers(children, headers)
+
+
+def _inheritable(headers: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the headers that a call could set. That excludes those of dibs, and other programs' binary values."""
+    found: dict[str, Any] = {}
+    for name, value in headers.items():
+        if name not in OF_DJANGO_CALL:
+            with suppress(BadArguments):
+                found |= codec.copy_job_headers({name: value})
+    return found
+
+
+def warn_if_undecided(message: Message, rule: KeyRule | None, warned: dict[str | None, list[str]]) -> None:
+    """Log that a job has freed keys whose option has no `covers_children=`, unless its task is in `warned`."""
+    keys = read_keys(message.headers) or Keys()
+    options = []
+    if keys.unique and (rule is None or rule.unique_covers is None):
+        options.append("Unique")
+    if keys.limit and keys.running < MAX_RUNNING and rule and rule.limit and rule.limit_covers is None:
+        options.append("Limit")
+    if options and warned.setdefault(message.task, options) is options:  # one step, because threads share it
+        fields = " and ".join(options), one_line(message.id), one_line(message.task or "none")
+        logging.getLogger("dibs.job").warning(_NOT_COVERED, *fields)

@@ -1,0 +1,107 @@
+"""What a job keeps between its runs: its checkpoints and its snoozes. No I/O.
+
+Both are headers of the job, so retries, dead letters, moves and older versions carry them without knowing them.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from dibs.model.headers import CHECKPOINT, SNOOZE_REASON, SNOOZES
+from dibs.model.message import Message, new_id
+
+#: The most bytes of JSON in all checkpoints of a job.
+CHECKPOINT_BYTES = 32 * 1024
+#: The header of a job that has saved nothing.
+UNSAVED = "{}"
+#: The most characters of a snooze's reason.
+_REASON_CHARACTERS = 300
+
+
+class Saved(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The content of the header `CHECKPOINT`, which is JSON in a text."""
+
+    #: The JSON of each checkpoint, by parameter.
+    values: dict[str, msgspec.Raw] = {}
+    #: The number of changes. Within an epoch, the higher number is the newer state.
+    count: int = 0
+    #: Changes whenever the job starts over.
+    epoch: str = ""
+    #: The time of the first change, in ms since 1970; 0 before it.
+    first_save: int = 0
+    #: A digest of `values` at the last crash, and the number of crashes in a row with these values.
+    blamed: int = 0
+    crashes: int = 0
+    #: How often its progress has kept the job from becoming a suspect. That also sets `blamed`.
+    excuses: int = 0
+
+    def encode(self) -> str:
+        """Return the header."""
+        return msgspec.json.encode(self).decode()
+
+    def digest(self) -> int:
+        """Return a number that changes with `values`."""
+        return zlib.crc32(msgspec.json.encode(sorted((name, bytes(data)) for name, data in self.values.items())))
+
+
+def read_saved(headers: Mapping[str, Any]) -> Saved:
+    """Return a job's checkpoints. An invalid header counts as an empty one."""
+    try:
+        return msgspec.json.decode(headers.get(CHECKPOINT, UNSAVED), type=Saved)
+    except (ValueError, TypeError, RecursionError):
+        return Saved()
+
+
+def has_run_before(headers: Mapping[str, Any], started: int) -> bool:
+    """Return whether a job has snoozed or saved before the run that began at `started`."""
+    return SNOOZES in headers or (CHECKPOINT in headers and 0 < read_saved(headers).first_save < started)
+
+
+def with_checkpoint(message: Message, header: str) -> Message:
+    """Return the message with this value of the header `CHECKPOINT`."""
+    return replace(message, headers={**message.headers, CHECKPOINT: header})
+
+
+def start_over(message: Message) -> Message:
+    """Return a job without saved values. The new epoch voids those that a broker keeps outside the message."""
+    return with_checkpoint(message, Saved(epoch=new_id()).encode())
+
+
+def count_crash(message: Message) -> tuple[Message, int]:
+    """Return a job that has just crashed, and the number of its crashes without progress, including this one."""
+    if CHECKPOINT not in message.headers:
+        return message, message.crashes + 1
+    saved = read_saved(message.headers)
+    digest = saved.digest()
+    earlier = min(saved.crashes, message.crashes) if digest == saved.blamed else 0  # a replay resets only the latter
+    return with_checkpoint(message, replace(saved, blamed=digest, crashes=earlier + 1).encode()), earlier + 1
+
+
+def excuse(message: Message, most: int) -> Message | None:
+    """Return a job whose workers have died, with its position noted. Return None if it has made no progress.
+
+    A task that resets its checkpoint always seems to make progress, so a job gets only `most` excuses.
+    """
+    saved = read_saved(message.headers)
+    digest = saved.digest()
+    if not saved.values or digest == saved.blamed or saved.excuses >= most:
+        return None
+    return with_checkpoint(message, replace(saved, blamed=digest, crashes=0, excuses=saved.excuses + 1).encode())
+
+
+def count_snoozes(headers: Mapping[str, Any]) -> int:
+    """Return how often a job has snoozed since it was enqueued or replayed."""
+    count = headers.get(SNOOZES)
+    return count if type(count) is int and 0 < count < 2**53 else 0
+
+
+def after_snooze(message: Message, reason: str) -> Message:
+    """Return the message for the run after a snooze, which costs no attempt and keeps the last error."""
+    shown = "" if message.is_private else reason[:_REASON_CHARACTERS].encode(errors="replace").decode()
+    headers = {**message.headers, SNOOZES: count_snoozes(message.headers) + 1, SNOOZE_REASON: shown}
+    return replace(message, headers=headers, due=None, unknown_since=None, is_suspect=message.crashes > 0, returns=0)

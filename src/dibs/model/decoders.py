@@ -1,0 +1,51 @@
+"""JSON decoders for annotations, also for those that msgspec does not know."""
+
+from __future__ import annotations
+
+import types
+import typing
+from collections.abc import Container, Iterable, Reversible, Sized
+from typing import Any
+
+import msgspec
+
+from dibs.model import textual
+from dibs.model.codec import no_json_form
+from dibs.model.numpy_scalars import is_numpy_scalar, to_numpy
+
+
+def make_decoder(hint: Any) -> msgspec.json.Decoder[Any]:
+    """Return the decoder of an annotation. It may raise anything, because msgspec runs code of the type."""
+    return msgspec.json.Decoder(_simplify(hint), dec_hook=from_json)
+
+
+def _simplify(hint: Any) -> Any:
+    """Return the annotation with `list` for the collections that msgspec lacks, and with merged textual unions."""
+    origin, given = typing.get_origin(hint), typing.get_args(hint)
+    parts = [_simplify(part) for part in given]
+    if is_decoded_as_list(hint):
+        return types.GenericAlias(list, parts[0] if parts else Any)
+    if origin in (typing.Union, types.UnionType):
+        origin, parts = typing.Union, textual.merge_members(parts)
+    return hint if parts == list(given) else origin[tuple(parts)]
+
+
+def is_decoded_as_list(hint: Any) -> bool:
+    """Tell whether an annotation is an abstract collection that a list satisfies, and that msgspec lacks."""
+    return (typing.get_origin(hint) or hint) in (Iterable, Reversible, Container, Sized)
+
+
+def from_json(kind: type, value: Any) -> Any:
+    """Convert a plain value to a class that msgspec does not know."""
+    if kind is object:  # as `Any` is written where that is banned
+        return value
+    validate = getattr(kind, "model_validate_json", None)
+    if callable(validate):  # from JSON, where a strict model takes a date's text
+        return validate(msgspec.json.encode(value))
+    if textual.is_textual(kind):
+        return textual.parse(kind, value)
+    if is_numpy_scalar(kind):
+        return to_numpy(kind, value)
+    if is_decoded_as_list(kind):  # the field of a class, which `_simplify` does not reach
+        return make_decoder(kind).decode(msgspec.json.encode(value))
+    raise no_json_form(kind, dir(kind))

@@ -1,0 +1,104 @@
+"""Limits and unique keys as the command line and the dashboard read and change them."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+
+from msgspec.structs import replace
+
+from dibs.brokers.contract import Broker
+from dibs.brokers.gate import Blocker, GateReport, KeyInfo, make_report
+from dibs.errors import BadOption, BrokerError
+from dibs.ledger.job_info import JobInfo
+from dibs.model.keys import PRIVATE, Declared, RateOverride, check_limit_name, check_rate, check_running
+from dibs.operations.audit import record
+from dibs.operations.flow_place import find_pending
+from dibs.operations.search import check_text
+from dibs.text.escaping import amount
+
+
+def read_limits(broker: Broker, declared: Mapping[str, Declared]) -> GateReport:
+    """Return the gate's report, completed by the limits that only the caller's app declares."""
+    report = broker.gate.report()
+    numbers = {each.name: each.allowed for each in report.limits if each.is_set_by_hand}
+    rates = {
+        each.name: RateOverride(each.rate, each.per)
+        for each in report.limits
+        if each.is_rate_set_by_hand and each.rate
+    }
+    own = make_report((), declared, numbers, rates=rates).limits
+    limits = {(each.kind, each.name): replace(each, is_declared=False) for each in own}
+    limits |= {(each.kind, each.name): each for each in report.limits if each.declared is not None}
+    return replace(report, limits=[limits[key] for key in sorted(limits)])
+
+
+def set_limit(
+    broker: Broker, name: str, *, running: int | None = None, rate: float | None = None, per: int | None = None
+) -> None:
+    """Set the given terms of a limit for all workers, or raise `BadOption` and change nothing. `per` is in ms."""
+    check_limit_name(name)
+    rate = None if rate is None else check_rate(name, rate)
+    if running is not None:
+        broker.gate.override(name, check_running(name, running))
+    if rate is not None:
+        broker.gate.override_rate(name, rate, per)
+    terms = {"running": running, "rate": rate}
+    details = ", ".join(f"{term} {amount(value)}" for term, value in terms.items() if value is not None)
+    record(broker, "set-limit", [name], details=details)
+
+
+def reset_limit(broker: Broker, name: str) -> bool:
+    """Return a limit to the terms in the code, and tell whether any was set by hand."""
+    if has_number := name in broker.gate.overrides():
+        broker.gate.override(name, None)
+    if has_rate := name in broker.gate.rate_overrides():
+        broker.gate.override_rate(name, None)
+    if has_number or has_rate:
+        record(broker, "reset-limit", [name])
+    return has_number or has_rate
+
+
+def resume_limit(broker: Broker, name: str, key: str | None = None) -> int:
+    """See `Control.resume_limit`. The audit does not get the key, which has a job's arguments."""
+    check_limit_name(name)
+    if key is None:
+        resumed = broker.gate.resume(name)
+    else:
+        if not check_text("key", key):
+            raise BadOption("The key is empty. Leave it out to resume every key. Nothing was changed.")
+        limits = [limit for limit in broker.gate.report().limits if (limit.kind, limit.name) == ("limit", name)]
+        listed = [each.label for limit in limits for each in limit.busiest]
+        resumed = sum(broker.gate.resume(name, label) for label in _find_labels(key, listed))
+    if resumed:
+        record(broker, "resume-limit", [name], details=f"{resumed:,} {'key' if resumed == 1 else 'keys'}")
+    return resumed
+
+
+def _find_labels(typed: str, listed: list[str]) -> list[str]:
+    """Return the labels that may be meant. A shell removes their quotes, and a key with one part needs no name."""
+    if typed in listed:
+        return [typed]
+    for label in listed:
+        bare = label.replace('"', "")
+        if typed in {bare, bare.partition("=")[2]}:
+            return [label]
+    if '"' in typed or typed.count("=") > 1 or typed == PRIVATE:
+        return [typed]
+    # A report lists only the busiest keys that have jobs. The value of another key may be a text or a number.
+    part, _, value = typed.rpartition("=")
+    part = part or next((label.partition("=")[0] for label in listed if "=" in label), "key")
+    return [f"{part}={json.dumps(value, ensure_ascii=False)}", f"{part}={value}"]
+
+
+def read_blockers(broker: Broker, job: JobInfo) -> list[Blocker] | None:
+    """Return why a ready job cannot start, or None if the gate does not answer."""
+    try:
+        return broker.gate.blockers(job.id) if job.status == "ready" else []
+    except BrokerError:
+        return None
+
+
+def find_fanned_out(broker: Broker, keys: Iterable[KeyInfo | Blocker]) -> set[str]:
+    """Return those holders of these keys that do not run, but cover their children."""
+    return find_pending(broker, {holder for key in keys for holder in key.holders})

@@ -1,0 +1,75 @@
+"""Describes an app's tasks for the stored schedules and the waiting jobs that follow their options."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable
+
+from msgspec.structs import astuple, replace
+
+from dibs.limit import Limit, Unique, check_names
+from dibs.model.key_names import KeyNames
+from dibs.schedules.catalog import PLAIN, Catalog, DerivedOptions, TaskEntry
+from dibs.task import AnyTask
+
+
+def make_catalog(tasks: Iterable[AnyTask], queues: frozenset[str], *, is_complete: bool) -> Catalog:
+    """Return the catalog of these tasks."""
+    return Catalog(tasks={task.name: _describe(task) for task in tasks}, queues=queues, is_complete=is_complete)
+
+
+def describe_late(task: AnyTask) -> TaskEntry:
+    """Describe a task that was loaded after the worker's start. Only its jobs have the terms of its limit."""
+    entry, rule = _describe(task), task._key_rule  # noqa: SLF001
+    if rule is None or rule.terms is None:
+        return entry
+    return replace(entry, declaration=_checksum((entry.declaration, astuple(rule.terms))))
+
+
+def _describe(task: AnyTask) -> TaskEntry:
+    template, rule = task._template, task._key_rule  # noqa: SLF001
+    entry = TaskEntry(
+        queue=template.queue,
+        priority=template.priority,
+        keep=template.keep,
+        expires=task.options.deadline(0),
+        is_private=template.is_private,
+        selection=selection_of(task),
+        limit_name=rule.limit.name if rule and rule.limit else "",
+        skips=rule is not None and rule.skips,
+        debounce=rule.debounce if rule else 0,
+        max_wait=rule.max_wait if rule else 0,
+        is_ordered=bool(rule and rule.terms and rule.terms.is_ordered),
+        key_names=rule.names if rule else KeyNames(),
+    )
+    if entry.selection == DerivedOptions():
+        return replace(entry, declaration=PLAIN)
+    derived = (astuple(entry.selection), entry.skips, entry.debounce, entry.max_wait, entry.is_ordered)
+    return replace(entry, declaration=_checksum(derived))
+
+
+def selection_of(task: AnyTask) -> DerivedOptions:
+    """Return what the task derives from a call's arguments."""
+    tags, unique, limit, fair = task._selections  # noqa: SLF001
+    by_unique = by_limit = ""
+    if unique is not None and unique is not False:
+        option = unique if isinstance(unique, Unique) else Unique(unique)  # type: ignore[arg-type]
+        by_unique = _digest(task, "", option._parameters)  # noqa: SLF001
+    if isinstance(limit, Limit):
+        by_limit = _digest(task, limit.name, limit._parameters)  # noqa: SLF001
+    by_fair = "" if fair is None else _digest(task, "", check_names("fair=", fair))
+    return DerivedOptions(tuple(sorted(map(str, tags))), by_unique, by_limit, by_fair)
+
+
+def _digest(task: AnyTask, name: str, selected: tuple[object, ...] | None) -> str:
+    """Cover the place and the default of each selected parameter. None selects all."""
+    parameters = [
+        (place, each.name, each.default if isinstance(each.default, str | int | float | None) else "")
+        for place, each in enumerate(task.signature._signature.parameters.values())  # noqa: SLF001
+        if selected is None or each.name in selected
+    ]
+    return _checksum((name, selected, parameters))
+
+
+def _checksum(values: tuple[object, ...]) -> str:
+    return f"{zlib.crc32(ascii(values).encode()):08x}"

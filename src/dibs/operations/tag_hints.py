@@ -1,0 +1,52 @@
+"""Explains why a search by tag finds nothing: a slip in a name, or a value that is stored in another form."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+
+from dibs.ledger.job_info import Page
+from dibs.model.selection import exact_pattern
+from dibs.operations.tag_search import format_tags
+from dibs.text.spelling import describe_unknown
+
+#: The newest jobs whose tags are compared with a search.
+_SAMPLE = 200
+
+
+def explain_no_match(tags: Mapping[str, str], jobs: Callable[..., Page]) -> str:
+    """Return a hint for the first tag that matches no job by itself, or "". `jobs` is `app.jobs`."""
+
+    def search(name: str | None, pattern: str, limit: int = 1) -> Page:
+        return jobs(tags=None if name is None else {name: pattern}, limit=limit, timeout=0)
+
+    for name, pattern in tags.items():
+        if _finds_nothing(search(name, pattern)) and (hint := _explain(name, pattern, search)):
+            return hint
+    return ""
+
+
+def _finds_nothing(page: Page) -> bool:
+    return not page.jobs and not page.is_cut
+
+
+def _explain(name: str, pattern: str, search: Callable[..., Page]) -> str:
+    named = search(name, "*", _SAMPLE)
+    if _finds_nothing(named):
+        names = {each for job in search(None, "", _SAMPLE).jobs for each in job.tags}
+        return describe_unknown("job has the tag", name, names)
+    if pattern in {"None", "null"}:
+        return f"A value of None gives no tag. To find the jobs that have one, search for {name}=*"
+    plain = _plain(pattern)
+    alike = (exact_pattern(text) for job in named.jobs if _plain(text := job.tags.get(name, "")) == plain)
+    for guess in dict.fromkeys((pattern.strip().strip("'\""), plain, next(alike, plain))):
+        if search(name, guess).jobs:
+            return f"No job has {format_tags({name: pattern})}. Did you mean {format_tags({name: guess})}?"
+    if re.search(r"(?<!\\)\*.|^%|%$", pattern):
+        return "Only a final * is a wildcard: it searches for a prefix."
+    return ""
+
+
+def _plain(text: str) -> str:
+    """Return a value without the differences that people overlook: quotes, spaces, case and a number's ".0"."""
+    return re.sub(r"^(-?\d+)\.0$", r"\1", text.strip().strip("'\"").lower())

@@ -1,0 +1,118 @@
+"""The waitlist against a search of all its tickets."""
+
+import random
+from collections import Counter
+
+import pytest
+
+from dibs.brokers.rabbitmq.gate import waitlist
+from dibs.brokers.rabbitmq.gate.lines import LANE, Ticket
+from dibs.brokers.rabbitmq.gate.waitlist import Limits, Waitlist
+from dibs.model.keys import Keys
+
+
+def always_open(_keys, _terms, now):
+    return now
+
+
+def make_ticket(choice, now):
+    unique = choice(["", "", "a", "b", "c"])
+    queues = choice([(), ("x", "y")]) if unique else ()
+    return Ticket(
+        token=str(choice(range(60))),
+        queue=choice("xy"),
+        keys=Keys(unique=unique, limit=choice(["", "api"]) if unique else "api", by=choice("12"), queues=queues),
+        priority=choice([0, 4, 9]),
+        place=now,
+        due=choice([None, now + 30]),
+        expires=choice([None, None, None, now + 100]),
+    )
+
+
+def search(tickets, held, numbers, now):
+    if expired := [each for each in tickets if each.is_expired(now)]:
+        return min(expired, key=lambda each: each.expires)
+    used = Counter(key for keys in held for key in keys.capacities({}))
+    free = [each for each in tickets if all(used[key] < most for key, most in each.keys.capacities(numbers).items())]
+    due = [each for each in free if (each.due or 0) <= now]
+    return min(due, key=lambda each: (-each.priority, each.place), default=None)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_it_offers_the_best_ticket_that_may_start(seed, monkeypatch):
+    monkeypatch.setattr(waitlist, "_SLACK", 10)
+    choice, line, tickets, held, numbers = random.Random(seed).choice, Waitlist(always_open), {}, [], {}
+
+    for now in range(5000):
+        match choice(["add", "start", "free"] * 4 + ["remove", "set"]):
+            case "add":
+                ticket = make_ticket(choice, now)
+                tickets[ticket.token] = ticket
+                line.add(ticket)
+            case "free" if held:
+                line.free(held.pop(choice(range(len(held)))))
+            case "remove" if tickets:
+                line.remove(tickets.pop(choice(list(tickets))).token)
+            case "set":
+                line.set_limits(Limits(numbers := {"api": choice([1, 2, 4])}, {}, {}))
+            case _:
+                queue = choice("xy")
+                waiting = [each for each in tickets.values() if queue in (each.queue, *each.keys.queues)]
+                best = search(waiting, held, numbers, now)
+                assert line.peek(queue, now) == best
+                if best:
+                    held.append(best.keys)
+                    line.hold(best.keys)
+                    line.remove(tickets.pop(best.token).token)
+
+
+def add_fair(line, tenants, *, first=0, queue="x", **keys):
+    for place, tenant in enumerate(tenants, first):
+        fair = "" if tenant == "-" else tenant
+        line.add(Ticket(token=f"{tenant}{place}", queue=queue, keys=Keys(fair=fair, **keys), priority=4, place=place))
+
+
+def start(line, count, lanes=("x",)):
+    """Run tickets one by one, and return their tenants."""
+    tenants = ""
+    for _ in range(count):
+        ticket = line.peek_any(lanes, 0)
+        line.rotation.start(ticket, ticket.queue)
+        line.remove(ticket.token)
+        tenants += ticket.token[0]
+    return tenants
+
+
+def test_blocked_and_cancelled_jobs_neither_cost_nor_save_turns():
+    line = Waitlist(always_open)
+    line.hold(Keys(limit="api"))
+    add_fair(line, "a" * 20 + "-" * 20, limit="api")
+    add_fair(line, "b" * 20, first=40)
+    assert start(line, 10) == "b" * 10
+
+    for place in range(20, 40):
+        line.remove(f"-{place}")
+    add_fair(line, "--", first=60)
+    line.free(Keys(limit="api"))
+
+    assert start(line, 8) == "a-" + "ab-" + "aba"  # one overdue turn each, then full rounds
+
+
+def test_the_lanes_of_a_queue_share_the_turns_and_age_decides_between_queues():
+    line = Waitlist(always_open)
+    add_fair(line, "cc", queue="y")
+    add_fair(line, "aaa", first=2)
+    add_fair(line, "bb", first=5, queue=f"x{LANE}flows")
+
+    assert start(line, 7, ["x", f"x{LANE}flows", "y"]) == "ccababa"
+
+
+def test_tenants_without_jobs_are_forgotten(monkeypatch):
+    monkeypatch.setattr(waitlist, "_SLACK", 10)
+    line = Waitlist(always_open)
+
+    for number in range(200):
+        add_fair(line, [f"{number:x}"])
+        start(line, 1)
+
+    assert len(line.rotation._turns) <= 11

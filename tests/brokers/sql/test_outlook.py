@@ -1,0 +1,64 @@
+"""How the last look and the last claim decide the next claim."""
+
+import pytest
+
+from dibs.brokers.sql.job_table import QueueHead
+from dibs.brokers.sql.outlook import Outlook
+
+NOW = 1000
+
+
+def head(queue="a", *, has_ready=1, due=None, has_parked=0, has_pauses=0):
+    return QueueHead(queue, has_ready, due, has_parked, has_pauses)
+
+
+def test_a_look_finds_the_ready_queues_and_the_next_time():
+    outlook = Outlook()
+    heads = [head("ready"), head("due", has_ready=0, due=NOW), head("later", has_ready=0, due=NOW + 5)]
+
+    assert outlook.on_look(heads, [NOW + 9], NOW) == (["ready", "due"], ["due"])
+    assert outlook.due == NOW + 5
+    outlook.on_look(heads, [NOW + 1], NOW)
+    assert outlook.due == NOW + 1
+
+
+@pytest.mark.parametrize("other", [{}, {"due": NOW}, {"has_parked": 1}, {"has_pauses": 1}], ids=str)
+def test_only_a_backlog_of_plain_jobs_flows(other):
+    outlook = Outlook()
+
+    outlook.on_look([head("a", **other), head("b")], [], NOW)
+    outlook.on_claim(has_room=False, is_idle=True, has_more=True)
+
+    assert outlook.is_flowing == (not other)
+    assert outlook.has_pauses == ("has_pauses" in other)
+    assert (outlook.is_unsure, outlook.was_idle) == (False, False)
+
+
+@pytest.mark.parametrize(("is_idle", "has_more"), [(True, False), (True, True), (False, False)])
+def test_a_worker_with_room_waits_only_if_it_will_be_woken_and_nothing_is_left(is_idle, has_more):
+    outlook = Outlook()
+    outlook.on_look([head()], [], NOW)
+
+    outlook.on_claim(has_room=True, is_idle=is_idle, has_more=has_more)
+
+    assert outlook.is_unsure == ((is_idle, has_more) != (True, False))
+    assert (outlook.was_idle, outlook.is_flowing) == (is_idle, False)
+
+
+def test_an_ordinary_claim_follows_a_shortcut_that_leaves_room():
+    outlook = Outlook()
+    outlook.on_claim(has_room=True, is_idle=True, has_more=False)
+
+    outlook.on_shortcut(has_room=True)
+
+    assert (outlook.is_unsure, outlook.was_idle, outlook.is_flowing) == (True, False, False)
+
+
+@pytest.mark.parametrize("has_room", [True, False])
+def test_more_upkeep_hurries_only_a_worker_with_room(has_room):
+    outlook = Outlook()
+    outlook.on_claim(has_room=has_room, is_idle=True, has_more=False)
+
+    outlook.on_more_upkeep()
+
+    assert outlook.is_unsure == has_room

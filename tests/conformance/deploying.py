@@ -1,0 +1,78 @@
+"""A shop whose task `sync` changes its options, and workers of each version that reconcile by hand."""
+
+from dibs import Dibs
+from dibs.model.message import now_ms
+from dibs.schedules.members import Member
+from tests.conformance.gated import Shop, work
+from tests.support.waiting import until
+
+HOUR = 3600
+
+
+class Deployments(Shop):
+    def __init__(self, app):
+        super().__init__(app)
+        self._started = now_ms()
+
+    def produce(self, **options):
+        """Return the task as a producer with these options has it."""
+        self.app._tasks.pop("sync", None)
+        return self.task("sync", **options)
+
+    def deploy(self, name="sync", *, guard=None, **options):
+        """Start a worker with these options. It receives the jobs from now on."""
+        self._started += 1000
+        limit = options.get("limit")
+        self.consumer = self.consume(**({limit.name: limit._terms.compact()} if limit else {}))
+        return Worker(self.consumer, self._started, name, options, guard)
+
+    def run(self, count):
+        """Run jobs one by one, and return their ids."""
+        started = []
+        for _ in range(count):
+            started.append(self.start_next())
+            self.end(started[-1])
+        return ids(started)
+
+
+class Worker:
+    def __init__(self, consumer, started, name, options, guard=None):
+        code = Dibs("memory://")
+        code.task(name=name, **options)(work)
+        member = Member(started=started, queues=("default",), catalog=code.schedules._pack_catalog())
+        self.revise = code._runner().revise_waiting
+        self.consumer = consumer
+        self.reconciler = consumer.reconcile(member)
+        self.batches = []
+        self.guard = guard
+
+    def take(self):
+        """Wait for a batch."""
+        count = len(self.batches)
+        until(lambda: self._poll() or len(self.batches) > count)
+        return self.batches[-1]
+
+    def store(self, batch):
+        revised, standing = self.revise(batch), self.reconciler.standing
+        self.reconciler.store(self.guard.choose(batch, revised, standing) if self.guard else revised)
+
+    def step(self):
+        if batch := self._poll():
+            self.store(batch)
+
+    def until(self, condition):
+        until(lambda: self.step() or condition())
+
+    def catch_up(self):
+        self.until(lambda: self.reconciler.is_caught_up)
+        return self
+
+    def _poll(self):
+        self.consumer.receive(0)
+        if batch := self.reconciler.take():
+            self.batches.append(batch)
+        return batch
+
+
+def ids(jobs):
+    return [job.id for job in jobs]

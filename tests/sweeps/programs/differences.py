@@ -1,0 +1,78 @@
+"""The chosen differences between brokers. Each is a value of `Capabilities`, and a row in `docs/start/brokers.md`."""
+
+from copy import deepcopy
+
+from tests.sweeps.programs.steps import (
+    Cancel,
+    CancelAll,
+    Deploy,
+    End,
+    KillWorker,
+    Purge,
+    Replay,
+    RetryNow,
+    StartNow,
+    StopWorker,
+)
+from tests.sweeps.programs.tasks import CHANGING, QUEUES, has_keys, tasks_of
+
+
+def is_comparable(step, view, capabilities):  # noqa: PLR0911 -- one for each difference
+    """Tell whether a broker with these capabilities carries out this step as SQLite does."""
+    match step:
+        case Purge(state="delayed") | RetryNow():
+            return capabilities.counts_held
+        case StartNow(job) if _is_plain(job, view) or "dibs-flow" in view[job]["tags"]:
+            return capabilities.counts_held  # otherwise it is refused, or the next owner forgets it
+        case Deploy() if not has_keys(_options(CHANGING, view)) and _jobs(CHANGING, view, "ready", "delayed"):
+            return capabilities.counts_held  # otherwise such a job is changed only when a worker receives it
+        case Deploy(version) if _is_contested(version, view) or _is_contested(view["code"]["version"], view):
+            return not capabilities.pushes_deliveries  # as for any stopped worker
+        case CancelAll(task, "ready" | "delayed" as status) if any(
+            _is_plain(job, view) for job in _jobs(task, view, status)
+        ):
+            return capabilities.is_ledger_exact
+        case Cancel(job) if view[job]["status"] in {"ready", "delayed"} and _is_plain(job, view):
+            return capabilities.is_ledger_exact  # otherwise it is cancelled only when a worker receives it
+        case Purge(queue) if any(view[job]["queue"] == queue and _is_plain(job, view) for job in view["worker"]):
+            return capabilities.is_ledger_exact  # otherwise such a job is unknown until its run ends
+        case KillWorker() | StopWorker() | End(how="hand over") if _is_contested(view["code"]["version"], view):
+            return not capabilities.pushes_deliveries  # otherwise either job may start, or they are merged
+        case Replay() if any(job.get("reason") == "dependency" and job["attempt"] > 1 for job in view.values()):
+            return capabilities.is_ledger_exact  # otherwise the revived job shows attempt 1
+    return True
+
+
+def allow(view, step, capabilities):
+    """Return what a broker with these capabilities shows instead of SQLite's view."""
+    view = deepcopy(view)
+    if not capabilities.is_ledger_exact and isinstance(step, Cancel):
+        view["step"]["answer"] = "requested"
+    if not capabilities.counts_held:
+        for queue in view.keys() & {f"queue {name}" for name in QUEUES}:
+            view[queue] |= {"running": None, "delayed": None}
+    return view
+
+
+def _is_contested(version, view):
+    """Tell whether a rival may take the key of a running job after a restart in this version, in no fixed order."""
+    for task in {view[job]["task"] for job in view["worker"]}:
+        options = tasks_of(version)[task]
+        rivals = _jobs(task, view, "ready", "delayed")
+        if options != _options(task, view):
+            rivals += _jobs(task, view, "running")[1:]
+        if rivals and has_keys(options) and not (version if task == CHANGING else task).endswith("ordered"):
+            return True
+    return False
+
+
+def _is_plain(job, view):
+    return not has_keys(_options(view[job]["task"], view)) and "dibs-flow" not in view[job]["tags"]
+
+
+def _options(task, view):
+    return tasks_of(view["code"]["version"])[task]
+
+
+def _jobs(task, view, *statuses):
+    return [job for job, facts in view.items() if facts.get("task") == task and facts["status"] in statuses]

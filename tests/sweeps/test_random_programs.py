@@ -1,0 +1,119 @@
+"""A random program looks the same on every broker. `programs/` says how it runs, and how to add a feature.
+
+To reduce a failure, paste the printed steps into `KNOWN`, and delete those that do not matter.
+"""
+
+from contextlib import ExitStack, closing
+
+import pytest
+
+from tests.support.worlds_sqlite import SqliteWorld
+from tests.sweeps.calls import IS_THOROUGH
+from tests.sweeps.programs.stage import Stage
+from tests.sweeps.programs.steps import (
+    Cancel,
+    Deploy,
+    End,
+    Enqueue,
+    KillWorker,
+    Replay,
+    ResumeLimit,
+    Save,
+    StartNow,
+    StopWorker,
+)
+from tests.sweeps.programs.tasks import Call
+from tests.sweeps.programs.writer import Writer
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.sweep,
+    pytest.mark.timeout(0),  # each step has its own bound
+    pytest.mark.parametrize("world", ["postgres", "rabbitmq"], indirect=True),
+]
+
+SEEDS, STEPS = range(100 if IS_THOROUGH else 4), 30
+#: Rare situations that are easy to get wrong on one broker.
+KNOWN = {
+    "a replay does not revive a cancelled job": [
+        Enqueue([Call("a"), Call("b"), Call("c", inputs={"a": "ended", "b": "output"})]),
+        End("a", "bury"),
+        Cancel("b"),
+        End("b", "stop"),
+        Replay("a"),
+    ],
+    "a cancelled job covers its running child through a takeover": [
+        Enqueue([Call("a", "covering_ordered"), Call("b", "covering_ordered")]),
+        End("a", "fan out", [Call("child")]),
+        KillWorker(),
+        Cancel("a"),
+        End("child", "stop"),
+    ],
+    "a cleanup that has started does not wait for a replayed input": [
+        Enqueue([Call("a"), Call("cleanup", inputs={"a": "ended"})]),
+        End("a", "bury"),
+        Replay("a"),
+        KillWorker(),
+    ],
+    "a job that was pending or dead during a deployment does not wait for a removed rate": [
+        Deploy("rated"),
+        Enqueue([Call("dead", "changing"), Call("input"), Call("pending", "changing", inputs={"input": "after"})]),
+        End("dead", "bury"),
+        Deploy("plain"),
+        End("input"),
+        Replay("dead"),
+    ],
+    "an operator ends each wait of jobs that have got an order": [
+        Deploy("long debounced"),
+        Enqueue([Call("a", "changing", 0), Call("b", "changing", 1, using={"priority": 9})]),
+        Deploy("debounced"),
+        Deploy("all ordered"),
+        End("a", "pause the key"),
+        StartNow("a"),
+        ResumeLimit("changing"),
+        End("a"),
+        End("b", "fan out", [Call("child")]),
+    ],
+    "checkpoints outlast each end of a run, but not a merged call": [
+        Enqueue([Call("a"), Call("b", "unique"), Call("c", "skipping"), Call("d", "ordered", inputs={"a": "after"})]),
+        Save("a"),
+        Save("b"),
+        KillWorker(),
+        End("a", "hand over"),
+        End("b", "snooze"),
+        End("c", "snooze"),
+        Enqueue([Call("e", "unique"), Call("f", "skipping")]),
+        End("a", "bury"),
+        Replay("a"),
+        End("a"),
+        Save("d"),
+        StopWorker(),
+        End("d", "fail"),
+    ],
+}
+
+
+@pytest.fixture
+def make_stages(tmp_path, world):
+    """Returns a stage on SQLite, and one on the other broker."""
+    with ExitStack() as stack:
+        worlds = stack.enter_context(closing(SqliteWorld(tmp_path))), world
+        yield lambda has_checkpoints: [stack.enter_context(closing(Stage(each, has_checkpoints))) for each in worlds]
+
+
+def compare(program, sqlite, other):
+    for step in program:
+        print(f"{step},")  # pytest shows the program up to the step that failed
+        other.follow(step, sqlite.lead(step))
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_random_program_looks_as_on_sqlite(seed, make_stages):
+    sqlite, other = make_stages(has_checkpoints=seed % 4 >= 2)
+
+    compare(Writer(seed, sqlite).write(STEPS, other.app.broker.capabilities), sqlite, other)
+
+
+@pytest.mark.parametrize("name", KNOWN)
+def test_a_known_program_looks_as_on_sqlite(name, make_stages):
+    compare(KNOWN[name], *make_stages(has_checkpoints=any(isinstance(step, Save) for step in KNOWN[name])))
