@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import signal
 import sys
-import traceback
 from contextlib import suppress
 from typing import Any
 
 from dibs.system.signals import is_stop_blocked
+from dibs.system.thread_stacks import calls, innermost_frames, read_attribute
 
 
 def is_replacement() -> bool:
@@ -50,10 +50,10 @@ def _is_uvicorn_recycled(server: Any) -> bool:
 
 
 def _find_gunicorn_worker() -> Any:
-    for top in sys._current_frames().values():  # noqa: SLF001 -- documented
-        for frame, _ in traceback.walk_stack(top):
+    for top in innermost_frames().values():
+        for frame in reversed(calls(top)):
             if frame.f_code.co_name == "spawn_worker" and frame.f_globals.get("__name__") == "gunicorn.arbiter":
-                return frame.f_locals["worker"]
+                return read_attribute(frame, "f_locals")["worker"]
     return None
 
 

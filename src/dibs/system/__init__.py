@@ -17,6 +17,7 @@ from the rest of dibs.
     sockets, permits, loops  the channels between those two, and reading one from any event loop
     signals, state           signals, and the kernel's state that a job can change
     processes, cpus          facts, each of which may be unknown
+    thread_stacks            the frames of other threads
     libraries                functions of C libraries
     pipes, terminal          shared output, and keyboard input
 """

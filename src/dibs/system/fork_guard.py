@@ -10,15 +10,16 @@ does the lock of a module that is being imported, so a fork also waits for dibs'
 from __future__ import annotations
 
 import logging  # noqa: F401 -- so its handler runs later. It takes a lock that the awaited threads need.
-import sys
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import pairwise
 from types import FrameType
 
 from dibs.system.forks import PerProcess, at_fork
 from dibs.system.thread_locks import release_if_held
+from dibs.system.thread_stacks import calls, innermost_frames
 
 #: The most seconds that a fork waits.
 _TIMEOUT = 10.0
@@ -55,17 +56,16 @@ def _wait_for_others() -> None:
 
 
 def _must_wait() -> bool:
-    frames = sys._current_frames()  # noqa: SLF001 -- documented
+    frames = innermost_frames()
     frames.pop(threading.get_ident(), None)
     return bool(_inside.get() - {threading.get_ident()}) or any(map(_is_importing, frames.values()))
 
 
-def _is_importing(frame: FrameType) -> bool:
-    while (caller := frame.f_back) is not None:
-        if frame.f_code.co_name in _IMPORTS and caller.f_globals.get("__name__", "").startswith("dibs."):
-            return True
-        frame = caller
-    return False
+def _is_importing(top: FrameType) -> bool:
+    return any(
+        frame.f_code.co_name in _IMPORTS and caller.f_globals.get("__name__", "").startswith("dibs.")
+        for caller, frame in pairwise(calls(top))
+    )
 
 
 at_fork(before=_wait_for_others, after_in_parent=lambda: release_if_held(_entry.get()))

@@ -10,9 +10,7 @@ from __future__ import annotations
 import gc
 import os
 import sqlite3
-import sys
 import threading
-import traceback
 import weakref
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -23,6 +21,7 @@ from dibs.brokers.contract import READ_ON
 from dibs.brokers.sqlite.tables.job_table import JobConnection
 from dibs.errors import BrokerBusy
 from dibs.system.thread_locks import is_held
+from dibs.system.thread_stacks import calls, innermost_frames
 
 #: Seconds that a send waits before it checks for a deadlock. The check walks the heap; most waits are far shorter.
 TIMEOUT = 0.25
@@ -133,10 +132,10 @@ def _is_usable(connection: sqlite3.Connection) -> bool:
 
 def is_only_thread() -> bool:
     """Tell whether no other thread is running the program's code."""
-    frames = sys._current_frames()  # noqa: SLF001 -- documented
+    frames = innermost_frames()
     frames.pop(threading.get_ident(), None)
     for top in frames.values():
-        modules = {frame.f_globals.get("__name__", "").partition(".")[0] for frame, _ in traceback.walk_stack(top)}
+        modules = {frame.f_globals.get("__name__", "").partition(".")[0] for frame in calls(top)}
         if "dibs" not in modules or not modules <= _IDLE_MODULES:
             return False
     return True

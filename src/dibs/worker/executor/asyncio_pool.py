@@ -15,10 +15,11 @@ from dibs.execution.run import Call, overtime_text
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, JobTimeout, Outcome
 from dibs.system.forks import PID, at_fork
 from dibs.system.loops import watching
+from dibs.system.thread_stacks import calls
 from dibs.worker.executor.executor import Executor, end_with
 from dibs.worker.executor.greenlets import SimpleQueue, find_gevent, start_new_thread
 from dibs.worker.executor.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
-from dibs.worker.executor.stacks import awaits, calls
+from dibs.worker.executor.stacks import awaits
 from dibs.worker.executor.start_wait import StartWait
 from dibs.worker.executor.watch import ExecutorWatch, Interrupter
 from dibs.worker.frames import Overdue, Start

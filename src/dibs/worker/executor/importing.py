@@ -6,13 +6,13 @@ import functools
 import os
 import sys
 import threading
-import traceback
 from contextlib import suppress
 
 from dibs.app import Dibs
 from dibs.brokers.url import scheme_of
 from dibs.current import IMPORT_WARNING
 from dibs.errors import BadURL
+from dibs.system.thread_stacks import calls, innermost_frames
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.frames import Setup
 from dibs.worker.loading import load_app
@@ -53,7 +53,7 @@ def absolute_url(app: Dibs) -> str:
 
 def _importing_line() -> str:
     """Return the file and line of the top-level statement that is running."""
-    for frame, number in traceback.walk_stack(sys._current_frames()[_MAIN_THREAD]):  # noqa: SLF001
+    for frame in reversed(calls(innermost_frames()[_MAIN_THREAD])):
         if frame.f_code.co_name == "<module>":
-            return f"{frame.f_code.co_filename}:{number}"
+            return f"{frame.f_code.co_filename}:{frame.f_lineno}"
     return "unknown"

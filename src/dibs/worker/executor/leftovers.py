@@ -15,7 +15,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextvars import Context, ContextVar
-from types import FrameType, ModuleType
+from types import ModuleType
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary, ref
 
@@ -23,6 +23,7 @@ from dibs.current import watch_here
 from dibs.outcome import Outcome
 from dibs.system.processes import GroupProcess, find_group, is_listed, ticks_since_boot
 from dibs.system.state import SPAWNERS, rebind_spawners, spawned_pid
+from dibs.system.thread_stacks import calls, innermost_frames, read_attribute
 from dibs.text.logformat import one_line
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.isolation import Traced
@@ -196,12 +197,10 @@ def _is_in_anyio_thread(watch: object) -> bool:
     """Return whether a thread of AnyIO works for this run. Only the thread's stack shows whose call it runs."""
     if "anyio" not in sys.modules:
         return False
-    frame: FrameType | None
-    for frame in sys._current_frames().values():  # noqa: SLF001
-        while frame is not None:
+    for top in innermost_frames().values():
+        for frame in calls(top):
             if frame.f_code.co_qualname == "WorkerThread.run":
-                context = frame.f_locals.get("context")
+                context = read_attribute(frame, "f_locals").get("context")
                 if isinstance(context, Context) and context.copy().run(watch_here) is watch:
                     return True
-            frame = frame.f_back  # noqa: PLW2901
     return False

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterable, Iterator, Mapping
 from types import FrameType
 from typing import Any
 
 from dibs.ledger.stack import StackFrame
+from dibs.system.thread_stacks import innermost_frames, read_attribute
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.frames import Stacks
 
@@ -15,24 +15,15 @@ from dibs.worker.frames import Stacks
 def report(line: SupervisorLine, running: Mapping[Any, str]) -> None:
     """Send the stacks of the runs whose watches are the keys of `running`. Any thread may call this."""
     watches = list(running)
-    tops = sys._current_frames()  # noqa: SLF001 -- documented
+    tops = innermost_frames()
     stacks = {watch: _describe(watch.frames(tops)) for watch in watches}
     # The thread of a run that has ended meanwhile may already run another job.
     line.send(Stacks({watch.number: frames for watch, frames in stacks.items() if watch in running}))
 
 
-def calls(top: FrameType | None) -> list[FrameType]:
-    """Return a frame and its callers, the outermost first."""
-    frames = []
-    while top is not None:
-        frames.append(top)
-        top = top.f_back
-    return frames[::-1]
-
-
 def awaits(awaited: Any) -> Iterator[FrameType]:
     """Yield the frames of a suspended coroutine and of those that it awaits, the outermost first."""
-    while (frame := getattr(awaited, "cr_frame", None) or getattr(awaited, "gi_frame", None)) is not None:
+    while (frame := read_attribute(awaited, "cr_frame") or read_attribute(awaited, "gi_frame")) is not None:
         yield frame
         awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "gi_yieldfrom", None)
 

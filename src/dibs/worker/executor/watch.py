@@ -23,11 +23,11 @@ from dibs.execution.run import overtime_text
 from dibs.ledger.job_info import Note
 from dibs.model.message import Message
 from dibs.outcome import JobCancelled, JobTimeout
+from dibs.system.thread_stacks import calls, read_attribute
 from dibs.worker.executor.alarms import Alarms
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.notes import Notes, ProgressSender
 from dibs.worker.executor.saves import SaveSender
-from dibs.worker.executor.stacks import calls
 from dibs.worker.frames import Overdue, ProgressFrame, RecycleRequest
 from dibs.worker.options import INTERRUPT_TIMEOUT
 
@@ -220,7 +220,7 @@ class FunctionWatch(ExecutorWatch):
 
     def frames(self, tops: Mapping[int, FrameType]) -> list[FrameType]:
         """Return the run's stack, given the innermost frame of each thread. A greenlet that waits has its own."""
-        return calls(getattr(self.greenlet, "gr_frame", None) or tops.get(self.thread))
+        return calls(read_attribute(self.greenlet, "gr_frame") or tops.get(self.thread))
 
     def interrupt(self, kind: type[BaseException]) -> None:
         """Raise `kind` in the function, unless another interrupt was already requested. Thread-safe."""

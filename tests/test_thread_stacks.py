@@ -1,0 +1,94 @@
+"""Reading the stack of a thread that ends at that moment."""
+
+import gc
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from dibs.system.thread_stacks import innermost_frames, read_attribute
+
+pytestmark = pytest.mark.core
+
+#: A collection falls due while the deep stack is read, and its finalizer lets that thread end.
+PROGRAM = """
+import gc, threading
+from types import SimpleNamespace
+import anyio
+from dibs.{module} import {name} as read
+from dibs.worker.executor.watch import FunctionWatch
+
+def descend(depth):
+    if depth:
+        return descend(depth - 1)
+    arrived.set()
+    leave.wait()
+
+class Garbage:
+    def __init__(self):
+        self.cycle = self
+
+    def __del__(self):
+        leave.set()
+        thread.join()
+
+class Run:
+    frames, greenlet, number = FunctionWatch.frames, None, 1
+
+arrived, leave = threading.Event(), threading.Event()
+thread = threading.Thread(target=descend, args=(500,))
+thread.start()
+arrived.wait()
+Run.thread = read.__globals__["_MAIN_THREAD"] = thread.ident
+gc.collect()
+Garbage()
+gc.set_threshold(100)
+read({arguments})
+gc.collect()
+print(gc.isenabled())
+"""
+READERS = {
+    "brokers.sqlite.deadlocks": ("is_only_thread", ""),
+    "embedded.recycling": ("is_replacement", ""),
+    "system.fork_guard": ("_must_wait", ""),
+    "worker.executor.importing": ("_importing_line", ""),
+    "worker.executor.leftovers": ("_is_in_anyio_thread", "None"),
+    "worker.executor.stacks": ("report", "SimpleNamespace(send=id), {Run(): ''}"),
+}
+
+
+@pytest.mark.parametrize("module", READERS)
+def test_a_thread_that_ends_while_its_stack_is_read_does_not_crash_the_process(module):
+    name, arguments = READERS[module]
+    program = PROGRAM.format(module=module, name=name, arguments=arguments)
+
+    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+
+    assert (ran.returncode, ran.stdout, ran.stderr) == (0, "True\n", "")
+
+
+def test_only_one_module_asks_python_for_the_frames_of_other_threads():
+    sources = (Path(__file__).parents[1] / "src").rglob("*.py")
+
+    assert [path.name for path in sources if "_current_frames" in path.read_text()] == ["thread_stacks.py"]
+
+
+def test_a_collector_that_the_program_has_switched_off_stays_off():
+    gc.disable()
+    try:
+        innermost_frames()
+
+        assert not gc.isenabled()
+    finally:
+        gc.enable()
+
+
+def test_a_read_that_fails_leaves_the_collector_on():
+    class Broken:
+        gr_frame = property(lambda _: 1 / 0)
+
+    with pytest.raises(ZeroDivisionError):
+        read_attribute(Broken(), "gr_frame")
+
+    assert gc.isenabled()
