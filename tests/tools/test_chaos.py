@@ -279,6 +279,7 @@ def test_the_broker_is_killed_started_and_back_when_it_takes_jobs(tmp_path: Path
 
     server.kill(pause=0.0)
     tend(server, lambda: said.exists() and "start" in said.read_text())
+    tend(server, lambda: server._running is None)  # a command that outlives the test causes a ResourceWarning
     before = server.is_down
     server.tend(server.outages[0].at + 60)
 
