@@ -15,6 +15,7 @@ from dibs.brokers.rabbitmq.admin.move_reader import MoveReader
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Cancel, Dropped, Ended, Noted
 from dibs.brokers.rabbitmq.ledger.fitting import fit_entries
+from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.errors import BrokerBusy, BrokerUnavailable, MessageTooLarge
 from dibs.ledger.snapshot import Running
 from dibs.model.message import new_id
@@ -228,20 +229,31 @@ def test_a_queue_limit_is_named(rabbit_node, caplog, queues, delay):
 @pytest.mark.everyday
 def test_a_retry_that_a_queue_limit_holds_back_is_logged(rabbit_node, caplog, monkeypatch):
     monkeypatch.setattr("dibs.brokers.rabbitmq.queues.republisher._FIRST_REPORT", 0.05)
-    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.republisher._NEXT_REPORT", 0.5)  # the first may know no cause
+    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.republisher._NEXT_REPORT", 3600.0)
+    recover = Producer._recover
+
+    async def recover_after_the_first_report(*arguments):
+        while "does not confirm an outcome" not in caplog.text:
+            await asyncio.sleep(0.01)
+        await recover(*arguments)
+
     with (
         rabbit_node.virtual_host({"max-queues": 8}) as url,
         closing(connect(url, handover_timeout=TIMEOUT)) as broker,
     ):
         broker.send([sent := job("a")])
         consumer = broker.consume(["a"], limit=1)
+        (first,) = receive(consumer, 1)
+        monkeypatch.setattr(Producer, "_recover", recover_after_the_first_report)
 
-        consumer.settle([(delivery, RetryIn(1.0, delivery.message)) for delivery in receive(consumer, 1)])
+        consumer.settle([(first, RetryIn(1.0, first.message))])
         until(lambda: "Raise the server's queue limit" in caplog.text)
 
         assert f"cannot be stored; trying again. jobs=1 job={sent.id}" in caplog.text
         rabbit_node.ctl("clear_vhost_limits", "-p", url.rpartition("/")[2])
         assert [delivery.message.id for delivery in receive(consumer, 1)] == [sent.id]
+        reports = [message for message in caplog.messages if "cannot be stored" in message]
+        assert len(reports) == len(set(reports))
 
 
 def test_the_documented_connections_suffice_for_a_worker_and_a_producer(rabbit_node, caplog):

@@ -23,7 +23,7 @@ _log = logging.getLogger("dibs.rabbitmq")
 _BACKOFF = Backoff(first=1.0, limit=60.0, jitter=False)
 #: Seconds that an optional record may wait to be published, as in an alarm or while its queue is full.
 _TIMEOUT = 2.0
-#: Seconds until replacements that the producer keeps retrying are reported, and between two lines in the log.
+#: Seconds until replacements that the producer keeps retrying are reported, and until a cause is logged again.
 _FIRST_REPORT, _NEXT_REPORT = 5.0, 60.0
 
 
@@ -52,7 +52,8 @@ class Republisher:
         #: The batches submitted to the producer.
         self._underway: dict[HeldMessage, tuple[Producer, PublishBatch]] = {}
         self._report_timer: asyncio.TimerHandle | None = None
-        self._next_log = 0.0
+        #: When each cause of a stall may be logged again.
+        self._next_log: dict[str, float] = {}
         self._is_idle = asyncio.Event()
         self._is_idle.set()
 
@@ -86,8 +87,9 @@ class Republisher:
             link, now = producer.link, asyncio.get_running_loop().time()
             error = batch.trouble or link.trouble or BrokerBusy(f"{link.location} does not confirm an outcome.")
             self._report_fault(stalled[0], error)
-            if link.trouble is None and now >= self._next_log:  # an outage has its own warning
-                self._next_log = now + _NEXT_REPORT
+            self._next_log = {cause: due for cause, due in self._next_log.items() if due > now}
+            if link.trouble is None and str(error) not in self._next_log:  # an outage has its own warning
+                self._next_log[str(error)] = now + _NEXT_REPORT
                 text = "Retries or dead letters cannot be stored; trying again. jobs=%d job=%s error=%s"
                 _log.error(text, len(stalled), batch.envelopes[0].id, error)
         self._report_later()
