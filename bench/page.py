@@ -59,20 +59,13 @@ def markdown(results: Results) -> str:
 
 
 def headline(results: Results) -> str:
-    """Return the README's table: the drain of dibs and of the fastest other queues."""
+    """Return the README's table: the drain of dibs and of the fastest other Python queues."""
     rows = []
     for own in _measured(results, Kind.DIBS):
         peers = [each for each in _measured(results, Kind.PEER) if each.store is own.store and each.is_python]
         fastest = [f"{cell(results, DRAIN, peer)} ({peer.name})" for peer, _ in ranking(results, DRAIN, peers)]
         rows.append([own.store.value, cell(results, DRAIN, own), fastest[0] if fastest else MISSING])
-    lines = _table(["", "dibs", "Fastest other Python queue measured"], rows, texts=1)
-    if others := [
-        f"{peer.name} reaches {cell(results, DRAIN, peer)} on {peer.store.value}"
-        for peer in _measured(results, Kind.PEER)
-        if not peer.is_python
-    ]:
-        lines += ["", f"Of the queues for Node.js, {', and '.join(others)}."]
-    return "\n".join(lines)
+    return "\n".join(_table(["", "dibs", "Fastest other Python queue measured"], rows, texts=1))
 
 
 def _measured(results: Results, kind: Kind) -> list[System]:

@@ -495,14 +495,10 @@ def test_the_page_says_why_a_figure_is_missing() -> None:
     assert [line for line in markdown(found).splitlines() if line.startswith("- ")] == ["- huey has no async jobs."]
 
 
-def test_the_headline_compares_with_the_fastest_python_queue_and_names_those_on_node() -> None:
+def test_the_headline_compares_with_the_fastest_python_queue() -> None:
     found = results(pgqueuer=3.0, procrastinate=1.0, **{"dibs-postgresql": 4.0, "graphile-worker": 5.0})
 
-    assert headline(found).splitlines()[2:] == [
-        "| PostgreSQL | 4 | 3 (pgqueuer) |",
-        "",
-        "Of the queues for Node.js, graphile-worker reaches 5 on PostgreSQL.",
-    ]
+    assert headline(found).splitlines()[2:] == ["| PostgreSQL | 4 | 3 (pgqueuer) |"]
 
 
 def test_columns_line_up_on_a_terminal() -> None:
