@@ -2,21 +2,23 @@
 #
 #   PYTHON=/path/to/python make …    choose the interpreter for .venv
 #   make test ARGS="-k fair -x"      hand arguments to pytest
+#   make test SEED=7                 run the tests in another order
 #   make dist REPOSITORY=URL         let the links in the packages' description lead to this repository on GitHub
 
 PYTHON ?=
 ARGS ?=
+SEED := 1
 REPOSITORY ?=
 VENV := .venv
 BIN := $(VENV)/bin
-PYTEST := tools/in_memory $(BIN)/python -m pytest
+PYTEST := tools/in_memory $(BIN)/python -m pytest --randomly-seed $(SEED)
 # Most tests wait for servers and workers, so several run at a time; each process has servers of its own.
 # A file stays in one process, so that its browser or cluster starts once.
-PROCESSES ?= 5
+PROCESSES ?= 4
 MANY := --durations=10 -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
 QUICK := -q -n 3 --dist worksteal --quick
 NEWEST_PYTHON := python-3.14
-NEWEST_PYTEST := tools/in_memory .releases/$(NEWEST_PYTHON)/bin/python -m pytest
+NEWEST_PYTEST := tools/in_memory .releases/$(NEWEST_PYTHON)/bin/python -m pytest --randomly-seed $(SEED)
 OLDER_SENTRY := sentry-2.78.0
 TWINE := twine-7.0.0
 UV := uv-0.13.15
@@ -26,6 +28,9 @@ CLUSTER := tests/crash/test_rabbit_cluster.py
 PROOF := tests/crash/test_postgres_proof.py
 # These need a set-up of their own, which their targets provide.
 SEPARATE := $(addprefix --ignore ,tests/compat tests/django/newest tests/package tests/platforms tests/types $(CLUSTER) $(PROOF))
+# Each runs pytest once, so that a failure hides no other test, and ARGS can select the failed one.
+NIGHTLY := test-rest test-sweeps test-chaos test-failover test-cluster test-python test-django test-sentry \
+	test-postgres test-rabbitmq-4.2 test-rabbitmq-newest test-macos test-wine test-package
 MISSING := .releases/missing
 WITH_SERVERS := $(BIN)/python -m tests.platforms.servers
 # tests/conftest.py and its servers need Linux.
@@ -48,12 +53,11 @@ export PYTHON
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help quick test check test-thorough demo test-all test-rest test-compat test-python test-django test-sentry \
-	test-postgres test-releases test-failover test-macos test-wine test-package wine releases lint types docs dist \
-	reference bench format servers system clean
+.PHONY: help quick test check test-nightly test-thorough demo test-all test-compat $(NIGHTLY) wine releases lint types \
+	docs dist reference bench format servers system clean
 
 help:
-	@sed -n -e 's/^##\( \|$$\)//p' -e 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 24
+	@sed -n -e 's/^##\( \|$$\)//p' -e 's/^\([a-z0-9.-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 29
 
 ## What a contributor needs:
 
@@ -65,7 +69,11 @@ test: servers $(VENV)/.installed-dev ## Run the everyday tests on memory, SQLite
 
 check: lint types docs test ## Check format, style, types and docs, and run `make test`
 
-test-thorough: system $(VENV)/.installed-newest ## Before a release: run the full sweeps, and the other tests that .ci/run leaves out
+test-nightly: SEED = $$($(BIN)/python -c 'import random; print(random.randrange(10**9))')
+test-nightly: $(VENV)/.installed-dev ## Run the long suites, and those on other versions and systems, with a new seed
+	@$(BIN)/python -m tools.steps --seed $(SEED) $(NIGHTLY)
+
+test-thorough: system $(VENV)/.installed-newest ## Before a release: run the full sweeps, and the tests that no other target runs
 	@tools/releases postgresql-$(NEWEST_POSTGRES)
 	@: >$(MISSING)
 	$(NEWEST_PYTEST) $(QUICK) -m "not core and (sweep or not long)" $(ARGS)
@@ -81,26 +89,35 @@ test-thorough: system $(VENV)/.installed-newest ## Before a release: run the ful
 ## The steps of the gate, .ci/run, beside `make test`:
 
 lint: $(VENV)/.installed-dev ## Check format and style
-	$(BIN)/ruff format --check
-	$(BIN)/ruff check
+	$(BIN)/ruff format --check --output-format concise
+	$(BIN)/ruff check --output-format concise
 
 types: $(VENV)/.installed-dev ## Check types with mypy (strict; for Linux, macOS and Windows) and pyright
 	$(BIN)/mypy
 	$(call types_on,darwin,$(NOT_ON_MACOS)) & $(call types_on,win32,$(NOT_ON_WINDOWS)); code=$$?; wait $$! && exit $$code
 	$(BIN)/pyright --pythonpath $(BIN)/python
-	$(PYTEST) -q tests/types
+	$(PYTEST) -q tests/types $(ARGS)
 
 docs: $(VENV)/.installed-dev ## Build the site into docs/_build/html; a warning is an error
 	$(BIN)/python -m sphinx -W -n --keep-going -q -b html docs docs/_build/html
-
-test-rest: system $(VENV)/.installed-dev ## Run what `make test` leaves out: more server tests, long ones, and those with other programs
-	$(PYTEST) $(MANY) $(SEPARATE) --rest $(ARGS)
 
 test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with each released version
 	@tools/releases dibs-0.1.0
 	@tools/releases dibs-0.2.0
 	@tools/releases dibs-0.3.0
 	$(PYTEST) -n 3 tests/compat $(ARGS)
+
+##
+## The steps of `make test-nightly`:
+
+test-rest: system $(VENV)/.installed-dev ## Run more server tests, long ones, and those with other programs
+	$(PYTEST) $(MANY) $(SEPARATE) --rest -m "not sweep and not chaos" $(ARGS)
+
+test-sweeps: system $(VENV)/.installed-dev ## Run a sample of each sweep, and a few random programs
+	$(PYTEST) $(MANY) --rest -m sweep $(call files_with,sweep,tests) $(ARGS)
+
+test-chaos: system $(VENV)/.installed-dev ## Run `dibs chaos` on each broker
+	$(PYTEST) $(MANY) --rest -m chaos $(call files_with,chaos,tests) $(ARGS)
 
 test-python: $(VENV)/.installed-newest ## Run the core's quick tests on the newest Python and SQLite (needs micromamba)
 	$(NEWEST_PYTEST) $(QUICK) -m core $(call files_with,core,tests) $(ARGS)
@@ -117,16 +134,22 @@ test-postgres: system $(VENV)/.installed-dev ## Run the engine's tests on the ne
 	@tools/releases postgresql-$(NEWEST_POSTGRES)
 	$(NEWEST_POSTGRES_PYTEST) $(MANY) -m "postgres and not rabbitmq" tests/brokers/postgres $(ARGS)
 
-test-releases: system $(VENV)/.installed-dev ## Run tests on RabbitMQ 4.2 (micromamba) and the newest (root)
+test-rabbitmq-4.2: system $(VENV)/.installed-dev ## Run the broker's tests on RabbitMQ 4.2 (needs micromamba)
 	@mkdir -p .releases && : >$(MISSING)
 	$(call on_release,4.2,-m "rabbitmq and releases" $(call files_with,releases,tests/brokers/rabbitmq))
+	@sed 's/^/NOT TESTED: /' $(MISSING)
+
+test-rabbitmq-newest: system $(VENV)/.installed-dev ## Run tests on the newest RabbitMQ (needs root)
+	@mkdir -p .releases && : >$(MISSING)
 	$(call on_release,newest,-m "rabbitmq and releases and not chaos" --deselect $(CLUSTER) \
 		$(call files_with,releases,tests))
 	@sed 's/^/NOT TESTED: /' $(MISSING)
 
-test-failover: system $(VENV)/.installed-dev ## Kill the nodes of a cluster, and the newest PostgreSQL (needs micromamba)
+test-failover: system $(VENV)/.installed-dev ## Kill the newest PostgreSQL and its workers (needs micromamba)
 	@tools/releases postgresql-$(NEWEST_POSTGRES)
 	$(NEWEST_POSTGRES_PYTEST) $(PROOF) -k pgbouncer $(ARGS)
+
+test-cluster: system $(VENV)/.installed-dev ## Kill the nodes of a RabbitMQ cluster
 	$(PYTEST) $(CLUSTER) $(ARGS)
 
 test-macos: system $(VENV)/.installed-dev ## Run the platform tests under an imitation of macOS
@@ -153,10 +176,10 @@ wine: $(VENV)/.installed-dev ## Install Wine and Python for Windows (needs micro
 	@tools/setup wine
 	@tools/releases windows-3.11
 
-releases: system wine $(VENV)/.installed-newest ## Install all other versions in advance; each step of the gate installs its own
+releases: system wine $(VENV)/.installed-newest ## Install all other versions in advance; each step also installs its own
 	@for name in dibs-0.1.0 dibs-0.2.0 dibs-0.3.0 $(OLDER_SENTRY) $(TWINE) $(UV) postgresql-$(NEWEST_POSTGRES); do \
 		tools/releases $$name || exit; done
-	@for name in 4.2 newest; do tools/releases rabbitmq-$$name || true; done  # test-releases names the missing ones
+	@for name in 4.2 newest; do tools/releases rabbitmq-$$name || true; done  # their steps name the missing ones
 
 dist: $(VENV)/.installed-dev ## Build the source distribution and the wheel into dist, from the files in git
 	rm -rf dist
@@ -175,7 +198,7 @@ format: $(VENV)/.installed-dev ## Format the code and fix what ruff can fix
 servers: ## Install PostgreSQL, PgBouncer and RabbitMQ
 	@tools/setup servers
 
-system: ## Install the servers, and the other programs that the gate needs, such as Go and Chromium
+system: ## Install the servers, and the other programs that the tests need, such as Go and Chromium
 	@tools/setup system
 
 clean: ## Remove .venv and everything that was built

@@ -1,5 +1,6 @@
 """Which target runs which test."""
 
+import os
 import re
 import subprocess
 import sys
@@ -84,10 +85,33 @@ def arguments_of(*targets):
     return re.split(r"[\s,()]+", recipes)
 
 
-def test_what_the_two_main_steps_leave_out_has_its_own_step_in_the_gate():
-    steps = set(" ".join(re.findall(r"(?m)^(?:PROCESSES=\d )?start (.*)", (ROOT / ".ci/run").read_text())).split())
+def planned(*arguments):
+    """Return the commands that make would run."""
+    return subprocess.check_output(["make", "-n", *arguments], cwd=ROOT, env={"PATH": os.environ["PATH"]}, text=True)
+
+
+def steps_in(script):
+    return set(re.findall(r" (test[\w.-]*)", script.partition("tools.steps")[2]))
+
+
+def test_each_suite_is_a_step_of_the_gate_or_of_the_nightly_run():
+    gate, nightly = steps_in((ROOT / ".ci/run").read_text()), steps_in(planned("test-nightly"))
+    suites = set(re.findall(r"(?m)^(test[\w.-]*):", (ROOT / "Makefile").read_text()))
+
+    assert gate == {"test", "test-compat"}
+    assert nightly == suites - gate - {"test-all", "test-nightly", "test-thorough"}
+
+
+def test_what_the_two_main_steps_leave_out_has_its_own_step():
+    others = steps_in(planned("test-nightly")) - {"test-rest"}
     left_out = {word for word in arguments_of("test", "test-rest") if word.startswith("tests")}
 
-    assert {"test", "test-rest"} <= steps
     assert "tests/compat" in left_out
-    assert left_out <= set(arguments_of(*steps - {"test", "test-rest"}))
+    assert left_out <= set(arguments_of("types", "test-compat", *others))
+
+
+def test_only_the_nightly_run_draws_its_seed_and_a_given_seed_wins():
+    assert "--randomly-seed 1 " in planned("test")
+    assert "randrange" in planned("test-nightly")
+    assert "--seed 7 " in planned("test-nightly", "SEED=7")
+    assert "--randomly-seed 7 " in planned("test-rest", "SEED=7")
