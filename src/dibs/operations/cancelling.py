@@ -21,7 +21,6 @@ from dibs.operations.search import JobFilters, select_ids, select_jobs
 
 
 def cancel(broker: Broker, ids: Collection[object], filters: JobFilters) -> int:
-    """See `Control.cancel`."""
     if bool(ids) == bool(filters):
         raise BadOption("Pass either job ids or a filter. Nothing was changed.")
     with audit.as_one_action():

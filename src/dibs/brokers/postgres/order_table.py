@@ -22,8 +22,6 @@ _HELD_BACK = "SELECT * FROM dibs_held_back_1(?, ?, ?)"
 
 
 class PostgresOrderTable(OrderTable):
-    """See `OrderTable`."""
-
     def __init__(self, looks: Looks) -> None:
         self._looks = looks
 

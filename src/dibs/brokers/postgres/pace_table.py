@@ -40,8 +40,6 @@ WHERE ctid = ANY(ARRAY(SELECT ctid FROM dibs_timers WHERE wake > 0 FOR UPDATE SK
 
 
 class PostgresPaceTable(PaceTable):
-    """See `PaceTable`."""
-
     def __init__(self, looks: Looks) -> None:
         self._looks = looks
         #: The terms under which this connection has set timers.

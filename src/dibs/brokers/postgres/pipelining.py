@@ -31,8 +31,6 @@ _KEEP_WORKER = "SELECT FROM dibs_workers WHERE id = ? FOR KEY SHARE"
 
 
 class PipeliningConsumer(SqlConsumer):
-    """See `SqlConsumer`."""
-
     _session: PostgresWorkerSession
 
     def __init__(self, session: PostgresWorkerSession, queues: Sequence[str], *, prefix: str) -> None:

@@ -17,8 +17,6 @@ _ADVANCE = "SELECT dibs_advance_turns_1(?, ?, ?, ?)"
 
 
 class PostgresTurnTable(TurnTable):
-    """See `TurnTable`."""
-
     def __init__(self, looks: Looks) -> None:
         self._looks = looks
 

@@ -53,7 +53,7 @@ class Engine(Protocol):
     @property
     @abstractmethod
     def capabilities(self) -> Capabilities:
-        """See `Broker.capabilities`."""
+        """What a broker on this database can do."""
 
     @abstractmethod
     def session(self, *, checks_deadlock: bool = False) -> AbstractContextManager[Session]:

@@ -29,7 +29,6 @@ class SqlSchedules:
             return table.all() if name is None else list(filter(None, [table.get(name)]))
 
     def members(self) -> list[Member]:
-        """See `ScheduleStore.members`."""
         with self._engine.snapshot() as connection:
             found = connection.execute(_MEMBERS, (self._prefix,)).fetchall()
         return [msgspec.json.decode(data, type=Member) for (data,) in found]

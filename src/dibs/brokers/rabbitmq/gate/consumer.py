@@ -52,8 +52,6 @@ _PAUSE_DELAY = 30.0
 
 
 class GatedConsumer(RabbitConsumer):
-    """See `Consumer`."""
-
     def __init__(
         self, receiver: Receiver, context: GateContext, start_scheduler: Callable[[Member], Scheduler]
     ) -> None:

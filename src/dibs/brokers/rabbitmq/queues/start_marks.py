@@ -49,7 +49,6 @@ class StartMarks:
         self._deleting: set[Future[None]] = set()
 
     def mark(self, delivery: Delivery) -> Future[MarkAnswer]:
-        """See `Consumer.mark_start`."""
         hold, receiver = delivery.receipt, self._receiver
         self.asked[hold] = queue = receiver.topology.names.checkpoint(_digest(delivery.message))
         answer = receiver.link.spawn(self._declare(hold, queue))

@@ -58,7 +58,6 @@ class RabbitSchedules:
         return self._retry(partial(self._read, name))
 
     def members(self) -> list[Member]:
-        """See `ScheduleStore.members`."""
         return self._retry(self._read_members)
 
     def change(self, changes: Sequence[Change]) -> None:
