@@ -21,7 +21,7 @@ from tests.support.worlds import MemoryWorld, World
 from tests.support.worlds_postgres import PostgresWorld
 from tests.support.worlds_sqlite import SqliteWorld
 
-pytest_plugins = ["tests.support.crashes", "tests.support.selection"]
+pytest_plugins = ["tests.support.crashes", "tests.support.selection", "tests.support.sweep_time"]
 
 _SHARED_NODE = pytest.StashKey[Node]()
 

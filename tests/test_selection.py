@@ -1,7 +1,9 @@
 """Which target runs which test."""
 
+import json
 import os
 import re
+import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -34,7 +36,34 @@ def test_slow(): pass
 def test_long(): pass
 
 def test_page(browser): pass
+
+@pytest.mark.everyday
+def test_first_page(browser): pass
+
+@pytest.mark.slow
+@pytest.mark.sweep
+@pytest.mark.parametrize("size", [1, pytest.param(2, marks=pytest.mark.thorough)])
+def test_sweep(size): pass
 """
+LIST_ALL = """
+import json, pathlib, sys, pytest
+
+class Listing:
+    def pytest_collection_finish(self, session):
+        from tests.support.selection import suite_of
+        tests = [(item.nodeid, suite_of(item), [mark.name for mark in item.iter_markers()]) for item in session.items]
+        pathlib.Path(sys.argv[1]).write_text(json.dumps(tests))
+
+sys.exit(pytest.main(["--collect-only", "-qqq", "-p", "no:cacheprovider"], [Listing()]))
+"""
+#: The features that `tests/features` leaves to other tests with a real worker.
+OTHER_FEATURES = [
+    *("crash/test_checkpoints.py", "crash/test_deaths.py", "crash/test_expiry.py", "crash/test_gated_jobs.py"),
+    *("crash/test_hooks.py", "crash/test_on_crash.py", "crash/test_preload.py", "crash/test_resizing.py"),
+    *("crash/test_stacks.py", "crash/test_stopping.py", "crash/test_traces.py", "cli/test_metrics.py"),
+    *("django/", "embedded/test_scripts.py", "examples/test_tutorial.py"),
+]
+ON_SERVERS = {"everyday[postgres]", "everyday[rabbitmq]", "split[postgres]"}
 ON_SQLITE = {"unmarked[sqlite]", "everyday[sqlite]", "split[sqlite]"}
 
 
@@ -54,8 +83,10 @@ def collect(folder, source, option):
     ("option", "expected"),
     [
         ("--quick", ON_SQLITE | {"long"}),
-        ("--everyday", ON_SQLITE | {"everyday[postgres]", "everyday[rabbitmq]", "split[postgres]", "slow"}),
-        ("--rest", {"unmarked[postgres]", "unmarked[rabbitmq]", "long", "page"}),
+        ("--suite=everyday", ON_SQLITE | ON_SERVERS | {"slow", "first_page"}),
+        ("--suite=rest", {"unmarked[postgres]", "unmarked[rabbitmq]", "long", "page"}),
+        ("--suite=sweep", {"sweep[1]"}),
+        ("--suite=thorough", {"sweep[2]", "split[rabbitmq]"}),
     ],
 )
 def test_marks_decide_where_a_test_runs(tmp_path, option, expected):
@@ -65,24 +96,14 @@ def test_marks_decide_where_a_test_runs(tmp_path, option, expected):
 def test_files_without_rabbitmq_run_last(tmp_path):
     (tmp_path / "test_first.py").write_text("def test_alone(): pass")
 
-    assert re.findall(r"::test_(\S+)", collect(tmp_path, MARKED, "--everyday").stdout)[-1] == "alone"
+    assert re.findall(r"::test_(\S+)", collect(tmp_path, MARKED, "--suite=everyday").stdout)[-1] == "alone"
 
 
 def test_a_mark_that_names_an_unknown_server_is_refused(tmp_path):
-    ran = collect(tmp_path, MARKED.replace('everyday("postgres")', 'everyday("postgresql")'), "--everyday")
+    ran = collect(tmp_path, MARKED.replace('everyday("postgres")', 'everyday("postgresql")'), "--suite=everyday")
 
     assert ran.returncode == pytest.ExitCode.USAGE_ERROR
     assert "postgresql" in ran.stderr
-
-
-def arguments_of(*targets):
-    """Return the words in the recipes of these targets."""
-    makefile = (ROOT / "Makefile").read_text()
-    recipes = " ".join(re.search(rf"^{target}:.*\n((?:\t.*\n)+)", makefile, re.MULTILINE)[1] for target in targets)
-    variables = dict(re.findall(r"^(\w+) := (.*)", makefile, re.MULTILINE))
-    for _ in range(2):  # a variable may use another one
-        recipes = re.sub(r"\$\((\w+)\)", lambda found: variables.get(found[1], ""), recipes)
-    return re.split(r"[\s,()]+", recipes)
 
 
 def planned(*arguments):
@@ -91,27 +112,84 @@ def planned(*arguments):
 
 
 def steps_in(script):
-    return set(re.findall(r" (test[\w.-]*)", script.partition("tools.steps")[2]))
+    return set(re.findall(r" ((?:test|thorough|types)[\w.-]*)", script.partition("tools.steps")[2]))
 
 
-def test_each_suite_is_a_step_of_the_gate_or_of_the_nightly_run():
-    gate, nightly = steps_in((ROOT / ".ci/run").read_text()), steps_in(planned("test-nightly"))
-    suites = set(re.findall(r"(?m)^(test[\w.-]*):", (ROOT / "Makefile").read_text()))
-
-    assert gate == {"test", "test-compat"}
-    assert nightly == suites - gate - {"test-all", "test-nightly", "test-thorough"}
+def all_steps():
+    scripts = (ROOT / ".ci/run").read_text(), planned("test-nightly"), planned("test-thorough")
+    return [step for script in scripts for step in steps_in(script)]
 
 
-def test_what_the_two_main_steps_leave_out_has_its_own_step():
-    others = steps_in(planned("test-nightly")) - {"test-rest"}
-    left_out = {word for word in arguments_of("test", "test-rest") if word.startswith("tests")}
+def run_in_full(targets):
+    """Return the suites and the folders that these targets give to pytest without a further filter."""
+    suites, folders = set(), set()
+    for line in re.findall(r"-m pytest ([^;\n]*)", planned(*targets).replace("\\\n", "")):
+        words = shlex.split(line)
+        if any(word.startswith(("-m", "-k", "--quick", "--ignore", "--deselect")) for word in words):
+            continue
+        paths = {f"{word}/" for word in words if word.startswith("tests")}
+        if "--suite" not in words:
+            folders |= paths
+        elif not paths:
+            suites.add(words[words.index("--suite") + 1])
+    return suites, tuple(folders)
 
-    assert "tests/compat" in left_out
-    assert left_out <= set(arguments_of("types", "test-compat", *others))
+
+@pytest.fixture(scope="module")
+def tests(tmp_path_factory):
+    """The id, the suite and the marks of every test. A file that this Python cannot collect has no suite."""
+    listing = tmp_path_factory.mktemp("listing") / "tests.json"
+    subprocess.run([sys.executable, "-c", LIST_ALL, listing], cwd=ROOT, check=True)
+    found = json.loads(listing.read_text())
+    files = {str(path.relative_to(ROOT)) for path in ROOT.glob("tests/**/test_*.py")}
+    return found + [(file, None, []) for file in files - {name.partition("::")[0] for name, _, _ in found}]
 
 
-def test_only_the_nightly_run_draws_its_seed_and_a_given_seed_wins():
+def test_each_target_with_tests_is_a_step_of_one_run():
+    targets = set(re.findall(r"(?m)^((?:test|thorough|types)[\w.-]*):", (ROOT / "Makefile").read_text()))
+
+    assert steps_in((ROOT / ".ci/run").read_text()) == {"types", "test", "test-compat"}
+    assert sorted(all_steps()) == sorted(targets - {"test-all", "test-nightly", "test-thorough"})
+
+
+@pytest.mark.slow
+def test_each_test_belongs_to_a_target(tests):
+    def left_out(targets):
+        suites, folders = run_in_full(targets)
+        return {name for name, suite, _ in tests if suite not in suites and not name.startswith(folders)}
+
+    assert left_out(all_steps()) == set()
+    for target in ("test-rest", "test-cluster", "test-django", "thorough-rest"):
+        assert left_out(set(all_steps()) - {target}), f"the proof does not notice that {target} is missing"
+
+
+@pytest.mark.slow
+def test_make_test_has_each_feature_on_each_broker(tests):
+    features = {name.partition("[")[0] for name, _, _ in tests if name.startswith("tests/features/")}
+
+    for feature in [*features, *(f"tests/{path}" for path in OTHER_FEATURES)]:
+        kept = [marks for name, suite, marks in tests if suite == "everyday" and name.startswith(feature)]
+        servers = {tuple({"postgres", "rabbitmq"}.intersection(marks)) for marks in kept}
+        assert servers >= {(), ("postgres",), ("rabbitmq",)}, feature
+
+
+@pytest.mark.slow
+def test_make_test_has_the_budgets_a_browser_the_tutorials_clients_and_the_readme(tests):
+    for part in ("tests/work/", "seen_without_a_reload", "receives_what_dibs_sends", "shows[README.md]"):
+        assert {suite for name, suite, _ in tests if part in name} == {"everyday"}, part
+
+
+@pytest.mark.slow
+def test_make_test_has_tests_of_each_guarantee(tests):
+    kept = {re.split(r"::|\[", name)[1] for name, suite, _ in tests if suite == "everyday"}
+
+    for section in (ROOT / "tests/GUARANTEES.md").read_text().split("\n## P")[1:]:
+        assert kept.intersection(re.findall(r"`(\w+)`", section)), section
+
+
+def test_only_the_long_runs_draw_their_seed_and_a_given_seed_wins():
     assert "--randomly-seed 1 " in planned("test")
-    assert "randrange" in planned("test-nightly")
-    assert "--seed 7 " in planned("test-nightly", "SEED=7")
     assert "--randomly-seed 7 " in planned("test-rest", "SEED=7")
+    for target in ("test-nightly", "test-thorough"):
+        assert "randrange" in planned(target)
+        assert "--seed 7 " in planned(target, "SEED=7")

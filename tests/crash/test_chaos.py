@@ -27,7 +27,7 @@ from tests.support.waiting import until
 pytestmark = [pytest.mark.long, pytest.mark.chaos]
 
 COMMAND = [sys.executable, "-P", "-m", "dibs", "chaos", "--json", "--patience", "60"]
-#: Each is made at least once in 25 seconds. A fault without a target is skipped, so the counts depend on the load.
+#: Each is made at least once in 25 seconds, and ten kills of an executor are planned.
 KINDS = {"executor", "supervisor", "session", "producer", "freeze", "stop", "everybody"}
 #: Seconds that a run may take on a loaded machine, besides those in which it makes faults.
 SLACK = 150
@@ -89,6 +89,7 @@ def test_nothing_is_lost_on_sqlite_whoever_is_killed(tmp_path: Path) -> None:
     assert report["completed"]["1"] > 0.9 * report["done"]
     assert report["dead"].keys() == {"crashed", "failed"}
     assert report["faults"].keys() >= KINDS
+    assert report["faults"]["executor"] >= 5
     assert report["redelivery"]["worker"]["count"] > 0
     assert report["checkpoints"]["continued"] > 0
     assert workers_below(tmp_path) == []
@@ -132,6 +133,7 @@ def test_nothing_is_lost_on_rabbitmq_even_if_the_server_is_killed(
     assert report["told"] > 1000
     assert report["dead"].keys() == {"crashed", "failed"}
     assert report["faults"].keys() >= KINDS | {"broker"}
+    assert report["faults"]["executor"] >= 5
     assert report["checkpoints"]["items"] > 0
     assert workers_below(directory) == []
     assert list(directory.iterdir()) == []

@@ -29,7 +29,7 @@ def start(app, tmp_path):
     return lambda *more: Worker("tests.crash.gated_app:app", "-p", "1", *more, directory=tmp_path / "logs", env=env)
 
 
-@pytest.mark.everyday("rabbitmq")
+@pytest.mark.everyday
 def test_burst_workers_finish_all_waiting_jobs_within_the_limit(app, start, path):
     app.enqueue_many(app.tasks["two"].prepare(str(path), key) for key in "ab" * 100)
 

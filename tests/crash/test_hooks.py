@@ -18,6 +18,7 @@ def keys(stage, kind, count):
 
 
 @pytest.mark.repeats
+@pytest.mark.everyday
 def test_interleaved_jobs_keep_their_tenants_and_crashes_and_time_limits_are_reported(stage):
     worker = stage.worker("-p", "1", "-c", "2", module="hooked_tasks")
     meet, hang = (stage.app.task(name=name)(lambda: None) for name in ("meet", "hang"))

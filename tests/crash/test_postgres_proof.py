@@ -1,6 +1,6 @@
 """Every fault at once, with the real lease: directly, through PgBouncer, and with 20 ms of latency.
 
-Each run takes about two minutes, so `make test-failover` runs one of them and `make test-thorough` the others.
+Each run takes about two minutes.
 """
 
 import random
@@ -31,7 +31,7 @@ FAULTS = {
 #: A worker may lose its jobs if it is cut off for a lease, 15 s. This leaves a margin for its heartbeat.
 LONG_OUTAGE = 12.0
 
-pytestmark = [pytest.mark.postgres, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.postgres, pytest.mark.failover, pytest.mark.timeout(900)]
 
 
 @pytest.mark.parametrize("route", ["direct", "pgbouncer", "latency"])

@@ -134,6 +134,7 @@ def test_an_executor_ends_its_threads_exit_functions_and_files(tmp_path):
     assert (tmp_path / "late").read_text() == "thread atexit"
 
 
+@pytest.mark.everyday
 def test_executors_inherit_no_connection_of_dibs_or_django(shared_world, tmp_path):
     shop = Shop(
         tmp_path,

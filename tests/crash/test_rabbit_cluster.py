@@ -31,6 +31,8 @@ from tests.support.rabbit_releases import RELEASE
 from tests.support.waiting import job, receive, receive_nothing, until
 from tests.tools.doctor.looking import look
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:

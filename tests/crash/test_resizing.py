@@ -10,9 +10,8 @@ import pytest
 from tests.crash.conftest import Stage, on_one_database
 from tests.support.waiting import until
 
-pytestmark = on_one_database
 
-
+@on_one_database
 def test_a_signal_adds_an_executor_and_its_slots(stage: Stage, tmp_path: Path) -> None:
     end = tmp_path / "end"
     worker = stage.worker("-p", "1", module="plain_tasks")
@@ -29,6 +28,7 @@ def test_a_signal_adds_an_executor_and_its_slots(stage: Stage, tmp_path: Path) -
     assert len(stage.wait_for("end", 2)) == 2
 
 
+@on_one_database
 def test_a_signal_ends_the_idle_executor_first_and_the_last_one_stays(stage: Stage, tmp_path: Path) -> None:
     end = tmp_path / "end"
     worker = stage.worker("-p", "2", module="plain_tasks")

@@ -82,6 +82,7 @@ def test_what_waits_to_run_alone_is_given_back_as_soon_as_the_worker_stops(stage
     assert stage.events("end") == []
 
 
+@pytest.mark.everyday
 def test_after_the_grace_the_rest_is_handed_back_at_no_cost(stage: Stage) -> None:
     worker = stage.worker("-p", "1", "--grace", "0.3")
     stage.enqueue_gated("long")

@@ -19,7 +19,7 @@ from tests.support.waiting import until
 from tests.support.workers import Worker
 from tests.support.worlds import World
 
-pytestmark = pytest.mark.everyday("postgres")
+pytestmark = pytest.mark.everyday
 
 
 def spans_in(path: Path) -> list[dict[str, Any]]:

@@ -68,6 +68,7 @@ def world(tmp_path: Path) -> Iterator[tuple[Dibs, dict[str, str]]]:
     app.close()
 
 
+@pytest.mark.everyday
 def test_what_workers_do_is_seen_without_a_reload(
     browser: Browser, world: tuple[Dibs, dict[str, str]], tmp_path: Path
 ) -> None:

@@ -49,6 +49,7 @@ def write_everything(project, *, is_async):
     return ast.literal_eval(found)
 
 
+@pytest.mark.everyday
 def test_every_write_follows_the_commit(project, world):
     options = {"on_commit": True, "url": world.url, "namespace": getattr(world, "namespace", "")}
     project.configure(f"backend['OPTIONS'] = {options}")

@@ -52,7 +52,7 @@ def done(worker: Worker) -> int:
     return len(re.findall(r"^finished ", worker.log, re.MULTILINE))
 
 
-@pytest.mark.repeats("postgres")
+@pytest.mark.everyday
 def test_three_workers_share_the_messages(shared_world: World, workers: list[Worker]) -> None:
     send(shared_world, *TEXTS)
     until(lambda: sum(map(done, workers)) == len(TEXTS))

@@ -1,35 +1,45 @@
-"""A pytest plugin that marks what each test needs, and selects tests by the marks that `pyproject.toml` lists."""
+"""A pytest plugin that marks what each test needs, and puts it into one suite by the marks of `pyproject.toml`."""
+
+import re
+from pathlib import Path
 
 import pytest
 
+_TESTS = Path(__file__).parents[1]
+_GUARANTEES = set(re.findall(r"`(test_\w+)`", (_TESTS / "GUARANTEES.md").read_text()))
 #: Folders whose tests need a browser, a terminal, other programs or root, or start workers by the dozen.
 _NOT_QUICK = {
-    *("compat", "crash", "dashboard", "django", "doctor", "examples", "interop", "night", "platforms", "top"),
-    *("types", "work"),
+    *("compat", "crash", "dashboard", "django", "doctor", "examples", "features", "interop", "night", "platforms"),
+    *("top", "types", "work"),
 }
+#: Each of these folders has a target that provides its set-up.
+_SEPARATE = {_TESTS / name for name in ("compat", "django/newest", "package", "platforms", "types")}
+#: Each of these marks is a suite. The first one wins.
+_SUITE_MARKS = ("thorough", "cluster", "failover", "chaos", "sweep")
 _SERVERS = {"postgres", "rabbitmq"}
-#: Fixtures that start a program which only `make system` installs.
+#: Fixtures that start a program which `make system` installs.
 _PROGRAMS = {"browser", "go_programs", "tmux"}
 
 
 def pytest_addoption(parser):
     parser.addoption("--quick", action="store_true", help="only the tests that need no root, server or browser")
-    parser.addoption("--everyday", action="store_true", help="only the tests of `make test`")
-    parser.addoption("--rest", action="store_true", help="only the other tests, without the repeats")
+    parser.addoption("--suite", choices=["everyday", "rest", *_SUITE_MARKS, "all"], help="only the tests of a suite")
 
 
 def pytest_ignore_collect(collection_path, config):
+    if config.getoption("suite") and collection_path in _SEPARATE:
+        return True
     return (config.getoption("quick") and collection_path.name in _NOT_QUICK) or None
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_collection_modifyitems(config, items):
+    wanted, others = [], []
     for item in items:
         _mark_needs(item)
-    for option, is_wanted in (("quick", _is_quick), ("everyday", _is_everyday), ("rest", _is_rest)):
-        if config.getoption(option):
-            config.hook.pytest_deselected(items=[item for item in items if not is_wanted(item)])
-            items[:] = filter(is_wanted, items)
+        (wanted if _is_wanted(item, config.option) else others).append(item)
+    config.hook.pytest_deselected(items=others)
+    items[:] = wanted
     yield
     on_rabbitmq = {item.path for item in items if "rabbitmq" in _marks(item)}
     for item in items:
@@ -37,6 +47,19 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker("late")
     # The order stays random within each group. With the long files first, all processes finish together.
     items.sort(key=lambda item: (item.path not in on_rabbitmq, "long" not in _marks(item), not _waits(item)))
+
+
+def suite_of(item):
+    """Return the name of the test's suite, or None if its folder has a target of its own."""
+    if not _SEPARATE.isdisjoint(item.path.parents):
+        return None
+    marks = _marks(item)
+    for name in _SUITE_MARKS:
+        if name in marks:
+            return name
+    if _is_everyday(item, marks):
+        return "everyday"
+    return "rest" if marks.isdisjoint(_named_servers(item, "repeats")) else "thorough"
 
 
 def _mark_needs(item):
@@ -47,21 +70,24 @@ def _mark_needs(item):
         item.add_marker("postgres")
     if _PROGRAMS.intersection(item.fixturenames):
         item.add_marker("programs")
+    if "draw" in item.fixturenames:
+        item.add_marker("draws")
     if item.path.parent.name == "conformance":
         item.add_marker("conformance")
+    if item.originalname in _GUARANTEES or item.path.parent.name == "work":
+        item.add_marker("everyday")
 
 
-def _is_quick(item):
-    return _marks(item).isdisjoint({*_SERVERS, "programs", "slow"})
+def _is_wanted(item, options):
+    if options.quick and not _marks(item).isdisjoint({*_SERVERS, "programs", "slow"}):
+        return False
+    return options.suite in {None, "all", suite_of(item)}
 
 
-def _is_everyday(item):
-    marks = _marks(item)
-    return marks.isdisjoint({"long", "programs"}) and marks & _SERVERS <= _named_servers(item, "everyday")
-
-
-def _is_rest(item):
-    return not _is_everyday(item) and _marks(item).isdisjoint(_named_servers(item, "repeats"))
+def _is_everyday(item, marks):
+    if "long" in marks or ("programs" in marks and "everyday" not in marks):
+        return False
+    return marks & _SERVERS <= _named_servers(item, "everyday")
 
 
 def _named_servers(item, name):

@@ -1,1 +1,1 @@
-"""Tests that fail, interrupt or fork at every step in turn. `DIBS_TEST_THOROUGH=1` runs all steps, not a sample."""
+"""Tests that fail, interrupt or fork at every step in turn. `drawing.py` chooses the steps."""

@@ -6,8 +6,6 @@ import asyncio
 import contextlib
 import dis
 import functools
-import os
-import random
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path
@@ -19,7 +17,6 @@ from dibs.model.message import new_id
 from tests.support.tracing import tracing
 from tests.support.waiting import TIMEOUT
 
-IS_THOROUGH = os.environ.get("DIBS_TEST_THOROUGH") == "1"
 SOURCE = str(Path(dibs.__file__).parent)
 
 
@@ -190,11 +187,10 @@ def run_until(call: Callable[[], object], point: int, action: Callable[[str], No
     return count
 
 
-def points_of(prepare: Callable[[], tuple], sample: int) -> list[int]:
-    """Return the numbers of all lines of a call, or a seeded sample of them."""
+def points_of(prepare: Callable[[], tuple]) -> range:
+    """Return the numbers of all lines of a call."""
     prepare()[0]()  # the first one imports and declares
-    points = range(1, run_until(prepare()[0], 0, print) + 1)
-    return sorted(random.Random(prepare.__name__).sample(points, min(sample, len(points))))
+    return range(1, run_until(prepare()[0], 0, print) + 1)
 
 
 @functools.cache

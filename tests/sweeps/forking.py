@@ -1,6 +1,6 @@
 """Forks at many points, and prints those after which the parent or the child cannot work.
 
-python -m tests.sweeps.forking URL python|c SAMPLE
+python -m tests.sweeps.forking URL python|c SEED END
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ from pathlib import Path
 from dibs import StoreUnusable
 from dibs.model.message import new_id
 from tests.support.waiting import TIMEOUT, until
-from tests.sweeps.calls import IS_THOROUGH, Shop, calls_of, points_of, run_until
+from tests.sweeps.calls import Shop, calls_of, points_of, run_until
+from tests.sweeps.drawing import Draw
 
 #: Together they open every connection and start every thread.
 _FEW = ("enqueue", "enqueue_unique", "result", "watch", "first_use")
@@ -120,19 +121,18 @@ def survives_inside(shop: Shop, fork, name: str, point: int) -> str:
     return "" if is_fine else f"inside {name} at {places}"
 
 
-def main(url: str, kind: str, sample: str) -> None:
+def main(url: str, kind: str, draw: Draw) -> None:
     fork = fork_in_c if kind == "c" else os.fork
     shop = Shop(url)
     failures = ["" if survives(shop, fork) else "before the first use"]
-    for name in calls_of(url) if IS_THOROUGH else _FEW:
-        points = points_of(getattr(shop, name), int(sample))
+    for name, part in draw.split(calls_of(url) if draw.end else _FEW):
+        points = points_of(getattr(shop, name))
         if (name, kind) == ("enqueue_in", "c") and url.startswith("sqlite"):
             points = []  # SQLite itself forbids this fork: the program's own transaction is open
         failures.append("" if survives(shop, fork) else f"after {name}")
-        failures += [survives_inside(shop, fork, name, point) for point in points]
-    print(len(failures), "forks", file=sys.stderr)
+        failures += [survives_inside(shop, fork, name, point) for point in part.cases(name, points, 1)]
     print(*filter(None, failures), sep="\n", end="")
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main(*sys.argv[1:3], Draw.parse(*sys.argv[3:]))

@@ -1,6 +1,6 @@
 """Interrupts each call at one line after the other, and ends with the first place where that harms another call.
 
-python -m tests.sweeps.interrupting URL SAMPLE
+python -m tests.sweeps.interrupting URL SEED END
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from concurrent.futures import Future
 from dibs.process.threads import resolve
 from tests.support.waiting import TIMEOUT
 from tests.sweeps.calls import Shop, calls_of, points_of, run_until
+from tests.sweeps.drawing import Draw
 
 
 class Interruption(BaseException):
@@ -59,16 +60,14 @@ def harm(shop: Shop, neighbour: Shop, name: str, point: int, timeout: float = TI
     return ""
 
 
-def main(url: str, sample: str) -> None:
-    shop, neighbour, count = Shop(url), Shop(url), 0
-    for name in calls_of(url):
-        for point in points_of(getattr(shop, name), int(sample)):
-            count += 1
+def main(url: str, draw: Draw) -> None:
+    shop, neighbour = Shop(url), Shop(url)
+    for name, part in draw.split(calls_of(url)):
+        for point in part.cases(name, points_of(getattr(shop, name)), 4):
             if found := harm(shop, neighbour, name, point):
                 print(found, flush=True)
                 os._exit(1)  # closing may wait for a lock that is never released
-    print(count, "points", file=sys.stderr)
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main(sys.argv[1], Draw.parse(*sys.argv[2:]))

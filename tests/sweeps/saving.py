@@ -1,6 +1,6 @@
 """A run with a checkpoint, as in an executor. The program prints the lines of a save at which a fork does harm.
 
-python -m tests.sweeps.saving python|c SAMPLE
+python -m tests.sweeps.saving python|c SEED END
 """
 
 import functools
@@ -17,6 +17,7 @@ from dibs.worker.executor.notes import ProgressSender
 from dibs.worker.executor.watch import ExecutorWatch
 from tests.support.waiting import TIMEOUT, until
 from tests.sweeps.calls import points_of, run_until
+from tests.sweeps.drawing import Draw
 from tests.sweeps.forking import fork_in_c
 
 app = Dibs("memory://")
@@ -101,13 +102,13 @@ def survives_inside(saves, fork, name, point):
     return os.waitpid(pid, 0)[1] == 0
 
 
-def main(kind, sample):
+def main(kind, draw):
     saves, fork = Saves(), fork_in_c if kind == "c" else os.fork
-    for name in saves.CALLS:
-        for point in points_of(getattr(saves, name), int(sample)):
+    for name, part in draw.split(saves.CALLS):
+        for point in part.cases(name, points_of(getattr(saves, name)), 10):
             if not survives_inside(saves, fork, name, point):
                 print(name, point)
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main(sys.argv[1], Draw.parse(*sys.argv[2:]))

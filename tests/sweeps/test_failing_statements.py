@@ -7,11 +7,11 @@ and healthy, and once the fault has ended, it finishes all jobs.
 import itertools
 import json
 import os
-import random
 import re
 import subprocess
 import sys
 import tempfile
+import threading
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
@@ -29,10 +29,9 @@ from tests.support.worlds_sqlite import SqliteWorld
 from tests.sweeps.statements.tasks import EXPECTED, make_app
 from tests.sweeps.statements.worker import ERRORS, INJECTED, SEEN
 
-IS_THOROUGH = os.environ.get("DIBS_TEST_THOROUGH") == "1"
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(0 if IS_THOROUGH else 300), pytest.mark.long, pytest.mark.sweep]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.sweep]
 
-SEED, SAMPLE = 4, 3
+SAMPLE, THREADS = 3, 3
 PATIENCE = 60
 #: A restart cannot cure these, so /healthz may stay well.
 EXTERNAL = {"busy", "full", "cut"}
@@ -188,8 +187,15 @@ def world_maker(broker, request):
     return lambda _: RabbitWorld(node)
 
 
-def choose(points):
-    return points if IS_THOROUGH else random.Random(SEED).sample(points, SAMPLE)
+def find_failures(make_world, points):
+    """Try several points at a time. Each is drawn only when a thread is free for it."""
+    free, futures = threading.Semaphore(THREADS - 1), []
+    with ThreadPoolExecutor(THREADS) as pool:
+        for point in points:
+            futures.append(pool.submit(find_failure, make_world, point))
+            futures[-1].add_done_callback(lambda _: free.release())
+            free.acquire()
+    return [future.result() for future in futures if future.result()]
 
 
 @pytest.fixture(autouse=True)
@@ -200,12 +206,11 @@ def caller_dies(monkeypatch):
 
 
 @pytest.mark.parametrize("broker", ["sqlite", "postgres", "rabbitmq"])
-def test_a_worker_is_never_stuck_and_healthy(broker, request):
+def test_a_worker_is_never_stuck_and_healthy(broker, request, draw):
     make_world = world_maker(broker, request)
     points = find_points(make_world, broker)
 
-    with ThreadPoolExecutor(3) as pool:
-        failures = list(filter(None, pool.map(lambda point: find_failure(make_world, point), choose(points))))
+    failures = find_failures(make_world, draw.cases("statements", points, SAMPLE))
 
     assert len(points) > 100
     assert not failures, "\n\n".join(failures)

@@ -8,7 +8,6 @@ import sys
 import pytest
 
 from tests.support.workers import ROOT
-from tests.sweeps.calls import IS_THOROUGH
 
 pytestmark = [pytest.mark.long, pytest.mark.sweep]
 
@@ -33,24 +32,23 @@ os._exit(bool(os.waitpid(child, 0)[1]))
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("kind", ["python", "c"])
-def test_parent_and_child_work_at_once_after_any_fork(world, kind):
-    command = [sys.executable, "-m", "tests.sweeps.forking", world.url, kind, "20" if IS_THOROUGH else "1"]
+def test_parent_and_child_work_at_once_after_any_fork(world, kind, draw):
+    command = [sys.executable, "-m", "tests.sweeps.forking", world.url, kind, *draw.arguments]
 
-    ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    ran = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
 
-    assert (ran.returncode, ran.stdout) == (0, ""), ran.stderr
+    assert (ran.returncode, ran.stdout) == (0, "")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["python", "c"])
-def test_only_the_parent_saves_after_a_fork_inside_a_save(kind):
-    command = [sys.executable, "-m", "tests.sweeps.saving", kind, "1000" if IS_THOROUGH else "10"]
+def test_only_the_parent_saves_after_a_fork_inside_a_save(kind, draw):
+    command = [sys.executable, "-m", "tests.sweeps.saving", kind, *draw.arguments]
 
-    ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    ran = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
 
-    assert (ran.returncode, ran.stdout) == (0, ""), ran.stderr
+    assert (ran.returncode, ran.stdout) == (0, "")
 
 
 def test_a_child_checks_arguments_although_a_thread_was_reading_annotations():

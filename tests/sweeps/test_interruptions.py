@@ -15,7 +15,7 @@ from dibs.worker.executor.notes import ProgressSender
 from dibs.worker.executor.watch import ExecutorWatch
 from tests.support.waiting import TIMEOUT, job, until
 from tests.support.workers import ROOT
-from tests.sweeps.calls import IS_THOROUGH, points_of, run_until
+from tests.sweeps.calls import points_of, run_until
 from tests.sweeps.interrupting import Interruption
 from tests.sweeps.saving import Saves
 
@@ -23,13 +23,12 @@ from tests.sweeps.saving import Saves
 @pytest.mark.long
 @pytest.mark.sweep
 @pytest.mark.slow
-@pytest.mark.timeout(0 if IS_THOROUGH else 300)
-def test_other_calls_go_on_after_an_interruption_at_any_line(world):
-    command = [sys.executable, "-m", "tests.sweeps.interrupting", world.url, "1000000" if IS_THOROUGH else "4"]
+def test_other_calls_go_on_after_an_interruption_at_any_line(world, draw):
+    command = [sys.executable, "-m", "tests.sweeps.interrupting", world.url, *draw.arguments]
 
-    ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    ran = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
 
-    assert (ran.returncode, ran.stdout) == (0, ""), ran.stderr
+    assert (ran.returncode, ran.stdout) == (0, "")
 
 
 def interrupt(place):
@@ -56,7 +55,7 @@ def test_other_jobs_report_progress_after_an_interruption_at_any_line_of_a_repor
         first, other = (ExecutorWatch(line, sender, number, message) for number in (1, 2))
         return functools.partial(first.progress, 1, 2, ""), other, line
 
-    for point in points_of(prepare, 1000):
+    for point in points_of(prepare):
         call, other, line = prepare()
         with contextlib.suppress(Interruption):
             run_until(call, point, interrupt)
@@ -74,7 +73,7 @@ def test_later_saves_are_sent_after_an_interruption_at_any_line_of_a_save(name, 
     run = Saves()
     prepare = getattr(run, name)
 
-    for point in points_of(prepare, 1000):
+    for point in points_of(prepare):
         with contextlib.suppress(Interruption):
             run_until(prepare()[0], point, interrupt)
 

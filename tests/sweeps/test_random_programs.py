@@ -3,12 +3,14 @@
 To reduce a failure, paste the printed steps into `KNOWN`, and delete those that do not matter.
 """
 
-from contextlib import ExitStack, closing
+import tempfile
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
 
 import pytest
 
+from tests.conftest import make_world
 from tests.support.worlds_sqlite import SqliteWorld
-from tests.sweeps.calls import IS_THOROUGH
 from tests.sweeps.programs.stage import Stage
 from tests.sweeps.programs.steps import (
     Cancel,
@@ -29,10 +31,10 @@ pytestmark = [
     pytest.mark.long,
     pytest.mark.sweep,
     pytest.mark.timeout(0),  # each step has its own bound
-    pytest.mark.parametrize("world", ["postgres", "rabbitmq"], indirect=True),
+    pytest.mark.parametrize("broker", ["postgres", "rabbitmq"]),
 ]
 
-SEEDS, STEPS = range(100 if IS_THOROUGH else 4), 30
+SEEDS, SAMPLE, STEPS = range(10_000), 2, 30
 #: Rare situations that are easy to get wrong on one broker.
 KNOWN = {
     "a replay does not revive a cancelled job": [
@@ -93,12 +95,13 @@ KNOWN = {
 }
 
 
-@pytest.fixture
-def make_stages(tmp_path, world):
-    """Returns a stage on SQLite, and one on the other broker."""
+@contextmanager
+def stages(broker, request, *, has_checkpoints):
+    """Yield a stage on SQLite, and one on the other broker."""
     with ExitStack() as stack:
-        worlds = stack.enter_context(closing(SqliteWorld(tmp_path))), world
-        yield lambda has_checkpoints: [stack.enter_context(closing(Stage(each, has_checkpoints))) for each in worlds]
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        worlds = [stack.enter_context(closing(each)) for each in (SqliteWorld(folder), make_world(broker, request))]
+        yield [stack.enter_context(closing(Stage(each, has_checkpoints))) for each in worlds]
 
 
 def compare(program, sqlite, other):
@@ -107,13 +110,15 @@ def compare(program, sqlite, other):
         other.follow(step, sqlite.lead(step))
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_a_random_program_looks_as_on_sqlite(seed, make_stages):
-    sqlite, other = make_stages(has_checkpoints=seed % 4 >= 2)
-
-    compare(Writer(seed, sqlite).write(STEPS, other.app.broker.capabilities), sqlite, other)
+@pytest.mark.parametrize("has_checkpoints", [False, True], ids=["plain", "checkpoints"])
+def test_a_random_program_looks_as_on_sqlite(broker, has_checkpoints, request, draw, capsys):
+    for seed in draw.cases("programs with checkpoints" if has_checkpoints else "programs", SEEDS, SAMPLE):
+        with stages(broker, request, has_checkpoints=has_checkpoints) as (sqlite, other):
+            compare(Writer(seed, sqlite).write(STEPS, other.app.broker.capabilities), sqlite, other)
+        capsys.readouterr()  # a failure shows only its own program
 
 
 @pytest.mark.parametrize("name", KNOWN)
-def test_a_known_program_looks_as_on_sqlite(name, make_stages):
-    compare(KNOWN[name], *make_stages(has_checkpoints=any(isinstance(step, Save) for step in KNOWN[name])))
+def test_a_known_program_looks_as_on_sqlite(broker, name, request):
+    with stages(broker, request, has_checkpoints=any(isinstance(step, Save) for step in KNOWN[name])) as both:
+        compare(KNOWN[name], *both)

@@ -1,11 +1,10 @@
 """A Django project enqueues inside `atomic()` from 16 clients at once, in each web server and on each broker.
 
-By default every server gets one broker, by a seed. `DIBS_TEST_THOROUGH=1` tries all pairs.
+In the nightly run every server gets one broker. `make test-thorough` tries the other pairs.
 """
 
 import http.client
 import itertools
-import os
 import random
 import socket
 from concurrent.futures import ThreadPoolExecutor
@@ -90,12 +89,13 @@ FILES = {
 }
 
 
-def choose_cases():
-    if os.environ.get("DIBS_TEST_THOROUGH") == "1":
-        return list(itertools.product(SERVERS, BROKERS))
+def marked_pairs():
     brokers = [*BROKERS, "pgbouncer", "pgbouncer"]
     random.Random(SEED).shuffle(brokers)
-    return sorted({*zip(SERVERS, brokers, strict=True), ("uwsgi", "rabbitmq")})  # that broker has threads
+    nightly = {*zip(SERVERS, brokers, strict=True), ("uwsgi", "rabbitmq")}  # that broker has threads
+    for pair in itertools.product(SERVERS, BROKERS):
+        marks = [pytest.mark.postgres] * ("pgbouncer" in pair) + [pytest.mark.thorough] * (pair not in nightly)
+        yield pytest.param(*pair, marks=marks)
 
 
 @pytest.fixture
@@ -129,10 +129,7 @@ def get(port, number):
         return response.status, response.read()
 
 
-@pytest.mark.parametrize(
-    ("server", "broker"),
-    [pytest.param(*case, marks=[pytest.mark.postgres] * (case[1] == "pgbouncer")) for case in choose_cases()],
-)
+@pytest.mark.parametrize(("server", "broker"), list(marked_pairs()))
 def test_no_request_fails_and_each_committed_job_runs_once(site, server, tmp_path):
     numbers, shipped = range(1, REQUESTS + 1), tmp_path / "shipped"
     expected = sorted(f"{number} True" for number in numbers if number % 4)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.core
+pytestmark = [pytest.mark.core, pytest.mark.sentry]
 
 SENTRY = """
 import json, sentry_sdk

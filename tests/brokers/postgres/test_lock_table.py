@@ -1,6 +1,5 @@
 """The server's table of locks has room for a few thousand. No number of queues or keys may fill it."""
 
-import os
 from contextlib import closing
 
 import pytest
@@ -30,7 +29,7 @@ def test_a_transaction_wakes_many_queues_with_few_locks(postgres_world, listener
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", [{}, *KEYED] if os.environ.get("DIBS_TEST_THOROUGH") else [{}])
+@pytest.mark.parametrize("options", [{}, *(pytest.param(each, marks=pytest.mark.thorough) for each in KEYED)])
 def test_a_batch_can_have_more_queues_and_keys_than_the_server_has_locks(postgres_world, options):
     with closing(Dibs(postgres_world.url)) as app:
         app.queue("export-*")

@@ -1,7 +1,6 @@
 """The queue that keeps a running job's checkpoints through the death of its worker."""
 
 import asyncio
-import os
 import threading
 from contextlib import closing
 
@@ -306,8 +305,8 @@ def test_a_call_that_is_merged_into_a_killed_job_voids_its_queue_unless_it_skips
 
 
 @pytest.mark.releases
-def test_many_long_jobs_leave_no_queue(world, caplog):
-    count = 1000 if os.environ.get("DIBS_TEST_THOROUGH") else 20
+@pytest.mark.parametrize("count", [20, pytest.param(1000, marks=pytest.mark.thorough)])
+def test_many_long_jobs_leave_no_queue(world, caplog, count):
     broker = world.open()
     broker.send([new_job("plain" if number % 2 else "limited") for number in range(count)])
     consumer = broker.consume(["a"], limit=count)

@@ -119,7 +119,7 @@ def test_a_caller_that_commits_after_an_interruption_stores_all_jobs_or_none(app
     def interrupt(_):
         raise Interruption
 
-    for point in points_of(prepare, 1000):
+    for point in points_of(prepare):
         connection.commit()
         call, ids = prepare()
         with suppress(Interruption):

@@ -4,6 +4,8 @@ import json
 
 import pytest
 
+pytestmark = pytest.mark.sentry
+
 SECRET = "4111-1111"
 SETTINGS = """
     import json, logging, sentry_sdk
