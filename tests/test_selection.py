@@ -61,7 +61,7 @@ OTHER_FEATURES = [
     *("crash/test_checkpoints.py", "crash/test_deaths.py", "crash/test_expiry.py", "crash/test_gated_jobs.py"),
     *("crash/test_hooks.py", "crash/test_on_crash.py", "crash/test_preload.py", "crash/test_resizing.py"),
     *("crash/test_stacks.py", "crash/test_stopping.py", "crash/test_traces.py", "cli/test_metrics.py"),
-    *("django/", "embedded/test_scripts.py", "examples/test_tutorial.py"),
+    *("embedded/test_scripts.py", "examples/test_tutorial.py"),
 ]
 ON_SERVERS = {"everyday[postgres]", "everyday[rabbitmq]", "split[postgres]"}
 ON_SQLITE = {"unmarked[sqlite]", "everyday[sqlite]", "split[sqlite]"}

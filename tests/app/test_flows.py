@@ -368,6 +368,7 @@ def test_two_calls_with_one_id_are_refused(app, echo):
     assert stored(app) == []
 
 
+@pytest.mark.long
 def test_a_chain_of_10000_steps_needs_no_recursion(app, echo):
     step = first = echo.prepare()
     for _ in range(9_999):

@@ -504,6 +504,7 @@ def test_whoever_waits_is_woken_when_the_job_is_over(app: Dibs) -> None:
     thread.join()
 
 
+@pytest.mark.long
 def test_a_thousand_who_wait_in_one_loop_cost_one_subscription(app: Dibs, monkeypatch: pytest.MonkeyPatch) -> None:
     square = app.task(name="square")(lambda number: number * number)
     jobs = app.enqueue_many([square.prepare(number) for number in range(1000)])

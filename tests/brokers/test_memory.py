@@ -63,6 +63,7 @@ def test_a_nested_send_survives_the_rollback_of_the_interrupted_one(broker):
     assert ready(broker) == {"a": 1, "nested": len(nested)}
 
 
+@pytest.mark.long
 def test_nested_sends_are_merged_and_refused_at_once_during_a_drain():
     with closing(Dibs("memory://")) as app:
         unique = app.task(name="unique", unique=True)(lambda: None).using(delay=60)

@@ -51,6 +51,7 @@ def test_a_mistyped_task_gets_the_nearest_name_and_no_error(shell):
     )
 
 
+@pytest.mark.long
 def test_pasted_commands_reach_the_same_app_broker_and_queue(shell):
     (shell.directory / "my shop.py").write_text(f"import dibs\napp = dibs.Dibs(namespace='shop')\napp.queue({ODD!r})")
     target = ["--app", "my shop.py", "--url", "sqlite:///other.db?share=1"]

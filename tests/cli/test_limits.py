@@ -35,6 +35,7 @@ def shop(shell):
         yield made
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_waiting_job_names_its_holder_and_starts_when_the_limit_is_raised(shell, shared_world):
     def number():

@@ -107,6 +107,7 @@ def scraped(shell: Shell, *arguments: str) -> Iterator[Scraper]:
         yield Scraper(worker.wait_ready())
 
 
+@pytest.mark.long
 def test_outcomes_are_counted_by_queue_and_task(shell: Shell) -> None:
     for number in range(3):
         shell.ok("enqueue", "tasks:app.add", str(number))
@@ -125,6 +126,7 @@ def test_outcomes_are_counted_by_queue_and_task(shell: Shell) -> None:
     assert samples["dibs_slots", ()] == 1
 
 
+@pytest.mark.long
 def test_a_worker_reports_its_schedules_and_limits(shell, shared_world):
     with open_app(shared_world, shell) as app:
         code = TASKS.replace("import Dibs", "import Dibs, Every, Limit").replace(
@@ -172,6 +174,7 @@ def test_it_says_who_the_worker_is(shell: Shell) -> None:
         assert dict(labels)["worker"].endswith(f":{scraper.worker.pid}")
 
 
+@pytest.mark.long
 def test_probes_tell_a_worker_that_takes_jobs_from_one_that_ends(shell: Shell) -> None:
     go = shell.directory / "go"
     shell.ok("enqueue", "tasks:app.wait_for", f'"{go}"')
@@ -190,6 +193,7 @@ def test_probes_tell_a_worker_that_takes_jobs_from_one_that_ends(shell: Shell) -
     assert code == 0
 
 
+@pytest.mark.long
 def test_a_worker_that_lost_its_broker_is_well_and_not_ready_until_it_is_back(
     shell: Shell, rabbit_node: Node
 ) -> None:
@@ -264,6 +268,7 @@ def test_garbage_is_refused_and_the_next_one_is_answered(shell: Shell, request_b
         assert "Traceback" not in scraper.worker.log
 
 
+@pytest.mark.long
 def test_scrapers_that_hang_harm_neither_the_worker_nor_other_scrapers(shell: Shell) -> None:
     with scraped(shell) as scraper:
         silent = [scraper.connect() for _ in range(8)]

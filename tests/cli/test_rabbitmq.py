@@ -26,7 +26,7 @@ def rabbit_shell(shell: Shell, rabbit_node: Node) -> Shell:
     return shell
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_a_dead_letter_from_its_failure_to_its_end(rabbit_shell: Shell) -> None:
     shell = rabbit_shell
     ids = [shell.ok("enqueue", "tasks:app.fail", f'"number {number}"').out.strip() for number in range(2)]
@@ -100,7 +100,7 @@ def test_without_an_app_and_a_ledger_it_must_be_told_the_queue(rabbit_shell: She
     assert "can't list its queues. Name a queue" in rabbit_shell.refused(*command.split(), DIBS_APP="", DIBS_URL=url)
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_queues_that_nobody_names_are_known_from_the_ledger(rabbit_shell: Shell) -> None:
     shell = rabbit_shell
     (job,) = shell.ok("enqueue", "tasks:app.fail", '"me"').out.split()
@@ -129,7 +129,7 @@ def test_a_queue_that_is_not_there_is_told_in_one_line(rabbit_shell: Shell, comm
     assert "'nosuch'" in rabbit_shell.refused(*command, "nosuch")
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_a_job_from_its_hand_over_to_its_result(rabbit_shell: Shell) -> None:
     shell = rabbit_shell
     done = shell.ok("enqueue", "tasks:app.add", "1").out.strip()
@@ -150,7 +150,7 @@ def test_a_job_from_its_hand_over_to_its_result(rabbit_shell: Shell) -> None:
     assert "\nresult:\n3\n" in shell.ok("job", done).out
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_a_cancel_is_a_request_that_a_worker_carries_out(rabbit_shell: Shell) -> None:
     shell = rabbit_shell
     job_id = shell.ok("enqueue", "tasks:app.add", "1").out.strip()
@@ -165,7 +165,7 @@ def test_a_cancel_is_a_request_that_a_worker_carries_out(rabbit_shell: Shell) ->
     assert "was cancelled" in shell.refused("result", job_id, "--wait", "20", code=6)
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_a_pause_is_shown_and_ended(rabbit_shell: Shell) -> None:
     shell = rabbit_shell
     shell.ok("send", "plain", "one")
@@ -192,7 +192,7 @@ def test_workers_answer_the_roll(rabbit_shell: Shell) -> None:
         assert sorted(told["queues"]) == ["default", "fragile", "plain"]
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_during_an_alarm_all_is_told_but_who_is_at_work(rabbit_shell: Shell, rabbit_node: Node) -> None:
     shell = rabbit_shell
     job_id = shell.ok("enqueue", "tasks:app.add", "1", "--delay", "600").out.strip()

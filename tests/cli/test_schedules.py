@@ -18,6 +18,7 @@ def app(shell):
         yield made
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_schedule_is_listed_paused_run_resumed_and_removed(shell, shared_world):
     with open_app(shared_world, shell) as app:

@@ -47,6 +47,7 @@ def dead(shell, *words):
     return {each["id"] for each in shell.ok("dead", "list", "--json", *words).json()}
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_same_words_find_replay_and_drop_jobs(shell, shared_world):
     bury(shared_world.open())

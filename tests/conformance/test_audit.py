@@ -143,6 +143,7 @@ def test_a_failed_record_warns_and_the_action_stands(local, monkeypatch, caplog)
     assert "(pause) was carried out, but may be missing from the audit. The disk is full." in caplog.text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("world", ["rabbitmq"], indirect=True)
 def test_a_purge_works_during_an_alarm_and_warns_about_its_record(app, rabbit_node, caplog):
     app.queue("emails")

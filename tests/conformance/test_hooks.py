@@ -166,7 +166,7 @@ def test_follow_ups_are_stored_with_the_death_and_not_with_a_refused_one(shop):
     assert [(each.message.id, each.message.body) for each in received] == [(each.id, each.body) for each in stored]
 
 
-@pytest.mark.everyday("rabbitmq")
+@pytest.mark.long
 def test_headers_are_stored_by_enqueue_in_and_carried_by_a_move(shared_world, tmp_path):
     namespace, file = f"t{new_id()[-12:]}", tmp_path / "source.db"
     source, target = Shop(f"sqlite:///{file}", namespace), Shop(shared_world.url, namespace)

@@ -86,7 +86,7 @@ def test_a_failure_comes_back_as_it_was_raised(app: Dibs) -> None:
     assert "in work" in caught.value.traceback
 
 
-@pytest.mark.everyday("rabbitmq")
+@pytest.mark.long
 def test_many_coroutines_wait_at_once_and_each_has_its_own(app: Dibs) -> None:
     square = app.task(name="square")(lambda number: number * number)
 

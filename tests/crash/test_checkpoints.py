@@ -52,6 +52,7 @@ def test_a_killed_job_continues_from_its_stored_checkpoint(stage):
     assert items.count(stored) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres"], indirect=True)
 def test_jobs_that_advance_between_two_kills_continue_side_by_side(stage):
     task = checkpoint_tasks.declare(stage.app)["plain"].using(queue="left")

@@ -22,7 +22,7 @@ from tests.support.workers import Worker, is_alive
 from tests.support.worlds_rabbitmq import RabbitWorld
 
 
-@pytest.mark.everyday("postgres")
+@pytest.mark.long
 def test_a_job_whose_executor_is_killed_is_done_by_the_next_one(stage: Stage, tmp_path: Path) -> None:
     over = tmp_path / "over"
     worker = stage.worker("-p", "1")
@@ -71,7 +71,7 @@ def knows_of_a_run(stage: Stage) -> bool:
     return any(isinstance(entry, Began) for entry in world.recorded())
 
 
-@pytest.mark.everyday("rabbitmq")
+@pytest.mark.long
 def test_the_run_that_a_killed_worker_lost_is_told_with_the_one_that_came_instead(
     stage: Stage, tmp_path: Path
 ) -> None:
@@ -122,7 +122,6 @@ def test_what_a_job_started_dies_with_its_executor(stage: Stage) -> None:
     assert worker.executors
 
 
-@pytest.mark.repeats("postgres")
 @pytest.mark.parametrize("how", ["exit", "segfault", "sigkill", "close"])
 def test_a_job_that_kills_its_executor_is_set_aside_after_three_crashes(stage: Stage, how: str) -> None:
     worker = stage.worker("-p", "1")
@@ -141,7 +140,6 @@ def test_a_job_that_kills_its_executor_is_set_aside_after_three_crashes(stage: S
 
 
 @pytest.mark.everyday("rabbitmq")
-@pytest.mark.repeats("postgres")
 def test_the_innocent_beside_a_killer_lose_no_attempt(stage: Stage) -> None:
     worker = stage.worker("-p", "1", "-c", "8")
     prepared = [stage.app.get_task("tests.crash.tasks.work").prepare(f"good-{n}", 0.02) for n in range(50)]
@@ -157,6 +155,7 @@ def test_the_innocent_beside_a_killer_lose_no_attempt(stage: Stage) -> None:
     assert worker.log.count("job will be tried again") == 2  # the killer's first two crashes, and nobody else's
 
 
+@pytest.mark.long
 @on_one_broker
 def test_executors_that_die_together_are_all_replaced(stage: Stage) -> None:
     worker = stage.worker("-p", "4")
@@ -196,6 +195,7 @@ def test_a_coroutine_that_cancels_itself_last_thing_is_done_and_harms_nobody(sta
     assert "executor died" not in worker.log
 
 
+@pytest.mark.long
 @on_one_broker
 def test_a_job_that_writes_to_its_executors_line_is_found_out(stage: Stage) -> None:
     stage.worker("-p", "1")
@@ -207,7 +207,7 @@ def test_a_job_that_writes_to_its_executors_line_is_found_out(stage: Stage) -> N
     until(lambda: [letter.reason for letter in stage.app.broker.dead("default", limit=5)] == ["crashed"])
 
 
-@pytest.mark.everyday("rabbitmq")
+@pytest.mark.long
 @pytest.mark.repeats("postgres")
 def test_a_job_that_has_crashed_before_runs_alone_and_holds_nobody_up(stage: Stage) -> None:
     stage.worker("-p", "1", "-c", "4")
@@ -228,6 +228,7 @@ def test_a_job_that_has_crashed_before_runs_alone_and_holds_nobody_up(stage: Sta
     assert alone not in {event.pid for event in ends if event.key == "long"}
 
 
+@pytest.mark.long
 @pytest.mark.repeats
 def test_a_job_that_crashes_once_is_done_the_second_time(stage: Stage) -> None:
     stage.worker("-p", "1", "-c", "4")
@@ -253,7 +254,6 @@ def test_a_hundred_jobs_survive_workers_that_are_killed_again_and_again(stage: S
     assert stage.app.broker.dead("default", limit=1) == []
 
 
-@pytest.mark.repeats
 def test_one_killer_among_a_hundred_good_jobs_kills_at_most_five_executors(stage: Stage) -> None:
     worker = stage.worker("-p", "2", "-c", "8")
     prepared = [stage.app.get_task("tests.crash.tasks.work").prepare(f"good-{n}", 0.02) for n in range(100)]
@@ -298,6 +298,7 @@ def test_a_job_that_kills_whole_workers_is_set_aside_and_the_innocent_go_on(stag
     assert "The worker died while this job ran alone" in letter.error
 
 
+@pytest.mark.long
 @pytest.mark.repeats
 def test_a_job_for_want_of_memory_killed_by_the_system_is_set_aside_with_the_memory_it_used(stage: Stage) -> None:
     with small_cgroup(100_000_000) as cgroup:

@@ -72,6 +72,7 @@ def test_the_demo_keeps_every_promise_and_shows_it(url: str | None, tmp_path: Pa
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres"], indirect=True)
 def test_a_demo_begins_anew_where_one_was_killed_with_its_workers(shared_world: World, tmp_path: Path) -> None:
     url = shared_world.url
@@ -90,6 +91,7 @@ sys.stdin.read()
     assert_kept(ran)
 
 
+@pytest.mark.long
 def test_a_demo_that_stands_still_for_longer_than_its_victim_runs_still_kills_it(tmp_path: Path) -> None:
     with subprocess.Popen(COMMAND, env={**os.environ, "TMPDIR": str(tmp_path)}, stdout=subprocess.PIPE) as process:
         try:
@@ -107,6 +109,7 @@ def test_a_demo_that_stands_still_for_longer_than_its_victim_runs_still_kills_it
             process.communicate()
 
 
+@pytest.mark.long
 def test_a_demo_that_is_ended_early_leaves_nothing_behind(tmp_path: Path) -> None:
     with subprocess.Popen(COMMAND, env={**os.environ, "TMPDIR": str(tmp_path)}, stdout=subprocess.PIPE) as process:
         until(lambda: bool(list(tmp_path.glob("*/evidence/*"))))

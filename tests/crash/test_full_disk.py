@@ -83,6 +83,7 @@ def fail_twice(message, run):
     return Dead("failed", TRACEBACK, run=run)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("size", "outcome_of"), [(300, succeed), (10_000, succeed), (5000, return_much), (400_000, succeed)]
 )
@@ -99,6 +100,7 @@ def test_a_backlog_that_filled_its_volume_drains_and_makes_room_for_new_jobs(wor
     assert count * (size + 256) > 3_000_000
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [900, 10_000])
 def test_a_backlog_that_fails_becomes_dead_letters_that_can_be_dropped(world, size):
     count = fill_with_jobs(world, size)
@@ -124,6 +126,7 @@ def test_a_backlog_that_filled_its_volume_is_purged(world, size, is_shared):
     broker.send([a_job(10_000)])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [10, 10_000])
 def test_a_backlog_that_filled_its_volume_is_cancelled(world, size):
     fill_with_jobs(world, size)
@@ -137,6 +140,7 @@ def test_a_backlog_that_filled_its_volume_is_cancelled(world, size):
     assert drain(broker, succeed) == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [2000, 10_000, 400_000])
 def test_the_jobs_of_a_killed_worker_are_taken_over_on_a_full_volume(world, size):
     count = fill_with_jobs(world, size)

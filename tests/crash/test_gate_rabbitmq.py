@@ -99,7 +99,7 @@ def test_a_job_that_kills_the_only_worker_again_and_again_is_counted(world):
     assert returns == [0, 1, 2]
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_a_running_job_keeps_its_key_through_a_kill_of_the_server(world, rabbit_node):
     broker, jobs = world.open(), [limited(), limited()]
     broker.send(jobs)
@@ -117,7 +117,7 @@ def test_a_running_job_keeps_its_key_through_a_kill_of_the_server(world, rabbit_
     assert ids(receive(consumer, 1)) == [jobs[1].id]
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 @pytest.mark.parametrize("queue", ["reports", "jobs"])
 def test_deleting_a_queue_of_the_gate_blocks_no_key(world, queue):
     broker, waiting = world.open(), limited()
@@ -137,7 +137,7 @@ def test_deleting_a_queue_of_the_gate_blocks_no_key(world, queue):
     assert ids(receive(consumer, 1)) == [waiting.id if queue == "reports" else later.id]
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_an_alarm_stops_neither_plain_jobs_nor_counting(shop, rabbit_node, world):
     gated, plain = shop.limited.enqueue(1), shop.plain.using(queue="other").enqueue(1)
     shop.has("api", waiting=1)
@@ -204,7 +204,7 @@ def test_jobs_are_counted_purged_and_moved_without_a_worker(world, tmp_path):
     until(lambda: [(each.waiting, each.delayed) for each in operator.gate.report().limits] == [(0, 1)])
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_an_owner_may_connect_before_its_constructor_has_returned(world, monkeypatch, caplog):
     candidate = leader.Candidate
 
@@ -364,7 +364,7 @@ def test_slow_jobs_of_both_kinds_take_turns(shop):
     assert len(tasks) < 50
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_the_owner_grows_to_its_capacity_and_renews_its_jobs(world, monkeypatch):
     monkeypatch.setattr(backlog, "MAX_JOBS", 20)
     monkeypatch.setattr(intake, "_WINDOW", 5)
@@ -408,7 +408,7 @@ def documented_user(node, world, *rows):
     return node.user(f"{world.namespace}{rows[0]}{len(rows)}", configure=configure, write=write, read=read)
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_the_documented_permissions_suffice_and_missing_ones_are_named(app, world, rabbit_node, caplog):
     with ExitStack() as stack:
 

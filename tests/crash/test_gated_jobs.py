@@ -62,6 +62,7 @@ def test_a_cancel_a_time_limit_and_crashes_free_the_key(app, start, path):
         until(lambda: cancelled.status() == "cancelled")
 
 
+@pytest.mark.long
 def test_a_job_that_was_prefetched_behind_a_long_one_gives_its_key_back(app, start, path):
     task = app.tasks["one"]
     short = [task.prepare(str(path), str(number)) for number in range(100)]

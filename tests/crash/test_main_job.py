@@ -63,7 +63,7 @@ def test_a_burst_runs_every_job_and_ends_although_the_server_is_slow(stage, prox
     assert sorted(event.key for event in stage.events("end")) == queues[:3]
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_drain_runs_every_job_although_the_server_is_slow(stage, proxy):
     ran = []
     with closing(Dibs(proxy.url("?ledger=off"), namespace=stage.namespace)) as app:

@@ -126,6 +126,7 @@ def test_a_job_that_outlasts_the_grace_period_is_buried(stage):
     assert starts(stage) == ["once"]
 
 
+@pytest.mark.long
 @on_one_broker
 @pytest.mark.slow
 def test_a_job_is_buried_if_its_neighbour_ignores_a_cancel(stage):

@@ -75,6 +75,7 @@ class Shop:
         return self.events(kind)
 
 
+@pytest.mark.long
 def test_the_app_is_imported_once_and_executors_share_no_seed_or_id(tmp_path):
     shop = Shop(
         tmp_path,
@@ -178,6 +179,7 @@ def test_threads_of_the_import_are_named(tmp_path):
     assert worker.log.count("start them in on_start threads=poller\n") == 1
 
 
+@pytest.mark.long
 @on_sqlite
 def test_a_job_outlives_the_template_and_runs_again_after_its_executor_is_killed(stage: Stage):
     worker = stage.worker("--preload", "-p", "1")
@@ -227,6 +229,7 @@ def test_a_stop_signal_to_all_processes_lets_the_job_finish(stage: Stage):
     assert "died" not in worker.log
 
 
+@pytest.mark.long
 def test_only_a_new_template_reads_changed_code_and_waits_out_an_error(tmp_path):
     shop = Shop(tmp_path)
     with shop.worker("--preload", "-p", "2", "--max-jobs", "1") as worker:

@@ -137,6 +137,7 @@ def test_a_connection_that_a_thread_opens_later_is_not_shared_either(tmp_path):
     assert [job.pid for job in jobs if job.key == "1"] == [connected.pid]
 
 
+@pytest.mark.long
 def test_an_app_that_can_be_imported_only_once_still_runs_its_jobs(tmp_path):
     shop = Shop(
         tmp_path,
@@ -202,6 +203,7 @@ def test_logs_metrics_servers_and_files_do_not_prevent_the_fork(tmp_path):
     assert sorted(b"".join(lines).count(b"worked") for lines in server.connections) == [0, 0, 1, 1, 1, 1]
 
 
+@pytest.mark.long
 def test_an_app_that_gevent_has_patched_is_forked_again_and_again(tmp_path):
     shop = Shop(tmp_path, "import gevent.monkey\ngevent.monkey.patch_all()\ngevent.sleep(0.01)")
 
@@ -254,6 +256,7 @@ random.setstate(states[0]), npr.set_state(states[1])
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("seeding", "constant"),
     [

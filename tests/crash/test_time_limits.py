@@ -16,7 +16,7 @@ def reasons(stage: Stage, queue: str = "default") -> list[tuple[str, str]]:
     return [(letter.reason, letter.error.strip().splitlines()[-1]) for letter in letters]
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_a_plain_function_that_sleeps_too_long_is_interrupted_and_cleans_up(stage: Stage) -> None:
     worker = stage.worker("-p", "1", module="plain_tasks")
     (executor,) = worker.executors
@@ -51,6 +51,7 @@ def test_a_coroutine_that_takes_too_long_is_cancelled_and_cleans_up(stage: Stage
     assert [event.key for event in stage.events("cleaned-up")] == ["long"]
 
 
+@pytest.mark.long
 @pytest.mark.repeats
 def test_a_function_on_a_thread_is_interrupted_and_its_executor_replaced(stage: Stage) -> None:
     worker = stage.worker("-p", "1", "-c", "3")
@@ -73,6 +74,7 @@ def test_a_function_on_a_thread_is_interrupted_and_its_executor_replaced(stage: 
     assert "executor died" not in worker.log
 
 
+@pytest.mark.long
 @pytest.mark.repeats
 def test_what_ignores_its_time_limit_loses_its_executor_when_the_others_there_are_done(stage: Stage) -> None:
     worker = stage.worker("-p", "1", "-c", "2")
@@ -101,7 +103,7 @@ def test_what_ignores_its_time_limit_loses_its_executor_when_the_others_there_ar
     assert ", in resist\n" in letter.error
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_an_executor_that_is_silent_beyond_a_time_limit_is_killed_at_once(stage: Stage) -> None:
     worker = stage.worker("-p", "1", "-c", "2")
 
@@ -120,6 +122,7 @@ def test_an_executor_that_is_silent_beyond_a_time_limit_is_killed_at_once(stage:
     assert worker.log.count("job will be tried again") == 0
 
 
+@pytest.mark.long
 @pytest.mark.repeats
 def test_a_main_thread_that_no_signal_reaches_is_killed(stage: Stage) -> None:
     worker = stage.worker("-p", "1", module="plain_tasks")
@@ -135,7 +138,7 @@ def test_a_main_thread_that_no_signal_reaches_is_killed(stage: Stage) -> None:
     assert (reason, "did not end when it was asked to" in error) == ("failed", True)
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_a_time_limit_may_be_a_month(stage: Stage) -> None:
     worker = stage.worker("-p", "1", module="plain_tasks")
 
@@ -145,7 +148,6 @@ def test_a_time_limit_may_be_a_month(stage: Stage) -> None:
     assert worker.executors == [end.pid]
 
 
-@pytest.mark.repeats
 def test_jobs_that_keep_their_time_limit_are_none_the_slower_and_leave_nothing_behind(stage: Stage) -> None:
     worker = stage.worker("-p", "1", "-c", "2")
     quick = stage.app.get_task("tests.crash.tasks.quick")

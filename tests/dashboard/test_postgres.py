@@ -46,6 +46,7 @@ def answer_of(client, path):
     return answers[-1].text
 
 
+@pytest.mark.long
 def test_the_pages_and_metrics_show_the_jobs_and_survive_a_restart(app, postgres_world):
     paths = [*(path for path in PAGES if path not in {"/job", "/schedule"}), "/job?id=dead", "/find?q=task"]
 

@@ -44,6 +44,7 @@ def check(tab):
     tab.check_access(colours_only=True)
 
 
+@pytest.mark.long
 def test_a_schedule_is_paused_run_and_removed(browser, scene):
     store_each_status(scene.app)
     store(scene.app, record(ODD, ticks=TICKS, job_error=ODD))
@@ -70,6 +71,7 @@ def test_a_schedule_is_paused_run_and_removed(browser, scene):
     assert (ODD in scene.app.schedules, len(scene.app.jobs().jobs)) == (False, 1)
 
 
+@pytest.mark.long
 def test_a_waiting_job_leads_to_its_limit_which_can_be_raised_and_reset(browser, scene):
     with closing(Shop(scene.app)) as shop, served(scene.app) as dashboard, eye(browser) as tab:
         task = scene.app.task(name="odd", limit=Limit(ODD, running=1).by("key"))(work)
@@ -93,6 +95,7 @@ def test_a_waiting_job_leads_to_its_limit_which_can_be_raised_and_reset(browser,
     assert scene.broker.gate.overrides() == {}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restricted", [False, True])
 def test_a_restricted_dashboard_has_no_buttons_keys_or_arguments(browser, scene, restricted):
     store_each_status(scene.app)
@@ -121,6 +124,7 @@ def test_invalid_forms_and_a_read_only_dashboard_change_nothing(scene):
     assert (scene.broker.gate.overrides(), "daily" in scene.app.schedules) == ({}, True)
 
 
+@pytest.mark.long
 def test_ten_thousand_schedules_are_paged_searched_and_filtered(scene):
     def names(query):
         return re.findall(r'<tr data-key="(.*?)"', client.get(f"/schedules?{query}").text)

@@ -58,6 +58,7 @@ def test_the_tests_of_the_page_pass(ported):
     assert "Ran 2 tests" in ported.manage("test", "shop")
 
 
+@pytest.mark.long
 def test_a_worker_calls_the_handlers_around_a_retry_and_a_wrong_annotation(ported):
     ported.append(
         "shop/tasks.py",
@@ -91,6 +92,7 @@ def test_a_worker_calls_the_handlers_around_a_retry_and_a_wrong_annotation(porte
     )
 
 
+@pytest.mark.long
 def test_the_script_copies_the_rows_of_beat_and_names_the_others(ported):
     ported.append("django_celery_beat/models.py", BEAT)
     ported.manage("migrate")

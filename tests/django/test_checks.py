@@ -54,6 +54,7 @@ def test_a_cron_without_a_zone_gets_a_warning_under_another_time_zone(project, z
     assert sorted(re.findall(r"\(dibs.W007\) .*rules.py:(\d+)", project.manage("check"))) == lines
 
 
+@pytest.mark.long
 def test_schedules_that_a_worker_does_not_import_get_a_warning(project):
     for name in ("jobs", "views", "parts/nightly", "test_jobs"):
         project.append(f"shop/{name}.py", SCHEDULED)

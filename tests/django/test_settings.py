@@ -13,6 +13,7 @@ def test_the_options_annotations_and_on_crash_are_defaults_of_the_tasks(project)
     assert project.shell("print(double.policy.annotations, double.policy.on_crash)") == "warn bury"
 
 
+@pytest.mark.long
 def test_the_settings_can_add_hooks_before_the_options_exist(project):
     project.configure("""
         from django.conf import settings as lazy
@@ -42,6 +43,7 @@ def test_a_queue_in_the_settings_needs_the_options_before_it(project, order, cod
     assert project.manage("check", code=code).count("dibs.E003") == code
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("change", ["", "if django.VERSION < (6,): del backend['BACKEND']"])
 def test_dibs_works_beside_the_backport(project, change):
     project.configure(f"INSTALLED_APPS.append('django_tasks')\n{OPTIONS}\n{change}")

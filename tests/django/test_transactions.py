@@ -49,7 +49,6 @@ def write_everything(project, *, is_async):
     return ast.literal_eval(found)
 
 
-@pytest.mark.everyday
 def test_every_write_follows_the_commit(project, world):
     options = {"on_commit": True, "url": world.url, "namespace": getattr(world, "namespace", "")}
     project.configure(f"backend['OPTIONS'] = {options}")
@@ -97,6 +96,7 @@ def test_an_early_retry_follows_the_commit(project):
     assert ast.literal_eval(found) == [1, "delayed", 1, "ready"]
 
 
+@pytest.mark.long
 def test_the_end_of_a_pause_and_a_cancel_by_filter_follow_the_commit(project):
     project.configure(SHARED)
 
@@ -118,6 +118,7 @@ def test_the_end_of_a_pause_and_a_cancel_by_filter_follow_the_commit(project):
     assert ast.literal_eval(found) == [1, 1, "delayed", 1, 1, "cancelled", 0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("settings", [SHARED, ON_COMMIT])
 def test_the_first_transaction_can_use_what_it_has_written(project, settings):
     project.configure(settings)
@@ -146,6 +147,7 @@ def test_the_first_transaction_can_use_what_it_has_written(project, settings):
     assert found == "['kept'] [2]"
 
 
+@pytest.mark.long
 def test_a_failing_callback_loses_no_later_write(project):
     project.configure(ON_COMMIT)
 
@@ -189,6 +191,7 @@ def test_an_outage_after_the_commit_is_waited_for_once_and_names_each_lost_write
     assert found == "1 ['first', 'second', 'pause default', 'audit pause']"
 
 
+@pytest.mark.long
 def test_the_transaction_of_a_test_case_delays_only_enqueues(project):
     project.configure(ON_COMMIT)
     project.append(
@@ -211,6 +214,7 @@ def test_the_transaction_of_a_test_case_delays_only_enqueues(project):
     assert "Ran 1 test" in project.manage("test", "shop.test_writes")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("settings", [SHARED, ON_COMMIT])
 def test_reading_a_job_before_the_commit_names_the_transaction(project, settings):
     project.configure(settings)

@@ -24,6 +24,7 @@ def example(word):
     return code
 
 
+@pytest.mark.long
 @pytest.mark.filterwarnings("ignore:Did not recognize type")
 @pytest.mark.parametrize(("driver", "schema"), [("psycopg", "dibs"), ("psycopg2", "public")])
 def test_alembic_creates_the_schema_and_does_not_drop_it(postgres_world, tmp_path, capsys, driver, schema):
@@ -79,6 +80,7 @@ def test_the_setting_keeps_private_arguments_out_of_the_servers_log(postgres_wor
     assert not is_logged("5500-0004")
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_each_job_runs_in_the_schema_of_its_tenant(postgres_world, tmp_path):
     with Project(tmp_path) as site:

@@ -24,6 +24,7 @@ HOLD = """
 app = Dibs()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("file", "command"),
     [("bin/my-script.py", "bin/my-script.py"), ("shop/run.py", "shop/run.py"), ("shop/__main__.py", "-mshop")],
@@ -165,6 +166,7 @@ def test_the_job_of_a_killed_host_runs_again_at_no_cost(shared_world, project):
     assert project.log.count("holding attempt=1") == 2
 
 
+@pytest.mark.long
 def test_a_killed_supervisor_is_restarted(project):
     code = project.run("""
         with app.worker():

@@ -35,6 +35,7 @@ def get(listener):
     return httpx.get(f"http://127.0.0.1:{listener.getsockname()[1]}", timeout=TIMEOUT, trust_env=False).json()
 
 
+@pytest.mark.long
 def test_uvicorn_reloads_the_worker_with_the_code(project, listener):
     project.write("web.py", FILES["web.py"], VIEW.format("api"))
     server = serve(project, listener, "uvicorn web:api --fd {} --reload")
@@ -52,6 +53,7 @@ def test_uvicorn_reloads_the_worker_with_the_code(project, listener):
     assert not project.has_worker()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("command", "greeting"),
     [
@@ -116,6 +118,7 @@ def site(project):
         project.write("release", "")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "command",
     [
@@ -138,6 +141,7 @@ def test_a_recycled_server_process_does_not_wait_for_its_job(project, listener, 
     assert project.log.count("holding") == 1
 
 
+@pytest.mark.long
 def test_a_worker_that_cannot_start_stops_gunicorn_only_at_its_boot(project, listener, site):
     project.write("release", "")
     project.write("jobs.py", JOBS, "@app.on_start\ndef connect(): assert not os.path.exists('down')")
@@ -169,6 +173,7 @@ def test_a_server_that_stops_waits_for_its_job(project, listener, site):
     assert site.job("held").status() == "done"
 
 
+@pytest.mark.long
 def test_a_worker_that_cannot_start_in_a_replaced_process_does_not_stop_uvicorn(project, listener, site):
     project.write("release", "")
     project.write("jobs.py", JOBS, "@app.on_start\ndef connect(): assert not os.path.exists('down')")

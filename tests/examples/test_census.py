@@ -28,6 +28,7 @@ def census(*arguments: str, env: dict[str, str]) -> subprocess.CompletedProcess[
     )
 
 
+@pytest.mark.long
 @pytest.mark.repeats
 def test_workers_find_what_one_process_finds(shared_world: World) -> None:
     ran = census("--limit", "30", env={"DIBS_URL": shared_world.url})

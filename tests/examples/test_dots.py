@@ -15,6 +15,7 @@ def dots(worker):
     return [int(dot) for dot in re.findall(r" dot (\d+)$", worker.log, re.MULTILINE)]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_job_that_is_killed_at_the_fifth_dot_goes_on_from_there(tmp_path):
     reader = Reader(tmp_path)

@@ -174,6 +174,7 @@ def test_a_value_comes_back_as_its_annotation_says(function: Callable[..., Any],
     assert type(args[0]) is type(value)
 
 
+@pytest.mark.long
 @given(
     st.recursive(
         st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False) | st.text(),
@@ -393,6 +394,7 @@ def test_a_value_without_a_json_form_is_refused_by_name(value: Any) -> None:
         codec.encode(value)
 
 
+@pytest.mark.long
 def test_a_value_that_is_nested_too_deeply_is_refused_by_name():
     value = nested(TOO_DEEP)
 

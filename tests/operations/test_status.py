@@ -91,6 +91,7 @@ def app(shared_world):
         yield app
 
 
+@pytest.mark.long
 def test_the_tools_agree_about_a_busy_worker(app, tmp_path):
     (tmp_path / "tasks.py").write_text(TASKS.format(url=app.url, namespace=app.namespace))
 

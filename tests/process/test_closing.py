@@ -47,6 +47,7 @@ PHASES = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("phase", PHASES)
 def test_jobs_are_stored_and_recorded_in_every_phase(shared_world, phase):
     ending, count = PHASES[phase]

@@ -60,6 +60,7 @@ def test_a_job_that_could_not_be_acknowledged_is_not_a_duplicate(stage, ticks, m
     assert ticks.report() == TickReport(due=3)
 
 
+@pytest.mark.long
 @on("rabbitmq")
 @pytest.mark.parametrize(("own", "due"), [("dibs.*", 2), (r"dibs(\.(?!schedules).*)?", 0)])
 def test_a_login_needs_no_permission_for_ticks(stage, rabbit_node, monkeypatch, own, due):

@@ -38,6 +38,7 @@ def large_call(app, number):
     return app.note.prepare(random.Random(number).randbytes(8000).hex())
 
 
+@pytest.mark.long
 def test_large_schedules_get_a_checkpoint_follow_their_task_and_tick(stage, monkeypatch, caplog):
     monkeypatch.setattr(log, "_CHECKPOINT_EVERY", 1000)
     old, new = stage.app(), stage.app(priority=9)
@@ -67,6 +68,7 @@ def test_declarations_that_are_too_large_are_reported_and_stop_no_stored_schedul
     assert caplog.text.count("The schedules that this worker declares do not tick") == 1
 
 
+@pytest.mark.long
 def test_a_worker_without_a_connection_for_its_schedules_says_so_until_it_has_one(stage, hosted, monkeypatch, caplog):
     def limit(number):
         hosted.eval(f'rabbit_vhost_limit:parse_set(<<"/">>, "{{\\"max-connections\\": {number}}}", <<"guest">>).')

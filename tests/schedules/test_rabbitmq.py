@@ -70,7 +70,7 @@ def test_a_successor_finishes_a_tick_wherever_the_owner_or_the_server_died(stage
     assert (history(app), state(app).jobs, app.drain()) == (["00:01 done"], {}, [])
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_a_job_that_is_confirmed_during_a_search_has_not_vanished(stage, quick_search, monkeypatch):
     async def miss_once(self, *_):
         searches.append(1)
@@ -90,7 +90,7 @@ def test_a_job_that_is_confirmed_during_a_search_has_not_vanished(stage, quick_s
     assert history(app) == ["00:01 waiting"]
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_the_decisions_of_a_replaced_owner_do_not_count(stage, caplog):
     app = stage.app(schedule=OVERLAPPING)
     stage.start(app)
@@ -104,7 +104,7 @@ def test_the_decisions_of_a_replaced_owner_do_not_count(stage, caplog):
     assert "Another worker has become the owner" in caplog.text
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_ticks_continue_after_the_server_restarts_and_after_the_log_is_deleted(stage, monkeypatch):
     monkeypatch.setattr(candidacy, "_RENEW_EVERY", 0.5)
     app = stage.app(schedule=OVERLAPPING)
@@ -242,7 +242,7 @@ def test_a_job_that_a_worker_holds_has_not_vanished(stage, quick_search, monkeyp
     until(lambda: history(app) == ["00:01 running", "00:02 skipped"])
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_a_job_that_waits_in_the_gate_has_not_vanished(stage, monkeypatch):
     app = stage.app(schedule=MINUTELY, limit=Limit("paper", running=1))
     app.control.pause("default")
@@ -263,7 +263,7 @@ def test_a_job_that_waits_in_the_gate_has_not_vanished(stage, monkeypatch):
     until(lambda: history(app) == ["00:01 waiting", "00:02 skipped"])
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_a_deleted_queue_is_declared_again_and_its_vanished_job_blocks_nothing(stage, quick_search):
     app, other = stage.app(), stage.app(queue="other")
     app.schedules.put("note", MINUTELY, app.note.using(queue="default").prepare())
@@ -277,7 +277,7 @@ def test_a_deleted_queue_is_declared_again_and_its_vanished_job_blocks_nothing(s
     assert stage.drain(app, 1) == [SECOND]
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_a_full_queue_delays_only_its_own_ticks(stage, monkeypatch, caplog):
     monkeypatch.setattr(outbox, "_RETRY", 0.3)
     with stage.world.channel() as channel:
@@ -349,7 +349,7 @@ def documented_permissions(world, *rows):
     return dict(zip(("configure", "write", "read"), joined, strict=True))
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 @pytest.mark.releases
 def test_the_documented_permissions_are_enough(stage, rabbit_node, quick_search, monkeypatch):
     world, admin = stage.world, stage.app()
@@ -376,7 +376,7 @@ def test_the_documented_permissions_are_enough(stage, rabbit_node, quick_search,
         until(lambda: history(web) == ["00:01 gone", "00:01 done"])
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_the_permissions_that_the_doctor_suggests_are_enough(stage, rabbit_node):
     namespace, admin = stage.world.namespace, stage.app()
     admin.schedules.put("note", MINUTELY, admin.note.prepare())

@@ -84,6 +84,7 @@ def test_sign_up(dibs_sandbox, failures):
 """
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_job_that_fails_in_a_passing_test_is_listed_raised_or_ignored(tmp_path):
     (tmp_path / "test_project.py").write_text(FAILING)

@@ -94,6 +94,7 @@ def stop(worker):
     assert worker.wait() == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("mode", "name"), [*((mode, "walk") for mode in MODES), ("loop", "awalk")])
 def test_a_stop_hands_the_job_over_and_repeats_nothing(project, mode, name):
     project.write(TASKS + COROUTINE * (name == "awalk"), mode)
@@ -129,6 +130,7 @@ def test_a_handover_that_ends_a_thread_of_the_task_logs_no_traceback(project, ki
     assert "JobInterrupted" not in worker.log
 
 
+@pytest.mark.long
 def test_the_end_of_the_grace_period_keeps_the_last_save_and_says_its_age(project):
     project.write(TASKS)
     job = project.enqueue("stall")
@@ -150,6 +152,7 @@ def test_the_retry_after_a_time_limit_continues(project):
         assert project.call("overrun") == 100
 
 
+@pytest.mark.long
 def test_crashes_do_not_bury_a_job_that_gets_further(project):
     project.write(TASKS)
 
@@ -157,6 +160,7 @@ def test_crashes_do_not_bury_a_job_that_gets_further(project):
         assert project.call("crash", 99) == 5
 
 
+@pytest.mark.long
 def test_three_crashes_without_progress_bury_a_job_and_its_replay_continues(project):
     project.write(TASKS)
     job = project.enqueue("crash", 2)

@@ -53,6 +53,7 @@ def waiting(project):
     return {info.name: info.waiting for info in project.app.broker.gate.report().limits if info.waiting}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("env", [{}, {"LATE": "1"}], ids=["registered", "find_task"])
 def test_a_burst_worker_frees_the_jobs_of_a_removed_rate(project, env):
     project.write(SOURCE)
@@ -78,6 +79,7 @@ def test_a_new_order_includes_the_jobs_from_before(project):
     assert booked(project) == list(range(12))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mode", MODES)
 def test_jobs_follow_a_canary_and_its_rollback_while_every_slot_is_busy(project, mode):
     project.write(SOURCE, mode)
@@ -96,6 +98,7 @@ def test_jobs_follow_a_canary_and_its_rollback_while_every_slot_is_busy(project,
         until(lambda: waiting(project) == {"daily": 3})
 
 
+@pytest.mark.long
 def test_the_jobs_of_an_unknown_task_share_one_period(project):
     project.write(SOURCE)
     two_hours_ago = now_ms() - 7_200_000

@@ -21,6 +21,7 @@ async def sweep():
 """
 
 
+@pytest.mark.long
 def test_coroutines_fan_out_in_executors_that_are_replaced(project):
     project.write(TASKS)
 

@@ -80,6 +80,7 @@ def test_a_call_that_does_not_return_is_interrupted_after_all(project, mode):
     assert traces == {"cleaned up"}
 
 
+@pytest.mark.long
 def test_jobs_that_keep_calling_or_waiting_get_their_time_limit_on_threads(project):
     project.write(JOBS, "threads")
     jobs = [project.enqueue(name) for name in ("busy", "waiting", "watching")]

@@ -133,6 +133,7 @@ def test_a_timed_out_job_fails_only_when_the_children_of_its_program_are_dead(pr
     assert "task=jobs.convert work=process sleep" in worker.log
 
 
+@pytest.mark.long
 def test_a_cancelled_job_runs_until_its_work_has_ended_and_its_neighbour_does_not_wait(project):
     project.write(THREADS)
     ways = ["to_thread", "default_pool", "thread_pool", "process_pool", "anyio", "thread", "program"]

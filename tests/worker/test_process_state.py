@@ -127,6 +127,7 @@ def test_state_is_not_restored_under_a_job_that_still_uses_it(project):
     assert "run this task with -c 1 state=working directory task=jobs.long" in worker.log
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("url", ["", "sqlite:///dibs.db"])
 def test_all_processes_of_a_worker_use_one_database(project, url):
     project.write("""

@@ -69,6 +69,7 @@ def events(project):
     return sorted(map(json.loads, file.read_text().splitlines())) if file.exists() else []
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_each_death_is_one_event_although_the_next_job_kills_the_executor(project):
     project.write(SENTRY + DEATHS)
@@ -82,6 +83,7 @@ def test_each_death_is_one_event_although_the_next_job_kills_the_executor(projec
     assert events(project) == expected
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("setup", "cause"),
     [

@@ -75,6 +75,7 @@ def read_until(reader, ending):
     return bytes(data).splitlines()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 def test_lines_of_executors_their_threads_and_the_supervisor_stay_whole(project, pipe, unbuffered):
     project.write(SOURCE)

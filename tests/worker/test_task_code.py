@@ -78,6 +78,7 @@ def test_cancelling_all_asyncio_tasks_costs_the_neighbour_no_attempt(project):
     assert "cancelled asyncio tasks that it did not start" in worker.log
 
 
+@pytest.mark.long
 def test_a_background_process_is_logged_when_it_is_killed_and_survives_in_its_own_session(project):
     project.write("""
         @task
@@ -96,6 +97,7 @@ def test_a_background_process_is_logged_when_it_is_killed_and_survives_in_its_ow
     assert f"start_new_session=True pid={killed} program=sleep" in log
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mode", MODES)
 def test_slots_time_limits_and_cancelling_work_under_gevent(project, mode):
     slots = 1 if mode == "main-thread" else 3

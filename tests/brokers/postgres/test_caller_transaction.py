@@ -286,6 +286,7 @@ def second_server():
         yield node
 
 
+@pytest.mark.long
 def test_a_database_of_the_same_name_on_another_server_is_refused(postgres_world, second_server, app, echo):
     second_server.sql(f"CREATE DATABASE {postgres_world.database} OWNER app")
     url = second_server.url(postgres_world.database)

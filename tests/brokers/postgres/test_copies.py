@@ -42,6 +42,7 @@ def test_a_publication_of_all_tables_lets_dibs_change_each_table(postgres_world)
     assert postgres_world.sql("SELECT count(*) FROM dibs.dibs_meta") == [(0,)]
 
 
+@pytest.mark.long
 def test_a_dump_without_data_gives_an_empty_broker(postgres_world):
     postgres_world.open().send([job("a")])
     dump = [programs() / "pg_dump", "--schema-only", "--clean", postgres_world.url]

@@ -50,6 +50,7 @@ def state(clerk, message):
     return FlowTable(clerk.connection).steps([message.id])[message.id].state
 
 
+@pytest.mark.long
 def test_a_flow_exists_only_if_the_transaction_commits_with_every_driver(postgres_world, mill):
     for number, driver in enumerate(DRIVERS, 1):
         with connect(driver, postgres_world.url) as own:

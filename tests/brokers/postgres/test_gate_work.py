@@ -96,6 +96,7 @@ def connection_of(shop):
         return session.connection
 
 
+@pytest.mark.long
 def test_no_step_reads_other_jobs_though_the_statistics_date_from_empty_tables(shop, session, postgres_world):
     def fill():
         shop.app.enqueue_many(shop.both.using(delay=HOUR).prepare(-n, n) for n in range(1, 1001))
@@ -131,6 +132,7 @@ def test_no_step_reads_other_jobs_though_the_statistics_date_from_empty_tables(s
     assert {name: cost for name, cost in costs.items() if cost > 500} == {}
 
 
+@pytest.mark.long
 def test_an_old_snapshot_does_not_slow_limited_jobs(shop, session, postgres_world):
     shop.consumer.declare_limits({"api": 250})
     task = shop.limited.using(expires=HOUR)

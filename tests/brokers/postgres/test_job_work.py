@@ -44,6 +44,7 @@ def cost_of_a_life(clerk, **options):
     return min(clerk.work(lambda: live_one_life(clerk, **options)) for _ in range(3))  # see outlast_transactions
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_delayed", [False, True])
 def test_an_old_snapshot_does_not_make_jobs_more_expensive(postgres_world, new_clerk, is_delayed):
     clerk = new_clerk()
@@ -93,6 +94,7 @@ def cost_of_each_step(clerk, doomed):
     return costs
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("earlier", [0, MANY])
 def test_no_step_reads_other_jobs_though_the_statistics_date_from_empty_tables(postgres_world, new_clerk, earlier):
     clerk = new_clerk()
@@ -109,6 +111,7 @@ def test_no_step_reads_other_jobs_though_the_statistics_date_from_empty_tables(p
     assert {step: cost for step, cost in costs.items() if cost > SOME / 2} == {}
 
 
+@pytest.mark.long
 def test_the_tables_stop_growing_when_jobs_are_pruned(postgres_world, new_clerk):
     clerk = new_clerk()
     sizes = []

@@ -107,6 +107,7 @@ def test_a_worker_that_was_taken_for_dead_loses_its_job_and_joins_again(postgres
     assert postgres_world.sql("SELECT worker, running FROM dibs.dibs_limits") == [(3, 3)]
 
 
+@pytest.mark.long
 def test_a_worker_that_freezes_while_it_is_sent_its_jobs_is_disconnected(postgres_world):
     broker = postgres_world.open()
     broker.send([job("a", bytes(1 << 20)) for _ in range(16)])  # more than the sockets can buffer

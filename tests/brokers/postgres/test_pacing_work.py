@@ -38,6 +38,7 @@ def test_round_trips_do_not_grow_with_the_keys(shop, session, option):
     assert max(enqueue, claim, settle) <= 16
 
 
+@pytest.mark.long
 def test_no_step_reads_other_keys_though_the_statistics_date_from_empty_tables(
     shop, session, postgres_world, monkeypatch
 ):

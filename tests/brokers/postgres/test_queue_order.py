@@ -25,6 +25,7 @@ def mailbox():
     mailbox.close()
 
 
+@pytest.mark.long
 def test_a_requeued_job_precedes_a_job_that_was_claimed_while_it_was_held(postgres_world):
     broker = postgres_world.open()
     broker.send([job("high")])

@@ -95,6 +95,7 @@ def fill_with(world, count):
         fill(connection, finished=count, waiting=count, now=now_ms())
 
 
+@pytest.mark.long
 def test_a_first_page_costs_the_same_however_many_jobs_there_are(postgres_world, broker):
     def measure():
         return {name: pages_of(postgres_world, broker, read) for name, read in READS.items()}
@@ -111,6 +112,7 @@ def test_a_first_page_costs_the_same_however_many_jobs_there_are(postgres_world,
     assert {name: pages for name, pages in costs.items() if max(pages) > 1.5 * pages[0] + 20} == {}
 
 
+@pytest.mark.long
 def test_reads_stay_cheap_after_a_vacuum_of_empty_tables(postgres_world, broker):
     ids = [f"job{number:09}" for number in range(480, 520)]
     reads = READS | {

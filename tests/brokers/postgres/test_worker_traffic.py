@@ -124,6 +124,7 @@ def test_a_step_of_a_chain_takes_nine_round_trips(postgres_world):
     assert costs.count(9) >= 9, costs
 
 
+@pytest.mark.long
 def test_a_worker_has_one_connection_whatever_it_does(postgres_world, tmp_path):
     (tmp_path / "ticking.py").write_text(APP)
     arguments = "ticking:app", "--url", postgres_world.url, "-p", "2"

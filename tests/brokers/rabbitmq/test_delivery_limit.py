@@ -55,7 +55,7 @@ def test_every_letter_can_be_replayed_after_100_listings(world, rabbit_node, set
     assert [each.message.id for each in receive(broker.consume(["a"], limit=3), 3)] == ids
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_pages_filters_and_ctrl_c_leave_the_other_letters_of_a_full_queue(world):
     broker = open_limited(world, {"x-delivery-limit": 1, "x-max-length": 250})
     ids = lay(world, 250)

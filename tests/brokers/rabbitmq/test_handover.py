@@ -675,7 +675,7 @@ def test_a_forked_child_has_a_connection_of_its_own(world: RabbitWorld) -> None:
     consumer.settle([(delivery, Done()) for delivery in got])
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_what_was_sent_and_never_answered_for_is_in_doubt(world, rabbit_node):
     with (
         Proxy(rabbit_node.port) as proxy,

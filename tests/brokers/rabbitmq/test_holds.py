@@ -192,7 +192,7 @@ def test_the_owner_is_told_what_is_lost_and_what_came_back(world: RabbitWorld) -
     consumer.settle([(held, Done())])
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_what_comes_back_to_another_one_is_run_there_and_the_losers_outcome_harms_nobody(
     world: RabbitWorld, rabbit_node: Node
 ) -> None:
@@ -372,7 +372,7 @@ def outcome_of(delivery: Delivery, name: str) -> Outcome:
             return Released()
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_an_outcome_that_was_not_sent_waits_for_its_job_to_come_back(world, rabbit_node, request):
     # A ledger record could meet the alarm before the first retry, which would then not be sent either.
     broker = connect(f"{world.url}?ledger=off", namespace=world.namespace)

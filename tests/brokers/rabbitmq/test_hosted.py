@@ -179,8 +179,12 @@ def test_a_cancel_and_a_record_of_many_ids_are_split(world):
     broker._record(Dropped(ids, "a", 1))
     until(lambda: len(world.recorded()) == 2)
 
-    for stream, kind in (("dibs.control", Cancel), ("dibs.ledger", Dropped)):
-        assert [each for entry in world.recorded(stream) if isinstance(entry, kind) for each in entry.ids] == ids
+    until(lambda: recorded_ids(world, "dibs.control", Cancel) == ids)
+    until(lambda: recorded_ids(world, "dibs.ledger", Dropped) == ids)
+
+
+def recorded_ids(world, stream, kind):
+    return [each for entry in world.recorded(stream) if isinstance(entry, kind) for each in entry.ids]
 
 
 @pytest.mark.everyday
@@ -274,7 +278,7 @@ def test_the_documented_connections_suffice_for_a_worker_and_a_producer(rabbit_n
             until(lambda: "connection limit (5) is reached" in caplog.text)
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_a_channel_limit_is_named(rabbit_node):
     with rabbit_node.user("few", configure=".*", write=".*", read=".*") as url:
         rabbit_node.ctl("set_user_limits", "few", '{"max-channels": 0}')

@@ -968,7 +968,7 @@ def test_orders_are_heeded_though_their_stream_was_deleted_under_a_consumer(
     assert [entry.queue for entry in of_kind(world, Pause, stream="dibs.control")] == ["a"]
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 @pytest.mark.parametrize("handover_timeout", [2.0, 30.0])
 def test_nothing_of_a_paused_queue_is_handed_out_however_long_it_takes_to_read_the_orders(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch, handover_timeout: float

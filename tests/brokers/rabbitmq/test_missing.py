@@ -202,7 +202,7 @@ def test_a_queue_that_does_not_answer_holds_up_no_other(world, monkeypatch, capl
     finish(consumer, "b")
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_a_consume_that_silences_the_connection_is_retried_on_another_one(world, monkeypatch):
     consume = PikaChannel.basic_consume
 

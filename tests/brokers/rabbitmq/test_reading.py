@@ -183,7 +183,7 @@ def test_the_other_reader_takes_over_when_the_first_one_goes(world: RabbitWorld)
     assert writes(second)
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 @pytest.mark.parametrize("is_writing", [False, True], ids=["idle", "in the middle of writing"])
 def test_a_reader_that_is_stopped_holds_up_no_other_and_harms_nothing_when_it_goes_on(
     world: RabbitWorld, is_writing: bool, monkeypatch: pytest.MonkeyPatch
@@ -317,7 +317,7 @@ def test_a_forked_child_reads_by_a_connection_of_its_own(world: RabbitWorld) -> 
         assert process.heard() == "2"
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_a_fork_waits_for_a_thread_that_reads_the_index(world: RabbitWorld) -> None:
     script = (
         "import threading\n"

@@ -232,7 +232,7 @@ def end_without_a_word(consumer: RabbitConsumer) -> None:
     link.post(cut)
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_copies_that_take_long_on_a_slow_line_do_not_go_back_meanwhile(
     world: RabbitWorld, rabbit_node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -223,7 +223,7 @@ def test_who_is_gone_is_neither_counted_nor_told(world: RabbitWorld, monkeypatch
     assert named(asking) == []
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_during_an_alarm_nobody_is_waited_for_and_all_else_is_told(world: RabbitWorld, rabbit_node: Node) -> None:
     worker, broker = world.open(), world.open()
     worker.consume(["a"], limit=1).show(snapshot("host:1"))

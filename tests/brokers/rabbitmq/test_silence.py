@@ -57,7 +57,7 @@ def test_an_enqueue_outlasts_a_silent_channel(broker, rabbit_node, caplog, count
     assert "The server stopped confirming messages" in caplog.text
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_callers_that_give_up_early_do_not_hide_a_silent_channel(broker, rabbit_node):
     producer = broker._producer()
     watch_closely(producer, 2.0)

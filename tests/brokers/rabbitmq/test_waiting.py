@@ -237,7 +237,7 @@ def test_a_reply_queue_that_a_lost_connection_still_has_is_replaced(world: Rabbi
         assert made._queue != taken
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_a_job_that_ends_while_it_is_replayed_is_over(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     broker = world.open()
     message = job("a", b"1")

@@ -166,6 +166,7 @@ def test_a_move_leaves_unfinished_flows_and_takes_the_letters_of_finished_ones(m
     assert (mill.result(stalled), mill.result(unfinished)) == (1, 3)
 
 
+@pytest.mark.long
 def test_ends_that_another_program_recorded_are_found_page_by_page(local, tmp_path, monkeypatch):
     monkeypatch.setattr(repairs, "_SWEPT_AT_ONCE", 3)
     monkeypatch.setattr(repairs, "_COMPARE_EVERY", 0)

@@ -99,6 +99,7 @@ def run(script, directory, *arguments):
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT, check=True).stdout
 
 
+@pytest.mark.long
 def test_a_child_that_is_forked_during_the_first_call_can_enqueue(tmp_path):
     assert run(SCRIPT, tmp_path) == "0\n"
 

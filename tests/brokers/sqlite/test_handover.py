@@ -563,6 +563,7 @@ for number in range(100_000):
         world.path.unlink()
 
 
+@pytest.mark.long
 def test_writers_of_several_processes_all_get_their_turns(world: SqliteWorld) -> None:
     script = "for _ in range(100): broker.send([job('a')])"
     processes = [Process(world.url, script) for _ in range(4)]

@@ -176,6 +176,7 @@ def test_a_process_of_the_old_version_is_told_and_changes_nothing(
     assert [queue.name for queue in world.open().queues()] == ["a"]
 
 
+@pytest.mark.long
 def test_many_that_open_the_file_at_once_migrate_it_once(world: SqliteWorld, older: int) -> None:
     refill(world, older, 2000)
     script = "sys.stdin.readline(); broker.queues(); say(broker.ledger.job('ready').status)"

@@ -37,6 +37,7 @@ def test_a_snapshot_lists_the_matching_jobs_as_text(world):
     assert all(line.isprintable() and "s3cret" not in line for line in lines)
 
 
+@pytest.mark.long
 def test_a_found_job_is_replayed_and_cancelled_at_a_terminal(shell, tmux):
     with closing(shell.open()) as app:
         bury(app.broker)

@@ -121,6 +121,7 @@ def race(line: FakeLine, interrupter: Interrupter, chance: random.Random, *, fir
     return ends[0], ends[1]
 
 
+@pytest.mark.long
 def test_on_the_main_thread_an_interrupt_hits_its_run_or_nothing(line: FakeLine, main_thread: Interrupter) -> None:
     done, interrupted = race(line, main_thread, random.Random(1))
 
@@ -130,6 +131,7 @@ def test_on_the_main_thread_an_interrupt_hits_its_run_or_nothing(line: FakeLine,
     assert RecycleRequest() not in line.sent
 
 
+@pytest.mark.long
 def test_on_threads_an_interrupt_hits_its_run_or_nothing(line: FakeLine, threads: Interrupter) -> None:
     ends: list[tuple[int, int]] = []
 
@@ -167,6 +169,7 @@ def test_on_the_main_thread_a_cancel_hits_its_run_or_nothing(line: FakeLine, mai
     assert cancelled > 0
 
 
+@pytest.mark.long
 def test_on_threads_a_cancel_hits_its_run_or_nothing(line: FakeLine, threads: Interrupter) -> None:
     ends: list[list[int]] = []
 

@@ -54,7 +54,7 @@ def large_result(size):
     return b'"%b"' % os.urandom(size // 2).hex().encode()
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_a_table_above_the_servers_limit_is_replaced_and_then_forgotten(mill, snapshots, monkeypatch):
     monkeypatch.setattr(flow_state, "MIN_HELD", 1)
     flows = mill.app.broker.flows
@@ -81,7 +81,7 @@ def test_a_table_above_the_servers_limit_is_replaced_and_then_forgotten(mill, sn
         assert flows.links(job.id) is None
 
 
-@pytest.mark.everyday
+@pytest.mark.long
 def test_arguments_above_the_servers_limit_make_a_dead_letter(mill):
     members = [mill.number.prepare(value) for value in range(2)]
     job = mill.total.enqueue([member.output for member in members])
