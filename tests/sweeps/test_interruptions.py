@@ -6,16 +6,19 @@ import contextlib
 import functools
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 
+from dibs import Dibs
+from dibs.brokers.sql.job_table import JobTable
 from dibs.worker.executor import saves
 from dibs.worker.executor.alarms import Alarms
 from dibs.worker.executor.notes import ProgressSender
 from dibs.worker.executor.watch import ExecutorWatch
 from tests.support.waiting import TIMEOUT, job, until
 from tests.support.workers import ROOT
-from tests.sweeps.calls import points_of, run_until
+from tests.sweeps.calls import points_of, run_until, work
 from tests.sweeps.interrupting import Interruption
 from tests.sweeps.saving import Saves
 
@@ -78,3 +81,27 @@ def test_later_saves_are_sent_after_an_interruption_at_any_line_of_a_save(name, 
             run_until(prepare()[0], point, interrupt)
 
         run.save_and_wait(3, 4)
+
+
+@pytest.mark.parametrize("world", ["memory", "sqlite"], indirect=True)
+def test_a_write_that_is_interrupted_with_unread_rows_blocks_no_other_write(world, monkeypatch):
+    with contextlib.closing(Dibs(world.url)) as app:
+        waiting = app.task(name="work")(work).using(delay=3600).enqueue()
+        reschedule = JobTable.reschedule
+
+        def interrupted(table, connection, *arguments):
+            """Raise between the statement and the reading of its rows."""
+
+            def execute(*statement):
+                return SimpleNamespace(cursor=connection.execute(*statement), fetchall=lambda: interrupt("fetch"))
+
+            reschedule(table, SimpleNamespace(execute=execute), *arguments)
+
+        monkeypatch.setattr(JobTable, "reschedule", interrupted)
+        # Another thread can get the connection before the public call has dropped its frames.
+        monkeypatch.setattr("dibs.client.guard.release_frames", lambda _: app.broker.pause("default"))
+
+        with pytest.raises(Interruption):
+            app.control.retry(waiting.id)
+
+        assert (waiting.status(), app.control.queues()[0].is_paused) == ("delayed", True)

@@ -18,7 +18,7 @@ from contextlib import contextmanager, suppress
 from dibs.brokers.sqlite.tables.job_table import JobConnection
 from dibs.brokers.tables import schema
 from dibs.errors import StoreUnusable
-from dibs.process.interruptions import ensuring
+from dibs.process.interruptions import ensuring, release_frames
 from dibs.system.forks import PerProcess, at_fork
 from dibs.system.thread_locks import is_held, release_all
 
@@ -107,6 +107,9 @@ class Database:
             try:
                 yield
                 is_kept = not is_trial
+            except BaseException as error:
+                release_frames(error)  # a cursor with unread rows of a write would fail the RELEASE
+                raise
             finally:
                 if self.connection.in_transaction:  # SQLite itself rolls back when memory runs out
                     if not is_kept:

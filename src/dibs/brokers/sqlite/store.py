@@ -36,7 +36,7 @@ from dibs.brokers.sqlite.wal_checkpoints import WAL_BYTES, Checkpoints, wal_byte
 from dibs.brokers.tables import schema
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, StoreGone, StoreUnusable
-from dibs.process.interruptions import ensuring
+from dibs.process.interruptions import ensuring, release_frames
 from dibs.system.files import HAS_WEAK_FSYNC, file_uri
 from dibs.text.commands import url_setting
 
@@ -151,7 +151,11 @@ class Store:
                     self.in_transaction.add(connection)
                     self._check_files()
                     self.check_version(connection)
-                    yield
+                    try:
+                        yield
+                    except BaseException as error:
+                        release_frames(error)  # a cursor with unread rows of a write would fail the next COMMIT
+                        raise
                     if room is None:
                         connection.execute("COMMIT")
                     elif self.space.commit(connection, room):
