@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 import pytest
 
+from dibs import UnknownJob
 from dibs.brokers.sql import cancel_backlog
 from tests.support.waiting import until
 from tests.support.workers import ROOT
@@ -38,6 +39,8 @@ EXTERNAL = {"busy", "full", "cut"}
 #: Only these may bury a job.
 REJECTIONS = {"rejected", "cancelled"}
 BURIED = "outcome could not be stored"
+#: On RabbitMQ, a worker still runs jobs if it may not read the control stream, or write to the ledger.
+UNHEEDED, UNRECORDED = "ignores pauses and cancellations", "are not recorded by this process"
 JOBS = [("plain", "plain"), ("flaky",), ("doomed",), ("split",), ("limited", 0), ("limited", 1)]
 JOBS += [("covering", 0), ("covering", 1), ("changed", 0), ("changed", 1), ("saving",)]
 
@@ -102,7 +105,16 @@ class Life:
             self.enqueue("plain", "last")
         if "last" not in marks or any(queue.running for queue in self.app.broker.queues(["default"])):
             return False
-        return self._cancelled.status() == "cancelled" or BURIED in self.log
+        return self._has_cancel_ended() or BURIED in self.log
+
+    def _has_cancel_ended(self):
+        """Tell whether the cancelled flow is cancelled, or has met one of the limits of which a worker warns."""
+        if (self._marks / "cancelled").exists():
+            return UNHEEDED in self.log
+        try:
+            return self._cancelled.status() == "cancelled" or UNRECORDED in self.log
+        except UnknownJob:  # on a full disk, SQLite's workers delete the finished jobs
+            return (self._world.name, self.point.error) == ("sqlite", "full")
 
     def is_unhealthy(self):
         """Tell whether the probe for this kind of error fails, and the log has the cause."""
