@@ -425,8 +425,8 @@ class Dibs:
     def enqueue_in(self, connection: object, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
         """Enqueue jobs inside your own database transaction, so that they exist only if it commits.
 
-        An idle worker notices them within a second of the commit. On PostgreSQL, an error of the connection itself,
-        such as a serialization failure, is raised as your driver raises it.
+        An idle worker notices them within a second of the commit. After an error of dibs, the transaction can
+        continue. An error that ends it, such as a serialization failure, is raised as your driver's error.
 
         Args:
             connection: a connection to the database of this app's broker. For PostgreSQL, one of psycopg or psycopg2.

@@ -8,6 +8,15 @@ from tests.support.proxy import Proxy
 
 pytestmark = pytest.mark.everyday
 
+FINDER = """
+import os
+from django.db.backends.postgresql import base
+
+class DatabaseWrapper(base.DatabaseWrapper):
+    def get_connection_params(self):
+        return super().get_connection_params() | dict(port={port}, dbname=os.environ["FOUND_DATABASE"], user="app")
+"""
+
 
 def use_postgres(project, world, port):
     project.configure(f"""
@@ -57,6 +66,42 @@ def test_a_request_reads_jobs_and_schedules_on_its_own_connection(project, postg
 
         assert (seen, proxy.accepted) == ("['ready', 'ready', [], 'requested', 2, 0, 0]", 1)
     assert [queue.ready for queue in postgres_world.open().queues()] == [1]
+
+
+def test_each_promised_call_needs_no_other_connection_if_the_backend_supplies_the_address(project, postgres_world):
+    postgres_world.open().queues()
+    with Proxy(postgres_world.node.port) as proxy:
+        use_postgres(project, postgres_world, postgres_world.node.port)
+        project.append("finder/base.py", FINDER.format(port=proxy.port))
+        project.configure("database.update(ENGINE='finder', NAME='unknown', USER='nobody')")
+        project.env["FOUND_DATABASE"] = postgres_world.database
+
+        seen = project.shell("""
+            from dibs import Every, Limit
+            control = app.control
+            app.queue("export-*")
+            printing = app.task(name="printing", limit=Limit("printer", running=1))(lambda: None)
+            with transaction.atomic():
+                seen = [[queue.name for queue in control.queues()]]
+                connection.cursor().execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+                job = double.using(queue="export-1", delay=3600, tags={"order": "7"}).enqueue(1)
+                seen += [{queue.name: queue.delayed for queue in control.queues()}, control.drop(queue="default")]
+                seen += [job.status(), control.retry(job.id), control.cancel(tags={"order": "7"})]
+                seen += [control.purge("export-1", "delayed"), control.purge("default"), control.paused_tasks()]
+                transaction.set_rollback(True)
+            with transaction.atomic():
+                printing.enqueue()
+                app.schedules.put("daily", Every(days=1), double.prepare(1))
+                app.schedules.run("daily")
+                seen += [app.schedules.get("daily").name, control.resume_limit("printer", key="a")]
+                control.pause_task("printing")
+                control.resume_task("printing")
+                transaction.set_rollback(True)
+            print(*seen)
+        """)
+
+        assert seen == "['default'] {'default': 0, 'export-1': 1} 0 delayed 1 1 1 0 [] daily 0"
+        assert proxy.accepted == 1
 
 
 @pytest.mark.long

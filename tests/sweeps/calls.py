@@ -27,14 +27,14 @@ def work(value: object = None) -> None:
 class Shop:
     """An app. Each method in `CALLS` prepares a call, and returns it with the ids of the jobs that it enqueues."""
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, app: Dibs | None = None) -> None:
         if url.startswith("amqp"):
             from dibs.brokers.rabbitmq.ledger import replies
 
             replies._QUIET = 0.001  # each read would wait for the answers of workers, and there are none
         cancel_backlog.BATCH = 1  # a flow of five jobs is then a large one
         self.url = url
-        self.app = Dibs(url, handover_timeout=TIMEOUT)
+        self.app = app or Dibs(url, handover_timeout=TIMEOUT)
         self.plain = self.app.task(name="plain")(work)
         self.single = self.app.task(name="single", unique=Unique(by="value"))(work)
         self.debounced = self.app.task(name="debounced", unique=Unique(by="value", debounce=3600))(work)

@@ -1,7 +1,8 @@
 """Each statement of a worker's life fails in turn, once and for good, with each kind of error.
 
 The worker recovers, or it buries that job and goes on, or it is unhealthy or exits and says why. It is never stuck
-and healthy, and once the fault has ended, it finishes all jobs.
+and healthy, and once the fault has ended, it finishes all jobs. The statements of a call inside the application's
+transaction fail in turn too.
 """
 
 import itertools
@@ -27,6 +28,7 @@ from tests.support.waiting import until
 from tests.support.workers import ROOT
 from tests.support.worlds_postgres import PostgresWorld
 from tests.support.worlds_sqlite import SqliteWorld
+from tests.sweeps import in_transaction
 from tests.sweeps.statements.tasks import EXPECTED, make_app
 from tests.sweeps.statements.worker import ERRORS, INJECTED, SEEN
 
@@ -226,3 +228,8 @@ def test_a_worker_is_never_stuck_and_healthy(broker, request, draw):
 
     assert len(points) > 100
     assert not failures, "\n\n".join(failures)
+
+
+@pytest.mark.parametrize("world", ["sqlite", "postgres"], indirect=True)
+def test_no_failing_statement_loses_a_transaction_in_silence(world, draw):
+    assert in_transaction.sweep("statements", world.url, draw) == (0, "")

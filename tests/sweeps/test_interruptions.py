@@ -18,6 +18,7 @@ from dibs.worker.executor.notes import ProgressSender
 from dibs.worker.executor.watch import ExecutorWatch
 from tests.support.waiting import TIMEOUT, job, until
 from tests.support.workers import ROOT
+from tests.sweeps import in_transaction
 from tests.sweeps.calls import points_of, run_until, work
 from tests.sweeps.interrupting import Interruption
 from tests.sweeps.saving import Saves
@@ -32,6 +33,14 @@ def test_other_calls_go_on_after_an_interruption_at_any_line(world, draw):
     ran = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
 
     assert (ran.returncode, ran.stdout) == (0, "")
+
+
+@pytest.mark.long
+@pytest.mark.sweep
+@pytest.mark.slow
+@pytest.mark.parametrize("world", ["sqlite", "postgres"], indirect=True)
+def test_a_transaction_commits_after_an_interruption_at_any_line(world, draw):
+    assert in_transaction.sweep("interruptions", world.url, draw) == (0, "")
 
 
 def interrupt(place):

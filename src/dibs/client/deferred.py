@@ -14,6 +14,7 @@ from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from dibs.brokers.contract import READ_ON, Broker, CancelAnswer, Merged, PurgeState, QueueInfo, Reading
+from dibs.client.guard import guarded
 from dibs.errors import BrokerBusy, UnknownQueue, UsageError
 from dibs.model.message import Message
 from dibs.model.selection import EVERY, Selection
@@ -158,10 +159,10 @@ class DeferredBroker:
         self._transaction.defer(lambda: store_or_warn(self._broker.record_action, record), f"audit {record.action}")
 
     def queues(self, names: Collection[str] = (), *, only: bool = False) -> list[QueueInfo]:
-        read = functools.partial(self._reader().queues, names, only=only)
-        with suppress(BrokerBusy):  # a new queue must first be added to the list
-            return _read_in(self._transaction, read)
-        return read()
+        return _read_in(self._transaction, functools.partial(self._reader().queues, names, only=only))
+
+    def paused_tasks(self) -> list[PausedTask]:
+        return _read_in(self._transaction, self._reader().paused_tasks)
 
     def each_dead(
         self, queue: str, selection: Selection = EVERY, *, after: str | None = None
@@ -200,12 +201,17 @@ class DeferredBroker:
         return _read_in(self._transaction, lambda: sum(1 for _ in causes))
 
 
+@guarded
 def _read_in(transaction: FrameworkTransaction, read: Callable[[], T], *, is_optional: bool = False) -> T:
     if (connection := transaction.lend()) is None:
         return read()
     context = copy_context()
     context.run(READ_ON.set, Reading(connection, is_optional))
     return context.run(read)
+
+
+def _reading_in(transaction: FrameworkTransaction, read: Callable[..., T]) -> Callable[..., T]:
+    return lambda *values, **options: _read_in(transaction, functools.partial(read, *values, **options))
 
 
 class _Ledger:
@@ -217,9 +223,7 @@ class _Ledger:
 
     def __getattr__(self, name: str) -> Any:
         member = getattr(self._broker().ledger, name)
-        if name in {"job", "find"}:
-            return lambda *values: _read_in(self._transaction, functools.partial(member, *values))
-        return member
+        return _reading_in(self._transaction, member) if name in {"job", "find", "jobs", "workers"} else member
 
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._broker().ledger, name, value)
@@ -231,8 +235,7 @@ class _Flows:
         self._transaction = transaction
 
     def __getattr__(self, name: str) -> Any:
-        member = getattr(self._broker().flows, name)
-        return lambda *values: _read_in(self._transaction, functools.partial(member, *values))
+        return _reading_in(self._transaction, getattr(self._broker().flows, name))
 
 
 class _Gate:
@@ -241,7 +244,7 @@ class _Gate:
         self._transaction = transaction
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._broker().gate, name)
+        return _reading_in(self._transaction, getattr(self._broker().gate, name))
 
     def override(self, name: str, running: int | None) -> None:
         self._transaction.defer(lambda: self._broker().gate.override(name, running), f"limit {name}")
@@ -250,8 +253,7 @@ class _Gate:
         self._transaction.defer(lambda: self._broker().gate.override_rate(name, rate, per), f"limit {name}")
 
     def resume(self, name: str, key: str | None = None) -> int:
-        report = _read_in(self._transaction, self._broker().gate.report)
-        limits = [limit for limit in report.limits if (limit.kind, limit.name) == ("limit", name)]
+        limits = [limit for limit in self.report().limits if (limit.kind, limit.name) == ("limit", name)]
         self._transaction.defer(lambda: self._broker().gate.resume(name, key), f"resume limit {name}")
         if key is None:
             return sum(limit.paused_keys for limit in limits)

@@ -96,7 +96,7 @@ class DjangoApp(Dibs):
         if url != config.url and url != url_of(database, connections[database].settings_dict):
             return address
         login = refusing_on_error(lambda: login_of(database), f"The backend of DATABASES[{database!r}]")
-        return replace(address, login=login)
+        return replace(address, login=login, django_alias=database)
 
     def reconfigure(self) -> None:
         """Apply a changed URL, queues and transaction options. Tasks and hooks stay registered."""

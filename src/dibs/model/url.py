@@ -40,6 +40,8 @@ class Address(msgspec.Struct, frozen=True, kw_only=True):
     #: Called for each new connection. Its values replace those of the URL, and have libpq's names, as `password`.
     #: `role` is the role to assume after the login.
     login: Login | None = None
+    #: The entry of Django's `DATABASES` whose backend supplies that login.
+    django_alias: str = ""
     #: Where the user has named the broker, for advice.
     setting: str = "the broker URL"
 

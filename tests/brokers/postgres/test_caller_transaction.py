@@ -10,7 +10,7 @@ import asyncpg
 import psycopg
 import pytest
 
-from dibs import AccessRefused, BadOption, Dibs, JobExists, UsageError
+from dibs import AccessRefused, BadOption, Dibs, DibsError, JobExists, UsageError
 from dibs.cli.main import main
 from tests.support.drivers import DRIVERS, connect
 from tests.support.postgres_node import PostgresNode
@@ -85,6 +85,26 @@ def test_jobs_exist_only_if_the_transaction_commits(postgres_world, driver):
 
         assert results(app) == ["it's 100% é", "last"]
         assert [found.id for found in app.jobs(tags={"order": "7"}).jobs] == [job.id]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_an_error_that_aborts_the_transaction_is_raised_as_the_drivers(postgres_world, app, echo, begin, driver):
+    app.control.queues()
+    locker = begin()
+    with connect(driver, postgres_world.url) as own:
+        for table in ("dibs_meta", "dibs_calls"):  # the first call's check, and then the enqueue
+            locker.execute(f"LOCK dibs.{table}")
+            own.execute("SET LOCAL lock_timeout = 1")
+            with pytest.raises(Exception, match="canceling statement") as raised:
+                own.enqueue(app, echo.prepare("lost"))
+            locker.rollback()
+            own.rollback()
+            own.enqueue(app, echo.prepare("kept"))
+            own.commit()
+
+            assert not isinstance(raised.value, DibsError)
+    assert results(app) == ["kept", "kept"]
 
 
 def test_a_connection_in_autocommit_mode_is_refused(postgres_world, app, echo):

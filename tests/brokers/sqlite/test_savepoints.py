@@ -128,3 +128,17 @@ def test_a_caller_that_commits_after_an_interruption_stores_all_jobs_or_none(app
         stored.add(len(app.broker.ledger.find(ids)))
 
     assert stored == {0, 2}
+
+
+@pytest.mark.parametrize("has_session", [False, True])
+def test_an_error_that_ends_the_whole_transaction_is_raised_as_the_drivers(connection, engine, enqueue, has_session):
+    with connection:
+        enqueue(connection, 1)
+    connection.execute("CREATE TRIGGER ends BEFORE INSERT ON dibs_jobs BEGIN SELECT RAISE(ROLLBACK, 'ended'); END")
+
+    with Session(engine) as session:
+        own = session if has_session else connection
+        own.execute(WRITE if has_session else WRITE.text)
+
+        with pytest.raises(sqlite3.OperationalError, match="rolled back the whole transaction"):
+            enqueue(own, 2)

@@ -69,12 +69,16 @@ def break_sqlite(plan):
     OwnConnection.executemany = failing(OwnConnection.executemany)
 
 
+def failing_statement(sqlstate):
+    """Return a queued statement that raises this error. Without one, it ends the connection."""
+    text = f"DO $$ BEGIN RAISE SQLSTATE '{sqlstate}' USING MESSAGE = 'on purpose'; END $$"
+    return (text if sqlstate else "SELECT pg_terminate_backend(pg_backend_pid())").encode(), (None,) * 3, None
+
+
 def break_postgres(plan):
     from dibs.brokers.postgres.connection import PostgresConnection
 
-    send = PostgresConnection._send
-    text = f"DO $$ BEGIN RAISE SQLSTATE '{plan.error}' USING MESSAGE = 'on purpose'; END $$"
-    failing = (text if plan.error else "SELECT pg_terminate_backend(pg_backend_pid())").encode(), (None,) * 3, None
+    send, failing = PostgresConnection._send, failing_statement(plan.error)
 
     def send_failing(connection, queued):
         send(connection, [failing if plan.hits(each[0].decode()) else each for each in queued])

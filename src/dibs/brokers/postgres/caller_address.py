@@ -11,6 +11,14 @@ from collections.abc import Mapping
 from psycopg.pq import Conninfo
 
 from dibs.brokers.postgres.caller_connection import CallerConnection
+from dibs.brokers.postgres.database import Database
+
+
+def leads_to(caller: CallerConnection, database: Database, installation: str) -> bool:
+    """Tell without another connection that the schema with this id, which the caller has found, is the broker's."""
+    if database.django_alias and caller.django_alias == database.django_alias and not database.installation:
+        return True  # its backend may supply any address, and supplies the same one to dibs
+    return installation == database.installation or is_same_database(caller, database.options)
 
 
 def is_same_database(caller: CallerConnection, options: Mapping[str, str]) -> bool:

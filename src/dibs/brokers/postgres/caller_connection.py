@@ -31,6 +31,14 @@ class CallerConnection(NamedTuple):
     fetch: Callable[[str, str], Any]
     #: The driver writes that text into the statement, where the server shows and logs it.
     inlines_parameters: bool = False
+    #: Its entry in `DATABASES`, if it is Django's.
+    django_alias: str = ""
+
+    @property
+    def key(self) -> tuple[object, ...]:
+        """Equal for the connections of one role to one database."""
+        login = self.login
+        return login["host"], login["port"], login["dbname"], login["user"]
 
     @property
     def service(self) -> str | None:
@@ -78,7 +86,7 @@ def _adopt_sync(given: Any) -> CallerConnection:
     if getattr(given, "vendor", None) == "postgresql":
         given.ensure_connection()
         inner = _adopt_sync(given.connection)
-        return inner._replace(fetch=given.wrap_database_errors(inner.fetch))
+        return inner._replace(fetch=given.wrap_database_errors(inner.fetch), django_alias=given.alias)
     if not hasattr(given, "cursor") or not hasattr(getattr(given, "info", None), "transaction_status"):
         raise UsageError(
             "enqueue_in needs a connection of psycopg or psycopg2, or a SQLAlchemy session or connection to "

@@ -15,18 +15,14 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from typing import NamedTuple
 
-from psycopg.pq import TransactionStatus
-
-from dibs.brokers.contract import Reading
-from dibs.brokers.postgres import caller_session, enqueueing, installer, rights
-from dibs.brokers.postgres.caller_address import is_same_database
+from dibs.brokers.postgres import enqueueing, installer, rights
+from dibs.brokers.postgres.caller_address import leads_to
 from dibs.brokers.postgres.caller_connection import CallerConnection, adopt
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.editing import swap
-from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.rows import NewJobs
-from dibs.errors import AccessRefused, BrokerBusy, JobExists, StoreGone, UsageError
+from dibs.errors import AccessRefused, JobExists, StoreGone, UsageError
 from dibs.text import notices
 from dibs.text.commands import command
 
@@ -41,9 +37,6 @@ AND pronamespace = (SELECT oid FROM pg_namespace WHERE nspname::text = $1)
 _LACKING = swap(rights.LACKING, "?", "$1")
 #: After `SET ROLE`, it differs from the login. Every statement has a parameter.
 _ROLE = "SELECT current_user::text || $1"
-_ISOLATION = "SELECT current_setting('transaction_isolation') || $1"
-#: A pooler tells its clients another process id.
-_PROCESS = "SELECT pg_backend_pid()::text || $1"
 #: Puts the server's time before a text.
 _TIMED = "SELECT floor(date_part('epoch', clock_timestamp()) * 1000)::bigint::text || ' ' || coalesce(({}), '')"
 #: The schema's id, or nothing if it has another version.
@@ -83,7 +76,7 @@ class CallerTransactions:
             return
         if caller.inlines_parameters:
             self._warn_if_private(jobs)
-        key = _key_of(caller)
+        key = caller.key
         try:
             if target := self._logins.get(key):
                 with suppress(UsageError):  # the schema may have been created again, as between tests
@@ -96,26 +89,6 @@ class CallerTransactions:
         except Exception:
             self._logins.pop(key, None)
             raise
-
-    def lend(self, reading: Reading) -> AbstractContextManager[PostgresSession] | None:
-        """Return a session that reads on Django's connection, or None if dibs must use its own.
-
-        A stricter isolation level would hide the later changes of a job, and add conflicts.
-
-        Raises:
-            BrokerBusy: the read is optional, and would wait for a second connection of a pooler.
-        """
-        driver = reading.connection.connection
-        if driver.info.transaction_status != TransactionStatus.INTRANS:  # it holds no session, or has failed
-            return None
-        caller = adopt(reading.connection)
-        if (libpq := caller_session.find_libpq(driver)) is None or caller.fetch(_ISOLATION, "") != "read committed":
-            if reading.is_optional and caller.fetch(_PROCESS, "") != str(driver.info.backend_pid):
-                raise BrokerBusy(f"Other transactions may hold all connections to {self._database.location}.")
-            return None
-        if (key := _key_of(caller)) not in self._logins:
-            self._logins[key] = self._check(caller)
-        return caller_session.borrow(self._database, libpq)
 
     def _store(self, caller: CallerConnection, jobs: NewJobs, target: _Target) -> None:
         database, (installation, statement) = self._database, target
@@ -150,7 +123,7 @@ class CallerTransactions:
                 f"was stored. An administrator can grant them with the SQL from: {command('schema', role=role)}"
             )
         found = self._fetch_timed(caller, self._identity, "")
-        is_known = found and (found == database.installation or is_same_database(caller, database.options))
+        is_known = found and leads_to(caller, database, found)
         if not is_known and found != self._identify():
             raise self._elsewhere(caller)
         return _Target(found, _TIMED.format(database.qualify(_ENQUEUE.format(function))))
@@ -182,8 +155,3 @@ class CallerTransactions:
                 "private jobs are therefore visible in pg_stat_activity, and in the server's log after an error. To "
                 "avoid that, use psycopg 3 or asyncpg, or enqueue private jobs after the commit."
             )
-
-
-def _key_of(caller: CallerConnection) -> tuple[object, ...]:
-    login = caller.login
-    return login["host"], login["port"], login["dbname"], login["user"]

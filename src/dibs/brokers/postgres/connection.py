@@ -42,8 +42,8 @@ _SYNC = int(pq.ExecStatus.PIPELINE_SYNC)
 _FAILED = int(pq.ExecStatus.FATAL_ERROR)
 
 #: A statement's text and parameters, and the cursor that gets its result.
-_Queued = tuple[bytes, Values | tuple[None, None, None], "Cursor | None"]
-_NO_VALUES = None, None, None
+Queued = tuple[bytes, Values | tuple[None, None, None], "Cursor | None"]
+NO_VALUES = None, None, None
 
 
 class Cursor:
@@ -92,7 +92,7 @@ class PostgresConnection:
     """Used by one thread at a time. A forked child must not use it, and cannot close the parent's.
 
     Args:
-        libpq: from `log_in`.
+        libpq: in pipeline mode before the first statement.
         bind: returns the server's form of a statement.
         location: names the database in errors.
         timeout: the most seconds that the server may stay silent while an answer is due.
@@ -112,7 +112,7 @@ class PostgresConnection:
         self.statements = 0
         self.is_closed = False
         self._pid = os.getpid()
-        self._queued: list[_Queued] = []
+        self._queued: list[Queued] = []
         #: The statements that begin the current block's transaction; empty outside a block.
         self._opening: tuple[bytes, ...] = ()
         self._has_begun = False
@@ -122,7 +122,6 @@ class PostgresConnection:
         self._prepared: dict[bytes, bytes] = {}
         self._libpq = libpq
         self._socket = self._libpq.socket
-        self._libpq.enter_pipeline_mode()
         self._loader = Transformer(_ADAPTERS)
         _OPEN.add(self)
 
@@ -152,13 +151,13 @@ class PostgresConnection:
         if self.is_pooled:
             self._settings = (statement,)
         else:
-            self._exchange([(statement, _NO_VALUES, None)])
+            self._exchange([(statement, NO_VALUES, None)])
 
     def prepare(self, statements: Iterable[str]) -> None:
         """Let the server keep these statements parsed and planned. It must be able to infer all their types."""
         if not self.is_pooled:
             names = {self._bind(each).text: b"dibs_%d" % number for number, each in enumerate(statements)}
-            self._exchange([(b"PREPARE %b AS %b" % (name, text), _NO_VALUES, None) for text, name in names.items()])
+            self._exchange([(b"PREPARE %b AS %b" % (name, text), NO_VALUES, None) for text, name in names.items()])
             self._prepared = names
 
     def execute(self, statement: str, parameters: Any = (), /) -> Cursor:
@@ -178,7 +177,7 @@ class PostgresConnection:
     def execute_verbatim(self, statement: str) -> Cursor:
         """Queue a statement that has no parameters, and whose names are qualified."""
         cursor = Cursor(self)
-        self._queued.append((statement.encode(), _NO_VALUES, cursor))
+        self._queued.append((statement.encode(), NO_VALUES, cursor))
         return cursor
 
     def flush(self) -> None:
@@ -264,17 +263,17 @@ class PostgresConnection:
         if self._pid == os.getpid():  # a child's goodbye would end the parent's session
             self._libpq.finish()
 
-    def _take(self, opening: tuple[bytes, ...]) -> list[_Queued]:
+    def _take(self, opening: tuple[bytes, ...]) -> list[Queued]:
         """Empty the queue. Return its statements, after those that begin a transaction if none has begun."""
         queued, self._queued = self._queued, []
         if not self._has_begun:
-            queued[:0] = [(text, _NO_VALUES, None) for text in opening]
+            queued[:0] = [(text, NO_VALUES, None) for text in opening]
             self._has_begun = True
         return queued
 
     def _finish(self, *, is_write: bool) -> None:
         if self._has_begun or (self._queued and self._settings):
-            queued = [*self._take(self._opening or (_BEGIN, *self._settings)), (_COMMIT, _NO_VALUES, None)]
+            queued = [*self._take(self._opening or (_BEGIN, *self._settings)), (_COMMIT, NO_VALUES, None)]
         elif self._queued:
             queued = self._take(())  # the server runs the statements of one round trip as one transaction
         else:
@@ -290,10 +289,10 @@ class PostgresConnection:
         self._queued = []
         if not self.is_closed and self._libpq.transaction_status != pq.TransactionStatus.IDLE:
             with suppress(errors.ConnectionLost):  # which rolls back too
-                self._exchange([(_ROLLBACK, _NO_VALUES, None)])
+                self._exchange([(_ROLLBACK, NO_VALUES, None)])
         self._has_begun = False
 
-    def _exchange(self, queued: list[_Queued], *, is_committing: bool = False) -> None:
+    def _exchange(self, queued: list[Queued], *, is_committing: bool = False) -> None:
         """Make one round trip."""
         self._refuse_closed()
         self.round_trips += 1
@@ -302,7 +301,7 @@ class PostgresConnection:
         try:
             self._send(queued)
             self._receive(results)
-        except (psycopg.Error, TimeoutError) as error:
+        except psycopg.Error as error:
             self.close()
             cause = next((_message(result) for result in results if result.status == _FAILED), str(error))
             raise errors.lost(self._location, cause, is_uncertain=is_committing) from error
@@ -320,7 +319,7 @@ class PostgresConnection:
             if cursor is not None:
                 cursor.results.append(result)
 
-    def _send(self, queued: list[_Queued]) -> None:
+    def _send(self, queued: list[Queued]) -> None:
         libpq = self._libpq
         for text, (values, types, formats), _ in queued:
             if name := self._prepared.get(text):
@@ -346,7 +345,7 @@ class PostgresConnection:
 
     def _await(self, *, or_writable: bool = False) -> None:
         if not wait_for(self._socket, self.timeout, or_writable=or_writable):
-            raise TimeoutError(f"the server did not answer within {self.timeout:.3g} s")
+            raise psycopg.OperationalError(f"the server did not answer within {self.timeout:.3g} s")
         self._libpq.consume_input()
 
     def _refuse_closed(self) -> None:

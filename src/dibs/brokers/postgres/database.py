@@ -12,6 +12,7 @@ from dibs.brokers.postgres import binding, errors, installer, login, url_options
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.statements import REPLACED
+from dibs.brokers.postgres.statements.queue_list import with_unlisted
 from dibs.errors import BrokerError, BrokerUnavailable, StoreUnusable
 from dibs.model.url import Address
 
@@ -48,10 +49,7 @@ SELECT CASE WHEN pg_backend_pid() = CAST(? AS integer) THEN false ELSE (
 #: Seconds that the greeting may take to reach the server, for its test of the session's age.
 _ARRIVAL = 1.0
 #: The application's role or database may have other defaults.
-_SETTINGS = {
-    "default_transaction_isolation": "read committed",
-    # A statement that is too slow once is too slow each time. The client has its own timeout.
-    **dict.fromkeys(("statement_timeout", "idle_session_timeout"), "0"),
+QUERY_SETTINGS = {
     # These change the meaning of a statement or a value.
     **dict.fromkeys(("array_nulls", "standard_conforming_strings"), "on"),
     "extra_float_digits": "1",
@@ -59,6 +57,12 @@ _SETTINGS = {
     **dict.fromkeys(("enable_indexscan", "enable_nestloop"), "on"),
     **dict.fromkeys(("enable_seqscan", "enable_bitmapscan", "enable_hashjoin", "enable_mergejoin", "jit"), "off"),
     "max_parallel_workers_per_gather": "0",
+}
+_SETTINGS = {
+    **QUERY_SETTINGS,
+    "default_transaction_isolation": "read committed",
+    # A statement that is too slow once is too slow each time. The client has its own timeout.
+    **dict.fromkeys(("statement_timeout", "idle_session_timeout"), "0"),
 }
 #: The first release with `transaction_timeout`.
 _HAS_TRANSACTION_TIMEOUT = 17
@@ -86,10 +90,16 @@ class Database:
         self.installation = ""
         #: The URL's parameters for libpq, without those that `Address.login` supplies.
         self.options = url_options.for_libpq(address)
+        #: See `Address.django_alias`.
+        self.django_alias = address.django_alias
         self._address = address
         schema = self.schema
         #: Returns the server's form of a statement.
         self.bind = functools.lru_cache(1024)(lambda text: binding.bind(REPLACED.get(text, text), schema))
+        #: The same for a connection that must not complete the list of queues.
+        self.bind_for_reader = functools.lru_cache(256)(
+            lambda text: binding.bind(with_unlisted(REPLACED.get(text, text)), schema)
+        )
 
     def qualify(self, statement: str) -> str:
         """Put the schema before dibs' names in a statement for another driver."""
@@ -122,6 +132,7 @@ class Database:
         if role := options.pop("role", None):  # not a parameter of the login, which a pooler would refuse
             settings["role"] = role
         libpq = login.log_in(options, location=self.location, setting=self._address.setting)
+        libpq.enter_pipeline_mode()
         connection = PostgresConnection(libpq, self.bind, self.location, self.patience(timeout))
         connection.login_seconds = time.monotonic() - began
         try:

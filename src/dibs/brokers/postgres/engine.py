@@ -26,6 +26,7 @@ from dibs.model.url import Address
 from dibs.process.lazy_property import LazyProperty
 
 if TYPE_CHECKING:
+    from dibs.brokers.postgres.caller_session import CallerSessions
     from dibs.brokers.postgres.caller_transaction import CallerTransactions
     from dibs.brokers.postgres.consumer import PostgresConsumer
     from dibs.brokers.postgres.results import Results
@@ -67,8 +68,8 @@ class PostgresEngine(Engine):
 
     def session(self, *, checks_deadlock: bool = False) -> AbstractContextManager[PostgresSession]:  # noqa: ARG002
         """Lend the process's shared session, or the connection in `READ_ON`. See `Engine.session`."""
-        borrowed = None if (reading := READ_ON.get()) is None else self._callers.lend(reading)
-        return borrowed or self._shared.lend()
+        reading = READ_ON.get()
+        return self._shared.lend() if reading is None else self._caller_sessions.lend(reading)
 
     @contextmanager
     def snapshot(self) -> Iterator[PostgresConnection]:
@@ -147,6 +148,12 @@ class PostgresEngine(Engine):
         from dibs.brokers.postgres.caller_transaction import CallerTransactions  # noqa: PLC0415
 
         return CallerTransactions(self._database, self._shared.lend)
+
+    @LazyProperty
+    def _caller_sessions(self) -> CallerSessions:
+        from dibs.brokers.postgres.caller_session import CallerSessions  # noqa: PLC0415
+
+        return CallerSessions(self._database, self._shared.lend)
 
     @LazyProperty
     def _results(self) -> Results:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from bisect import insort
 from collections.abc import Collection, Generator, Iterator, Sequence
 from functools import partial
 from itertools import islice
@@ -60,6 +61,8 @@ class SqlBroker:
         self._prefix = f"{namespace}." if namespace else ""
         self._ownership = Ownership(self._prefix, own_queues)
         self._ledger = SqlLedger(engine, self._ownership)
+        #: The queues that `declare` could not store, as inside the application's transaction. They count as empty.
+        self._unstored: frozenset[str] = frozenset()
 
     @property
     def capabilities(self) -> Capabilities:
@@ -86,10 +89,12 @@ class SqlBroker:
                 missing = stored.difference(name for (name,) in existing)
                 claims = self._ownership.missing_claims(session.connection, names)
             if missing or claims:
+                self._unstored |= {name.removeprefix(self._prefix) for name in missing}
                 session.refuse_deadlock(is_thorough=True)
                 with transaction(session) as changing:
                     changing.add_queues(missing)
                     session.connection.executemany(CLAIM, claims)
+        self._unstored = self._unstored.difference(names)
 
     def send(self, messages: Sequence[Message]) -> Merged:
         """Store all messages or none. See `Broker.send`."""
@@ -118,6 +123,9 @@ class SqlBroker:
             queue_list.complete(session)
             hidden = self._ownership.foreign_queues(session.connection, names)
             found = counts.queues(session, prefix=self._prefix)
+        for name in self._unstored.difference(info.name for info in found):
+            empty = QueueInfo(name=name, ready=0, running=0, delayed=0, dead=0, pending=0, consumers=0)
+            insort(found, empty, key=lambda info: info.name)
         return [info for info in found if self._prefix + info.name not in hidden]
 
     def dead(
@@ -284,7 +292,7 @@ class SqlBroker:
         """Return the queue's stored name, or raise `UnknownQueue`."""
         stored, connection = self._prefix + queue, session.connection
         with session.read():
-            is_listed = connection.execute(_EXISTS, (stored,)).fetchone() is not None
+            is_listed = queue in self._unstored or connection.execute(_EXISTS, (stored,)).fetchone() is not None
             if not is_listed and stored not in queue_list.complete(session):
                 hidden = self._ownership.foreign_queues(connection)
                 names = queries.queues(connection, prefix=self._prefix, hidden=hidden)

@@ -8,9 +8,9 @@ from __future__ import annotations
 import sqlite3
 import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction
@@ -61,6 +61,15 @@ def default_text(connection: sqlite3.Connection) -> Iterator[None]:
         yield
     finally:
         connection.text_factory = factory
+
+
+def raise_lost(given: Any, cause: DibsError) -> NoReturn:
+    """Report that SQLite has ended the caller's transaction. A program that catches dibs' errors would commit."""
+    error = sqlite3.OperationalError(f"SQLite has rolled back the whole transaction, also your own writes. {cause}")
+    if getattr(given, "in_atomic_block", False):
+        given.set_rollback(True)  # otherwise each later statement of Django's block would commit by itself
+    with getattr(given, "wrap_database_errors", nullcontext()):
+        raise error from cause
 
 
 def store_in(connection: sqlite3.Connection, jobs: NewJobs, path: Path, *, may_share: bool) -> None:

@@ -26,7 +26,7 @@ from dibs.brokers.sqlite.session import SqliteSession
 from dibs.brokers.sqlite.space import Space
 from dibs.brokers.sqlite.store import Store, check_path
 from dibs.brokers.tables.schema import SCHEMA_VERSION, write_version
-from dibs.errors import BrokerBusy
+from dibs.errors import BrokerBusy, DibsError
 from dibs.ledger.job_info import Ending
 from dibs.model.facts import Facts
 from dibs.model.url import Address
@@ -105,6 +105,7 @@ class SqliteEngine(Engine):
             UsageError: the connection is to another file, or is in autocommit mode without a transaction.
             StoreUnusable: the file may not be shared, or has the tables of another version.
             JobExists: an id is taken. Nothing was stored, and the transaction is unchanged.
+            sqlite3.OperationalError: SQLite has rolled back the whole transaction.
         """
         unwrapped = caller_transaction.unwrap(connection)
         with forking.using(self._real_path), caller_transaction.default_text(unwrapped):
@@ -113,7 +114,13 @@ class SqliteEngine(Engine):
             elif not self._is_path_checked:
                 self._check_path()
             self._space.admit_aside(jobs.size)
-            caller_transaction.store_in(unwrapped, jobs, self._path, may_share=self._may_share)
+            had_transaction = unwrapped.in_transaction
+            try:
+                caller_transaction.store_in(unwrapped, jobs, self._path, may_share=self._may_share)
+            except DibsError as error:
+                if had_transaction and not unwrapped.in_transaction:
+                    caller_transaction.raise_lost(connection, error)
+                raise
 
     def consume(self, queues: Sequence[str], *, prefix: str) -> SqlConsumer:
         return SqlConsumer(self._open().join(queues), queues, prefix=prefix)

@@ -11,9 +11,20 @@ AND NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only')
 AND has_table_privilege('dibs_queues'::regclass, 'INSERT')
 """
 
+_UNLISTED = swap(queue_list.UNLISTED, "dibs_jobs", "dibs_states")
+_EVERY_QUEUE = f"""
+FROM (SELECT name, paused FROM dibs_queues UNION ALL SELECT name, 0 FROM ({_UNLISTED}) AS unlisted) AS every_queue
+"""  # noqa: S608 -- of constants
 _SEARCHES = history.UNCOUNTED, occupied.WITH_WAITING, occupied.WITH_DEAD
 
 REPLACED = {
-    queue_list.UNLISTED: swap(queue_list.UNLISTED, "dibs_jobs", "dibs_states") + _MAY_ADD,
+    queue_list.UNLISTED: _UNLISTED + _MAY_ADD,
     **{search: swap(search, "dibs_jobs", "dibs_states") for search in _SEARCHES},
 }
+
+
+def with_unlisted(statement: str) -> str:
+    """Return a query that reads the list of queues as if it were complete."""
+    if statement == REPLACED[queue_list.UNLISTED]:
+        return "SELECT '' WHERE false"
+    return statement.replace("FROM dibs_queues", _EVERY_QUEUE)
