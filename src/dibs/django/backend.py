@@ -126,7 +126,8 @@ class DibsBackend(BaseTaskBackend):
         if (announce := self._app.uncommitted.get(job_id)) is not None:
             return announce.keywords["result"]
         try:
-            info = _read_record(self._app.job(job_id))
+            job = self._app.job(job_id)
+            info = job.info() if self._app.broker.capabilities.is_ledger_exact else _await_record(job)
         except (UnknownJob, BadName):
             raise TaskResultDoesNotExist(result_id) from None
         if (task := self._app.django_task(info.task)) is None:
@@ -142,7 +143,7 @@ class DibsBackend(BaseTaskBackend):
         return list(check_backend(self.alias))
 
 
-def _read_record(job: Job[Any]) -> JobInfo:
+def _await_record(job: Job[Any]) -> JobInfo:
     with suppress(UnknownJob):
         return job.info()
     with suppress(ResultError):

@@ -326,3 +326,11 @@ app.drain()
     subprocess.run([sys.executable, "-c", code], check=True)
 
     assert finish(result).return_value == result.attempts == 2
+
+
+def test_an_unknown_result_is_not_awaited_in_an_exact_ledger(monkeypatch):
+    """Inside `atomic()`, that wait would need a second connection."""
+    monkeypatch.delattr("dibs.job.Job.result")
+
+    with pytest.raises(TaskResultDoesNotExist):
+        default_task_backend.get_result("unknown")
