@@ -27,4 +27,4 @@ def with_unlisted(statement: str) -> str:
     """Return a query that reads the list of queues as if it were complete."""
     if statement == REPLACED[queue_list.UNLISTED]:
         return "SELECT '' WHERE false"
-    return statement.replace("FROM dibs_queues", _EVERY_QUEUE)
+    return swap(statement, "FROM dibs_queues", _EVERY_QUEUE) if "FROM dibs_queues" in statement else statement
