@@ -8,6 +8,7 @@ import pytest
 
 from dibs import Dibs
 from dibs.brokers import read
+from dibs.brokers.postgres import timeouts
 from dibs.brokers.postgres.database import Database
 from dibs.errors import AccessRefused, BadURL, BrokerUnavailable
 from tests.support.pgbouncer import PgBouncer
@@ -121,6 +122,21 @@ def test_a_pooler_is_known_even_if_it_starts_a_session_for_this_login(postgres_w
         connected(f"{postgres_world.url_for(port=pooler.port)}?{query}") as connection,
     ):
         assert connection.is_pooled == is_pooled
+
+
+@pytest.mark.parametrize("hidden", ["pg_settings", "FUNCTION pg_stat_get_activity"])
+def test_a_host_may_hide_its_settings_and_sessions(postgres_world, hidden):
+    postgres_world.sql(f"REVOKE ALL ON {hidden} FROM PUBLIC")
+
+    with KeyChangingProxy(postgres_world.node.port) as proxy:
+        proxied = postgres_world.url_for(port=proxy.port)
+        for url, is_pooled in {postgres_world.url: False, proxied: True, f"{proxied}?pooler=off": False}.items():
+            with connected(url) as connection, connection.transaction():
+                timeouts.extend(connection, 50_000)
+                timeouts.extend(connection, 2000)
+
+                assert connection.execute("SHOW idle_in_transaction_session_timeout").fetchone() == ("62s",)
+                assert connection.is_pooled == is_pooled
 
 
 @pytest.mark.parametrize("is_pooled", [False, True])

@@ -7,13 +7,14 @@ import math
 import os
 import time
 from collections.abc import Callable, Mapping
+from typing import NamedTuple
 
 from dibs.brokers.postgres import binding, errors, installer, login, url_options
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.statements import REPLACED
 from dibs.brokers.postgres.statements.queue_list import with_unlisted
-from dibs.errors import BrokerError, BrokerUnavailable, StoreUnusable
+from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, StoreUnusable
 from dibs.model.url import Address
 
 OLDEST_SERVER = 15
@@ -36,17 +37,18 @@ _DEFAULTS = {
 }
 
 _CLOCK = "SELECT floor(date_part('epoch', clock_timestamp()) * 1000)::bigint"
-# A proxy, like a pooler, tells its clients another process id. But only a proxy starts a session for this very login,
-# with this client's name and encoding. A pooler sets them later, in a session that it has started itself.
 _GREETING = """
-SELECT CASE WHEN pg_backend_pid() = CAST(? AS integer) THEN false ELSE (
-           SELECT count(*) < 2 FROM pg_settings s, pg_stat_get_activity(pg_backend_pid()) a
-           WHERE (s.name, s.setting) IN (('application_name', ?), ('client_encoding', 'UTF8')) AND s.source = 'client'
-             AND date_part('epoch', clock_timestamp() - a.backend_start) < CAST(? AS float8)) END,
-       current_setting('server_encoding'), current_setting('synchronous_commit'),
+SELECT pg_backend_pid(), current_setting('server_encoding'), current_setting('synchronous_commit'),
        current_setting('transaction_read_only') = 'off'
 """
-#: Seconds that the greeting may take to reach the server, for its test of the session's age.
+# A proxy, like a pooler, tells its clients another process id. But only a proxy starts a session for this very login,
+# with this client's name and encoding. A pooler sets them later, in a session that it has started itself.
+_IS_POOLER = """
+SELECT count(*) < 2 FROM pg_settings s, pg_stat_get_activity(pg_backend_pid()) a
+WHERE (s.name, s.setting) IN (('application_name', ?), ('client_encoding', 'UTF8')) AND s.source = 'client'
+  AND date_part('epoch', clock_timestamp() - a.backend_start) < CAST(? AS float8)
+"""
+#: Seconds that `_IS_POOLER` may take to reach the server, for its test of the session's age.
 _ARRIVAL = 1.0
 #: The application's role or database may have other defaults.
 QUERY_SETTINGS = {
@@ -62,10 +64,20 @@ _SETTINGS = {
     **QUERY_SETTINGS,
     "default_transaction_isolation": "read committed",
     # A statement that is too slow once is too slow each time. The client has its own timeout.
-    **dict.fromkeys(("statement_timeout", "idle_session_timeout"), "0"),
+    "statement_timeout": "0",
 }
-#: The first release with `transaction_timeout`.
-_HAS_TRANSACTION_TIMEOUT = 17
+#: Further timeouts to turn off, and the first release with each.
+_NEWER_TIMEOUTS = {"idle_session_timeout": 14, "transaction_timeout": 17}
+
+
+class _Client(NamedTuple):
+    """What a client knows of its own login."""
+
+    #: The process id that it was told.
+    backend: int
+    name: str
+    #: In monotonic time.
+    began: float
 
 
 class Database:
@@ -138,7 +150,7 @@ class Database:
         try:
             if first is not None:
                 first(connection)
-            client = libpq.backend_pid, _application_name(options), connection.login_seconds + _ARRIVAL
+            client = _Client(libpq.backend_pid, _application_name(options), began)
             self._greet(connection, client, settings, is_checked=installs)
             if installs:
                 self._install(connection)
@@ -170,7 +182,7 @@ class Database:
     def _greet(
         self,
         connection: PostgresConnection,
-        client: tuple[object, ...],
+        client: _Client,
         settings: dict[str, str],
         *,
         is_checked: bool,
@@ -179,9 +191,9 @@ class Database:
         self.server = f"PostgreSQL {major}.{minor}"
         if is_checked and major < OLDEST_SERVER:
             raise StoreUnusable(f"{self.location} is {self.server}. dibs needs PostgreSQL {OLDEST_SERVER} or newer.")
-        greeting = connection.execute(_GREETING, client)
+        greeting = connection.execute(_GREETING)
         self.read_clock(connection)
-        seems_pooled, encoding, commit, is_writable = greeting.fetchone()
+        backend, encoding, commit, is_writable = greeting.fetchone()
         self._was_writable |= is_writable
         if is_checked and encoding != "UTF8":
             raise StoreUnusable(
@@ -190,11 +202,11 @@ class Database:
             )
         settings = {**_SETTINGS, **settings, "synchronous_commit": "on" if commit == "off" else commit}
         settings["idle_in_transaction_session_timeout"] = f"{_FROZEN}s"
-        if major >= _HAS_TRANSACTION_TIMEOUT:
-            settings["transaction_timeout"] = "0"
+        settings |= {name: "0" for name, release in _NEWER_TIMEOUTS.items() if major >= release}
         calls = (f"set_config('{name}', {binding.literal(value)}, {{is_local}})" for name, value in settings.items())
         pooler = self._address.options.get("pooler")
-        connection.configure(f"SELECT {', '.join(calls)}", is_pooled=pooler == "on" if pooler else seems_pooled)
+        is_pooled = pooler == "on" if pooler else backend != client.backend and _is_pooler(connection, client)
+        connection.configure(f"SELECT {', '.join(calls)}", is_pooled=is_pooled)
 
     def _install(self, connection: PostgresConnection) -> None:
         missing = installer.missing(connection, self.schema)
@@ -216,6 +228,15 @@ class Database:
         if missing:
             installer.install(connection, self.schema, timeout=self.timeout)
         self.installation = connection.installation
+
+
+def _is_pooler(connection: PostgresConnection, client: _Client) -> bool:
+    """Tell a pooler from a proxy. If the server hides the answer, assume a pooler, which is safe everywhere."""
+    age = time.monotonic() - client.began + _ARRIVAL
+    try:
+        return bool(connection.execute(_IS_POOLER, (client.name, age)).fetchone()[0])
+    except AccessRefused:
+        return True
 
 
 def _application_name(options: Mapping[str, str]) -> str:

@@ -7,8 +7,8 @@ from dibs.brokers.tables.connection import Connection
 #: Seconds for each 1,000 jobs.
 _PER_THOUSAND = 1
 _WAIT_LONGER = """
-SELECT set_config(name, CAST(CAST(setting AS bigint) + ? AS text), true) FROM pg_settings
-WHERE name = 'idle_in_transaction_session_timeout'
+SELECT set_config(name, (date_part('epoch', CAST(current_setting(name) AS interval)) + ?) || 's', true)
+FROM CAST('idle_in_transaction_session_timeout' AS text) AS name
 """
 
 
@@ -20,5 +20,5 @@ def seconds_for(jobs: int) -> int:
 def extend(connection: Connection, jobs: int) -> int:
     """Make the server wait longer in the open transaction, and return the seconds. Few jobs cost no statement."""
     if seconds := seconds_for(jobs):
-        connection.execute(_WAIT_LONGER, (seconds * 1000,))
+        connection.execute(_WAIT_LONGER, (seconds,))
     return seconds
