@@ -37,7 +37,7 @@ GREENLETS = """
 from gevent import monkey; monkey.patch_all()
 import sys, gevent, psycopg, dibs
 from dibs.brokers.postgres import producer
-producer._LOCK_TIMEOUT = "1min"
+producer._LOCK_TIMEOUT = 60
 app = dibs.Dibs(sys.argv[1])
 @app.task(name="t")
 def task(): ...
@@ -200,7 +200,7 @@ def test_a_lost_answer_is_uncertain_if_the_server_cannot_be_asked_again(postgres
 
 
 def test_a_send_that_loses_a_deadlock_tries_again(postgres_world, monkeypatch):
-    monkeypatch.setattr(producer, "_LOCK_TIMEOUT", "1min")  # a send that gives up frees "a" before the deadlock
+    monkeypatch.setattr(producer, "_LOCK_TIMEOUT", 60)  # a send that gives up frees "a" before the deadlock
     broker = postgres_world.open(handover_timeout=TIMEOUT)
     broker.send([job("mail", id="first")])
     insert = "INSERT INTO dibs.dibs_calls (id, body) VALUES (%s, '')"
@@ -223,6 +223,31 @@ def test_a_send_that_loses_a_deadlock_tries_again(postgres_world, monkeypatch):
         rival.rollback()
 
     assert (sending.exception(), stored(postgres_world)) == (None, ["first", "a", "b", "c"])
+
+
+def test_a_commit_may_wait_for_other_commits_until_the_handover_timeout(postgres_world, broker):
+    postgres_world.sql("""
+        CREATE TABLE seen (lock_timeout text);
+        CREATE FUNCTION see() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
+            AS $$ BEGIN INSERT INTO seen VALUES (current_setting('lock_timeout')); RETURN NULL; END $$;
+        CREATE CONSTRAINT TRIGGER at_commit AFTER INSERT ON dibs.dibs_calls INITIALLY DEFERRED
+            FOR EACH ROW EXECUTE FUNCTION see()""")
+
+    postgres_world.open(handover_timeout=42).send([job("mail")])
+
+    assert postgres_world.sql("SELECT * FROM seen") == [("42s",)]
+
+
+def test_a_unique_call_may_wait_for_its_key_as_long_as_a_slow_commit_takes(postgres_world, broker):
+    postgres_world.sql("""
+        CREATE FUNCTION slow_rival() RETURNS trigger LANGUAGE plpgsql
+            AS $$ BEGIN ASSERT current_setting('lock_timeout')::interval > '0.5s'; RETURN NULL; END $$;
+        CREATE TRIGGER slow_rival BEFORE INSERT ON dibs.dibs_calls EXECUTE FUNCTION slow_rival()""")
+
+    with closing(Dibs(postgres_world.url)) as app:
+        queued = app.task(name="t", unique=True)(lambda: None).enqueue()
+
+    assert stored(postgres_world) == ["first", queued.id]
 
 
 def test_a_locked_table_is_certain_to_have_stored_nothing(postgres_world, broker, monkeypatch):

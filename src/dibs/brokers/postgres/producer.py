@@ -38,10 +38,12 @@ _PAUSE, _LONGEST_PAUSE = 0.1, 1.0
 _LOOK_EVERY = 0.1
 #: A flow with more would keep the shared connection from the other threads for too long.
 _MANY_MEMBERS = 15_000
-#: How long a send waits for a lock on the shared connection.
-_LOCK_TIMEOUT = "50ms"
+#: Seconds that a send waits for a lock on the shared connection: at first, when the holder may only be committing slowly,
+#: and after such a wait has failed.
+_LOCK_TIMEOUT, _REPEATED_LOCK_TIMEOUT = 1.0, 0.05
 _LIMIT_WAITS = "SELECT set_config('lock_timeout', ?, true)"
-_ENQUEUE = f"{enqueueing.ENQUEUE} FROM set_config('lock_timeout', ?, true)"
+# The limit ends with the function: a commit that notifies waits for all other such commits of the server.
+_ENQUEUE = f"{enqueueing.ENQUEUE}, set_config('lock_timeout', ?, true) FROM set_config('lock_timeout', ?, true)"
 # Served by the index of the ids.
 _ENQUEUED = "SELECT id, enqueued FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"
 
@@ -49,10 +51,11 @@ _ENQUEUED = "SELECT id, enqueued FROM dibs_jobs WHERE id IN (SELECT value FROM j
 class _Call:
     """A send that any thread may pass to the server."""
 
-    __slots__ = ("_signal", "answer", "jobs", "skew")
+    __slots__ = ("_signal", "answer", "jobs", "lock_timeout", "skew")
 
-    def __init__(self, jobs: NewJobs) -> None:
+    def __init__(self, jobs: NewJobs, lock_timeout: float) -> None:
         self.jobs = jobs
+        self.lock_timeout = _to_setting(lock_timeout)
         self.answer: str | Exception | None = None
         #: What was added to the jobs' times.
         self.skew = 0
@@ -110,6 +113,7 @@ class Producer:
     def __init__(self, database: Database, shared: SharedSession) -> None:
         self._database = database
         self._shared = shared
+        self._commit_timeout = _to_setting(database.timeout)
         self._line = PerProcess(_Line)
         #: The queues that exist, by the schema's id. Queues are never deleted.
         self._queues: dict[str, set[str]] = {}
@@ -126,7 +130,7 @@ class Producer:
             ways.insert(0, self._store_together)
         way = 0
         while True:
-            call = _Call(jobs)
+            call = _Call(jobs, _REPEATED_LOCK_TIMEOUT if way else min(left, _LOCK_TIMEOUT))
             try:
                 ways[way](call, left)
             except BrokerError as error:
@@ -179,13 +183,14 @@ class Producer:
                         call.wake()
                     else:
                         connection.timeout += timeouts.seconds_for(len(call.jobs.members))
-                        sent.append((call, connection.execute(_ENQUEUE, (text, _LOCK_TIMEOUT))))
+                        cursor = connection.execute(_ENQUEUE, (text, self._commit_timeout, call.lock_timeout))
+                        sent.append((call, cursor))
         except BrokerError as error:
             for call, _ in sent:
                 call.answer = error if len(sent) == 1 else copy.copy(error)
         else:
             for call, cursor in sent:
-                (call.answer,) = cursor.fetchone()
+                call.answer = cursor.fetchone()[0]
                 if call.answer == "{}":  # a refused call creates no queue
                     known |= call.jobs.queues
         finally:
@@ -199,7 +204,7 @@ class Producer:
             try:
                 with transaction(session, is_enqueue=True) as changing:
                     if not is_separate:
-                        session.connection.execute(_LIMIT_WAITS, (_LOCK_TIMEOUT,))
+                        session.connection.execute(_LIMIT_WAITS, (call.lock_timeout,))
                     session.connection.timeout += timeouts.extend(session.connection, len(jobs.messages))
                     changing.add_queues(jobs.queues)
                     changing.enqueue([jobs])
@@ -233,3 +238,7 @@ class Producer:
             f"lost. Enqueue them again with the same ids. The last attempt failed with: {error}",
             ids=jobs.ids,
         ) from error
+
+
+def _to_setting(seconds: float) -> str:
+    return f"{max(1, round(seconds * 1000))}ms"  # 0 would mean no limit
