@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import socket
 import socketserver
 import sys
@@ -158,6 +159,27 @@ def test_an_app_that_can_be_imported_only_once_still_runs_its_jobs(tmp_path):
         assert len(shop.wait_for("job", 1)) == 1
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("holding", "forks"),
+    [
+        ("held = socket.create_server('metrics', family=socket.AF_UNIX)", True),
+        ("fcntl.flock(held := open('lock', 'w'), fcntl.LOCK_EX | fcntl.LOCK_NB)", True),
+        ("", False),
+    ],
+    ids=["listens", "locks", "neither"],
+)
+def test_a_start_hook_is_trusted_to_drop_connections_only_if_the_import_cannot_run_twice(tmp_path, holding, forks):
+    shop = Shop(
+        tmp_path, f"import fcntl, socket\n{holding}\npool = [socket.socketpair()]\napp.on_start(lambda: pool.clear())"
+    )
+
+    _, log = run_jobs(shop, 3, "--preload", "-p", "3")
+
+    assert (log.count("on_start must drop them"), log.count(FALLBACK)) == (forks, not forks)
+    assert "Traceback" not in log
+
+
 def test_logs_metrics_servers_and_files_do_not_prevent_the_fork(tmp_path):
     (tmp_path / "data").write_text("abc")
     with serving(("127.0.0.1", 0)) as server, socket.socket(type=socket.SOCK_DGRAM) as statsd:
@@ -221,64 +243,43 @@ def test_locks_of_multiprocessing_are_named(tmp_path):
 
 
 GENERATORS = """
-import copy, json, random, time
+import json, random, secrets, socket, tempfile, uuid
 import numpy.random as npr
 
-varying = {
-    "Random": random.Random(),
-    "copy": copy.deepcopy(random.Random()),
-    "clock": random.Random(time.time()),
-    "default_rng": npr.default_rng(),
-    "spawned": npr.default_rng().spawn(1)[0],
-    "Philox": npr.Generator(npr.Philox()),
-    "RandomState": npr.RandomState(),
-}
-fixed = {
-    "Random(7)": random.Random(7),
-    "copy(7)": copy.deepcopy(random.Random(7)),
-    "default_rng(7)": npr.default_rng(7),
-    "default_rng(large)": npr.default_rng(2**127 + 7),
-    "RandomState(7)": npr.RandomState(7),
-}
-jumped = npr.Generator(npr.PCG64(7).jumped())
-for each in (varying | fixed).values():
-    each.random()
-
-def look():
-    generators = varying | fixed | {"jumped": jumped, "random": random, "numpy": npr}
-    drawn = {name: each.random() for name, each in generators.items()}
-    return json.dumps(drawn | {"child": varying["default_rng"].spawn(1)[0].random()})
+assert {random.seed.__module__, random.Random.seed.__module__} == {"random"}
+tempfile.TemporaryDirectory().cleanup()
+generators = {"random": random, "numpy": npr}
+look = lambda: json.dumps({name: each.random() for name, each in generators.items()})
 """
-SEEDED_FOR_A_MOMENT = """
-states = random.getstate(), npr.get_state()
-random.seed(7), npr.seed(7)
-random.setstate(states[0]), npr.set_state(states[1])
-"""
+#: What the import does, the generators that repeat, whether the template forks, and what its warning names.
+SEEDINGS = {
+    "draws": ("look()", set(), True, None),
+    "constant": ("random.seed(7), npr.seed(7), look()", {"random", "numpy"}, False, "random,numpy.random"),
+    "computed": ("random.seed(uuid.uuid4().hex)", set(), False, "random"),
+    "computed-numpy": ("npr.seed(secrets.randbelow(10**9))", set(), False, "numpy.random"),
+    "restored": ("state = random.getstate(); random.seed(7); random.setstate(state)", set(), True, None),
+    "variables": (
+        "generators.update(a=(a := npr.default_rng()), b=(b := random.Random(7)))",
+        {"b"},
+        False,
+        "shop.a,shop.b",
+    ),
+    "hidden": ("generators['own'] = random.Random()", {"own"}, True, "random.Random"),
+    "listening": ("random.seed(7); metrics = socket.create_server(('127.0.0.1', 0))", set(), True, "random"),
+}
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("seeding", "constant"),
-    [
-        ("random.seed(7), npr.seed(7)", {"random", "numpy"}),
-        ("random.seed(), npr.seed()", set()),
-        ("random.seed(time.time_ns()), npr.seed(int(time.time()))", set()),
-        (SEEDED_FOR_A_MOMENT, set()),
-    ],
-    ids=["constant", "system", "clock", "restored"],
-)
-def test_only_generators_with_a_constant_seed_repeat_their_numbers(tmp_path, seeding, constant):
+@pytest.mark.parametrize(("seeding", "repeated", "forks", "named"), SEEDINGS.values(), ids=SEEDINGS)
+def test_random_numbers_are_as_without_preload_or_a_warning_names_them(tmp_path, seeding, repeated, forks, named):
     shop = Shop(tmp_path, GENERATORS + seeding)
 
     seen, log = run_jobs(shop, 2, "--preload")
 
     first, second = map(json.loads, seen)
-    repeated = {name for name in first if first[name] == second[name]}
-    assert repeated == {name for name in first if "(" in name} | {"jumped"} | constant
-    assert "seed them in on_start generators=shop.jumped\n" in log
-    if constant:
-        plain = json.loads(run_jobs(shop, 1)[0][0])
-        assert {name for name in first if first[name] == plain[name]} == repeated
+    assert {name for name in first if first[name] == second[name]} == repeated
+    assert (len(shop.events("import")) == 1) == forks
+    assert re.findall("generators=(.*)", log) == ([named] if named else [])
 
 
 def test_a_socket_is_never_non_blocking_while_it_is_inspected():

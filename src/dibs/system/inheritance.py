@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 _TABLE = Path("/proc/self/fd")
+_DETAILS = Path("/proc/self/fdinfo")
 #: The bits of a descriptor's flags that say whether it reads, writes or does both.
 _ACCESS = os.O_RDONLY | os.O_WRONLY | os.O_RDWR
 #: With this type, Python does not apply its default timeout to a descriptor, which would make it non-blocking.
@@ -56,6 +57,15 @@ class NewDescriptors:
                     streams.append(stream)
         served = {stream.local for stream in streams if stream.is_listening}
         return found + [_describe(stream) for stream in streams if stream.local not in served]
+
+    def has_exclusive(self) -> bool:
+        """Tell whether one of them listens or has a write lock, so that no second process could open it."""
+        for descriptor, status in self._list():
+            with suppress(OSError):  # another thread has closed it
+                stream = _inspect(descriptor) if stat.S_ISSOCK(status.st_mode) else None
+                if (stream and stream.is_listening) or " WRITE " in (_DETAILS / str(descriptor)).read_text():
+                    return True
+        return False
 
     def separate_positions(self) -> None:
         """Give this process its own position in each file that it only reads. Call this after a fork."""

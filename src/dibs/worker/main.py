@@ -68,7 +68,7 @@ def _load(line: SupervisorLine, template: Template | None) -> Executor:
             task.signature.resolve()
             task.signature.find_bad_annotations()  # cached, so that the executors of a template do not repeat it
         if template is not None:
-            template.serve()
+            template.serve(app)
         return Executor(line, app, setup, isolation, leftovers)
     except DibsError as error:
         line.send(StartFailed(str(error)))

@@ -1,7 +1,7 @@
 """The template of `--preload`: a process that has imported the app, runs no job, and forks executors on request.
 
 A request is the new executor's socket and permits. The executor answers on that socket with its pid.
-If executors would share a connection, the template answers `NO_FORK` and becomes the executor itself.
+If executors would share a connection or a seed, the template answers `NO_FORK` and becomes the executor itself.
 `supervisor/template.py` is the other side.
 """
 
@@ -18,11 +18,11 @@ from contextlib import suppress
 from os import close  # bound before gevent can patch it: its version waits for an event loop
 from typing import Any, NoReturn
 
+from dibs.app import Dibs
 from dibs.system.forking import NO_FORK, PID, fork_sibling, rename_process
 from dibs.system.inheritance import NewDescriptors
-from dibs.worker.executor import sharing
+from dibs.worker.executor import seeds, sharing
 from dibs.worker.executor.ipc import SupervisorLine
-from dibs.worker.executor.seeds import Seeds
 from dibs.worker.executor.stop_signals import keeping_stop_handlers
 
 _NAME = "dibs-template"
@@ -31,12 +31,24 @@ _CONNECTIONS = (
     "the import left connections open, so each executor imports the app itself despite --preload; "
     "close them at the end of the import, or open them in on_start open=%s"
 )
+_SHARED_CONNECTIONS = (
+    "the import left connections open and cannot run twice, so executors share them with --preload; "
+    "on_start must drop them open=%s"
+)
+_SEEDED = (
+    "the import seeded or created random generators, so each executor imports the app itself despite --preload; "
+    "do that in on_start generators=%s"
+)
+_RESEEDED = (
+    "the import seeded random generators and cannot run twice, so they get a new seed with --preload; "
+    "if their numbers must repeat, seed them in on_start generators=%s"
+)
 _LOCKS = (
     "the import left locks of multiprocessing, which executors share with --preload, and which stay locked if their "
     "holder dies; create them in on_start locks=%s"
 )
 _GENERATORS = (
-    "the import seeded random generators, so all executors draw the same numbers with --preload; "
+    "the import left random generators, from which all executors draw the same numbers with --preload; "
     "if they must differ, seed them in on_start generators=%s"
 )
 _NOT_FORKED = "the template cannot fork error=%s"
@@ -53,22 +65,26 @@ class Template:
         #: Whether this process is an executor that a template has forked.
         self.is_forked = False
         self._descriptors = NewDescriptors()
-        self._seeds = Seeds()
+        self._seeds = seeds.Seeds()
         #: The buffered files that the import has left open.
         self._files: list[Any] = []
         self._log_handlers: list[tuple[Any, str]] = []
         self._databases: list[str] = []
+        #: The generators that only another import sets correctly.
+        self._generators: list[str] = []
 
-    def serve(self) -> None:
+    def serve(self, app: Dibs) -> None:
         """Fork executors. This returns only in an executor, whose line is then its own."""
-        warnings = self._prepare()
+        warnings = self._prepare(app)
         while True:
             descriptor, permits = self._line.wait_for_descriptors(2)
             connections = self._find_connections(descriptor, permits)  # each time: a thread may have opened one
-            if connections:
-                self._line.warn(_CONNECTIONS, "; ".join(connections))
+            if obstacle := self._find_obstacle(app, connections):
+                self._line.warn(*obstacle)
                 self._become_executor(descriptor, permits)
                 return
+            if connections:
+                self._line.warn(_SHARED_CONNECTIONS, connections)
             while warnings:
                 self._line.warn(*warnings.pop())
             if self._fork():
@@ -84,7 +100,7 @@ class Template:
         _flush(self._files + _find_files())
         os._exit(0)
 
-    def _prepare(self) -> list[tuple[str, str]]:
+    def _prepare(self, app: Dibs) -> list[tuple[str, str]]:
         """Inspect what the import has left, and return the warnings for a fork. The broker is closed already."""
         sharing.close_django_connections()
         if "asyncio" in sys.modules:
@@ -96,18 +112,30 @@ class Template:
         self._log_handlers = sharing.find_log_handlers(objects)
         self._databases = sharing.find_sqlite_files(objects)
         others = [thread.name for thread in threading.enumerate() if thread is not threading.current_thread()]
+        seeded, generators = self._seeds.find_seeded(), seeds.find_generators(objects)
+        packages = {_package_of(task.__module__ or "") for task in app.tasks.values()}
+        self._generators = seeded + [name for name in generators if _package_of(name) in packages]
         found = {
             _THREADS: sorted(name for name in others if not name.startswith("dibs-")),  # those start again on demand
             _LOCKS: sharing.name_objects(sharing.find_instances(objects, "multiprocessing.synchronize", "SemLock")),
-            _GENERATORS: self._seeds.settle(objects),
+            _RESEEDED: seeded,
+            _GENERATORS: generators,
         }
         gc.freeze()  # a collection writes to each object that it visits, which would copy the shared pages
         return [(text, ",".join(names)) for text, names in found.items() if names]
 
-    def _find_connections(self, *request: int) -> list[str]:
+    def _find_connections(self, *request: int) -> str:
         """Describe what executors must not share, and the template cannot close without breaking the app."""
         sharing.disconnect_log_handlers(self._log_handlers)
-        return sorted({*self._databases, *self._descriptors.find_channels(without=request)})
+        return "; ".join(sorted({*self._databases, *self._descriptors.find_channels(without=request)}))
+
+    def _find_obstacle(self, app: Dibs, connections: str) -> tuple[str, str] | None:
+        """Return the warning that says why each executor must import the app, if it must."""
+        if connections and not (_has_start_hook(app) and self._descriptors.has_exclusive()):
+            return _CONNECTIONS, connections
+        if self._generators and not self._descriptors.has_exclusive():
+            return _SEEDED, ",".join(self._generators)
+        return None
 
     def _become_executor(self, descriptor: int, permits: int) -> None:
         """Continue as the requested executor, on the template's own line."""
@@ -121,7 +149,7 @@ class Template:
     def _begin_executor(self, descriptor: int, permits: int) -> None:
         """Give a forked executor its own state and its own line."""
         self.is_forked = True
-        self._seeds.renew()
+        seeds.reseed()
         self._descriptors.separate_positions()
         _answer(descriptor, PID.pack(os.getpid()))
         # The line needs the original `poll`, as without a template. gevent's works only on its own thread.
@@ -140,6 +168,14 @@ class Template:
             except OSError as error:
                 self._line.warn(_NOT_FORKED, str(error))
                 return False
+
+
+def _has_start_hook(app: Dibs) -> bool:
+    return any(_package_of(getattr(hook, "__module__", None) or "") != "dibs" for hook in app.hooks[0])
+
+
+def _package_of(name: str) -> str:
+    return name.partition(".")[0]
 
 
 def _answer(descriptor: int, answer: bytes) -> None:
