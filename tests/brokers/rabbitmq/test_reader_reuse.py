@@ -1,13 +1,15 @@
 """Repeated reads open no further consumers of streams, for each of which RabbitMQ 3.10 keeps memory."""
 
 import asyncio
+import os
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 from pika.channel import Channel as PikaChannel
 
 from dibs import Dibs, Every
-from dibs.brokers.rabbitmq.ledger import reader, results
+from dibs.brokers.rabbitmq.ledger import idleness, reader, results
 from dibs.brokers.rabbitmq.ledger.reader import StreamEnd
 from dibs.ledger.job_info import JobSelection
 from dibs.model.message import now_ms
@@ -176,3 +178,47 @@ def test_an_unused_reader_is_closed(stream, monkeypatch):
 
     assert [stream.run(finder.find) for _ in range(2)] == [0, 0]
     until(lambda: stream.run(count_channels) == 0)
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    clock = SimpleNamespace(now=0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(idleness, "time", clock)
+    return clock
+
+
+def test_an_idle_process_stops_receiving_the_ledger_and_can_wait_again(world, clock, monkeypatch):
+    world.open().ledger.refresh()  # it writes the index
+    broker, readers, create = world.open(), [], reader.StreamReader.__init__
+    monkeypatch.setattr(reader.StreamReader, "__init__", lambda new, *rest: readers.append(new) or create(new, *rest))
+
+    def count_readers():
+        return sum(each.is_open and each.name.endswith("ledger") for each in readers)
+
+    for _ in range(2):
+        job = enqueued(now_ms())
+        write(world, [job])
+        broker.ledger.refresh()
+        waiting = broker.ledger.watch(job.id, is_ours=False)
+        until(lambda: count_readers() == 2)
+        write(world, [ended(job, "done", now_ms(), result=b"7")])
+        assert waiting.result(TIMEOUT).result == b"7"
+
+        def has_stopped():
+            clock.now += 100
+            write(world, [ended(enqueued(now_ms()), "done", now_ms(), result=os.urandom(20_000))])
+            return count_readers() == 0
+
+        until(has_stopped)
+
+
+@pytest.mark.parametrize(("period", "closes"), [(15, False), (60, False), (600, True)])
+def test_a_process_that_polls_keeps_its_reader_on_a_busy_stream(clock, period, closes):
+    use = idleness.Idleness()
+
+    for _ in range(2):
+        use.reset()
+        use.reset()
+        clock.now += period
+
+    assert use.is_too_much([(0, bytes(10**6))]) == closes
