@@ -8,9 +8,12 @@ from __future__ import annotations
 
 import os
 import sys
+from typing import Any
 
 
 def is_uwsgi_master() -> bool:
-    """Tell whether this process is that master. It imports the application, and serves no request."""
-    masterpid = getattr(sys.modules.get("uwsgi"), "masterpid", None)
-    return masterpid is not None and masterpid() == os.getpid()
+    """Tell whether this process is that master. Without `--master`, it becomes the first worker after its forks."""
+    uwsgi: Any = sys.modules.get("uwsgi")
+    if not hasattr(uwsgi, "masterpid"):
+        return False
+    return bool(uwsgi.masterpid() == os.getpid() if uwsgi.masterpid() else uwsgi.worker_id() == 0)

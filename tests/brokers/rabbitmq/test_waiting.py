@@ -490,6 +490,19 @@ def test_an_error_of_the_system_is_told_to_those_who_have_no_answer_yet(
     assert isinstance(unanswered.exception(0), OSError)
 
 
+def test_uwsgi_without_a_master_has_no_thread_until_it_has_become_a_worker(world: RabbitWorld) -> None:
+    script = (
+        "import threading, types\n"
+        "sys.modules['uwsgi'] = types.SimpleNamespace(opt={}, masterpid=lambda: 0, worker_id=lambda: number)\n"
+        f"b = connect({world.url!r}, namespace={world.namespace!r})\n"
+        "for number in 0, 1:\n"
+        "    b.send([job('a')])\n"
+        "    say(threading.active_count() > 1)\n"
+    )
+    with Process(world.url, script) as process:
+        assert [process.heard(), process.heard()] == ["False", "True"]
+
+
 @pytest.mark.everyday
 def test_the_master_of_uwsgi_has_no_thread_until_it_waits_for_a_result(world: RabbitWorld) -> None:
     script = (

@@ -80,6 +80,8 @@ class Loop(asyncio.SelectorEventLoop):
 
     def block(self, wait: Callable[..., bool], timeout: float) -> bool:
         """Return `wait(timeout=timeout)`, which waits for something that the loop does."""
+        if not (self.has_thread or self.is_closed() or is_uwsgi_master()):  # it may have become a worker
+            self.start_thread()
         if self.has_thread:
             return wait(timeout=timeout)
         deadline = time.monotonic() + timeout
