@@ -31,6 +31,9 @@ STORAGE = "storage"
 class Rejected(BrokerError):
     """The values of a write may have caused its failure, so the broker may accept other writes."""
 
+    #: The server's load may have caused it too, so it counts only once it has lasted.
+    may_pass = False
+
 
 class BadWrite(Rejected, StoreUnusable):
     """A write broke a constraint or a limit of the database."""

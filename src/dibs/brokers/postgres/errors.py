@@ -12,7 +12,8 @@ _ENDED = ("08", "57P", "25P03", "25P04")
 _BUSY = ("40", "55P03")
 _CANCELLED = "57014"
 _DISK_FULL = "53100"
-_TOO_LARGE = ("54", "53200")
+_NO_MEMORY = "53200"
+_TOO_LARGE = ("54", _NO_MEMORY)
 _BAD_VALUE = ("22", "23", "P0")
 _MISSING = ("3F000", "42P01", "42883")
 _DENIED = "42501"
@@ -33,6 +34,8 @@ class ReadOnly(ConnectionLost):
 
 class Cancelled(Rejected, BrokerBusy):
     """An administrator or a watchdog cancelled a statement. If that repeats, the statement is too slow."""
+
+    may_pass = True
 
 
 class Refused(BadWrite):
@@ -66,6 +69,7 @@ def translate(sqlstate: str, message: str, location: str, *, is_committing: bool
         error = OutOfSpace(f"The disk of {location} is full ({message}). Free some space; no job is lost.")
     elif sqlstate.startswith(_TOO_LARGE):
         error = BadWrite(f"A statement exceeds a limit of {location}: {message} (SQLSTATE {sqlstate}).")
+        error.may_pass = sqlstate == _NO_MEMORY
     elif sqlstate.startswith(_BAD_VALUE):
         error = Refused(f"{location} refused a statement: {message} (SQLSTATE {sqlstate}).", sqlstate=sqlstate)
     elif sqlstate == _DENIED:

@@ -38,8 +38,8 @@ _PAUSE, _LONGEST_PAUSE = 0.1, 1.0
 _LOOK_EVERY = 0.1
 #: A flow with more would keep the shared connection from the other threads for too long.
 _MANY_MEMBERS = 15_000
-#: Seconds that a send waits for a lock on the shared connection: at first, when the holder may only be committing slowly,
-#: and after such a wait has failed.
+#: Seconds that a send waits for a lock on the shared connection: at first, when the holder may only be committing
+#: slowly, and after such a wait has failed.
 _LOCK_TIMEOUT, _REPEATED_LOCK_TIMEOUT = 1.0, 0.05
 _LIMIT_WAITS = "SELECT set_config('lock_timeout', ?, true)"
 # The limit ends with the function: a commit that notifies waits for all other such commits of the server.

@@ -80,7 +80,7 @@ class SqlConsumer:
         self._undeclared: dict[str, Declared] = {}
         #: See `Consumer.faults`.
         self.faults = Faults()
-        self._rejections = Rejections(self.faults)
+        self._rejections = Rejections(self.faults, self._rehearse)
 
     @property
     def held(self) -> KeysView[Receipt]:
@@ -338,6 +338,12 @@ class SqlConsumer:
         self._recorder.count(mine, recorded.lost)
         return lost + recorded.lost
 
+    def _rehearse(self, outcomes: Settled) -> None:
+        with suppress(_RollBack), self._settling(outcomes) as changing:
+            changing.settle(outcomes, self._name, self._claimer.ordered)
+            self._session.connection.execute("SELECT 1").fetchall()  # an engine may send statements only for a result
+            raise _RollBack
+
     def _settling(self, outcomes: Settled) -> AbstractContextManager[Transaction]:
         return transaction(self._session, self._prefix, size=_size(outcomes))
 
@@ -354,6 +360,10 @@ class SqlConsumer:
 
     def _check_owner(self) -> None:
         check_owner(self._pid, is_open=self._session.is_open)
+
+
+class _RollBack(Exception):
+    """Ends a transaction without a commit."""
 
 
 def check_owner(pid: int, *, is_open: bool) -> None:

@@ -1,8 +1,8 @@
 """Keeps one outcome that the database rejects from blocking all others.
 
-A batch that was rejected twice is halved until the rejected outcomes stand alone. Each of those is then replaced with
-a death that names the error. If that is rejected too, the job is not the cause, and it keeps its true outcome. Any
-other error, such as an outage, a lock or a missing right, never buries a job.
+A batch that was rejected twice is halved until the rejected outcomes stand alone. Each of those is replaced with a
+death that names the error, but only if it is the cause: the database has accepted a rehearsal of the death, and then
+rejected the outcome again. Any other error, such as an outage, a lock or a missing right, never buries a job.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from dibs.model.deaths import with_follow_ups
 from dibs.model.message import Delivery
 from dibs.outcome import Dead, Outcome, Released, Run, clip_error
 
-#: The rejections after which an outcome's next one buries its job.
+#: The rejections after which an outcome's next one may bury its job.
 _MOST_REJECTIONS = 2
 
 #: Stores outcomes in one transaction, and returns the lost deliveries.
@@ -27,7 +27,9 @@ _Write = Callable[[Settled], list[Delivery]]
 class Rejections:
     """Belongs to one consumer, whose owner passes a failed batch again."""
 
-    def __init__(self, faults: Faults) -> None:
+    def __init__(self, faults: Faults, rehearse: Callable[[Settled], None]) -> None:
+        """`rehearse` raises what a write would raise, and stores nothing."""
+        self._rehearse = rehearse
         self._faults = faults
         self._counts: Counter[Receipt] = Counter()
         #: The part of a failed batch that is settled, and the lost deliveries among it.
@@ -60,8 +62,18 @@ class Rejections:
             half = len(outcomes) // 2
             first, second = self._store(write, outcomes[:half]), self._store(write, outcomes[half:])
             return first or second
-        ((delivery, outcome),) = outcomes
+        fault = self._faults.lasting()
+        has_lasted = fault is not None and fault.calls_for_restart
+        return self._bury(write, *outcomes[0], error) if has_lasted or not error.may_pass else error
+
+    def _bury(self, write: _Write, delivery: Delivery, outcome: Outcome, error: Rejected) -> Rejected | None:
         dead = with_follow_ups(_death(outcome, error), delivery.message, self._faults.on_dead)
+        try:
+            self._rehearse([(delivery, dead)])
+        except Rejected:
+            return error
+        if self._try(write, [(delivery, outcome)]) is None:
+            return None
         if self._try(write, [(delivery, dead)]) is not None:
             return error
         if delivery not in self._lost:
