@@ -33,6 +33,21 @@ _NOTE_CHARACTERS = 300
 _YEAR_10000 = 253_402_300_800_000
 
 
+class BlockingCalls(Protocol):
+    """Calls of a run that an interrupt alone does not end, such as queries."""
+
+    #: Whether such a call keeps Python from running signal handlers.
+    blocks_signals: bool
+
+    def abandon(self) -> None:
+        """End the calling thread's call, because the thread is about to raise an interrupt."""
+        ...
+
+    def find_running(self) -> Callable[[], None]:
+        """Return a function that ends the calls which run now, unless their threads have left them by then."""
+        ...
+
+
 class Watch(Protocol):
     """The worker's side of one run: it interrupts the run, tracks the job's claim, and records progress and logs."""
 
@@ -57,6 +72,10 @@ class Watch(Protocol):
 
     def hold_back(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Call a function of dibs from inside the run, and defer an interruption until it returns."""
+        ...
+
+    def end_with_interrupt(self, blocking: BlockingCalls) -> None:
+        """End these calls too if the run is interrupted."""
         ...
 
     def why_cancelled(self, error: BaseException) -> BaseException | None:

@@ -21,6 +21,7 @@ from django.dispatch import receiver
 from dibs import CurrentJob, Dibs, JobCancelled, JobTimeout, UsageError
 from dibs.django.caches import borrow_caches, return_caches
 from dibs.django.config import is_test_run
+from dibs.django.queries import Queries, follow
 from dibs.django.transactions import IN_ERROR, IN_TRANSACTION, read_status
 
 log = logging.getLogger("dibs.worker")
@@ -49,6 +50,7 @@ class ConnectionScope:
         #: Each has the number of its `atomic()` blocks that were open before the run.
         self._spared: dict[Any, int] = {}
         _SPARED.set(self._spared)
+        Queries().attach()
         self._borrowed: list[Any] = []
         self._caches: dict[str, Any] = {}
 
@@ -67,6 +69,7 @@ class ConnectionScope:
             if _has_transaction(connection) or connection in _test_connections.values():
                 self._spared[connection] = len(connection.atomic_blocks)
             else:
+                follow(connection)
                 connection.queries_log.clear()
                 connection.close_if_unusable_or_obsolete()
 
@@ -154,6 +157,7 @@ def _close_and_call(app: Dibs, call: Callable[..., object], /, *args: Any, **kwa
 @receiver(connection_created)
 def _note_connection(connection: Any, **_: object) -> None:
     _this_thread.used.add(connection)
+    follow(connection)
     is_main = threading.current_thread() is threading.main_thread()
     if is_main and is_test_run() and connection in connections.all(initialized_only=True):
         _test_connections[connection.alias] = connection

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from dibs.current import RUNNING, CurrentJob, Watch
+from dibs.current import RUNNING, BlockingCalls, CurrentJob, Watch
 from dibs.errors import BadArguments, BadTask, ResultPending
 from dibs.execution.around import await_inside, call_inside
 from dibs.execution.exits import exit_child, is_success
@@ -85,6 +85,9 @@ class Unwatched:
         return function(*args, **kwargs)
 
     hold_back = call
+
+    def end_with_interrupt(self, blocking: BlockingCalls) -> None:
+        """Do nothing."""
 
     def why_cancelled(self, error: BaseException) -> BaseException | None:
         """Return None, because this watch never cancels a coroutine."""

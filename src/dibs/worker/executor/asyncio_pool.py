@@ -239,6 +239,7 @@ class _CoroutineWatch(ExecutorWatch):
         """Cancel the run because its job is cancelled. Later calls do nothing."""
         if not self.is_cancelled and self._task is not None:
             self.is_cancelled = True
+            self._unblock()
             self._task.cancel()
 
     async def absorb(self) -> None:
@@ -258,6 +259,7 @@ class _CoroutineWatch(ExecutorWatch):
 
     def _expire(self) -> None:
         self.is_overdue = True
+        self._unblock()
         if self._task is not None:
             self._task.cancel()
         self._timer = self._loop.call_later(INTERRUPT_TIMEOUT, lambda: self._line.send(Overdue(self._number)))

@@ -18,13 +18,13 @@ from contextlib import contextmanager, suppress
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Protocol
 
-from dibs.current import current_job
+from dibs.current import BlockingCalls, current_job
 from dibs.execution.run import overtime_text
 from dibs.ledger.job_info import Note
 from dibs.model.message import Message
 from dibs.outcome import JobCancelled, JobTimeout
 from dibs.system.thread_stacks import calls, read_attribute
-from dibs.worker.executor.alarms import Alarms
+from dibs.worker.executor.alarms import Alarm, Alarms
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.notes import Notes, ProgressSender
 from dibs.worker.executor.saves import SaveSender
@@ -37,6 +37,10 @@ if TYPE_CHECKING:
 #: Seconds that an interrupt waits for a call of dibs, which may be waiting for the broker. The job then still has
 #: time to end before its executor is killed.
 _LONGEST_MASK = 0.4 * INTERRUPT_TIMEOUT
+#: Seconds for a blocking call to end by itself after an interrupt.
+_BLOCKED_AFTER = 0.25
+#: Seconds between two checks for a cancel, if its signal may not be handled.
+_LOOK_EVERY = 0.5
 #: The warning for a run that may never end.
 _AWAITS = "a job waits for another without a timeout, which can deadlock the worker task=%s queue=%s awaited=%s"
 
@@ -44,6 +48,7 @@ _AWAITS = "a job waits for another without a timeout, which can deadlock the wor
 class ExecutorWatch:
     """Wraps a run of any kind."""
 
+    _blocking: BlockingCalls | None = None
     # Only a run with checkpoints sets these.
     _saves: SaveSender | None = None
     is_handed_over = False
@@ -78,6 +83,10 @@ class ExecutorWatch:
         __tracebackhide__ = True
         with self._masked():
             return function(*args, **kwargs)
+
+    def end_with_interrupt(self, blocking: BlockingCalls) -> None:
+        """End these calls too if the run is interrupted."""
+        self._blocking = blocking
 
     def why_cancelled(self, error: BaseException) -> BaseException | None:
         """Return the error that decides the outcome of a run that ended with `CancelledError`: by default, itself."""
@@ -130,6 +139,11 @@ class ExecutorWatch:
             self._line.send(ProgressFrame(self._number, Note(progress)))
         return notes.lines
 
+    def _unblock(self) -> None:
+        """End the run's present blocking calls soon. Call this directly before the run is interrupted."""
+        if self._blocking is not None:
+            _call_later(_BLOCKED_AFTER, self._blocking.find_running())
+
     def _open_notes(self) -> Notes:
         with self._masked(), self._sender.opening.get():  # threads of a job may report for the first time at once
             if self._notes is None:
@@ -158,6 +172,7 @@ class FunctionWatch(ExecutorWatch):
 
     #: The greenlet that runs the function, if the slots are greenlets.
     greenlet: Any = None
+    _next_look: Alarm | None = None
 
     def __init__(
         self,
@@ -213,10 +228,19 @@ class FunctionWatch(ExecutorWatch):
             del interrupter.watches[number]
             if alarm is not None:
                 alarm.cancel()
+            if self._next_look is not None:
+                self._next_look.cancel()
             if self.sent is not None:
                 self.is_cancelled = self.sent is JobCancelled
                 if interrupter.wears_out:
                     self._line.send(RecycleRequest())
+
+    def end_with_interrupt(self, blocking: BlockingCalls) -> None:
+        """End these calls too if the run is interrupted."""
+        self._blocking = blocking
+        if blocking.blocks_signals:
+            with self._masked():
+                self._look_later()
 
     def frames(self, tops: Mapping[int, FrameType]) -> list[FrameType]:
         """Return the run's stack, given the innermost frame of each thread. A greenlet that waits has its own."""
@@ -225,11 +249,12 @@ class FunctionWatch(ExecutorWatch):
     def interrupt(self, kind: type[BaseException]) -> None:
         """Raise `kind` in the function, unless another interrupt was already requested. Thread-safe."""
         if self._wanted is None:
+            if self._open:
+                self._unblock()
             self._wanted = kind
             self._interrupter.interrupt(self)
             if self.sent is None:
-                with suppress(RuntimeError):  # no thread is available
-                    start_new_thread(self._unmask_later, ())  # a signal handler must not take the alarms' lock
+                _call_later(_LONGEST_MASK, self._unmask_by_force)
 
     def take(self) -> bool:
         """Claim the right to interrupt. Return whether the run was open."""
@@ -259,6 +284,8 @@ class FunctionWatch(ExecutorWatch):
         self._open.append(None)
         if self._wanted is not None and (kind := self.take_wanted()) is not None:
             self.is_raised = True
+            if self._blocking is not None:
+                self._blocking.abandon()
             raise kind
 
     @contextmanager
@@ -282,13 +309,20 @@ class FunctionWatch(ExecutorWatch):
             return False
         return True
 
-    def _unmask_later(self) -> None:
-        """Interrupt the run even inside dibs, if it is still there after `_LONGEST_MASK`."""
-        with (never := allocate_lock()):  # gevent may have patched `time.sleep`
-            never.acquire(timeout=_LONGEST_MASK)
+    def _unmask_by_force(self) -> None:
+        """Interrupt the run even inside dibs."""
         if self._unmask():
+            self._unblock()
             self.reopen()
             self._interrupter.interrupt(self)
+
+    def _look_later(self) -> None:
+        self._next_look = self._interrupter.alarms.set(_LOOK_EVERY, self._look)
+
+    def _look(self) -> None:
+        if self._number in self._interrupter.watches:
+            self._line.look()
+            self._look_later()
 
     def _expire(self) -> None:
         """Interrupt the run from the alarm thread, and report it as overdue if it keeps running."""
@@ -313,3 +347,15 @@ class Interrupter(Protocol):
     def settle(self, watch: FunctionWatch) -> None:
         """Wait until no interrupt is in flight to the run. This call may still raise the interrupt."""
         ...
+
+
+def _call_later(seconds: float, function: Callable[[], None]) -> None:
+    """Call a function on a new thread. A signal handler must not take the alarms' lock."""
+
+    def call() -> None:
+        with (never := allocate_lock()):  # gevent may have patched `time.sleep`
+            never.acquire(timeout=seconds)
+        function()
+
+    with suppress(RuntimeError):  # no thread is available
+        start_new_thread(call, ())
