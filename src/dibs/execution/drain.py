@@ -16,6 +16,7 @@ import msgspec
 
 from dibs.brokers.contract import Broker, Consumer, DrainCheck
 from dibs.client.gating import Gating
+from dibs.errors import UsageError
 from dibs.execution.drain_reconciling import DrainReconciling
 from dibs.execution.drain_reruns import Reruns
 from dibs.execution.exits import exit_child, is_from_signal
@@ -31,6 +32,7 @@ from dibs.outcome import Cancelled, Dead, FannedOut, Outcome, Released, RetryIn,
 from dibs.process.readable import is_readable
 from dibs.schedules.members import Member
 from dibs.system.forks import PID
+from dibs.system.green import has_green_threads
 
 #: For a broker that pushes: seconds of silence before its queues are counted, and the longest wait for a counted job.
 _SILENCE, _TIMEOUT = 0.1, 10.0
@@ -57,6 +59,8 @@ def drain(
     work = functools.partial(_drain, broker, queues, runner, hooks, gating, catalog=catalog, stop=stop)
     if not _has_running_loop():
         return work()
+    if has_green_threads():
+        raise UsageError("Under gevent or eventlet, app.drain() cannot run beside an event loop or another drain().")
     gate: SimpleQueue[bool] = SimpleQueue()
     with ThreadPoolExecutor(1, thread_name_prefix="dibs-drain") as thread:
         try:

@@ -8,7 +8,8 @@ from __future__ import annotations
 import sys
 
 if sys.platform == "win32":
-    from dibs.system.windows.polling import Waker, poll_for, wait_for
+    from dibs.system.selecting import poll_for, wait_for
+    from dibs.system.windows.polling import Waker
 else:
     from dibs.system.posix.polling import Waker, poll_for, wait_for
     from dibs.system.posix.polling import open_pipe as open_pipe  # noqa: PLC0414 -- exported

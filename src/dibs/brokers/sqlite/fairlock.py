@@ -21,6 +21,7 @@ from dibs.brokers.sqlite.deadlocks import TIMEOUT, refuse_deadlock, refuse_reent
 from dibs.brokers.sqlite.errors import Busy
 from dibs.brokers.sqlite.permissions import open_file
 from dibs.process.interruptions import ensuring
+from dibs.system.green import POLL, has_green_threads
 from dibs.system.locks import lock, try_lock, unlock
 from dibs.system.thread_locks import is_held
 
@@ -142,8 +143,8 @@ class _Waiter(threading.Thread):
     def run(self) -> None:
         """Wait at the door, then for the line."""
         try:
-            lock(self._door)
-            lock(self._line)
+            _lock(self._door)
+            _lock(self._line)
         finally:
             unlock(self._door)  # closing alone does not unlock while a forked child has a copy
             os.close(self._door)
@@ -178,6 +179,14 @@ class _Waiter(threading.Thread):
         unlock(self._line)
         self.is_over, self._is_reached = True, False
         os.close(self._line)
+
+
+def _lock(descriptor: int) -> None:
+    if has_green_threads():
+        while not try_lock(descriptor):
+            time.sleep(POLL)
+    else:
+        lock(descriptor)
 
 
 def _open_both(door: Path, line: Path) -> tuple[int, int]:

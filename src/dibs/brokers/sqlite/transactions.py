@@ -10,6 +10,7 @@ from pathlib import Path
 
 from dibs.brokers.sqlite.deadlocks import TIMEOUT, OwnConnection, file_of, refuse_deadlock
 from dibs.brokers.sqlite.errors import Busy, is_busy
+from dibs.system.green import POLL, has_green_threads
 
 
 def begin(
@@ -42,7 +43,7 @@ def begin(
             return
         refuse_deadlock(Path(file_of(connection)))
     left = deadline - time.monotonic()
-    if is_hasty or left < timeout * 0.99:
+    if is_hasty or left < timeout * 0.99 or has_green_threads():
         has_begun = _begin_within(connection, left, 0 if is_hasty else timeout)
     else:
         has_begun = _begin_at_once(connection)
@@ -66,10 +67,21 @@ def roll_back(connection: sqlite3.Connection) -> None:
 
 def _begin_within(connection: sqlite3.Connection, seconds: float, usual_timeout: float) -> bool:
     try:
+        if has_green_threads():  # the lock's holder may be one of them
+            return _begin_by_polling(connection, time.monotonic() + seconds)
         connection.execute(f"PRAGMA busy_timeout = {max(0, int(seconds * 1000))}")
         return _begin_at_once(connection)
     finally:
         connection.execute(f"PRAGMA busy_timeout = {int(usual_timeout * 1000)}")
+
+
+def _begin_by_polling(connection: sqlite3.Connection, deadline: float) -> bool:
+    connection.execute("PRAGMA busy_timeout = 0")
+    while not _begin_at_once(connection):
+        if time.monotonic() >= deadline:
+            return False
+        time.sleep(POLL)
+    return True
 
 
 def _begin_at_once(connection: sqlite3.Connection) -> bool:

@@ -13,14 +13,19 @@ import sys
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from typing import Any
 
 assert sys.platform != "win32"
+
+from posix import read, write  # noqa: E402 -- eventlet makes those of `os` wait
 
 from dibs.system.files import give_away  # noqa: E402
 from dibs.system.posix.locks import try_lock  # noqa: E402
 
 #: The kqueue of macOS misses the end of a FIFO (https://github.com/golang/go/issues/24164).
-REPORTS_DEATHS = sys.platform == "linux"
+#: gevent and eventlet remove `epoll`.
+_epoll: Any = getattr(select, "epoll", None)
+REPORTS_DEATHS = sys.platform == "linux" and _epoll is not None
 
 _OWNING = os.O_RDWR | os.O_NONBLOCK
 
@@ -32,7 +37,7 @@ def poke(fifo: Path | str, data: bytes) -> None:
     except OSError:  # ENXIO, ENOENT: its owner is gone
         return
     try:
-        os.write(descriptor, data)
+        write(descriptor, data)
     except OSError:  # EAGAIN: it is full, so its owner will wake up anyway
         return
     finally:
@@ -53,7 +58,7 @@ class Fifo:
     def wake(self) -> None:
         """Poke this FIFO."""
         with suppress(BlockingIOError):  # it is full, so its owner will wake up anyway
-            os.write(self._descriptor, b"s")
+            write(self._descriptor, b"s")
 
     def clear(self) -> bytes:
         """Consume and return the bytes of the pokes."""
@@ -103,58 +108,56 @@ class _PlainWatch:
         os.close(self._fifo)
 
 
-if sys.platform == "linux":
+class _DeathWatch(_PlainWatch):
+    """Owns one FIFO, and watches other FIFOs for the death of their owners."""
 
-    class FifoWatch(_PlainWatch):
-        """Owns one FIFO, and watches other FIFOs for the death of their owners."""
+    def __init__(self, path: Path) -> None:
+        super().__init__(path)
+        self._watched: set[int] = set()
+        self._epoll = _epoll()
+        self._epoll.register(self._fifo, select.POLLIN)
 
-        def __init__(self, path: Path) -> None:
-            super().__init__(path)
-            self._watched: set[int] = set()
-            self._epoll = select.epoll()
-            self._epoll.register(self._fifo, select.EPOLLIN)
+    def fileno(self) -> int:
+        return int(self._epoll.fileno())
 
-        def fileno(self) -> int:
-            return self._epoll.fileno()
-
-        def drain(self) -> tuple[bytes, bool]:
-            data, has_died = b"", False
-            for descriptor, _ in self._epoll.poll(0):
-                if descriptor == self._fifo:
-                    data = _read(descriptor)
-                else:
-                    has_died = True
-                    self._unwatch(descriptor)
-            return data, has_died
-
-        def watch(self, paths: Iterable[Path]) -> None:
-            for descriptor in list(self._watched):
+    def drain(self) -> tuple[bytes, bool]:
+        data, has_died = b"", False
+        for descriptor, _ in self._epoll.poll(0):
+            if descriptor == self._fifo:
+                data = _read(descriptor)
+            else:
+                has_died = True
                 self._unwatch(descriptor)
-            for path in paths:
-                with suppress(OSError):  # it is gone, or belongs to another user
-                    self._watch(path)
+        return data, has_died
 
-        def close(self) -> None:
-            self.watch(())
-            self._epoll.close()
-            super().close()
+    def watch(self, paths: Iterable[Path]) -> None:
+        for descriptor in list(self._watched):
+            self._unwatch(descriptor)
+        for path in paths:
+            with suppress(OSError):  # it is gone, or belongs to another user
+                self._watch(path)
 
-        def _watch(self, path: Path) -> None:
-            descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
-            try:
-                self._epoll.register(descriptor, 0)
-            except OSError:  # it is not a FIFO
-                os.close(descriptor)
-                raise
-            self._watched.add(descriptor)
+    def close(self) -> None:
+        self.watch(())
+        self._epoll.close()
+        super().close()
 
-        def _unwatch(self, descriptor: int) -> None:
-            self._epoll.unregister(descriptor)  # closing is not enough: a forked child may have a copy
-            self._watched.remove(descriptor)
+    def _watch(self, path: Path) -> None:
+        descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+        try:
+            self._epoll.register(descriptor, 0)
+        except OSError:  # it is not a FIFO
             os.close(descriptor)
+            raise
+        self._watched.add(descriptor)
 
-else:
-    FifoWatch = _PlainWatch
+    def _unwatch(self, descriptor: int) -> None:
+        self._epoll.unregister(descriptor)  # closing is not enough: a forked child may have a copy
+        self._watched.remove(descriptor)
+        os.close(descriptor)
+
+
+FifoWatch = _DeathWatch if REPORTS_DEATHS else _PlainWatch
 
 
 def _open_fifo(path: Path) -> int:
@@ -174,6 +177,6 @@ def _open_fifo(path: Path) -> int:
 
 def _read(descriptor: int) -> bytes:
     try:
-        return os.read(descriptor, 65536)
+        return read(descriptor, 65536)
     except BlockingIOError:
         return b""

@@ -6,13 +6,18 @@ import os
 import select
 import sys
 
+from dibs.system import selecting
 from dibs.system.pollable import HasDescriptor, Poll
 
 assert sys.platform != "win32"
 
+from posix import read, write  # noqa: E402 -- eventlet makes those of `os` wait
+
 
 def poll_for(*sources: HasDescriptor | int) -> Poll:
     """Prepare to wait for these sources. The result needs no closing."""
+    if not hasattr(select, "poll"):
+        return selecting.poll_for(*sources)
     waiting = select.poll()
     for source in sources:
         waiting.register(source, select.POLLIN)
@@ -21,6 +26,8 @@ def poll_for(*sources: HasDescriptor | int) -> Poll:
 
 def wait_for(descriptor: int, timeout: float, *, or_writable: bool = False) -> bool:
     """Tell whether a descriptor became readable within `timeout` seconds. Under gevent, other greenlets run."""
+    if not hasattr(select, "poll"):
+        return selecting.wait_for(descriptor, timeout, or_writable=or_writable)
     waiting = select.poll()
     waiting.register(descriptor, select.POLLIN | select.POLLOUT if or_writable else select.POLLIN)
     return bool(waiting.poll(timeout * 1000))
@@ -47,14 +54,14 @@ class Waker:
     def wake(self) -> None:
         """Make the descriptor readable. Never blocks."""
         try:
-            os.write(self._writing, b"\0")
+            write(self._writing, b"\0")
         except BlockingIOError:
             return  # the pipe is full of wake-ups
 
     def clear(self) -> None:
         """Consume the wake-ups. Never blocks."""
         try:
-            os.read(self._reading, 65536)
+            read(self._reading, 65536)
         except BlockingIOError:
             return  # there are none
 

@@ -1,39 +1,17 @@
-"""Waits on Windows, where `select` takes only sockets, but of any number. See `dibs.system.polling`."""
+"""Wakes a wait on Windows, where `select` takes only sockets. See `dibs.system.polling`."""
 
 from __future__ import annotations
 
-import select
 import socket
 import sys
-from collections.abc import Sequence
 from contextlib import suppress
 
-from dibs.system.pollable import HasDescriptor
+from dibs.system.selecting import wait_for
 
 assert sys.platform == "win32"
 
 #: The most seconds that `Waker.clear` waits for a byte that is on its way.
 _ARRIVAL_TIMEOUT = 1.0
-
-
-class _Select:
-    def __init__(self, sockets: list[int]) -> None:
-        self._sockets = sockets
-
-    def poll(self, milliseconds: float | None, /) -> Sequence[tuple[int, int]]:
-        timeout = None if milliseconds is None else milliseconds / 1000
-        return [(each, 1) for each in select.select(self._sockets, (), (), timeout)[0]]
-
-
-def poll_for(*sources: HasDescriptor | int) -> _Select:
-    """Prepare to wait for these sockets. The result needs no closing."""
-    return _Select([source if isinstance(source, int) else source.fileno() for source in sources])
-
-
-def wait_for(descriptor: int, timeout: float, *, or_writable: bool = False) -> bool:
-    """Tell whether a socket became readable within `timeout` seconds."""
-    writing = [descriptor] if or_writable else []
-    return any(select.select([descriptor], writing, writing, timeout))  # a failed connect is in the third list
 
 
 class Waker:

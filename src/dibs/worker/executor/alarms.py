@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty, SimpleQueue
 
-from dibs.worker.executor.greenlets import has_green_threads
+from dibs.system.green import has_green_threads
 
 #: Below this number of alarms, cancelled ones are not removed.
 _FEW = 100

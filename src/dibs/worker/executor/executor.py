@@ -19,10 +19,11 @@ from dibs.model.url import mask
 from dibs.operations.schedule_catalog import describe_late
 from dibs.outcome import Dead, JobInterrupted, Outcome, RetryIn, clip_error
 from dibs.system import inspection
+from dibs.system.green import has_green_threads
 from dibs.task import AnyTask
 from dibs.worker.executor import stacks
 from dibs.worker.executor.alarms import Alarms
-from dibs.worker.executor.greenlets import find_gevent, has_green_threads, start_new_thread
+from dibs.worker.executor.greenlets import find_gevent, start_new_thread
 from dibs.worker.executor.importing import absolute_url
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.isolation import Isolation

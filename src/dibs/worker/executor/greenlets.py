@@ -3,25 +3,18 @@
 from __future__ import annotations
 
 import sys
-import threading
 from _thread import start_new_thread
 from queue import SimpleQueue
-from types import BuiltinFunctionType
 from typing import Any
 
 # This module is imported before the app, so it has the originals for modules that are imported later.
-__all__ = ["SimpleQueue", "find_gevent", "has_green_threads", "start_new_thread", "suspend_others"]
+__all__ = ["SimpleQueue", "find_gevent", "start_new_thread", "suspend_others"]
 
 
 def find_gevent() -> Any:
     """Return the gevent module if it has patched anything, else None."""
     monkey = sys.modules.get("gevent.monkey")
     return sys.modules["gevent"] if getattr(monkey, "saved", None) else None
-
-
-def has_green_threads() -> bool:
-    """Return whether `threading.Thread` starts a greenlet, which runs only while the others wait."""
-    return not isinstance(threading.get_ident, BuiltinFunctionType)
 
 
 def suspend_others(greenlets: set[Any]) -> None:

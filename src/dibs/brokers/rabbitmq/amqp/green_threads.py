@@ -1,4 +1,4 @@
-"""An event loop under gevent, whose threads are greenlets and so are all one thread to asyncio.
+"""An event loop under gevent or eventlet, whose threads are greenlets and so are all one thread to asyncio.
 
 Every greenlet would take that loop for its own. Django then refuses all queries, as it does in a coroutine.
 """
@@ -11,11 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-
-def has_green_threads() -> bool:
-    """Tell whether gevent has patched the module `threading`."""
-    monkey = sys.modules.get("gevent.monkey")
-    return monkey is not None and bool(monkey.is_module_patched("threading"))
+from dibs.system.green import has_green_threads
 
 
 @contextmanager

@@ -21,12 +21,12 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import errors, login
 from dibs.brokers.rabbitmq.amqp.background import wait_at_most
 from dibs.brokers.rabbitmq.amqp.connection import Connection, connect
-from dibs.brokers.rabbitmq.amqp.green_threads import has_green_threads
 from dibs.brokers.rabbitmq.amqp.loop import Loop
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, UsageError
 from dibs.model.backoff import Backoff
 from dibs.model.url import Address
 from dibs.process.closing import close_at_exit
+from dibs.system.green import has_green_threads
 
 _log = logging.getLogger("dibs.rabbitmq")
 _T = TypeVar("_T")
@@ -296,9 +296,9 @@ def _check_threads() -> None:
     has_loop = any(thread.name.startswith(_THREAD_PREFIX) for thread in threading.enumerate())
     if has_loop or asyncio._get_running_loop() is not None:  # noqa: SLF001 -- exported for implementers of loops
         raise UsageError(
-            "Under gevent's monkey.patch_all() a process can enqueue and cancel jobs on RabbitMQ, but cannot "
+            "Under gevent or eventlet, a process can enqueue and cancel jobs on RabbitMQ, but cannot "
             "read their status or results, or run them. That needs a second real thread. Use threads "
-            "instead of gevent, as with `gunicorn -k gthread`."
+            "instead, as with `gunicorn -k gthread`."
         )
 
 
