@@ -1,7 +1,6 @@
 """Repeated reads open no further consumers of streams, for each of which RabbitMQ 3.10 keeps memory."""
 
 import asyncio
-import os
 from contextlib import closing
 from types import SimpleNamespace
 
@@ -169,7 +168,7 @@ def test_the_end_is_right_after_more_entries_than_the_window_and_for_a_new_strea
 
 
 def test_an_unused_reader_is_closed(stream, monkeypatch):
-    monkeypatch.setattr(reader, "LINGER", 0)  # less than any search takes
+    monkeypatch.setattr(idleness, "_IDLE_AFTER", 0)  # less than any search takes
 
     async def count_channels(connection):
         return len(connection._channels)
@@ -188,6 +187,7 @@ def clock(monkeypatch):
 
 
 def test_an_idle_process_stops_receiving_the_ledger_and_can_wait_again(world, clock, monkeypatch):
+    monkeypatch.setattr(idleness, "_IDLE_AFTER", 0.1)
     world.open().ledger.refresh()  # it writes the index
     broker, readers, create = world.open(), [], reader.StreamReader.__init__
     monkeypatch.setattr(reader.StreamReader, "__init__", lambda new, *rest: readers.append(new) or create(new, *rest))
@@ -200,25 +200,20 @@ def test_an_idle_process_stops_receiving_the_ledger_and_can_wait_again(world, cl
         write(world, [job])
         broker.ledger.refresh()
         waiting = broker.ledger.watch(job.id, is_ours=False)
-        until(lambda: count_readers() == 2)
+        until(count_readers)
         write(world, [ended(job, "done", now_ms(), result=b"7")])
         assert waiting.result(TIMEOUT).result == b"7"
 
-        def has_stopped():
-            clock.now += 100
-            write(world, [ended(enqueued(now_ms()), "done", now_ms(), result=os.urandom(20_000))])
-            return count_readers() == 0
-
-        until(has_stopped)
+        until(lambda: count_readers() == 0)
 
 
-@pytest.mark.parametrize(("period", "closes"), [(15, False), (60, False), (600, True)])
-def test_a_process_that_polls_keeps_its_reader_on_a_busy_stream(clock, period, closes):
-    use = idleness.Idleness()
+@pytest.mark.parametrize(("period", "kept"), [(15, 20), (60, 65), (600, 5)])
+def test_a_process_that_polls_keeps_its_reader_in_between(clock, monkeypatch, period, kept):
+    timer, delays = idleness.IdleTimer(), []
+    loop = SimpleNamespace(call_later=lambda delay, _: delays.append(delay))
+    monkeypatch.setattr(idleness, "asyncio", SimpleNamespace(get_running_loop=lambda: loop))
 
-    for _ in range(2):
-        use.reset()
-        use.reset()
-        clock.now += period
+    for clock.now in 0, period, period:
+        timer.restart(print)
 
-    assert use.is_too_much([(0, bytes(10**6))]) == closes
+    assert delays == [5, kept, kept]

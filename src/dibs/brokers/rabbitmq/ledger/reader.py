@@ -19,7 +19,7 @@ from pika.exceptions import AMQPError, ChannelClosed, ChannelClosedByClient
 from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, Channel
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.frames import Assembler, FrameFilter
-from dibs.brokers.rabbitmq.ledger.idleness import Idleness
+from dibs.brokers.rabbitmq.ledger.idleness import IdleTimer
 
 #: An offset, "first", "next", or an age by the server's clock such as "90s", which may start slightly earlier.
 Start = int | str
@@ -31,8 +31,6 @@ Batch = list[tuple[int, bytes]]
 _WINDOW, _ACKNOWLEDGED = 2000, 500
 #: The longest delay of an acknowledgement, in seconds.
 _ACKNOWLEDGED_WITHIN = 1.0
-#: Seconds that an idle reader stays open for reuse, unless it receives too much.
-LINGER = 900.0
 #: The server writes one hidden entry per segment, so a gap of up to this many offsets is not a loss.
 OWN_ENTRIES = 16
 #: How long to wait for entries that the server counts, and the pause between counts, in seconds. It counts its
@@ -204,22 +202,18 @@ class StreamEnd:
         self._name = name
         self._reader: StreamReader | None = None
         self._was_asked = False
-        self._idleness = Idleness()
         self._lock = asyncio.Lock()
-        self._idle: asyncio.TimerHandle | None = None
+        self._idle = IdleTimer()
         self._closing: asyncio.Task[None] | None = None
 
     async def find(self, connection: Connection) -> int:
         """Return what `end_of` returns."""
         async with self._lock:
-            if self._idle is not None:
-                self._idle.cancel()
-            loop = asyncio.get_running_loop()
+            self._idle.cancel()
             try:
                 return await self._find(connection)
             finally:
-                self._idle = loop.call_later(LINGER, self.close)
-                self._idleness.reset()
+                self._idle.restart(self.close)
 
     async def _find(self, connection: Connection) -> int:
         if self._reader is not None and self._reader.is_open:
@@ -228,14 +222,10 @@ class StreamEnd:
         end = await end_of(connection, self._name)
         if self._was_asked:  # a command asks only once
             start: Start = end - 1 if end else "first"  # see `end_of` for why not at the end
-            self._reader = await StreamReader.open(connection, self._name, start=start, on_batch=self._discard)
+            self._reader = await StreamReader.open(connection, self._name, start=start, on_batch=lambda _: None)
             self._reader.known_end = end
         self._was_asked = True
         return end
-
-    def _discard(self, batch: Batch) -> None:
-        if not self._lock.locked() and self._idleness.is_too_much(batch):
-            self.close()
 
     def close(self) -> None:
         """Stop reading until the next `find`."""

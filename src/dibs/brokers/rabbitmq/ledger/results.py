@@ -19,8 +19,8 @@ from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Ended, Enqueued, Merged, Replayed, is_earlier
-from dibs.brokers.rabbitmq.ledger.idleness import Idleness
-from dibs.brokers.rabbitmq.ledger.reader import LINGER, Batch, StreamReader, end_of, offset_at
+from dibs.brokers.rabbitmq.ledger.idleness import IdleTimer
+from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of, offset_at
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.model.message import now_ms
 
@@ -93,8 +93,7 @@ class ResultWatcher:
         self.passed: dict[str, Ended] = {}
         self._first_time = ""
         self._room = 0
-        self._idle: asyncio.TimerHandle | None = None
-        self._idleness = Idleness()
+        self._idle = IdleTimer()
 
     def look_for(self, id: str, *, since: int, offset: int | None = None) -> None:  # noqa: A002 -- the API's word
         """Watch a job until it is forgotten. It did not end before the local time `since` or `offset`."""
@@ -107,7 +106,6 @@ class ResultWatcher:
         """Stop watching a job."""
         self._wanted.pop(id, None)
         self._fresh.discard(id)
-        self._idleness.reset()
         self._rest()
 
     def on_open(self, connection: Connection) -> None:
@@ -231,8 +229,6 @@ class ResultWatcher:
     def _take_live(self, batch: Batch) -> None:
         self._recent.add(batch)
         wanted = self._wanted
-        if not wanted and self._idleness.is_too_much(batch):
-            self._stop_following()
         for _, body in batch if wanted else ():
             for entry in entries.decode(body):
                 if isinstance(entry, Ended) and entry.id in wanted and entry.is_final:
@@ -246,15 +242,11 @@ class ResultWatcher:
 
     def _rest(self) -> None:
         """Stop following the stream after a while if no job is awaited."""
-        if not self._wanted and self._idle is None and self._live is not None:
-            self._idle = asyncio.get_running_loop().call_later(LINGER, self._stop)
+        if not self._wanted and self._live is not None:
+            self._idle.restart(self._stop)
 
     def _stop(self) -> None:
-        self._idle = None
         self.passed = {}
-        self._stop_following()
-
-    def _stop_following(self) -> None:
         reader = self._live
         if not self._wanted and reader is not None and self._round is None:
             self._live, self._recent = None, _Recent(0)

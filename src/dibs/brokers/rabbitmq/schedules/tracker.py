@@ -18,7 +18,7 @@ from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.probe import ask_each
 from dibs.brokers.rabbitmq.gate.rpc_client import RpcClient
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.reader import LINGER, Batch, StreamReader, end_of
+from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of
 from dibs.brokers.rabbitmq.ledger.replies import Replies
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues.receiver import Receiver
@@ -35,6 +35,8 @@ from dibs.schedules.records import Record
 
 _log = logging.getLogger("dibs.rabbitmq")
 
+#: Seconds that the reader stays open for the next tick.
+_LINGER = 900.0
 #: Seconds between two searches, and before a job that a worker held is searched again.
 _SEARCH_EVERY, _HELD_FOR = 2.0, 10.0
 #: A job is gone if so many searches in a row miss it. A dead worker's long job takes five seconds to return.
@@ -103,7 +105,7 @@ class Tracker:
         """Start or stop reading the ledger."""
         jobs, now = self._state.jobs, time.monotonic()
         if jobs:
-            self._needed_until = now + LINGER
+            self._needed_until = now + _LINGER
         if self._reader is not None and not (now < self._needed_until and self._reader.is_open):
             reader, self._reader = self._reader, None
             await reader.close()
