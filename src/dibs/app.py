@@ -42,9 +42,10 @@ from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
 from dibs.model.names import check_id, check_queue_name, warn_if_too_long
 from dibs.model.options import Options, Policy, TaskOptions, split_options
 from dibs.operations.schedules import Schedules
-from dibs.operations.search import JobFilters, find_jobs
+from dibs.operations.search import JobFilters, check_timeout, find_jobs
 from dibs.outcome import FannedOut, Outcome
-from dibs.process.threads import in_thread
+from dibs.process.deadlines import within
+from dibs.process.threads import in_thread, in_timed_thread
 from dibs.schedules.records import Definition
 from dibs.schedules.rules import Cron, Every
 from dibs.task import AnyTask, Task, TaskDecorator, make_task, without_draft
@@ -488,6 +489,7 @@ class Dibs:
             limit: the most jobs to return.
             after: `next` of the previous page, with the same filters.
             timeout: seconds after which a long search returns a partial page with `is_cut`; None for no limit.
+                A broker that is silent until then, and for at least two seconds, causes a `BrokerError`.
             filters: `status` (one or several), `queue`, `task` (its full name), `reason` (of death), `error` (the id
                 of a group of errors), `tags` (a dict; a value that ends in `*` is a prefix), and `since` and `until`
                 (enqueued, started or ended between them; each is an aware datetime, or an age as seconds or a
@@ -497,8 +499,13 @@ class Dibs:
             BadOption: a filter, the limit or the cursor is invalid.
             BrokerError: the broker failed; `LedgerUnavailable` if it keeps no ledger.
         """
-        ledger = None if self._connection.is_default_missing() else self.broker.ledger
-        return find_jobs(ledger, filters, limit=limit, after=after, timeout=timeout)
+        timeout = check_timeout(timeout)
+
+        def find() -> Page:
+            ledger = None if self._connection.is_default_missing() else self.broker.ledger
+            return find_jobs(ledger, filters, limit=limit, after=after, timeout=timeout)
+
+        return within(timeout, find)
 
     async def ajobs(
         self,
@@ -509,7 +516,9 @@ class Dibs:
         **filters: Unpack[JobFilters],
     ) -> Page:
         """Call `jobs` without blocking the event loop."""
-        return await in_thread(self.jobs, limit=limit, after=after, timeout=timeout, **filters)
+        return await in_timed_thread(
+            check_timeout(timeout), lambda: self.jobs(limit=limit, after=after, timeout=timeout, **filters)
+        )
 
     @property
     def control(self) -> Control:

@@ -6,7 +6,7 @@ import itertools
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, TypeVar, assert_never, cast
 
 import msgspec
@@ -20,7 +20,9 @@ from dibs.errors import (
     BadArguments,
     BadOption,
     BadTask,
+    BrokerBusy,
     BrokerError,
+    BrokerUnavailable,
     JobFailed,
     ResultCancelled,
     ResultError,
@@ -37,7 +39,8 @@ from dibs.model.message import Message
 from dibs.model.options import Options
 from dibs.model.sizes import check_batch
 from dibs.model.values import Value
-from dibs.process.threads import in_thread
+from dibs.process.deadlines import within
+from dibs.process.threads import in_thread, in_timed_thread
 from dibs.text import migration_hints
 
 if TYPE_CHECKING:
@@ -148,7 +151,8 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         seconds, a warning is logged if the job's queue is paused or has no consumer.
 
         Args:
-            timeout: the most seconds to wait; 0 does not wait, None waits without a limit.
+            timeout: the most seconds to wait; 0 does not wait, None waits without a limit. It also holds in an
+                outage, but the broker gets at least two seconds for each answer.
 
         Raises:
             JobFailed: the job is dead. The error has the exception's type, message and traceback.
@@ -159,15 +163,9 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         """
         timeout = _check_timeout(timeout)
         if timeout == 0:
-            return self._read(self._look())
-        waiting = self._watch(timeout)
-        try:
-            if not self._wait(waiting, timeout):
-                raise self._pending(timeout, self._explain())
-            ending = waiting.result()
-        finally:
-            waiting.cancel()  # whoever gave up, by Ctrl-C say, waits no more
-        return self._read(ending)
+            return within(0, lambda: self._read(self._look()))
+        with self._timing(timeout):
+            return within(timeout, lambda: self._read(self._wait_for_end(timeout)))
 
     @guarded
     def cancel(self) -> Literal["cancelled", "requested", "over"]:
@@ -201,17 +199,44 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
 
     async def aresult(self, timeout: float | None = None) -> R_co:
         """Wait as `result` does, without blocking the event loop or a thread."""
+        timeout = _check_timeout(timeout)
+        with self._timing(timeout):
+            ending = await (in_timed_thread(0, self._look) if timeout == 0 else self._await_end(timeout))
+            if not self.task and ending is not None and ending.result is not None:
+                return await in_timed_thread(timeout, lambda: self._read(ending))  # it looks up which task this is
+            return self._read(ending)
+
+    @contextmanager
+    def _timing(self, timeout: float | None) -> Iterator[None]:
+        """Report an outage that outlasts a wait as its timeout, so that the caller can wait again."""
+        start = time.monotonic()
+        try:
+            yield
+        except (BrokerUnavailable, BrokerBusy) as error:
+            if not timeout or time.monotonic() < start + timeout:
+                raise
+            text = f"{self._name()} could not be checked within {timeout:g} s. {error}"
+            raise ResultPending(text, id=self.id) from error
+
+    def _wait_for_end(self, timeout: float | None) -> Ending | None:
+        start = time.monotonic()
+        waiting = self._watch(timeout)
+        try:
+            if not self._wait(waiting, None if timeout is None else max(0, start + timeout - time.monotonic())):
+                raise self._pending(timeout, self._explain())
+            return waiting.result()
+        finally:
+            waiting.cancel()  # whoever gave up, by Ctrl-C say, waits no more
+
+    async def _await_end(self, timeout: float | None) -> Ending | None:
         import asyncio  # noqa: PLC0415 -- a third of the time of `import dibs`, and a running loop has it already
 
-        timeout = _check_timeout(timeout)
-        if timeout == 0:
-            return self._read(await in_thread(self._look))
         waiting, limit = _Waiting(lambda: self._watch(timeout)), asyncio.timeout(timeout)
         reporting = asyncio.create_task(self._areport())
         try:
             async with limit:
-                begun = await in_thread(waiting.begin)
-                ending = await asyncio.wrap_future(begun)
+                begun = await in_thread(within, timeout, waiting.begin)
+                return await asyncio.wrap_future(begun)
         except TimeoutError:
             if not limit.expired():
                 raise
@@ -219,9 +244,6 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         finally:
             reporting.cancel()
             waiting.end()
-        if not self.task and ending is not None and ending.result is not None:
-            return await in_thread(self._read, ending)  # it looks up which task this is
-        return self._read(ending)
 
     def _wait(self, waiting: Future[Ending | None], timeout: float | None) -> bool:
         """Return whether the wait ended in time."""
@@ -239,11 +261,11 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
 
     async def _areport(self) -> None:
         """Check for a consumer beside the wait, so that busy threads cannot delay the result."""
-        import asyncio  # noqa: PLC0415 -- see `aresult`
+        import asyncio  # noqa: PLC0415 -- see `_await_end`
 
         for pause in _pauses():
             await asyncio.sleep(pause)
-            if await in_thread(self._report):
+            if await in_thread(within, 0, self._report):
                 return
 
     @guarded
@@ -257,10 +279,10 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         return unserved.explain(self._source.broker, self.id, self.queue)
 
     async def _aexplain(self) -> str:
-        import asyncio  # noqa: PLC0415 -- see `aresult`
+        import asyncio  # noqa: PLC0415 -- see `_await_end`
 
         try:
-            return await asyncio.wait_for(in_thread(self._explain), unserved.TIMEOUT)
+            return await asyncio.wait_for(in_thread(within, 0, self._explain), unserved.TIMEOUT)
         except (TimeoutError, BrokerError):  # all threads are busy, or the broker was never reached
             return ""
 

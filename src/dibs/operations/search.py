@@ -107,8 +107,6 @@ def find_jobs(
     """Read the ledger until the page is full, no job is left or the time is over. None is an empty ledger."""
     selection = select_jobs(filters)
     limit = check_limit(limit)
-    if timeout is not None:
-        timeout = check_seconds("timeout", timeout, 0, math.inf, "0 seconds or more, or None for no limit")
     if ledger is None:
         if after is not None:
             read_cursor(after)
@@ -133,6 +131,12 @@ def select_range(since: Moment | None, until: Moment | None, default: float) -> 
             f"since={since!r:.80} is later than " + ("now." if until is None else f"until={until!r:.80}.")
         )
     return end - int(default * 1000) if start is None else start, end
+
+
+def check_timeout(timeout: float | None) -> float | None:
+    """Return the seconds that a search may take, or raise `BadOption`."""
+    rule = "0 seconds or more, or None for no limit"
+    return None if timeout is None else check_seconds("timeout", timeout, 0, math.inf, rule)
 
 
 def check_limit(limit: object) -> int:

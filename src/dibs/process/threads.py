@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
+from dibs.process.deadlines import within
 from dibs.system.forks import PerProcess
 
 if TYPE_CHECKING:
@@ -32,6 +33,12 @@ async def in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwar
     """Call a function that blocks, without blocking the event loop. It sees the caller's context variables."""
     context = contextvars.copy_context()
     return await _POOL.get().run(lambda: context.run(function, *args, **kwargs))
+
+
+async def in_timed_thread(timeout: float | None, call: Callable[[], T]) -> T:
+    """Do as `in_thread` with a deadline. In an outage, calls without one may occupy all of their own threads."""
+    context, pool = contextvars.copy_context(), _POOL if timeout is None else _TIMED_POOL
+    return await pool.get().run(lambda: context.run(within, timeout, call))
 
 
 class Pool:
@@ -89,6 +96,7 @@ class Pool:
 
 
 _POOL = PerProcess(lambda: Pool("dibs-call", is_daemon=False))
+_TIMED_POOL = PerProcess(lambda: Pool("dibs-call", is_daemon=False))
 
 
 def resolve(future: Future[T], function: Callable[[], T]) -> None:

@@ -18,6 +18,7 @@ from psycopg.pq import ConnStatus, TransactionStatus
 from dibs.brokers.postgres.connection import NO_VALUES, Cursor, PostgresConnection, Queued
 from dibs.brokers.postgres.database import QUERY_SETTINGS, Database
 from dibs.errors import BrokerBusy, BrokerError
+from dibs.process.deadlines import limited
 from dibs.system.polling import wait_for
 
 _SAVE: Queued = b"SAVEPOINT dibs_read", NO_VALUES, None
@@ -104,12 +105,13 @@ class BorrowedConnection(PostgresConnection):
         self._is_unfinished = False
 
     def _await(self, *, or_writable: bool = False) -> None:
-        deadline = time.monotonic() + self.timeout
-        pause = _CANCEL_AFTER if self._must_cancel else self.timeout
+        timeout = limited(self.timeout)
+        deadline = time.monotonic() + timeout
+        pause = _CANCEL_AFTER if self._must_cancel else timeout
         while not wait_for(self._socket, pause, or_writable=or_writable):
             left = deadline - time.monotonic()
             if left <= 0 or not self._must_cancel:
-                raise BrokerBusy(f"{self._location} did not answer within {self.timeout:.3g} s. Try again later.")
+                raise BrokerBusy(f"{self._location} did not answer within {timeout:.3g} s. Try again later.")
             with suppress(psycopg.Error):  # the read may still end by itself
                 self._driver.cancel_safe(timeout=left)
         self._libpq.consume_input()

@@ -26,6 +26,7 @@ from psycopg.types.numeric import NumericBinaryLoader
 from dibs.brokers.postgres import errors
 from dibs.brokers.postgres.binding import Bound, Values
 from dibs.errors import BrokerError, StoreGone
+from dibs.process.deadlines import limited
 from dibs.system.forks import at_fork
 from dibs.system.polling import wait_for
 
@@ -344,8 +345,9 @@ class PostgresConnection:
                 results.append(result)
 
     def _await(self, *, or_writable: bool = False) -> None:
-        if not wait_for(self._socket, self.timeout, or_writable=or_writable):
-            raise psycopg.OperationalError(f"the server did not answer within {self.timeout:.3g} s")
+        timeout = limited(self.timeout)
+        if not wait_for(self._socket, timeout, or_writable=or_writable):
+            raise psycopg.OperationalError(f"the server did not answer within {timeout:.3g} s")
         self._libpq.consume_input()
 
     def _refuse_closed(self) -> None:

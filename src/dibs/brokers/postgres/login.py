@@ -20,6 +20,7 @@ from psycopg.pq.abc import PGconn
 from psycopg.pq.misc import find_libpq_full_path
 
 from dibs.errors import AccessRefused, BadURL, BrokerError, BrokerUnavailable
+from dibs.process.deadlines import limited
 from dibs.system.libraries import find_function
 from dibs.system.polling import wait_for
 
@@ -77,7 +78,7 @@ def _complete(libpq: PGconn, timeout: float) -> str | None:
         while step != pq.PollingStatus.OK:
             if step == pq.PollingStatus.FAILED:
                 return libpq.error_message.decode(errors="replace")
-            left = max(0.0, deadline - time.monotonic())
+            left = limited(max(0.0, deadline - time.monotonic()))
             if not wait_for(libpq.socket, left, or_writable=step == pq.PollingStatus.WRITING):
                 return "connection timeout expired"
             step = libpq.connect_poll()

@@ -33,6 +33,8 @@ _SHORTEST, _LONGEST = 0.002, 0.2
 _RECONNECT = 0.5
 #: Seconds without a waiting caller after which the connection is closed.
 _IDLE = 30.0
+#: Seconds that `close` waits for the thread, which may be waiting for a silent server.
+_JOIN_TIMEOUT = 2.0
 
 _log = logging.getLogger("dibs.producer")
 
@@ -103,7 +105,7 @@ class _Listener:
         location = self._database.location
         self._watchers.fail(BrokerUnavailable(f"The broker of {location} was closed while waiting for a job."))
         if running and running[0] is not threading.current_thread():
-            running[0].join()
+            running[0].join(_JOIN_TIMEOUT)
 
     def _start(self) -> tuple[threading.Thread, Waker]:
         waker = Waker()

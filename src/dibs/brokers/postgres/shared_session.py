@@ -16,6 +16,7 @@ from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.errors import ConnectionLost
 from dibs.brokers.postgres.session import PostgresSession
 from dibs.errors import BrokerBusy, BrokerError
+from dibs.process.deadlines import limited, wait_while_answered
 from dibs.process.interruptions import ensuring
 from dibs.system.forks import PerProcess
 from dibs.system.thread_locks import is_held
@@ -83,11 +84,12 @@ class _Lender:
     def acquire(self, timeout: float) -> PostgresSession:
         """Return an open session with the lock held. The lock is free between attempts. `release` must follow."""
         deadline, pause = time.monotonic() + timeout, _FIRST_PAUSE
-        while self.lock.acquire(timeout=max(0, deadline - time.monotonic())):
+        last_attempt = time.monotonic() + limited(timeout)
+        while self.lock.acquire(blocking=False) or self._wait_for_lock(max(0, deadline - time.monotonic())):
             try:
                 return self._open(max(0, deadline - time.monotonic()))
             except BrokerError as error:
-                if not self._database.is_outage(error) or time.monotonic() + pause >= deadline:
+                if not self._database.is_outage(error) or time.monotonic() >= min(deadline - pause, last_attempt):
                     raise
                 has_warned, self._has_warned = self._has_warned, True
                 self.lock.release()
@@ -112,6 +114,13 @@ class _Lender:
         if self._session is not None:
             self._session.connection.close()
             self._session = None
+
+    def _wait_for_lock(self, timeout: float) -> bool:
+        def progress() -> int:
+            session = self._session
+            return 0 if session is None else session.connection.round_trips
+
+        return wait_while_answered(lambda seconds: self.lock.acquire(timeout=seconds), timeout, progress)
 
     def _open(self, timeout: float) -> PostgresSession:
         session = self._session

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextlib
+import functools
 import itertools
 import logging
 import random
@@ -26,6 +27,7 @@ from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailabl
 from dibs.model.backoff import Backoff
 from dibs.model.url import Address
 from dibs.process.closing import close_at_exit
+from dibs.process.deadlines import limited, wait_while_answered
 from dibs.system.green import has_green_threads
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -170,7 +172,8 @@ class Link:
         """Return the result of a future from `begin`. Raises as `run` does."""
         is_done = threading.Event()
         future.add_done_callback(lambda _: is_done.set())
-        self.block(is_done.wait, timeout)
+        least = limited(timeout)
+        wait_while_answered(functools.partial(self.block, is_done.wait), timeout, self._count_received)
         try:
             return future.result(0)
         except concurrent.futures.CancelledError as error:
@@ -180,7 +183,7 @@ class Link:
             if self.trouble is not None:
                 raise self.trouble from error
             raise BrokerUnavailable(
-                f"{self.location} did not answer within {round(timeout, 2):g} s while {doing}."
+                f"{self.location} did not answer within {round(least, 2):g} s while {doing}."
             ) from error
         except exceptions.AMQPError as error:
             raise errors.from_channel(error, self.location, doing) from error
@@ -195,6 +198,10 @@ class Link:
             with contextlib.suppress(DibsError):  # another thread has just closed it
                 self.post(self._begin_close, _CLOSE_TIMEOUT if is_heard else 0.0)
             self._loop.join(_JOIN_TIMEOUT)
+
+    def _count_received(self) -> int:
+        connection = self._connection
+        return 0 if connection is None else connection.bytes_received
 
     def _closed(self) -> DibsError:
         return DibsError(f"The connection to {self.location} is closed.")

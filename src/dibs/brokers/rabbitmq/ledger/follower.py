@@ -30,6 +30,7 @@ from dibs.brokers.rabbitmq.ledger.reader import OWN_ENTRIES, Batch, StreamEnd, S
 from dibs.brokers.rabbitmq.ledger.streams import Streams, refusal
 from dibs.errors import BrokerUnavailable, LedgerUnavailable
 from dibs.model.url import Address
+from dibs.process.deadlines import limited
 from dibs.system.fork_guard import delaying_forks
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -105,21 +106,21 @@ class Follower:
         """Bring the index up to the current end of the ledger. See `Ledger.refresh`."""
         start: int | None = None
         place, end = -1, 0
-        moved = time.monotonic()
+        moved, patience = time.monotonic(), limited(self._timeout)
         while start is None or place < end:
             try:
                 if start is None:
                     end, start = self._link.run(self._begin, self._timeout, self._doing)
                 reached = self._link.run(partial(self._advance, end), self._timeout, self._doing)
             except BrokerUnavailable:  # a lost connection comes back by itself
-                if time.monotonic() - moved > self._timeout:
+                if time.monotonic() - moved > patience:
                     raise
                 time.sleep(_DOWN_PAUSE)
                 continue
             if on_progress is not None:
                 on_progress(max(0, min(reached, end) - start), max(0, end - start))
             if reached != place:
-                place, moved = reached, time.monotonic()
+                place, moved, patience = reached, time.monotonic(), limited(self._timeout)
             elif time.monotonic() - moved > self._timeout:
                 raise LedgerUnavailable(
                     f"The index of {self._name} at {self.path} has been stuck at entry {reached} of {end} for "
