@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from dibs.brokers.faults import BadWrite, OutOfSpace, Rejected
-from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, StoreGone, StoreUnusable
+from dibs.brokers.sql.failover import Disconnected
+from dibs.errors import AccessRefused, BrokerBusy, BrokerError, StoreGone, StoreUnusable
 from dibs.text.commands import command, url_setting
 
 #: SQLSTATEs, or their classes.
@@ -19,12 +20,11 @@ _MISSING = ("3F000", "42P01", "42883")
 _DENIED = "42501"
 
 
-class ConnectionLost(BrokerUnavailable):
+class ConnectionLost(Disconnected):
     """The connection has ended, and is closed. A new one may work."""
 
     def __init__(self, text: str, *, is_uncertain: bool = False) -> None:
         super().__init__(text)
-        #: A commit was sent and not answered.
         self.is_uncertain = is_uncertain
 
 

@@ -56,7 +56,12 @@ class SharedSession:
                 yield PostgresSession(self._database, connection)
         else:
             with ensuring(lender.release):
-                yield lender.acquire(timeout)
+                session = lender.acquire(timeout)
+                try:
+                    yield session
+                except ConnectionLost as error:
+                    error.patience = timeout if self._database.is_outage(error) else 0.0
+                    raise
 
     def is_lent_here(self) -> bool:
         """Tell whether the calling thread has the session."""

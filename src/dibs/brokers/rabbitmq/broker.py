@@ -103,7 +103,7 @@ class RabbitBroker:
         """The server's capabilities. Connects to read its version."""
         producer = self._producer()
         if self._capabilities is None:
-            version = producer.link.run(capabilities.version_of, self._timeout, "reading the server version")
+            version = producer.link.repeat(capabilities.version_of, self._timeout, "reading the server version")
             self._capabilities = capabilities.of(version, has_ledger=self._has_ledger)
         return self._capabilities
 
@@ -112,7 +112,7 @@ class RabbitBroker:
         names = [queue.name for queue in queues if not is_family(queue.name)]
         self._types.update((queue.name, queue.type) for queue in queues)
         producer = self._producer()
-        producer.link.run(
+        producer.link.repeat(
             partial(self._declare, producer.topology, names), self._timeout, f"declaring {', '.join(names)}"
         )
         self._known.update(names)
@@ -177,7 +177,7 @@ class RabbitBroker:
         wanted = sorted({*names, LOST} if only else self._known.union(names, [LOST]))
         producer = self._producer()
         count = partial(self._count, producer.topology.probe, wanted)
-        counts = producer.link.run(count, self._timeout, "counting messages")
+        counts = producer.link.repeat(count, self._timeout, "counting messages")
         paused = self._read_control()
         gated, pending, is_exact = self._count_gated(counts)
         return [
@@ -444,7 +444,7 @@ class RabbitBroker:
         producer = self._producer()
         depth = partial(producer.topology.probe.depth, name=self._names.flow_log)
         try:
-            return producer.link.run(depth, self._timeout, "looking for flows") is not None
+            return producer.link.repeat(depth, self._timeout, "looking for flows") is not None
         except AccessRefused:
             return True
 
@@ -452,7 +452,7 @@ class RabbitBroker:
         """Follow the control stream, and return the paused queues."""
         if not self._has_ledger:
             return frozenset()
-        return self._producer().link.run(self._paused, self._timeout, "reading the control stream")
+        return self._producer().link.repeat(self._paused, self._timeout, "reading the control stream")
 
     def _own_lock(self) -> threading.RLock:
         """Return the lock under which this process opens what it uses.

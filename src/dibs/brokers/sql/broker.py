@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from bisect import insort
 from collections.abc import Collection, Generator, Iterator, Sequence
-from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -14,8 +13,9 @@ from msgspec.structs import replace
 from dibs.brokers.contract import CancelAnswer, Capabilities, Consumer, Merged, PurgeState, Queue, QueueInfo
 from dibs.brokers.sql import cancels, counts, pauses, queue_list
 from dibs.brokers.sql.canceller import complete_cancels
-from dibs.brokers.sql.dead import BATCH, DeadLetters
+from dibs.brokers.sql.dead import BATCH, DeadLetters, write_batch
 from dibs.brokers.sql.engine import Engine, Session
+from dibs.brokers.sql.failover import at_most_once, repeatable
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.gate.report import SqlGate
 from dibs.brokers.sql.ledger import SqlLedger
@@ -72,6 +72,7 @@ class SqlBroker:
     def location(self) -> str:
         return self._engine.location
 
+    @repeatable
     def declare(self, queues: Sequence[Queue]) -> None:
         """Create the missing queues."""
         names = [queue.name for queue in queues]
@@ -114,6 +115,7 @@ class SqlBroker:
         stored = [self._prefix + name for name in dict.fromkeys(queues)]
         return self._engine.consume(stored, prefix=self._prefix)
 
+    @repeatable
     def queues(self, names: Collection[str] = (), *, only: bool = False) -> list[QueueInfo]:
         """Return the app's queues and the existing ones among `names`, by name. See `Broker.queues`."""
         with self._engine.session() as session, session.read():
@@ -154,28 +156,30 @@ class SqlBroker:
     def purge(self, queue: str, *, state: PurgeState) -> int:
         """Delete all messages of `queue` in that state, in batches."""
         backlogs: set[str] = set()
-        with self._engine.session() as session:
-            stored = self._check(session, queue)
+        stored = self._check(queue)
 
-            def delete(most: int) -> tuple[int, int]:
-                with transaction(session, self._prefix, size=most * 512) as changing:
-                    purged = changing.purge(stored, state, most)
-                backlogs.update(changing.changes.cancel_backlogs)
-                return purged, most
+        def delete(session: Session, most: int) -> tuple[int, int]:
+            with transaction(session, self._prefix, size=most * 512) as changing:
+                purged = changing.purge(stored, state, most)
+            backlogs.update(changing.changes.cancel_backlogs)
+            return purged, most
 
-            count, deleted, most = 0, BATCH, BATCH
-            while deleted == most:
-                deleted, most = session.deleting(delete, min(2 * most, BATCH))
-                count += deleted
-            if count:
+        count, deleted, most = 0, BATCH, BATCH
+        while deleted == most:
+            deleted, most = write_batch(self._engine, delete, min(2 * most, BATCH))
+            count += deleted
+        if count:
+            with self._engine.session() as session:
                 session.erase_deleted()
         complete_cancels(self._engine, backlogs)
         return count
 
+    @repeatable
     def pause(self, queue: str) -> None:
         with self._engine.session() as session, session.write():
             session.connection.execute(_PAUSE, (self._prefix + queue,))
 
+    @repeatable
     def resume(self, queue: str) -> None:
         with self._engine.session() as session, transaction(session) as changing:
             session.connection.execute(_RESUME, (self._prefix + queue,))
@@ -187,10 +191,12 @@ class SqlBroker:
     def resume_task(self, task: str) -> None:
         set_pause(self._engine, self._ownership, task, None)
 
+    @repeatable
     def paused_tasks(self) -> list[PausedTask]:
         with self._engine.session() as session, session.read():
             return list(pauses.read(session.connection, self._prefix, session.jobs.skew).values())
 
+    @at_most_once
     def retry(self, ids: Sequence[str]) -> list[str]:
         if not ids:
             return []
@@ -215,17 +221,16 @@ class SqlBroker:
 
         most = BATCH
         while left:
-            with self._engine.session() as session:
-                queue_list.complete(session)  # it would not find a queue by its cancelled jobs
-                most = session.deleting(partial(request, session), min(2 * most, BATCH, len(left)))
+            self._complete_queues()  # it would not find a queue by its cancelled jobs
+            most = write_batch(self._engine, request, min(2 * most, BATCH, len(left)))
             del left[:most]
         complete_cancels(self._engine, backlogs)
         if marked:
-            with self._engine.session() as session, session.read():
-                pending = cancels.find_pending(session.connection, marked.values())
+            pending = self._find_pending(marked.values())
             answers.update({given: "requested" for given, job_id in marked.items() if job_id in pending})
         return answers
 
+    @at_most_once
     def record_action(self, record: AuditRecord) -> None:
         from dibs.brokers.tables import audit  # noqa: PLC0415 -- only operators need it
 
@@ -283,15 +288,25 @@ class SqlBroker:
         """Close the consumers and the connections. The next call connects again. Safe to call twice."""
         self._engine.close()
 
-    def _dead_letters(self, queue: str) -> DeadLetters:
+    @repeatable
+    def _complete_queues(self) -> None:
         with self._engine.session() as session:
-            self._check(session, queue)
+            queue_list.complete(session)
+
+    @repeatable
+    def _find_pending(self, ids: Collection[str]) -> Collection[str]:
+        with self._engine.session() as session, session.read():
+            return cancels.find_pending(session.connection, ids)
+
+    def _dead_letters(self, queue: str) -> DeadLetters:
+        self._check(queue)
         return DeadLetters(self._engine, queue, prefix=self._prefix)
 
-    def _check(self, session: Session, queue: str) -> str:
+    @repeatable
+    def _check(self, queue: str) -> str:
         """Return the queue's stored name, or raise `UnknownQueue`."""
-        stored, connection = self._prefix + queue, session.connection
-        with session.read():
+        with self._engine.session() as session, session.read():
+            stored, connection = self._prefix + queue, session.connection
             is_listed = queue in self._unstored or connection.execute(_EXISTS, (stored,)).fetchone() is not None
             if not is_listed and stored not in queue_list.complete(session):
                 hidden = self._ownership.foreign_queues(connection)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from dibs.brokers.sql import cancel_backlog
 from dibs.brokers.sql.engine import Engine, Session
+from dibs.brokers.sql.failover import repeatable
 from dibs.brokers.sql.transitions import Transaction, transaction
 
 if TYPE_CHECKING:
@@ -17,10 +18,15 @@ if TYPE_CHECKING:
 def complete_cancels(engine: Engine, flows: Iterable[str]) -> None:
     """Work off the backlogs of these flows. Other threads get the session between the batches."""
     for flow in flows:
-        canceller, has_more = Canceller(flow, is_caller=True), True
-        while has_more:
-            with engine.session() as session:
-                has_more = canceller.step(session)
+        _complete(engine, flow)
+
+
+@repeatable
+def _complete(engine: Engine, flow: str) -> None:
+    canceller, has_more = Canceller(flow, is_caller=True), True
+    while has_more:
+        with engine.session() as session:
+            has_more = canceller.step(session)
 
 
 class Canceller:

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.canceller import complete_cancels
 from dibs.brokers.sql.engine import Engine, Session
+from dibs.brokers.sql.failover import at_most_once, repeatable
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.job_table import Place
 from dibs.brokers.sql.transitions import Transaction, transaction
@@ -65,6 +65,15 @@ SELECT seq, {rows.columns(rows.JobRow)} FROM dibs_jobs
 WHERE seq IN (SELECT value FROM json_each(?)) AND +state = {DEAD} AND {queries.BODY_SIZE} <= {BODY_BYTES}
 """
 
+_T = TypeVar("_T")
+
+
+@at_most_once
+def write_batch(engine: Engine, write: Callable[[Session, int], _T], most: int) -> _T:
+    """Run one transaction that changes at most `most` jobs. See `Session.deleting`."""
+    with engine.session() as session:
+        return session.deleting(partial(write, session), most)
+
 
 class DeadLetters:
     """The dead letters of one queue. `prefix` is the namespace with its dot, or ""."""
@@ -79,8 +88,7 @@ class DeadLetters:
         """Yield the selected letters after the one with the id `after`, or from the oldest if that one is gone."""
         start = (-1, -1)
         if after is not None:
-            with self._reading() as connection:
-                start = connection.execute(_PLACE, (after, self._queue)).fetchone() or start
+            start = self._fetch_one(_PLACE, (after, self._queue)) or start
         for places in self._places(selection, start):
             for first in range(0, len(places), _LETTERS_AT_ONCE):
                 yield from self._letters(places[first : first + _LETTERS_AT_ONCE])
@@ -99,8 +107,7 @@ class DeadLetters:
         """Put the selected letters at the end of the queue, and return their number. See `Broker.replay`."""
         count = self._change(lambda changing, places: changing.replay(self._queue, places, starts), selection)
         if selection.ids and not count:
-            with self._reading() as connection:
-                endings = queries.endings(connection, selection.ids, prefix=self._prefix)
+            endings = self._read(partial(queries.endings, ids=selection.ids, prefix=self._prefix))
             for job_id, ending in endings.items():
                 if ending.reason == "dependency":
                     raise UsageError(f"Job {job_id} is not a dead letter: it waits for one. {ending.error}")
@@ -115,20 +122,18 @@ class DeadLetters:
 
     def _letters(self, places: list[Place]) -> Iterator[DeadLetter]:
         """Yield the letters at these places, except those that were replayed or dropped meanwhile."""
-        with self._reading() as connection:
-            found = connection.execute(SMALL_LETTERS, (json.dumps([seq for seq, _ in places]),)).fetchall()
+        found = self._fetch_all(SMALL_LETTERS, (json.dumps([seq for seq, _ in places]),))
         small = {(seq, row[0]): row for seq, *row in found}
         for place in places:
             if (row := small.get(place)) is None:
-                with self._reading() as connection:
-                    row = connection.execute(_LETTER, place).fetchone()
+                row = self._fetch_one(_LETTER, place)
             if row is not None:
                 yield rows.to_letter(rows.JobRow(*row), self._name)
 
     def _change(self, change: Callable[[Transaction, list[Place]], int], selection: Selection) -> int:
         backlogs: set[str] = set()
 
-        def write(session: Session, places: list[Place], most: int) -> tuple[int, int]:
+        def write(places: list[Place], session: Session, most: int) -> tuple[int, int]:
             with transaction(session, self._prefix, size=most * 512) as changing:
                 changed = change(changing, places[:most])
             backlogs.update(changing.changes.cancel_backlogs)
@@ -137,17 +142,22 @@ class DeadLetters:
         count, most = 0, BATCH
         for places in self._places(selection, (-1, -1)):
             while places:
-                with self._engine.session() as session:
-                    changed, most = session.deleting(partial(write, session, places), min(2 * most, BATCH))
+                changed, most = write_batch(self._engine, partial(write, places), min(2 * most, BATCH))
                 count += changed
                 del places[:most]
         complete_cancels(self._engine, backlogs)
         return count
 
-    @contextmanager
-    def _reading(self) -> Iterator[Connection]:
+    @repeatable
+    def _read(self, query: Callable[[Connection], _T]) -> _T:
         with self._engine.session() as session, session.read():
-            yield session.connection
+            return query(session.connection)
+
+    def _fetch_one(self, query: str, parameters: Any = ()) -> Any:
+        return self._read(lambda connection: connection.execute(query, parameters).fetchone())
+
+    def _fetch_all(self, query: str, parameters: Any) -> list[Any]:
+        return self._read(lambda connection: connection.execute(query, parameters).fetchall())
 
     def _places(self, selection: Selection, start: tuple[int, int]) -> Iterator[list[Place]]:
         """Yield the places of the selected letters in batches, oldest first.
@@ -181,12 +191,10 @@ class DeadLetters:
 
     def _windows(self, query: str, parameters: dict[str, object]) -> Iterator[list[Any]]:
         """Yield the rows of a query in batches, and hold no connection in between."""
-        with self._reading() as connection:
-            (last,) = connection.execute(_LAST).fetchone()
+        (last,) = self._fetch_one(_LAST)
         window = parameters | {"last": last, "limit": BATCH}
         while True:
-            with self._reading() as connection:
-                found = connection.execute(query, window).fetchall()
+            found = self._fetch_all(query, window)
             yield found
             if len(found) < BATCH:
                 return
@@ -194,13 +202,11 @@ class DeadLetters:
 
     def _named(self, parameters: dict[str, object], ids: list[str]) -> Iterator[list[Any]]:
         """Yield the rows of these ids in batches, oldest first."""
-        with self._reading() as connection:
-            ids = list(set(merges.resolve(connection, ids).values()))
+        ids = list(set(self._read(partial(merges.resolve, ids=ids)).values()))
         found = []
         for first in range(0, len(ids), BATCH):
             part = json.dumps(ids[first : first + BATCH])
-            with self._reading() as connection:
-                found += connection.execute(NAMED, parameters | {"ids": part}).fetchall()
+            found += self._fetch_all(NAMED, parameters | {"ids": part})
         found.sort()
         yield from (found[first : first + BATCH] for first in range(0, len(found), BATCH))
 

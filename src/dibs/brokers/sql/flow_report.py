@@ -10,6 +10,7 @@ from dibs.brokers.flows.contract import Change, FlowSummary, Links
 from dibs.brokers.flows.reading import listed
 from dibs.brokers.flows.table import FlowTable
 from dibs.brokers.sql.engine import Engine
+from dibs.brokers.sql.failover import repeatable
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.job_table import WAITING
 from dibs.brokers.sql.moving import ANY_OPEN_FLOW
@@ -37,22 +38,26 @@ class SqlFlows:
         self._engine = engine
         self._prefix = prefix
 
+    @repeatable
     def links(self, job_id: str) -> Links | None:
         """Return the inputs and dependents of a job of this namespace."""
         with self._engine.snapshot() as connection:
             return FlowTable(connection).links(job_id) if self._own(connection, [job_id]) else None
 
+    @repeatable
     def awaited(self, job_id: str) -> list[tuple[str, str]]:
         """Return the queues and tasks on which a pending job depends now."""
         with self._engine.snapshot() as connection:
             return FlowTable(connection).awaited(job_id) if self._own(connection, [job_id]) else []
 
+    @repeatable
     def reach(self, change: Change, ids: Collection[str]) -> int:
         """Count the other jobs that this change would cancel or revive. Without a namespace, in all of them."""
         with self._engine.snapshot() as connection:
             jobs = merges.resolve(connection, ids).values()
             return FlowTable(connection).reach(change, self._own(connection, jobs) if self._prefix else jobs)
 
+    @repeatable
     def reach_of_purge(self, queue: str, states: Collection[PurgeState]) -> int:
         """Count the other jobs that a purge would cancel."""
         with self._engine.snapshot() as connection:
@@ -62,6 +67,7 @@ class SqlFlows:
             jobs = [job for state in states for (job,) in connection.execute(_WAITING_MEMBERS[state], parameters)]
             return FlowTable(connection).reach("purge", jobs)
 
+    @repeatable
     def summary(self) -> FlowSummary:
         """Count the flows that have not finished."""
         with self._engine.snapshot() as connection:

@@ -12,6 +12,7 @@ import msgspec
 
 from dibs.brokers.sql import queue_list, stack_requests
 from dibs.brokers.sql.engine import Engine
+from dibs.brokers.sql.failover import repeatable
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.ownership import Ownership
 from dibs.brokers.sql.transitions import transaction
@@ -55,6 +56,7 @@ class SqlLedger(TableLedger):
     def refresh(self) -> None:
         """Do nothing: every read is current."""
 
+    @repeatable
     def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
         """Return a job with all its details. See `Ledger.job`."""
         with self._engine.snapshot() as connection:
@@ -68,6 +70,7 @@ class SqlLedger(TableLedger):
                 found = _with_cancel(connection, found, self._engine.now())
             return _completed(connection, [found])[0]
 
+    @repeatable
     def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
         """Return the known jobs among these. See `Ledger.find`."""
         with self._engine.snapshot() as connection:
@@ -77,6 +80,7 @@ class SqlLedger(TableLedger):
         found = {info.id: info for info in infos}
         return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
 
+    @repeatable
     def jobs(self, selection: JobSelection, *, limit: int, after: str | None = None) -> Page:
         """Return a page of the selected jobs, newest first. See `Ledger.jobs`."""
         with queue_list.snapshot(self._engine) as connection:
@@ -92,6 +96,7 @@ class SqlLedger(TableLedger):
             )
             return msgspec.structs.replace(page, jobs=_completed(connection, page.jobs))
 
+    @repeatable
     def ready_since(self, queues: Collection[str]) -> dict[str, int]:
         """Return when the oldest ready job of each queue became ready. See `Ledger.ready_since`."""
         with self._engine.snapshot() as connection:
@@ -101,12 +106,14 @@ class SqlLedger(TableLedger):
                 if (times := ready_times(connection, self._prefix + queue, now=self._engine.now()))
             }
 
+    @repeatable
     def ask_for_stack(self, id: str) -> None:  # noqa: A002
         """Store a request for a job's stack, and wake its worker as for a cancel. See `Ledger.ask_for_stack`."""
         with self._engine.session() as session, transaction(session, self._prefix) as changing:
             workers = stack_requests.request(session.connection, id, prefix=self._prefix, now=session.jobs.now())
             changing.changes.cancelling.update(workers)
 
+    @repeatable
     def watch(self, id: str, *, is_ours: bool) -> Future[Ending | None]:  # noqa: A002
         """Return a future of the job's end. See `Ledger.watch`.
 
@@ -123,6 +130,7 @@ class SqlLedger(TableLedger):
             job_id = merges.resolve(connection, [id])[id]
         return future if job_id == id else self._engine.watch(job_id, prefix=self._prefix, is_ours=is_ours)
 
+    @repeatable
     def workers(self) -> list[WorkerInfo]:
         """Return the latest status of each live worker. See `Ledger.workers`."""
         found = []
@@ -135,6 +143,7 @@ class SqlLedger(TableLedger):
                     found.append(msgspec.structs.replace(status, queues=ours))
         return sorted(found, key=lambda status: status.worker)
 
+    @repeatable
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
         """Return the endings of the jobs among these that have ended."""
         with self._engine.snapshot() as connection:
@@ -142,6 +151,7 @@ class SqlLedger(TableLedger):
             found = queries.endings(connection, set(jobs.values()), prefix=self._prefix)
         return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
 
+    @repeatable
     def _read(self, query: Callable[[Connection], _T], *, needs_queue_list: bool = False) -> _T:
         snapshot = queue_list.snapshot(self._engine) if needs_queue_list else self._engine.snapshot()
         with snapshot as connection:

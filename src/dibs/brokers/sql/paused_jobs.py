@@ -14,6 +14,7 @@ from functools import partial
 from dibs.brokers.sql import pauses, set_aside
 from dibs.brokers.sql.dead import BATCH
 from dibs.brokers.sql.engine import Engine, Session
+from dibs.brokers.sql.failover import repeatable
 from dibs.brokers.sql.ownership import Ownership
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.tables import occupied
@@ -24,6 +25,7 @@ from dibs.model.pauses import PausedTask, split_paused
 _EXTEND_EVERY, _BATCH_EVERY = 60.0, 0.1
 
 
+@repeatable
 def set_pause(engine: Engine, ownership: Ownership, task: str, pause: PausedTask | None) -> None:
     """Store a task's pause, or end it with None. Then apply that to the task's waiting jobs."""
     prefix = ownership.prefix

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import msgspec
 
 from dibs.brokers.sql.engine import Engine
+from dibs.brokers.sql.failover import at_most_once, repeatable
 from dibs.brokers.sql.schedule_table import ScheduleTable, lock_name
 from dibs.schedules.changes import Change, apply
 from dibs.schedules.members import Member
@@ -22,17 +23,20 @@ class SqlSchedules:
         self._engine = engine
         self._prefix = prefix
 
+    @repeatable
     def read(self, name: str | None = None) -> list[Record]:
         """Return all schedules, or the one with this name."""
         with self._engine.snapshot() as connection:
             table = ScheduleTable(connection, self._prefix)
             return table.all() if name is None else list(filter(None, [table.get(name)]))
 
+    @repeatable
     def members(self) -> list[Member]:
         with self._engine.snapshot() as connection:
             found = connection.execute(_MEMBERS, (self._prefix,)).fetchall()
         return [msgspec.json.decode(data, type=Member) for (data,) in found]
 
+    @at_most_once
     def change(self, changes: Sequence[Change]) -> None:
         """Apply changes in one transaction."""
         with self._engine.session(checks_deadlock=True) as session:

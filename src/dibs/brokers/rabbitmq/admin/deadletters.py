@@ -85,7 +85,7 @@ class DeadQueue:
     def _revoke(self, messages: Sequence[Message]) -> None:
         if self._control is not None:
             revoke = partial(self._control.revoke, messages=messages)
-            self._producer().link.run(revoke, self._timeout, "checking for cancel requests")
+            self._producer().link.repeat(revoke, self._timeout, "checking for cancel requests")
 
     def drop(self, selection: Selection) -> int:
         """Delete the selected dead letters. Members of flows are cancelled first, so no stalled job is left."""

@@ -98,6 +98,8 @@ class Connection(AsyncioConnection):
         self._last_channel_number = 0
         #: Set once the socket is closed.
         self.ended = asyncio.Event()
+        #: Why the open connection has ended.
+        self.reason: BaseException | None = None
         #: The server's `max_message_size`, once it has refused a body, and the largest size that needs no trial.
         self.size_limit: int | None = None
         self.tried_bytes = _SAFE_BYTES
@@ -264,6 +266,7 @@ async def connect(
             opened.set_exception(error if isinstance(error, exceptions.AMQPError) else ConnectionError(repr(error)))
 
     def on_close(_: Any, error: BaseException) -> None:
+        connection.reason = error
         connection.ended.set()
         on_lost(error)
 

@@ -14,7 +14,7 @@ from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, QueueMism
 
 # AMQP reply codes, as the server closes channels and connections with them.
 ACCESS_REFUSED, NOT_FOUND, LOCKED, PRECONDITION_FAILED = 403, 404, 405, 406
-NOT_ALLOWED, NOT_IMPLEMENTED, INTERNAL_ERROR = 530, 540, 541
+CONNECTION_FORCED, NOT_ALLOWED, NOT_IMPLEMENTED, INTERNAL_ERROR = 320, 530, 540, 541
 
 _NEEDS = 'The manual counts what dibs needs under "Hosted servers".'
 #: What follows the server's text within pika's.

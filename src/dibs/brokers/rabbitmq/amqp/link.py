@@ -150,6 +150,10 @@ class Link:
         """
         return self.wait(self.begin(work), timeout, doing)
 
+    def repeat(self, work: Callable[[Connection], Coroutine[Any, Any, _T]], timeout: float, doing: str) -> _T:
+        """Do as `run`, for work that is safe to repeat. See `repeating`."""
+        return self.run(functools.partial(self.repeating, work), timeout, doing)
+
     def begin(self, work: Callable[[Connection], Coroutine[Any, Any, _T]]) -> concurrent.futures.Future[_T]:
         """Start `work` as `run` does, and return a future for `wait`."""
 
@@ -225,6 +229,20 @@ class Link:
                 raise self.trouble
         return self._connection
 
+    async def repeating(self, work: Callable[[Connection], Coroutine[Any, Any, _T]], connection: Connection) -> _T:
+        """Run `work`, and again on the next connection if this one is cut or its server shuts down meanwhile."""
+        while True:
+            try:
+                result = await work(connection)
+                if not await _was_cut(connection):  # otherwise the result may be partial
+                    return result
+            except (exceptions.AMQPError, BrokerUnavailable):
+                if not await _was_cut(connection):
+                    raise
+            while self._connection is connection:  # `_use` learns of the loss in this turn of the loop or the next
+                await asyncio.sleep(0)
+            connection = await self.connected()
+
     async def _serve(self) -> None:
         self._task = asyncio.current_task()
         hosts = itertools.cycle(self._parameters)
@@ -294,6 +312,14 @@ class Link:
             self._loop.call_later(timeout, self._connection.abort)  # the answer may never come
         elif self._task is not None:
             self._task.cancel()
+
+
+async def _was_cut(connection: Connection) -> bool:
+    """Tell whether a connection has ended, unless by an error that a request has caused and would cause again."""
+    if connection.is_open:
+        return False
+    await connection.ended.wait()
+    return errors.code_of(connection.reason) in {0, errors.CONNECTION_FORCED}
 
 
 def _check_threads() -> None:

@@ -84,4 +84,4 @@ class RabbitFlows:
     def _depth(self, queue: str) -> tuple[int, int]:
         producer = self._context.producer()
         count = partial(producer.topology.probe.depth, name=queue)
-        return producer.link.run(count, self._context.timeout, "looking for flows") or (0, 0)
+        return producer.link.repeat(count, self._context.timeout, "looking for flows") or (0, 0)

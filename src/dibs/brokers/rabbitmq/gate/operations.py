@@ -215,7 +215,7 @@ class RabbitGate:
             return None
         from dibs.brokers.rabbitmq.gate.leader import GateLeader  # noqa: PLC0415 -- most apps never need it
 
-        self.context.producer().link.run(self.context.declare, self.context.timeout, "declaring the gate's queues")
+        self.context.producer().link.repeat(self.context.declare, self.context.timeout, "declaring the gate's queues")
         return GateLeader(self.context)
 
     def is_in_use(self) -> bool:
@@ -279,7 +279,7 @@ class RabbitGate:
         producer = self.context.producer()
         count = partial(producer.topology.probe.depth, name=queue)
         try:
-            return producer.link.run(count, self.context.timeout, "counting unique and limited jobs")
+            return producer.link.repeat(count, self.context.timeout, "counting unique and limited jobs")
         except AccessRefused:
             return None
 

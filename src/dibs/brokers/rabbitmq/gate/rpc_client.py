@@ -37,7 +37,8 @@ class RpcClient:
 
     def send(self, question: Question, timeout: float) -> Answer | None:
         """Do as `ask` does. The question gets this client's inbox."""
-        return self.link.run(partial(self._ask, question), timeout, "asking about unique and limited jobs")
+        run = self.link.run if question.retry or question.resume else self.link.repeat
+        return run(partial(self._ask, question), timeout, "asking about unique and limited jobs")
 
     def close(self) -> None:
         """Disconnect."""

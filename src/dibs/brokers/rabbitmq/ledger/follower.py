@@ -146,7 +146,7 @@ class Follower:
 
     def cancel_asked(self, id: str, enqueued: int | None) -> int | None:  # noqa: A002
         """Return the time of a job's last cancel request. See `CancelRequests.find`."""
-        return self._link.run(partial(self._cancels.find, id=id, enqueued=enqueued), self._timeout, self._doing)
+        return self._link.repeat(partial(self._cancels.find, id=id, enqueued=enqueued), self._timeout, self._doing)
 
     def close(self) -> None:
         """Close the connection and the index. Safe to call twice."""

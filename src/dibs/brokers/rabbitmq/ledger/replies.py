@@ -126,7 +126,8 @@ class Replies:
 
         The function raises BrokerBusy during an alarm, and a BrokerError if the request fails.
         """
-        call = self._link.begin(functools.partial(self._call_roll_unless_blocked, body=stack_of.encode()))
+        ask = functools.partial(self._call_roll_unless_blocked, body=stack_of.encode())
+        call = self._link.begin(functools.partial(self._link.repeating, ask))
         return lambda: self._link.wait(call, max(timeout, _CALL_TIMEOUT), "listing the workers")
 
     def close(self) -> None:

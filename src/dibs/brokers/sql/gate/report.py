@@ -11,6 +11,7 @@ from dibs.brokers.gate import Blocker, GateReport, Group, KeyChoice, find_blocke
 from dibs.brokers.pacing import Pace
 from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.engine import Engine
+from dibs.brokers.sql.failover import at_most_once, repeatable
 from dibs.brokers.sql.gate import covers, numbers, order_table, pace_table
 from dibs.brokers.sql.gate.lines import FAIR
 from dibs.brokers.sql.gate.table import HEADER, HOLDERS, decode_keys
@@ -64,6 +65,7 @@ class SqlGate:
         self._ownership = ownership
         self._prefix = ownership.prefix
 
+    @repeatable
     def report(self) -> GateReport:
         """Return what runs and what waits."""
         with queue_list.snapshot(self._engine) as connection:
@@ -76,6 +78,7 @@ class SqlGate:
             paces = _find_paces(connection, groups, limits, self._paused(connection, now))
         return make_report(groups, limits.declared, limits.overrides, rates=limits.rates, paces=paces, now=now)
 
+    @repeatable
     def blockers(self, job_id: str) -> list[Blocker]:
         """Return why a waiting job cannot start."""
         with queue_list.snapshot(self._engine) as connection:
@@ -93,27 +96,32 @@ class SqlGate:
                 ahead=connection.execute(AHEAD, {"id": job_id}).fetchone()[0] if keys.fair else 0,
             )
 
+    @repeatable
     def overrides(self) -> dict[str, int]:
         """Return the numbers that were set by hand."""
         with self._engine.snapshot() as connection:
             return numbers.read(connection, self._prefix).overrides
 
+    @repeatable
     def override(self, name: str, running: int | None) -> None:
         """Set a limit's number for all workers; None resets it."""
         with self._engine.session() as session, transaction(session) as changing:
             numbers.override(session.connection, self._prefix, name, running)
             changing.wake_blocked()
 
+    @repeatable
     def rate_overrides(self) -> dict[str, float]:
         """Return the rates that were set by hand."""
         with self._engine.snapshot() as connection:
             return {name: rate.starts for name, rate in numbers.read(connection, self._prefix).rates.items()}
 
+    @repeatable
     def rate_periods(self) -> dict[str, int]:
         """Return the periods of the rates that were set by hand."""
         with self._engine.snapshot() as connection:
             return {name: rate.per for name, rate in numbers.read(connection, self._prefix).rates.items() if rate.per}
 
+    @repeatable
     def override_rate(self, name: str, rate: float | None, per: int | None = None) -> None:
         """Set a limit's rate for all workers; None resets it."""
         with self._engine.session() as session, transaction(session) as changing:
@@ -122,19 +130,24 @@ class SqlGate:
 
     def resume(self, name: str, key: str | None = None) -> int:
         """End the pauses of a limit's keys, and return their number."""
-        choice, count = KeyChoice(self._prefix.removesuffix("."), name, key), 0
+        keys = self._find_paused(KeyChoice(self._prefix.removesuffix("."), name, key))
+        return sum(self._resume(keys[at : at + _RESUMED_AT_ONCE]) for at in range(0, len(keys), _RESUMED_AT_ONCE))
+
+    @repeatable
+    def _find_paused(self, choice: KeyChoice) -> list[str]:
         with queue_list.snapshot(self._engine) as connection:
             jobs = (
                 job.keys
                 for query in (RUNNING, COVERING, WAITING)
                 for job in self._groups(connection, query, apart="[]")
             )
-            keys = list(choice.among(self._paused(connection, self._engine.now()), jobs))
-        for first in range(0, len(keys), _RESUMED_AT_ONCE):
-            batch = keys[first : first + _RESUMED_AT_ONCE]
-            with self._engine.session() as session, transaction(session) as changing:
-                count += session.jobs.gate.paces.resume(session.connection, batch, session.jobs.now())
-                changing.wake_blocked()
+            return list(choice.among(self._paused(connection, self._engine.now()), jobs))
+
+    @at_most_once
+    def _resume(self, keys: list[str]) -> int:
+        with self._engine.session() as session, transaction(session) as changing:
+            count = session.jobs.gate.paces.resume(session.connection, keys, session.jobs.now())
+            changing.wake_blocked()
         return count
 
     def _paused(self, connection: Connection, now: int) -> list[str]:
