@@ -101,3 +101,17 @@ def test_the_options_of_a_postgresql_url_need_the_option_database(project):
     project.configure("backend['OPTIONS'] = {'schema': 'shop'}")
 
     assert "'schema' needs 'database'" in project.manage("check", code=1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_fetched", [False, True])
+def test_only_a_backend_that_fetches_its_login_delays_the_takeover(site, postgres_world, is_fetched):
+    if is_fetched:
+        site.append("tokens/base.py", BACKEND)
+        site.append("tokens/token", "app:any")
+        site.configure("database.update(ENGINE='tokens', OPTIONS={'use_iam_auth': True})")
+
+    site.worker()
+
+    ((grace,),) = postgres_world.sql("SELECT lock::float FROM dibs.dibs_workers")
+    assert grace == 10 if is_fetched else 0.5 <= grace <= 5

@@ -2,17 +2,20 @@
 
 import secrets
 import socket
+import threading
 from contextlib import closing
 from urllib.parse import urlsplit
 
 import pytest
 
 from dibs import AccessRefused, BadOption, Dibs
+from dibs.brokers.rabbitmq.queues import outcomes
 from dibs.errors import BrokerUnavailable
+from dibs.outcome import Done
 from dibs.worker.frames import LoginAnswer, LoginBegun, pack
 from dibs.worker.supervisor.logins import ExecutorLogin, LoginLine
 from tests.support.proxy import Proxy
-from tests.support.waiting import TIMEOUT, until
+from tests.support.waiting import TIMEOUT, receive, until
 from tests.support.workers import Worker
 
 pytestmark = [pytest.mark.core, pytest.mark.everyday]
@@ -126,9 +129,11 @@ def test_a_fixed_password_is_refused_without_being_shown():
         ("postgresql://u@direct/db", True),
         ("postgresql://u:own@other/db", False),
         ("sqlite:///x", False),
+        ("postgres://u@direct/db", True),
+        ("amqp://u@rabbit/", False),
     ],
 )
-def test_another_url_gets_the_function_only_if_it_lacks_a_password(url, is_used):
+def test_another_url_gets_the_function_only_if_it_is_of_its_kind_and_lacks_a_password(url, is_used):
     app = Dibs("postgresql://u:stale@pooled/db", password=lambda: "token")
 
     assert (app._connection.locate(url).login is not None) == is_used
@@ -150,3 +155,47 @@ def test_the_last_login_serves_while_no_executor_answers_and_a_late_answer_is_sk
         found.append(login())
 
     assert [each["password"] for each in found] == ["first", "first", "third"]
+
+
+def test_the_last_login_serves_while_the_function_fails(caplog):
+    ours, theirs = socket.socketpair()
+    lines = [LoginLine(ours)]
+    login = ExecutorLogin(lambda: lines)
+    failure = LoginAnswer({}, "The vault is sealed.")
+    with ours, theirs:
+        for number, answer in enumerate([failure, LoginAnswer({"password": "first"}), failure, failure], 1):
+            theirs.sendall(pack([LoginBegun(number), answer]))
+
+        with pytest.raises(AccessRefused, match="sealed"):
+            login()
+        assert [login()["password"] for _ in range(3)] == ["first"] * 3
+
+    assert caplog.text.count("sealed") == 1
+
+
+@pytest.mark.parametrize("world", ["rabbitmq"], indirect=True)
+def test_an_outcome_waits_for_the_refused_login_of_the_publishing_connection(world, monkeypatch):
+    monkeypatch.setattr(outcomes, "_TIMEOUT", 0.05)
+    is_outdated, refusals = threading.Event(), []
+
+    def password():
+        if is_outdated.is_set():
+            refusals.append(1)
+            return "outdated"
+        return "guest"
+
+    with closing(Dibs(world.url, password=password, namespace=world.namespace)) as app:
+        job = app.task(name="any")(lambda: None).enqueue()
+        consumer = app.broker.consume(["default"], limit=1)
+        (delivery,) = receive(consumer, 1)
+        is_outdated.set()
+        publishing = app.broker._producer().link
+        publishing.post(publishing._connection.abort)
+        until(lambda: refusals)
+
+        consumer.settle([(delivery, Done(result=b"7"))])
+        until(lambda: len(refusals) >= 4)
+        monkeypatch.setattr(outcomes, "_TIMEOUT", 2.0)
+        is_outdated.clear()
+
+    assert world.open().ledger.endings([job.id])[job.id].result == b"7"

@@ -47,6 +47,10 @@ def login_of(alias: str) -> dict[str, str]:
     login |= _for_libpq(connection.get_connection_params())
     if role := connection.settings_dict["OPTIONS"].get("assume_role"):
         login["role"] = role
+    method = getattr(connection.get_connection_params, "__func__", None)
+    is_djangos = getattr(method, "__globals__", {}).get("__name__") == "django.db.backends.postgresql.base"
+    if is_djangos and type(connection.settings_dict["PASSWORD"] or "") is str:  # a lazy text may fetch a token
+        login["fixed"] = "yes"
     return login
 
 

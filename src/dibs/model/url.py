@@ -38,7 +38,7 @@ class Address(msgspec.Struct, frozen=True, kw_only=True):
     #: The query.
     options: dict[str, str] = {}
     #: Called for each new connection. Its values replace those of the URL, and have libpq's names, as `password`.
-    #: `role` is the role to assume after the login.
+    #: `role` is the role to assume after the login. `fixed` is present if the values are only read from settings.
     login: Login | None = None
     #: The entry of Django's `DATABASES` whose backend supplies that login.
     django_alias: str = ""

@@ -23,7 +23,7 @@ _ANSWER = 2.0
 _MANY_ANSWERS = 10.0
 
 #: A thread and its monotonic deadline. A background thread may inherit the context, and must not inherit that.
-_DEADLINE = ContextVar("dibs_deadline", default=(0, math.inf))
+_DEADLINE = ContextVar[tuple[int, float]]("dibs_deadline", default=(0, math.inf))
 
 
 def within(timeout: float | None, call: Callable[[], T]) -> T:

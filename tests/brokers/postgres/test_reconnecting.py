@@ -2,16 +2,18 @@
 
 import time
 from contextlib import closing
+from urllib.parse import urlsplit
 
 import pytest
 
+from dibs import Dibs
 from dibs.brokers.postgres import liveness, login
 from dibs.brokers.postgres.database import Database
 from dibs.outcome import Done
 from tests.brokers.postgres.consumers import HOUR, hold, let_judge_fixture, long_lease_fixture, status  # noqa: F401
 from tests.brokers.postgres.test_liveness import advisory_locks
 from tests.support.proxy import Proxy
-from tests.support.waiting import receive, until
+from tests.support.waiting import job, receive, until
 
 pytestmark = [pytest.mark.usefixtures("long_lease"), pytest.mark.everyday]
 
@@ -93,3 +95,39 @@ def test_a_slow_login_does_not_extend_a_lease(postgres_world):
     postgres_world.sql("UPDATE dibs.dibs_sessions SET lease = '1 ms' WHERE worker = 1")
 
     assert [each.message.id for each in receive(judge, 1)] == [delivery.message.id]
+
+
+class Vault:
+    """A password function that fails while it is sealed."""
+
+    def __init__(self, url):
+        self.is_sealed, self.failures = False, 0
+        self._password = urlsplit(url).password or ""
+
+    def __call__(self):
+        if self.is_sealed:
+            self.failures += 1
+            raise OSError("sealed")
+        return self._password
+
+
+def test_a_worker_keeps_its_job_while_its_password_function_fails(postgres_world, let_judge):
+    vault = Vault(postgres_world.url)
+    postgres_world.open().send([job("a")])
+    with (
+        Proxy(postgres_world.node.port) as proxy,
+        closing(Dibs(postgres_world.url_for(port=proxy.port), password=vault)) as app,
+    ):
+        holder = app.broker.consume(["a"], limit=1)
+        (delivery,) = receive(holder, 1)
+        judge = postgres_world.open().consume(["a"], limit=1)
+
+        vault.is_sealed = True
+        proxy.cut()
+        until(lambda: vault.failures >= 6)
+        let_judge(postgres_world)
+        vault.is_sealed = False
+
+        assert judge.receive(1) == []
+        holder.settle([(delivery, Done())])
+    assert status(postgres_world, delivery) == "done"

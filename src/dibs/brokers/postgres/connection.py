@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import islice
-from typing import Any
+from typing import Any, Literal
 
 import psycopg
 from psycopg import pq
@@ -109,6 +109,8 @@ class PostgresConnection:
         self.installation = ""
         #: How long it took to get the password and to log in.
         self.login_seconds = 0.0
+        #: Where the login came from: the URL, a framework's settings, or a function that may fetch it.
+        self.login_source: Literal["url", "settings", "function"] = "url"
         self.round_trips = 0
         self.statements = 0
         self.is_closed = False

@@ -143,10 +143,13 @@ class Database:
         settings = {"lock_timeout": str(max(1, round(min(lock_timeout, self.timeout) * 1000)))}
         if role := options.pop("role", None):  # not a parameter of the login, which a pooler would refuse
             settings["role"] = role
+        is_fixed = options.pop("fixed", None)
         libpq = login.log_in(options, location=self.location, setting=self._address.setting)
         libpq.enter_pipeline_mode()
         connection = PostgresConnection(libpq, self.bind, self.location, self.patience(timeout))
         connection.login_seconds = time.monotonic() - began
+        if self._address.login is not None:
+            connection.login_source = "settings" if is_fixed else "function"
         try:
             if first is not None:
                 first(connection)

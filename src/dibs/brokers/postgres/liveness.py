@@ -42,6 +42,9 @@ _LOOK_EVERY = 0.2
 _WATCHERS = 2
 #: A worker's lock may be free for this many times the duration of its last login.
 _LOGINS = 3
+#: The least seconds for that, by the login's source. A worker must ask an executor for settings. A function may have
+#: answered from a cache, so its last call says nothing about the next.
+_LEAST_GRACE = {"url": 0.0, "settings": 0.5, "function": 10.0}
 
 # The functions are served by the primary keys.
 _ATTACH = "SELECT dibs_attach_1(?, ?, ?, ?)"
@@ -161,8 +164,12 @@ class Membership:
         self._watchers = None
         self._beat(time.monotonic())
         self._look()
-        if self._suspects:
-            time.sleep(max(_LOOK_EVERY, max(self._suspects.values()) - time.monotonic()))
+        earlier, last = set(self._suspects), max(self._suspects.values(), default=0.0)
+        is_over = False
+        while not is_over and earlier & self._suspects.keys():
+            time.sleep(_LOOK_EVERY)
+            is_over = time.monotonic() >= last
+            self._beat(time.monotonic())
             self._look()
         self._watchers = _WATCHERS
 
@@ -194,6 +201,7 @@ class Membership:
 
     def _attach(self, worker: int, token: str) -> Identity | None:
         grace = min(_LOGINS * self._connection.login_seconds, LEASE / 3)
+        grace = max(grace, _LEAST_GRACE[self._connection.login_source])
         with self._session.read():
             attached = self._connection.execute(_ATTACH, (worker, token, self._lock, LEASE))
             self._connection.execute(_SET_GRACE, (f"{grace:.3f}", worker, token))

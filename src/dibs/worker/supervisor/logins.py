@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import logging
 import socket
 import threading
 from collections import deque
@@ -17,6 +18,8 @@ from dibs.worker.frames import Frame, FrameReader, LoginAnswer, LoginBegun
 _BEGIN_TIMEOUT = 0.25
 #: Seconds for the app's function.
 _ANSWER_TIMEOUT = 30.0
+
+_log = logging.getLogger("dibs.worker")
 
 
 class LoginLine:
@@ -53,7 +56,7 @@ class LoginLine:
 
 
 class ExecutorLogin:
-    """A `Login` that any thread may call. If no executor answers, it repeats the last answer.
+    """A `Login` that any thread may call. If no executor supplies a login, it repeats the last one.
 
     Args:
         lines: returns those of the present executors.
@@ -64,6 +67,7 @@ class ExecutorLogin:
         self._lock = threading.Lock()
         self._last: Mapping[str, str] | None = None
         self._calls = 0
+        self._error = ""
 
     def __call__(self) -> Mapping[str, str]:
         """Ask the executors in turn, one for each call."""
@@ -73,12 +77,18 @@ class ExecutorLogin:
             try:
                 if lines:
                     timeout = _ANSWER_TIMEOUT if self._last is None else _BEGIN_TIMEOUT
-                    answer = lines[self._calls % len(lines)].ask(timeout)
-                    if answer.error:
-                        raise AccessRefused(answer.error)
-                    self._last = answer.login
+                    self._take(lines[self._calls % len(lines)].ask(timeout))
             except OSError:
                 pass  # the last answer may still be valid, and the next call asks another executor
             if self._last is None:
                 raise BrokerUnavailable("No executor has supplied the broker's login.")
             return self._last
+
+    def _take(self, answer: LoginAnswer) -> None:
+        if not answer.error:
+            self._last = answer.login
+        elif self._last is None:
+            raise AccessRefused(answer.error)
+        elif answer.error != self._error:
+            _log.warning("no new login for the broker; trying the last one error=%s", answer.error)
+        self._error = answer.error

@@ -37,7 +37,7 @@ _T = TypeVar("_T")
 _BACKOFF = Backoff(first=0.1, limit=3.0)
 #: Seconds that a connection must last before the outage counts as over.
 _STEADY = 3.0
-#: Seconds before a refused login is retried unasked. The refusal may have been a fault of the server.
+#: Seconds before a fixed password that has never worked is retried unasked. The server may have had a fault.
 _REFUSED_PAUSE = 30.0
 #: How many wake-ups are merged into one.
 _WAKES = 4096
@@ -75,6 +75,7 @@ class Link:
         random.shuffle(self._parameters)  # so that the clients of a cluster spread over its nodes
         self._connection: Connection | None = None
         self._refusals = 0
+        self._refused_pause = _REFUSED_PAUSE if address.login is None else 0.0
         #: Consecutive attempts without a lasting connection.
         self._failures = 0
         self._is_closing = False
@@ -263,6 +264,7 @@ class Link:
     async def _use(self, connection: Connection, lost: asyncio.Future[BaseException]) -> None:
         """Make the connection available until it is lost."""
         self._connection, self.trouble = connection, None
+        self._refused_pause = 0.0
         self._tell()
         self._on_open(connection)
         steady = self._loop.call_later(_STEADY, self._end_outage)
@@ -285,7 +287,7 @@ class Link:
             self._asked.clear()
             self._tell()
             self._on_refused(trouble)
-            await wait_at_most(self._asked, _REFUSED_PAUSE)
+            await wait_at_most(self._asked, self._refused_pause)
         await self._pause()
 
     async def _pause(self) -> None:

@@ -7,6 +7,7 @@ the consumer's I/O thread.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Callable, Iterable, Sequence
 
@@ -17,6 +18,7 @@ from dibs.brokers.rabbitmq.ledger.journal import JournalMessage
 from dibs.brokers.rabbitmq.ledger.notifications import Notification
 from dibs.brokers.rabbitmq.queues.held import HeldMessage
 from dibs.brokers.rabbitmq.queues.producer import Producer
+from dibs.errors import DibsError
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -26,6 +28,8 @@ _RECORD_BYTES = 256 * 1024
 _SPACING, _URGENT = 0.005, 0.25
 #: Seconds after which deliveries are acknowledged without their record's confirm.
 _TIMEOUT = 5.0
+#: The same while the producer has no connection. Its login may take longer than the consumer's, or fail for longer.
+_LOGIN_TIMEOUT = 60.0
 
 
 class OutcomeWriter:
@@ -104,7 +108,7 @@ class OutcomeWriter:
         self._count += 1
         self._underway.update(holds)
         loop = asyncio.get_running_loop()
-        timer = loop.call_later(0.0 if self._is_stuck else _TIMEOUT, self._time_out, holds)
+        timer = loop.call_later(0.0 if self._is_stuck else _TIMEOUT, self._time_out, producer, holds)
         record = JournalMessage(body, threadsafe_callback(self._on_over, holds, timer), _answers_of(holds))
         producer.write_record(record)
 
@@ -114,12 +118,20 @@ class OutcomeWriter:
         if holds[0] in self._underway:
             self._let_go(holds)
 
-    def _time_out(self, holds: Sequence[HeldMessage]) -> None:
+    def _time_out(self, producer: Producer, holds: Sequence[HeldMessage], waited: float = 0.0) -> None:
+        if holds[0] not in self._underway:
+            return
         if not self._is_stuck:
+            link, waited = producer.link, waited + _TIMEOUT
+            if link.trouble is not None and waited < _LOGIN_TIMEOUT:
+                with contextlib.suppress(DibsError):  # a closed link is not worth waiting for
+                    link.post(link.ask)
+                    asyncio.get_running_loop().call_later(_TIMEOUT, self._time_out, producer, holds, waited)
+                    return
             self._is_stuck = True
             _log.warning(
                 "The ledger has not confirmed outcomes for %.0f s; jobs are acknowledged without it.",
-                _TIMEOUT,
+                waited,
             )
         self._let_go(holds)
 
