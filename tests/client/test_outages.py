@@ -173,3 +173,32 @@ def test_a_purge_whose_commit_is_not_answered_is_not_repeated(app, world, proxy)
 
     with pytest.raises(BrokerUnavailable, match="may or may not"):
         call.result(TIMEOUT)
+
+
+@servers
+@pytest.mark.long
+def test_reads_and_a_cancel_survive_a_restart(app, world, proxy):
+    assert all(read(app) for read in READS.values())
+
+    with proxy.silence("to the client"):
+        calls = {name: begin(read, app) for name, read in READS.items() if name != "queues"}
+        until(lambda: proxy.held["to the client"])
+        world.restart()
+
+    assert [name for name, call in calls.items() if not call.result(TIMEOUT)] == []
+    assert WRITES["cancel"](app)
+
+
+@postgres
+@pytest.mark.long
+def test_a_cancel_moves_to_the_new_primary(world):
+    node = world.node
+    with (
+        node.standby() as standby,
+        closing(make_app(world, world.url_for(port=f"{node.port},127.0.0.1:{standby.port}"))) as app,
+    ):
+        job = app.tasks["work"].enqueue()
+        standby.promote()
+
+        with node.configured(default_transaction_read_only="on"):
+            assert job.cancel() == "cancelled"
