@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import os
 import sqlite3
+import threading
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 
@@ -14,8 +16,9 @@ from dibs.brokers.sqlite.results import ResultWaiter, Waiters
 from dibs.brokers.sqlite.session import SqliteSession
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.worker_session import SqliteWorkerSession
-from dibs.errors import BrokerError, BrokerUnavailable
+from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable
 from dibs.process.closing import close_with
+from dibs.process.deadlines import limited
 from dibs.process.interruptions import ensuring
 from dibs.system.thread_locks import is_held, release_if_held
 
@@ -57,8 +60,11 @@ class OpenDatabase:
     @contextmanager
     def connection(self) -> Iterator[sqlite3.Connection]:
         """Lend the connection for everything but sending, to one thread at a time."""
-        refuse_reentry(self.store.lending)
-        with self.store.lending:
+        lending, timeout = self.store.lending, limited(math.inf)
+        refuse_reentry(lending)
+        with ensuring(lambda: release_if_held(lending)):
+            if not lending.acquire(timeout=timeout if timeout < threading.TIMEOUT_MAX else -1):
+                raise BrokerBusy(f"Another thread is still waiting for {self.store.path}. Try again later.")
             yield self._connection
 
     @contextmanager
@@ -96,7 +102,7 @@ class OpenDatabase:
 
     def waiting(self, prefix: str) -> ResultWaiter:
         """Return the waiter for the jobs of a namespace. The first call starts its thread."""
-        with self.store.lending:
+        with self.store.reading:
             if self._is_closing:
                 raise BrokerUnavailable(f"The broker of {self.store.path} is closed.")
             if self._waiting is None:
@@ -106,7 +112,7 @@ class OpenDatabase:
 
     def _close_waiting(self) -> None:
         """Close the waiter, and keep other threads from starting one."""
-        with self.store.lending:
+        with self.store.reading:
             self._is_closing = True
         if self._waiting is not None:
             self._waiting.close()

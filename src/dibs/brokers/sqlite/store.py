@@ -36,6 +36,7 @@ from dibs.brokers.sqlite.wal_checkpoints import WAL_BYTES, Checkpoints, wal_byte
 from dibs.brokers.tables import schema
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, StoreGone, StoreUnusable
+from dibs.process.deadlines import limited
 from dibs.process.interruptions import ensuring, release_frames
 from dibs.system.files import HAS_WEAK_FSYNC, file_uri
 from dibs.text.commands import url_setting
@@ -143,7 +144,8 @@ class Store:
     @contextmanager
     def _transaction(self, connection: sqlite3.Connection, size: int, room: Room | None = None) -> Iterator[None]:
         timeout = self._timeout_of(connection)
-        deadline = time.monotonic() + timeout
+        patience = limited(timeout)
+        deadline = time.monotonic() + patience
         try:
             with self.fair_lock.turn(deadline, self.path if connection in self._hasty else None):
                 with ensuring(partial(self.end_transaction, connection)):
@@ -162,7 +164,7 @@ class Store:
                         size = WAL_BYTES  # makes a checkpoint due
                 self._checkpoints.count(connection, size)
         except (Busy, StoreGone, sqlite3.Error, OSError) as error:
-            self._refuse(error, connection, timeout)
+            self._refuse(error, connection, patience)
 
     def end_transaction(self, connection: sqlite3.Connection) -> None:
         """Roll back the connection's transaction, if it has one."""
@@ -330,10 +332,11 @@ class Store:
 
     def _prepare(self, connection: sqlite3.Connection, *, may_share: bool) -> None:
         """Switch the file to WAL mode, and create, migrate or extend dibs' tables."""
+        patience = limited(self._timeout)
         try:
             if not self._is_prepared(connection):  # rarely: the write lock is needed, which others may hold for long
                 refuse_deadlock(self.path)
-                deadline = time.monotonic() + self._timeout
+                deadline = time.monotonic() + patience
                 with self.fair_lock.turn(deadline):
                     check_owner(connection, self.path, may_share=may_share)
                     connection.execute("PRAGMA journal_mode = WAL")
@@ -350,7 +353,7 @@ class Store:
                         roll_back(connection)
                         raise
         except Busy as busy:
-            raise BrokerBusy(busy_text(self.path, self._timeout)) from busy
+            raise BrokerBusy(busy_text(self.path, patience)) from busy
         check_known(connection, self.path)
 
     def _look(self) -> None:
