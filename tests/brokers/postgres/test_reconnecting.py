@@ -131,3 +131,27 @@ def test_a_worker_keeps_its_job_while_its_password_function_fails(postgres_world
         assert judge.receive(1) == []
         holder.settle([(delivery, Done())])
     assert status(postgres_world, delivery) == "done"
+
+
+def test_a_closing_worker_stores_its_outcome_once_its_password_function_works_again(postgres_world):
+    vault = Vault(postgres_world.url)
+    postgres_world.open().send([job("a")])
+    with (
+        Proxy(postgres_world.node.port) as proxy,
+        closing(Dibs(postgres_world.url_for(port=proxy.port), password=vault)) as app,
+    ):
+        holder = app.broker.consume(["a"], limit=1)
+        (delivery,) = receive(holder, 1)
+        holder._mailbox.is_in_background = vault.is_sealed = True
+        proxy.cut()
+        until(lambda: vault.failures)
+        holder.settle([(delivery, Done())])
+        enough = vault.failures + 4
+
+        def unseal_later():
+            vault.is_sealed = vault.failures < enough
+            return HOUR
+
+        holder.close(unseal_later)
+
+    assert status(postgres_world, delivery) == "done"

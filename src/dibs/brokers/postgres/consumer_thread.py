@@ -135,7 +135,7 @@ class ConsumerThread:
 
     def _is_worth_waiting(self, error: BrokerError) -> bool:
         """Tell whether a worker that is closing must try again."""
-        if isinstance(error, BrokerUnavailable):
+        if isinstance(error, BrokerUnavailable) or self._session.connection.is_closed:  # as after a refused login
             return not self._failures or bool(self._requests.outcomes)
         if isinstance(error, Rejected):  # a few more attempts store the other outcomes
             return bool(self._requests.outcomes) and self._failures < _MOST_LAST_ATTEMPTS
