@@ -13,6 +13,7 @@ from dibs.cli.arguments import add_broker, open_app
 from dibs.cli.formatting import pretty
 from dibs.errors import JobFailed
 from dibs.job import Job
+from dibs.process.deadlines import within
 from dibs.process.threads import in_thread
 from dibs.text.escaping import ascii_json, visible
 
@@ -47,7 +48,7 @@ def run(options: argparse.Namespace) -> int:
     """Print the result, or raise what there is instead: `main` has an exit code for each."""
     with open_app(options) as app:
         app.job(options.id)  # tells an id that can't be one
-        job: Job[bytes] = Job(options.id, _Plain(app.broker))
+        job: Job[bytes] = Job(options.id, _Plain(within(options.wait or None, lambda: app.broker)))
         try:
             result = job.result(None if options.wait > LONGEST_WAIT else options.wait)
         except JobFailed as error:
