@@ -129,11 +129,9 @@ def test_a_fixed_password_is_refused_without_being_shown():
         ("postgresql://u@direct/db", True),
         ("postgresql://u:own@other/db", False),
         ("sqlite:///x", False),
-        ("postgres://u@direct/db", True),
-        ("amqp://u@rabbit/", False),
     ],
 )
-def test_another_url_gets_the_function_only_if_it_is_of_its_kind_and_lacks_a_password(url, is_used):
+def test_another_url_gets_the_function_only_if_it_lacks_a_password(url, is_used):
     app = Dibs("postgresql://u:stale@pooled/db", password=lambda: "token")
 
     assert (app._connection.locate(url).login is not None) == is_used

@@ -7,7 +7,6 @@ from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
-from dibs.brokers.schemes import SCHEMES
 from dibs.errors import AccessRefused, BadOption
 from dibs.model.url import Address, Login, mask
 from dibs.text.escaping import trimmed
@@ -20,33 +19,22 @@ def locator(own_url: str | None, password: Callable[[], str] | None) -> Locator:
     """Return the locator of `Dibs(own_url, password=password)`.
 
     The function replaces the password of the app's own URL. Another URL, as from `--url`, gets it only
-    if it has none, and is not for another kind of server.
+    if it has none.
     """
     if password is not None and not callable(password):
         raise BadOption("password must be a function that returns the password. Put a fixed one into the URL.")
 
     def locate(url: str, address: Address) -> Address:
-        own = own_url or trimmed(os.environ.get("DIBS_URL", ""))
-        is_own = url == own
+        is_own = url == (own_url or trimmed(os.environ.get("DIBS_URL", "")))
         setting = address.setting if not is_own else "the URL that Dibs() is given" if own_url else "DIBS_URL"
         has_password = bool(address.password or address.options.get("password"))
-        if (
-            password is None
-            or not address.default_port
-            or (not is_own and (has_password or _is_other_kind(own, address)))
-        ):
+        if password is None or not address.default_port or (has_password and not is_own):
             return replace(address, setting=setting)
         ask = password
         login = refusing_on_error(lambda: {"password": _checked(ask())}, "The app's password function")
         return replace(address, login=login, setting=f"{setting} and the app's password function")
 
     return locate
-
-
-def _is_other_kind(own_url: str, address: Address) -> bool:
-    """Tell whether the app has a server, and the address is for another product. A token must not reach that."""
-    own = SCHEMES.get(own_url.partition(":")[0].partition("+")[0].lower())
-    return own is not None and own.has_server and own.driver != SCHEMES[address.scheme].driver
 
 
 def refusing_on_error(login: Login, name: str) -> Login:
