@@ -500,12 +500,14 @@ class Dibs:
             BrokerError: the broker failed; `LedgerUnavailable` if it keeps no ledger.
         """
         timeout = check_timeout(timeout)
+        return within(timeout, lambda: self._search(limit=limit, after=after, timeout=timeout, **filters))
 
-        def find() -> Page:
-            ledger = None if self._connection.is_default_missing() else self.broker.ledger
-            return find_jobs(ledger, filters, limit=limit, after=after, timeout=timeout)
-
-        return within(timeout, find)
+    def _search(
+        self, *, limit: int, after: str | None = None, timeout: float | None, **filters: Unpack[JobFilters]
+    ) -> Page:
+        """Do as `jobs`, but wait for a slow broker. An operator needs the list most when the broker is overloaded."""
+        ledger = None if self._connection.is_default_missing() else self.broker.ledger
+        return find_jobs(ledger, filters, limit=limit, after=after, timeout=timeout)
 
     async def ajobs(
         self,

@@ -9,8 +9,9 @@ from urllib.parse import urlsplit
 import pytest
 
 from dibs import BrokerBusy, BrokerUnavailable, Dibs, ResultPending
+from dibs.cli.main import main
 from dibs.outcome import Dead, Done
-from dibs.process import threads
+from dibs.process import deadlines, threads
 from tests.support.proxy import Proxy
 from tests.support.waiting import TIMEOUT, receive, until
 
@@ -202,3 +203,12 @@ def test_a_cancel_moves_to_the_new_primary(world):
 
         with node.configured(default_transaction_read_only="on"):
             assert job.cancel() == "cancelled"
+
+
+@postgres
+def test_the_command_that_lists_jobs_waits_for_a_slow_server(app, monkeypatch, capsys):
+    monkeypatch.setattr(deadlines, "_ANSWER", 0)
+    monkeypatch.setattr("dibs.cli.jobs._TIMEOUT", 0)
+
+    assert main(["jobs", "--task", "work", "--url", app.url]) == 0
+    assert "waiting" in capsys.readouterr().out

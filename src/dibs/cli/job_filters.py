@@ -69,7 +69,7 @@ def _check_names(app: Dibs, options: argparse.Namespace) -> None:
     if queue is not None and queue not in (queues := app.queue_names | ledger.queues()):
         warn_if_unknown("queue", queue, queues.union(*(worker.queues for worker in find_workers(app) or ())))
     # Listing the tasks reads every job, so the cheap ways to recognise a name come first.
-    if task is not None and task not in app.tasks and not app.jobs(task=task, limit=1, timeout=0).jobs:
+    if task is not None and task not in app.tasks and not app._search(task=task, limit=1, timeout=0).jobs:  # noqa: SLF001
         served = (worker.tasks or () for worker in find_workers(app) or ())
         options.task = resolve_task(task, ledger.tasks().union(app.tasks, *served))
 

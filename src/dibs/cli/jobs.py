@@ -112,7 +112,7 @@ def run(options: argparse.Namespace) -> int:
     with open_app(options) as app:
         with catching_up(app.broker.ledger):
             filters = read_filters(app, options, tags, asked)
-            page = app.jobs(limit=options.limit, after=options.cursor, timeout=_TIMEOUT, **filters)
+            page = app._search(limit=options.limit, after=options.cursor, timeout=_TIMEOUT, **filters)  # noqa: SLF001
         if asked is not None and not options.json:
             print(f"Jobs enqueued, started or finished {asked.describe()}", flush=True)
         if not page.jobs:
@@ -201,12 +201,12 @@ def _follow(app: Dibs, page: Page, filters: JobFilters, options: argparse.Namesp
 
 def _recent(app: Dibs, filters: JobFilters) -> tuple[list[JobInfo], bool]:
     """Return the matching jobs, newest first, and whether the search timed out."""
-    page = app.jobs(limit=_FOLLOW_LIMIT, timeout=_FOLLOW_TIMEOUT, **filters)
+    page = app._search(limit=_FOLLOW_LIMIT, timeout=_FOLLOW_TIMEOUT, **filters)  # noqa: SLF001
     found = {info.id: info for info in page.jobs}
     if page.is_cut and "running" in (filters.get("status") or STATUSES):
         # Workers take the oldest jobs of a deep queue, which the search above did not reach.
         running: JobFilters = {**filters, "status": "running"}
-        found |= {info.id: info for info in app.jobs(limit=_FOLLOW_LIMIT, timeout=0, **running).jobs}
+        found |= {info.id: info for info in app._search(limit=_FOLLOW_LIMIT, timeout=0, **running).jobs}  # noqa: SLF001
     return list(found.values()), page.is_cut
 
 

@@ -202,7 +202,7 @@ class DataSource:
         if self.board().no_ledger:
             return Page([], None)
         self._catch_up()
-        page = self._app.jobs(limit=limit, after=after, timeout=0, **filters)
+        page = self._app._search(limit=limit, after=after, timeout=0, **filters)  # noqa: SLF001
         return msgspec.structs.replace(page, jobs=[self._redact(job) for job in page.jobs])
 
     def explain_tags(self, line: str | None, found: Page) -> str:

@@ -108,7 +108,7 @@ def look(app: Dibs, tags: Mapping[str, str], now: Callable[[], int]) -> TopSnaps
     def read_ledger() -> None:
         nonlocal page, failures, minutes
         if tags:
-            page = app.jobs(tags=tags, limit=_ROWS, timeout=0)
+            page = app._search(tags=tags, limit=_ROWS, timeout=0)  # noqa: SLF001
         failures = [_failed(failure) for failure in broker.ledger.failures(limit=_ROWS)]
         minutes = broker.ledger.minutes(now() - _BACK)
 
