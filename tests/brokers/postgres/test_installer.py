@@ -130,3 +130,15 @@ def test_every_object_of_the_schemas_files_is_created_and_found(postgres_world):
         assert installer.missing(session.connection, "dibs") == []
 
     assert sorted(written) == sorted(name for name in installer.objects() if "." not in name)
+
+
+def test_only_new_tables_in_the_schema_public_cause_a_warning(postgres_world, monkeypatch):
+    warnings, url = [], f"{postgres_world.url}?schema=public"
+    monkeypatch.setattr(installer.notices, "log", warnings.append)
+    postgres_world.open(url).queues()
+    assert len(warnings) == 1
+
+    postgres_world.sql("DROP FUNCTION public.dibs_enqueue_1")
+    postgres_world.open(url).queues()
+
+    assert len(warnings) == 1

@@ -81,6 +81,11 @@ def objects() -> dict[str, list[str]]:
     return found
 
 
+def tables() -> dict[str, str]:
+    """Return the statement that creates each table."""
+    return {name: first for name, (first, *_) in objects().items() if re.match(r"CREATE (UNLOGGED )?TABLE", first)}
+
+
 def missing(connection: PostgresConnection, schema: str) -> list[str]:
     """Return the keys of `objects` that the database lacks, after "" if it lacks the schema itself."""
     (present,) = connection.execute_verbatim(f"SELECT {_present(schema)}").fetchone()
@@ -96,6 +101,7 @@ def read_meta(connection: PostgresConnection) -> tuple[int, str]:
 def install(connection: PostgresConnection, schema: str, *, timeout: float) -> None:
     """Create what is missing. Raise `BrokerBusy` if a table that must change stays in use for `timeout`."""
     deadline = time.monotonic() + timeout
+    adds_public_tables = schema == "public" and not tables().keys().isdisjoint(missing(connection, schema))
     while True:
         try:
             connection.execute_verbatim(_script(schema))
@@ -106,7 +112,7 @@ def install(connection: PostgresConnection, schema: str, *, timeout: float) -> N
             time.sleep(_PAUSE)
         else:
             break
-    if schema == "public":
+    if adds_public_tables:
         notices.log(
             "dibs has created tables in the schema public. A migration tool that compares this schema with your "
             "models, such as Alembic or Prisma, will propose to drop them, with all jobs. Exclude the tables dibs_* "
