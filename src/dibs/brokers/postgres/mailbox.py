@@ -93,6 +93,8 @@ class Mailbox:
         self._refused: list[Delivery] = []
         self._error: Exception | None = None
         self._has_stopped = False
+        #: The owner's last `take` raised an error, so it is pausing.
+        self._has_raised = False
 
     # For the owner
 
@@ -153,6 +155,7 @@ class Mailbox:
             if self._is_owner_woken:
                 self._is_owner_woken = False
                 self.for_owner.clear()
+            self._has_raised = self._error is not None
             if (error := self._error) is not None:
                 self._room = 0
                 self._error = error if self._has_stopped else None
@@ -252,6 +255,8 @@ class Mailbox:
     def answer(self, number: int, cancelled: frozenset[Receipt], *, may_have_work: bool) -> None:
         """End a turn. If a claim may find work, an owner that must ask for claims is woken."""
         with self._lock:
+            if self._has_raised:  # an error that has ended would cause a second pause
+                self._error = None
             if cancelled - self._cancelled or (may_have_work and self._is_hungry and not self.is_in_background):
                 self._wake_owner()
             self._cancelled = cancelled

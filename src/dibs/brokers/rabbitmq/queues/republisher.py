@@ -20,7 +20,8 @@ from dibs.model.backoff import Backoff
 _log = logging.getLogger("dibs.rabbitmq")
 
 #: The pause before a refused message is published again.
-_BACKOFF = Backoff(first=1.0, limit=60.0, jitter=False)
+#: The health checks fail until an attempt succeeds, so the limit is low.
+_BACKOFF = Backoff(first=1.0, limit=10.0, jitter=False)
 #: Seconds that an optional record may wait to be published, as in an alarm or while its queue is full.
 _TIMEOUT = 2.0
 #: Seconds until replacements that the producer keeps retrying are reported, and until a cause is logged again.
