@@ -425,6 +425,14 @@ class Consumer(Protocol):
         """The errors that keep this consumer from working. It adds those of its threads, and the owner its own."""
         ...
 
+    @property
+    def is_connected(self) -> bool:
+        """Whether its own connection is open, and not known to be silent. Any thread may read this.
+
+        Held by `tests/cli/test_readiness.py`.
+        """
+        ...
+
     def declare_limits(self, limits: Mapping[str, Declared]) -> None:
         """Declare the app's limits for as long as this consumer lives. See `dibs.brokers.gate`.
 

@@ -66,6 +66,10 @@ class PostgresConsumer:
     def faults(self) -> Faults:
         return self._thread.faults
 
+    @property
+    def is_connected(self) -> bool:
+        return self._thread.is_connected
+
     def use_strict_order(self) -> None:
         self._mailbox.is_strict = True
         self._wait(self._mailbox.post())

@@ -46,7 +46,7 @@ _TAKEN_FOR_DEAD = "P0002"
 
 
 class ConsumerThread:
-    """The constructor connects, and starts the thread. All methods but `join` run on it."""
+    """The constructor connects, and starts the thread. All methods but `is_connected` and `join` run on it."""
 
     def __init__(self, database: Database, mailbox: Mailbox, queues: Sequence[str], *, prefix: str) -> None:
         self._database = database
@@ -71,6 +71,13 @@ class ConsumerThread:
         self._scheduler: SqlScheduler | None = None
         self._thread = threading.Thread(target=self._run, name="dibs-postgres-consumer", daemon=True)
         self._thread.start()
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the connection is open, and a heartbeat was answered within the last third of a lease."""
+        session = self._session
+        left = session.membership.lease_end - time.monotonic()
+        return not session.connection.is_closed and left > liveness.LEASE * 2 / 3
 
     def join(self, timeout: float) -> bool:
         """Wait for the thread's end, and tell whether it came."""

@@ -19,7 +19,7 @@ from dibs.brokers.postgres.shared_session import SharedSession
 from dibs.brokers.sql.engine import CAPABILITIES, Engine
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.trial import try_job
-from dibs.errors import AccessRefused, BrokerBusy, StoreUnusable
+from dibs.errors import AccessRefused, BrokerBusy, BrokerUnavailable, StoreUnusable
 from dibs.ledger.job_info import Ending
 from dibs.model.facts import Facts
 from dibs.model.url import Address
@@ -109,6 +109,8 @@ class PostgresEngine(Engine):
 
     def check_storage(self) -> None:
         """Raise if a job is refused, or a row cannot be committed. `AccessRefused`: the role is only for reading."""
+        if any(each.is_connected for each in self._consumers) and not self._can_connect():
+            return  # this worker needs no further connection, and its own errors still fail its probes
         timeout = min(self._database.timeout, _CHECK_TIMEOUT)
         with self._shared.lend(timeout) as session:
             try:
@@ -119,6 +121,16 @@ class PostgresEngine(Engine):
                 if session.connection.execute(_MAY_ENQUEUE).fetchone()[0]:
                     raise StoreUnusable(str(error)) from error
                 raise
+
+    def _can_connect(self) -> bool:
+        """Open the shared connection with one attempt, because a probe cannot wait for a server that is full."""
+        try:
+            with self._shared.lend(0):
+                return True
+        except BrokerBusy:
+            return True  # another thread is using it
+        except (AccessRefused, BrokerUnavailable):
+            return False
 
     def examine(self, *, is_deep: bool) -> Facts:  # noqa: ARG002
         """Examine the server and the schema."""

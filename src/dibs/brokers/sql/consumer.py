@@ -201,6 +201,11 @@ class SqlConsumer:
         if lost := self._rejections.settle(write, outcomes):
             raise ReceiptLost(lost)
 
+    @property
+    def is_connected(self) -> bool:
+        """True: a file has no connection to lose."""
+        return True
+
     def lost(self) -> Sequence[Delivery]:
         """Return nothing: a live worker keeps its jobs."""
         return ()

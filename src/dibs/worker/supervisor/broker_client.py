@@ -123,7 +123,7 @@ class BrokerClient:
     @property
     def is_consuming(self) -> bool:
         """Whether it can receive: it is connected, and is not backing off after a broker error."""
-        return self.is_connected and not self.pause.is_on
+        return self._consumer is not None and self._consumer.is_connected and not self.pause.is_on
 
     @property
     def location(self) -> str:

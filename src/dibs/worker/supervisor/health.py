@@ -33,6 +33,8 @@ log = logging.getLogger("dibs.worker")
 STUCK_AFTER = 15.0
 #: Seconds for which the broker's counts are cached.
 _FRESH = 5.0
+#: Seconds for which a failed storage check is cached.
+_FRESH_FAILURE = 1.0
 #: Seconds that counting may wait for the broker.
 _TIMEOUT = 3.0
 _FAILING = "the broker keeps failing; the worker's log has the cause"
@@ -73,10 +75,10 @@ class Health:
 
     @property
     def is_ready(self) -> bool:
-        """Whether the worker takes jobs: it has an executor, its broker responds, and it is not shutting down."""
+        """Whether the worker takes jobs: it has an executor and a connection, and is not shutting down."""
         if not self.is_well or self._depths is None or not self._client.is_consuming or self._shutdown.is_begun:
             return False
-        return self.has_executor and self._client.faults.lasting() is None and bool(self._depths.ask())
+        return self.has_executor and self._client.faults.lasting() is None
 
     def find_illness(self) -> str | None:
         """Return why the worker should be restarted, for a client without authentication; None if it should not."""
@@ -87,7 +89,7 @@ class Health:
 
     def find_obstacle(self) -> str | None:
         """Return why the worker is not ready, for a client without authentication; None if it is ready."""
-        if self._client.faults.lasting() is not None:
+        if self._client.faults.lasting() is not None or self._client.pause.is_on:
             return _FAILING
         if not self.is_ready:
             return "not connected, or shutting down"
@@ -140,7 +142,7 @@ class StorageCheck:
         if not self._lock.acquire(timeout=_TIMEOUT):
             return False
         try:
-            if time.monotonic() - self._asked >= _FRESH:
+            if time.monotonic() - self._asked >= (_FRESH if self._has_passed else _FRESH_FAILURE):
                 self._has_passed = self._ask()
                 self._asked = time.monotonic()
             return self._has_passed

@@ -79,6 +79,10 @@ class RabbitConsumer:
                 f"{receiver.link.location} did not answer within {handover_timeout:g} s."
             )
 
+    @property
+    def is_connected(self) -> bool:
+        return self._receiver.link.trouble is None
+
     def use_strict_order(self) -> None:
         self._receiver.use_strict_order()
 
