@@ -242,3 +242,23 @@ def test_the_status_waits_for_a_system_that_refuses_connections_slowly(rabbit_no
         opening.join()
 
     assert code == 0, capsys.readouterr().err
+
+
+def test_a_user_of_rabbitmq_that_may_only_read_gets_the_same_verdict(shell, rabbit_node):
+    (shell.directory / "restricted.py").write_text(TASKS.replace("Dibs()", "Dibs(declare=False)"))
+    with rabbit_node.virtual_host({}) as url:
+        name = url.rpartition("/")[2]
+        rabbit_node.ctl("add_user", name, "secret")
+        rabbit_node.ctl("set_permissions", "-p", name, name, "^$", "^$", ".*")
+        shell.env["DIBS_URL"] = url.replace("guest:guest", f"{name}:secret")
+        checks = (
+            ("status", "--check", "default"),
+            ("status", "--check", "--app", "restricted:app"),
+            ("doctor", "default"),
+        )
+        with scraped(shell, "--url", url):
+            served = [shell.dibs(*check) for check in checks]
+        enqueue(url, "a")
+
+        assert [ran.code for ran in served] == [0, 0, 0], served
+        until(lambda: [shell.dibs(*check).code for check in checks] == [9, 9, 9], within=60)

@@ -1,7 +1,7 @@
 """The status snapshot: a broker's queues and workers, for `dibs status`, `dibs top`, the dashboard and the doctor.
 
-A missing ledger, a standby and a RabbitMQ alarm are not errors here. The queues are still counted, and the snapshot
-says what is unknown, and why. Any other `BrokerError` is raised.
+A missing ledger, a standby, a RabbitMQ alarm and a user that only reads are not errors here. The queues are still
+counted, and the snapshot says what is unknown, and why. Any other `BrokerError` is raised.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import msgspec
 from dibs.brokers.contract import Broker, Queue, QueueInfo, attended, known_queues
 from dibs.brokers.faults import WorkersUnknown
 from dibs.client.connection import LazyBroker
-from dibs.errors import BrokerBusy, LedgerUnavailable
+from dibs.errors import AccessRefused, BrokerBusy, LedgerUnavailable
 from dibs.ledger import slots
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import now_ms
@@ -121,5 +121,5 @@ def call_roll(broker: Broker) -> RollCall:
         return RollCall(workers=broker.ledger.workers())
     except LedgerUnavailable as error:
         return RollCall(no_workers=str(error), no_ledger=str(error))
-    except (BrokerBusy, WorkersUnknown) as error:  # an alarm blocks the request to the workers, but no other query
+    except (AccessRefused, BrokerBusy, WorkersUnknown) as error:  # on RabbitMQ, only this query must publish
         return RollCall(no_workers=str(error))

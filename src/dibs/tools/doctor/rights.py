@@ -21,6 +21,9 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
         return
     exchange = f"{server.prefix}dibs"
     is_mute = Denial(right="write", name=exchange) in denials
+    # Nothing was granted for writing, and everything for reading: the user is meant for monitoring.
+    is_reader = is_mute and Denial(right="write", name=f"{exchange}.ledger") in denials
+    is_reader = is_reader and all(each.right != "read" for each in denials)
     lacks = "; ".join(
         f"{right} {', '.join(names)}"
         for right in ("configure", "write", "read")
@@ -28,7 +31,7 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     )
     yield Finding(
         name="missing-rights",
-        severity="problem" if is_mute else "warning",
+        severity="problem" if is_mute and not is_reader else "warning",
         what=f"User {server.user!r} lacks permission to {lacks}.",
         why="This user cannot enqueue jobs."
         if is_mute
