@@ -94,7 +94,9 @@ findings on SQLite:
   unproven-worker     a lock file does not show whether its worker is alive
   stopped-worker      a worker is stopped by SIGSTOP or a debugger
   strange-rows        another program wrote jobs with an invalid state
-  damaged             PRAGMA quick_check failed (only with --deep)
+  damaged             PRAGMA quick_check failed (a shared file, or one above
+                      32 MiB, needs --deep)
+  incomplete-copy     a restore has left out tables, indexes or the version
   shared-file         other programs have tables in the file, and SQLite is
                       older than 3.51.3, so their checkpoints can corrupt it
   old-copy            a migration left a backup of the file
@@ -104,6 +106,12 @@ findings on PostgreSQL:
   newer-schema        a newer version of dibs has changed the schema
   older-schema        the schema lacks parts that this version of dibs needs
   missing-rights      the role lacks a right on the schema or its tables
+  missing-functions   the tables were copied without dibs' functions
+  missing-keys        a restore has left out primary keys or unique constraints
+  missing-defaults    the tables were copied without their definitions
+  sequences-behind    a copy has left a sequence behind its table's rows
+  schema-renamed      dibs' functions use the tables of another schema
+  jobs-incomplete     a restore has left out the tasks and arguments of jobs
   row-security        row-level security applies to the role on dibs' tables
   read-only           the server is a standby, or its transactions are read-only
   pooler              the URL leads to a connection pooler, such as PgBouncer
@@ -159,7 +167,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "names", nargs="*", type=read_queue, metavar="QUEUE", help="more queues to check (RabbitMQ cannot list them)"
     )
-    parser.add_argument("--deep", action="store_true", help="check the whole SQLite file for corruption (slow)")
+    parser.add_argument(
+        "--deep", action="store_true", help="check even a large or shared SQLite file for corruption (slow)"
+    )
     parser.add_argument(
         "--management",
         type=_read_management,

@@ -71,6 +71,9 @@ class StoreFacts(msgspec.Struct, frozen=True, kw_only=True):
     run_directory: str
     has_run_directory: bool = True
     workers: list[WorkerRow] = []
+    #: The tables and rows, and the indexes, that a partial copy has left out. Each has the SQL that creates it.
+    lost_tables: dict[str, str] = {}
+    lost_indexes: dict[str, str] = {}
     #: Rows of jobs with an invalid state.
     strange_rows: int = 0
     #: Other programs' tables in the same file.
@@ -169,6 +172,15 @@ class SnapshotHolder(msgspec.Struct, frozen=True, kw_only=True):
     seconds: float | None = None
 
 
+class Defect(msgspec.Struct, frozen=True, kw_only=True):
+    """Something that a restore or a copy has broken in a PostgreSQL schema."""
+
+    name: Literal["missing-keys", "missing-defaults", "sequences-behind", "schema-renamed", "jobs-incomplete"]
+    what: str
+    #: The SQL that repairs it, if any can.
+    repair: str = ""
+
+
 class PostgresFacts(msgspec.Struct, frozen=True, kw_only=True):
     """The state of a PostgreSQL server, and of dibs' schema in it."""
 
@@ -188,6 +200,13 @@ class PostgresFacts(msgspec.Struct, frozen=True, kw_only=True):
     may_install: bool
     #: The rights that the role lacks, as in "INSERT on dibs_calls".
     denials: list[str] = []
+    #: The role may read everything, and write nothing.
+    is_reader: bool = False
+    #: The tables were copied without the function that every connection calls first.
+    lacks_functions: bool = False
+    defects: list[Defect] = []
+    #: The other schemas of this database in which dibs is installed.
+    other_schemas: list[str] = []
     #: The tables whose row-level security applies to the role.
     row_security: list[str] = []
     is_pooled: bool

@@ -39,6 +39,11 @@ def world(tmp_path: Path) -> Iterator[SqliteWorld]:
     made.close()
 
 
+@pytest.fixture
+def large_file(monkeypatch):
+    monkeypatch.setattr(diagnostics, "_SMALL_BYTES", 0)
+
+
 def findings(world: SqliteWorld, *, is_deep: bool = False) -> dict[str, Finding]:
     return found(look(world.url, is_deep=is_deep))
 
@@ -354,6 +359,7 @@ def follow_without_sed(advice: str, folder: Path) -> None:
 
 
 @pytest.mark.parametrize("shell", [PosixShell, CommandPrompt, WindowsPowerShell])
+@pytest.mark.usefixtures("large_file")
 def test_damage_is_found_by_a_deep_look(world: SqliteWorld, shell, monkeypatch, tmp_path) -> None:
     monkeypatch.setattr("dibs.tools.doctor.file.user_shell", shell)
     world.open().send([job("mail", bytes(3000)) for _ in range(300)])
@@ -376,6 +382,7 @@ def test_damage_is_found_by_a_deep_look(world: SqliteWorld, shell, monkeypatch, 
     assert 200 < mail.ready < 300
 
 
+@pytest.mark.usefixtures("large_file")
 def test_damage_that_hides_what_else_there_is_is_told_with_its_command(world: SqliteWorld) -> None:
     world.restart()
     with closing(sqlite3.connect(world.path)) as connection:

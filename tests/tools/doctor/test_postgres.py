@@ -6,6 +6,7 @@ import pytest
 
 from dibs.cli.main import main
 from dibs.tools.doctor import postgres
+from tests.support.waiting import job
 from tests.tools.doctor.looking import found, look
 
 pytestmark = pytest.mark.everyday
@@ -95,3 +96,26 @@ def test_the_oldest_snapshot_is_named_with_the_sql_that_ends_it(world, monkeypat
 
         assert f"process {oldest.info.backend_pid} (postgres, pg_dump) has blocked vacuum" in finding.what
         assert finding.mend.endswith(f"SELECT pg_terminate_backend({oldest.info.backend_pid})")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "hidden", ["pg_stat_activity", "pg_settings", "pg_tablespace", "pg_depend", "FUNCTION pg_stat_get_activity"]
+)
+def test_a_hidden_view_stops_no_other_check(world, hidden):
+    world.open().send([job("mail")])
+    world.sql(f"REVOKE ALL ON {hidden} FROM PUBLIC")
+
+    assert list(findings(world.url)) == ["nobody-consumes"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("read_only", ["off", "on"])
+def test_a_role_that_only_reads_finds_the_problems_and_is_none_itself(world, read_only):
+    world.open().send([job("mail")])
+    with world.node.role("IN ROLE pg_read_all_data") as user:
+        world.sql(f"ALTER ROLE {user.partition(':')[0]} SET default_transaction_read_only = {read_only}")
+
+        severities = {name: each.severity for name, each in findings(world.url_for(user=user)).items()}
+
+    assert severities == {"nobody-consumes": "problem", "missing-rights": "warning"}

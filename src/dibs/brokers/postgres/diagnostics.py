@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
-from contextlib import closing
+from contextlib import closing, suppress
 
-from dibs.brokers.postgres import installer, rights
+from dibs.brokers.postgres import copies, installer, rights, trial
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.database import OLDEST_SERVER, Database
+from dibs.errors import AccessRefused, BrokerBusy
 from dibs.model.facts import Facts, PostgresFacts, SnapshotHolder
 
 # Additions to an existing table need its owner.
@@ -27,6 +28,10 @@ SELECT relname::text FROM pg_class
 WHERE relname >= 'dibs_' AND relname < 'dibs`' AND relnamespace = to_regnamespace(quote_ident(?))::oid
   AND row_security_active(oid)
 ORDER BY relname
+"""
+_OTHER_SCHEMAS = """
+SELECT nspname::text FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
+WHERE relname = 'dibs_meta' AND nspname <> ? ORDER BY nspname
 """
 # A session of another database does not hold back this one's vacuum directly. A standby and a slot do. Vacuum ignores
 # the snapshots of other vacuums.
@@ -50,45 +55,70 @@ WHERE transactions IS NOT NULL ORDER BY transactions DESC, since LIMIT 10
 
 
 def examine(database: Database) -> Facts:
+    not_asked = []
     with closing(database.connect(installs=False)) as connection:
-        found = _collect(connection, database)
-    is_usable = found.schema == found.known_schema and not found.missing and not found.denials
+        try:
+            holders = [
+                SnapshotHolder(kind=kind, name=name, owner=owner, transactions=transactions, seconds=seconds)
+                for kind, name, owner, transactions, seconds in connection.execute(_HOLDERS)
+            ]
+        except AccessRefused:
+            holders = []
+            not_asked.append("transactions that block vacuum: the role may not read views such as pg_stat_activity")
+        found = _collect(connection, database, holders)
+    is_usable = found.schema == found.known_schema and not found.missing and not found.defects
+    is_usable = is_usable and (found.is_reader or not found.denials)
     is_usable = is_usable and not found.row_security  # it hides rows without an error
+    if not is_usable:
+        not_asked.append("queues, jobs and workers: dibs' schema is not usable")
     return Facts(
         location=database.location,
         server=database.server,
         postgres=found,
-        not_asked=[] if is_usable else ["queues, jobs and workers: dibs' schema is not usable"],
+        not_asked=not_asked,
         has_queues=is_usable,
         has_jobs=is_usable,
         has_workers=is_usable,
     )
 
 
-def _collect(connection: PostgresConnection, database: Database) -> PostgresFacts:
+def _collect(connection: PostgresConnection, database: Database, holders: list[SnapshotHolder]) -> PostgresFacts:
     schema = database.schema
     role, is_read_only, settings_off, may_install = connection.execute(_ROLE, (schema,)).fetchone()
     denials = json.loads(connection.execute(rights.LACKING, (schema,)).fetchone()[0] or "[]")
     missing = [name for name in installer.missing(connection, schema) if name]
     has_tables = "dibs_meta" not in missing
+    lacks_functions = has_tables and "dibs_installation_1" in missing
+    writes = {f"{verb} on {table}" for verb in ("INSERT", "UPDATE", "DELETE") for table in installer.tables()}
+    is_readable = has_tables and all(denial.startswith(("INSERT", "UPDATE", "DELETE")) for denial in denials)
+    is_reader = is_readable and writes.issubset(denials)
+    version = installer.read_meta(connection)[0] if is_readable and not lacks_functions else None
+    row_security = [name for (name,) in connection.execute(_ROW_SECURITY, (schema,))]
+    defects = []
+    if is_readable and not row_security and version in {None, installer.SCHEMA_VERSION}:
+        with suppress(AccessRefused, BrokerBusy):  # a hidden catalog or a locked table must not stop the other checks
+            defects = copies.find_defects(connection, schema) or copies.find_incomplete_jobs(
+                connection, schema, missing
+            )
     return PostgresFacts(
         version=connection.server_version // 10_000,
         oldest_version=OLDEST_SERVER,
         role=role,
         schema_name=schema,
-        schema=installer.read_meta(connection)[0] if has_tables and not denials else None,
+        schema=version,
         known_schema=installer.SCHEMA_VERSION,
         has_tables=has_tables,
         missing=missing,
         may_install=may_install,
         denials=denials,
-        row_security=[name for (name,) in connection.execute(_ROW_SECURITY, (schema,))],
+        is_reader=is_reader,
+        lacks_functions=lacks_functions,
+        defects=defects,
+        other_schemas=[name for (name,) in connection.execute(_OTHER_SCHEMAS, (schema,))],
+        row_security=row_security,
         is_pooled=connection.is_pooled,
-        is_read_only=is_read_only,
+        is_read_only=trial.is_read_only_for_all(connection) if is_reader else is_read_only,
         settings_off=settings_off,
         clock_offset=database.clock.skew / 1000,
-        holders=[
-            SnapshotHolder(kind=kind, name=name, owner=owner, transactions=transactions, seconds=seconds)
-            for kind, name, owner, transactions, seconds in connection.execute(_HOLDERS)
-        ],
+        holders=holders,
     )

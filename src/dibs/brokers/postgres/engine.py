@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from dibs.brokers.contract import READ_ON, Capabilities, Consumer
-from dibs.brokers.postgres import diagnostics, installer
+from dibs.brokers.postgres import diagnostics, installer, trial
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.producer import BODY_BYTES, Producer
@@ -18,8 +18,7 @@ from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.postgres.shared_session import SharedSession
 from dibs.brokers.sql.engine import CAPABILITIES, Engine
 from dibs.brokers.sql.rows import NewJobs
-from dibs.brokers.sql.trial import try_job
-from dibs.errors import AccessRefused, BrokerBusy, BrokerUnavailable, StoreUnusable
+from dibs.errors import AccessRefused, BrokerBusy, BrokerUnavailable
 from dibs.ledger.job_info import Ending
 from dibs.model.facts import Facts
 from dibs.model.url import Address
@@ -33,12 +32,6 @@ if TYPE_CHECKING:
 
 #: The most seconds that a health check waits for each step.
 _CHECK_TIMEOUT = 3.0
-# It writes a row and waits for the disk, and for a synchronous standby.
-_CHECK = """
-INSERT INTO dibs_meta SELECT coalesce(max(version), 1) FROM dibs_meta
-ON CONFLICT (version) DO UPDATE SET version = excluded.version
-"""
-_MAY_ENQUEUE = "SELECT has_table_privilege('dibs_calls'::regclass, 'INSERT')"
 # A lock of a transaction works through a pooler too.
 _LOCK_MOVES = "SELECT pg_try_advisory_xact_lock('dibs_meta'::regclass::oid::int, 1)"
 # As the transaction's last statement, it also releases the snapshot of the one before, which would block vacuum.
@@ -113,14 +106,7 @@ class PostgresEngine(Engine):
             return  # this worker needs no further connection, and its own errors still fail its probes
         timeout = min(self._database.timeout, _CHECK_TIMEOUT)
         with self._shared.lend(timeout) as session:
-            try:
-                with session.write():
-                    try_job(session)
-                    session.connection.execute(_CHECK)
-            except AccessRefused as error:
-                if session.connection.execute(_MAY_ENQUEUE).fetchone()[0]:
-                    raise StoreUnusable(str(error)) from error
-                raise
+            trial.run(session, self._database)
 
     def _can_connect(self) -> bool:
         """Open the shared connection with one attempt, because a probe cannot wait for a server that is full."""

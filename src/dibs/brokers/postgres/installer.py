@@ -14,9 +14,10 @@ from importlib import resources
 from dibs.brokers.postgres import rights, url_options
 from dibs.brokers.postgres.binding import dollar_quote, literal, qualify, quote
 from dibs.brokers.postgres.connection import PostgresConnection
-from dibs.errors import BrokerBusy
+from dibs.errors import BrokerBusy, StoreGone
 from dibs.model.url import Address
 from dibs.text import notices
+from dibs.text.commands import command
 from dibs.version import VERSION
 
 #: See `dibs_meta`.
@@ -94,7 +95,13 @@ def missing(connection: PostgresConnection, schema: str) -> list[str]:
 
 def read_meta(connection: PostgresConnection) -> tuple[int, str]:
     """Return the schema's version and its random id."""
-    version, installation = connection.execute(_META).fetchone()
+    try:
+        version, installation = connection.execute(_META).fetchone()
+    except StoreGone as error:
+        raise StoreGone(
+            "dibs' schema is incomplete: it was copied without its functions, or has just been dropped. Nothing was "
+            f"stored. For the fix, run: {command('doctor')}"
+        ) from error
     return version, installation
 
 

@@ -36,6 +36,9 @@ BEGIN
         SELECT 'SELECT, INSERT, UPDATE, DELETE ON ' || oid::regclass FROM pg_class
         WHERE relnamespace = schema AND starts_with(relname, 'dibs_') AND relkind IN ('r', 'v')
         UNION ALL
+        SELECT 'SELECT ON ' || oid::regclass FROM pg_class  -- only the health checks read the sequences
+        WHERE relnamespace = schema AND starts_with(relname, 'dibs_') AND relkind = 'S'
+        UNION ALL
         SELECT 'EXECUTE ON FUNCTION ' || oid::regprocedure FROM pg_proc
         WHERE pronamespace = schema AND starts_with(proname, 'dibs_')
     LOOP

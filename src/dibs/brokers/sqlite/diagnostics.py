@@ -7,6 +7,7 @@ It changes nothing: it creates no table or directory, and runs no migration.
 from __future__ import annotations
 
 import os
+import re
 import socket
 import sqlite3
 import struct
@@ -24,7 +25,7 @@ from dibs.brokers.sqlite.filesystem import check_mount, check_synced, explain_re
 from dibs.brokers.sqlite.liveness import HELD, Liveness, examine, lock_path
 from dibs.brokers.sqlite.locks import readers, writers
 from dibs.brokers.sqlite.path_checks import check_place, check_reachable
-from dibs.brokers.tables.schema import SCHEMA_VERSION, read_version
+from dibs.brokers.tables.schema import SCHEMA_VERSION, read_version, statements
 from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, READY, RUNNING
 from dibs.errors import BrokerError, StoreUnusable
 from dibs.model.facts import FileFacts, StoreFacts, WorkerRow
@@ -38,6 +39,8 @@ _TIMEOUT = 2.0
 _PAUSE = 1.0
 #: Lines of `quick_check` that are shown.
 _MOST_DAMAGE = 10
+#: Up to this size, the whole file is always checked. That takes less than a second.
+_SMALL_BYTES = 32 * 1024 * 1024
 
 _TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite^_%' ESCAPE '^'"
 # Counts the jobs in an unknown state. A covering index serves each subquery.
@@ -57,7 +60,7 @@ def look(path: Path, *, is_allowed: bool, is_deep: bool) -> StoreFacts:
     Args:
         path: the file, with symbolic links resolved.
         is_allowed: the URL allows any file system.
-        is_deep: also make SQLite check the whole file.
+        is_deep: also make SQLite check the whole file, however large it is.
     """
     directory = path.with_name(path.name + "-run")
     kind = find_filesystem(path.parent)
@@ -86,7 +89,7 @@ def look(path: Path, *, is_allowed: bool, is_deep: bool) -> StoreFacts:
             raise StoreUnusable(cause)
         changes |= _surroundings(path, directory)  # before SQLite opens it, which creates -wal and -shm files
         with closing(_open(path)) as connection:
-            if is_deep:  # first, because damage may make the other reads fail
+            if is_deep or _is_quick_to_check(connection, path):  # first, because damage may make other reads fail
                 changes["damage"] = _damage(connection)
             changes |= _lock(connection, path)
             changes |= _content(connection, directory)
@@ -161,6 +164,12 @@ def _lock(connection: sqlite3.Connection, path: Path) -> dict[str, object]:
     return {"locked_by": pids[0], "is_locker_stopped": is_stopped(pids[0])} if see() == seen else {}
 
 
+def _is_quick_to_check(connection: sqlite3.Connection, path: Path) -> bool:
+    """An application's tables may need its own functions and collations, without which the check fails."""
+    tables = connection.execute(_TABLES).fetchall()
+    return path.stat().st_size <= _SMALL_BYTES and all(name.startswith("dibs_") for (name,) in tables)
+
+
 def _damage(connection: sqlite3.Connection) -> list[str]:
     """Return the faults that SQLite finds in the whole file."""
     try:
@@ -175,14 +184,27 @@ def _damage(connection: sqlite3.Connection) -> list[str]:
 def _content(connection: sqlite3.Connection, directory: Path) -> dict[str, object]:
     tables = {name for (name,) in connection.execute(_TABLES)}
     found: dict[str, object] = {"other_tables": sorted(name for name in tables if not name.startswith("dibs_"))}
-    if "dibs_meta" not in tables:
+    if tables.isdisjoint(("dibs_meta", "dibs_jobs")):
         return found
-    found["schema"] = version = read_version(connection)
-    if version == SCHEMA_VERSION:
+    found["schema"] = version = read_version(connection) if "dibs_meta" in tables else None
+    if version not in {None, SCHEMA_VERSION}:
+        return found
+    lost = _find_lost(connection, "TABLE")
+    if version is None:
+        lost["the row of dibs_meta"] = f"INSERT INTO dibs_meta VALUES ({SCHEMA_VERSION});"
+    found |= {"lost_tables": lost, "lost_indexes": _find_lost(connection, "INDEX")}
+    if not lost:
         (found["strange_rows"],) = connection.execute(_STRANGE).fetchone()
         workers = read_all(connection)
         found["workers"] = [_describe_worker(connection, directory, worker) for worker in workers]
     return found
+
+
+def _find_lost(connection: sqlite3.Connection, kind: str) -> dict[str, str]:
+    """Return the missing tables or indexes that dibs creates only in a new file, each with its statement."""
+    present = {name for (name,) in connection.execute("SELECT name FROM sqlite_schema")}
+    split = (re.sub("--.*", "", statement).split() for statement in statements())
+    return {words[2]: " ".join(words) for words in split if words[1] == kind and words[2] not in present}
 
 
 def _describe_worker(connection: sqlite3.Connection, directory: Path, worker: Worker) -> WorkerRow:

@@ -16,7 +16,7 @@ from dibs.brokers.contract import Capabilities
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.engine import CAPABILITIES, Engine
 from dibs.brokers.sql.rows import NewJobs
-from dibs.brokers.sql.trial import try_job
+from dibs.brokers.sql.trial import try_jobs
 from dibs.brokers.sqlite import caller_transaction, diagnostics, forking
 from dibs.brokers.sqlite.database import OpenDatabase
 from dibs.brokers.sqlite.deadlocks import TIMEOUT, blocks_wal, refuse_deadlock, refuse_reentry
@@ -37,6 +37,8 @@ from dibs.system.thread_locks import is_held, release_if_held
 
 #: Seconds that a health check waits for other writers at most.
 _CHECK_TIMEOUT = 3.0
+#: Together they need a new page. One job might fit into a gap that the next real one does not find.
+_TRIAL_BODIES = (b" " * 1024,) * 8
 
 _CAPABILITIES = replace(CAPABILITIES, server=f"SQLite {sqlite3.sqlite_version}")
 
@@ -149,7 +151,7 @@ class SqliteEngine(Engine):
             store.limit_waiting(connection, _CHECK_TIMEOUT)
             try:
                 with store.write(connection):
-                    try_job(opened.session)
+                    try_jobs(opened.session, _TRIAL_BODIES)
                     write_version(connection)
             finally:
                 store.limit_waiting(connection, self._timeout)
@@ -159,7 +161,7 @@ class SqliteEngine(Engine):
         path = Path(os.path.realpath(self._path))
         store = diagnostics.look(path, is_allowed=self._is_unsafe, is_deep=is_deep)
         is_usable = store.trouble is None and store.schema == SCHEMA_VERSION and store.has_run_directory
-        is_usable = is_usable and (self._is_unsafe or not store.is_network)
+        is_usable = is_usable and not store.lost_tables and (self._is_unsafe or not store.is_network)
         return Facts(
             location=self.location,
             server=self.capabilities.server,

@@ -10,7 +10,7 @@ from dibs.system.files import HAS_MODES
 from dibs.system.identity import user_id
 from dibs.system.shell import find_users, user_shell
 from dibs.text.commands import shell, url_setting
-from dibs.tools.doctor.finding import Finding, count
+from dibs.tools.doctor.finding import Finding, count, list_names
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 _MIB = 1024 * 1024
@@ -55,7 +55,7 @@ def _mend(scene: DoctorSnapshot, store: StoreFacts) -> str:
         return f"{scene.worker_command()}  # creates it; or set {url_setting()} to the right file"
     if store.is_damaged and not store.damage:
         return scene.command("doctor", deep=True) + "  # shows what is damaged and how to save the rest"
-    return "fix this error"
+    return _salvage(store.path) if store.damage else "fix this error"
 
 
 def _place(store: StoreFacts) -> Iterator[Finding]:
@@ -81,7 +81,16 @@ def _place(store: StoreFacts) -> Iterator[Finding]:
 
 
 def _schema(scene: DoctorSnapshot, store: StoreFacts) -> Iterator[Finding]:
-    if store.trouble is not None or store.schema == store.known_schema:
+    if lost := store.lost_tables | store.lost_indexes:
+        yield Finding(
+            name="incomplete-copy",
+            severity="problem" if store.lost_tables else "warning",
+            what=f"{store.path} lacks {list_names(list(lost))}.",
+            why="Only a part of the database was restored, as from .schema or a .dump of some tables. "
+            + ("Producers and workers fail." if store.lost_tables else "Workers slow down as the tables grow."),
+            mend=shell("sqlite3", store.path, " ".join(lost.values())) + "  # or restore a whole backup",
+        )
+    if lost or store.trouble is not None or store.schema == store.known_schema:
         return
     if store.schema is None:
         shared = f"{of_file(store.path)}?share=1" if store.other_tables else None
@@ -89,7 +98,8 @@ def _schema(scene: DoctorSnapshot, store: StoreFacts) -> Iterator[Finding]:
             name="no-tables",
             severity="problem",
             what=f"{store.path} has no dibs tables.",
-            why="No job was ever enqueued there, so it may be the wrong file.",
+            why="No job was ever enqueued there, so it may be the wrong file. Or it was copied without its -wal "
+            "file, or loaded from a dump that was cut short.",
             mend=f"{scene.worker_command(url=shared)}  # creates them; or set {url_setting()} to the right file",
         )
     elif store.schema < store.known_schema:
@@ -255,7 +265,8 @@ def _rows(store: StoreFacts) -> Iterator[Finding]:
             name="damaged",
             severity="problem",
             what=f"{store.path} is damaged: {'; '.join(store.damage)[:300]}",
-            why="Jobs in the damaged part cannot be read and may be lost.",
+            why="Jobs in the damaged part cannot be read and may be lost. A common cause is a copy that was made "
+            "while the database was in use, or that has no -wal file or the wrong one.",
             mend=_salvage(store.path),
         )
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from urllib.parse import quote
 
 from dibs.model.facts import PostgresFacts, SnapshotHolder
 from dibs.text.commands import url_setting
@@ -25,6 +26,29 @@ _HOLDERS = {
     "slot": ("The replication slot {}", "let its standby catch up, or drop it: SELECT pg_drop_replication_slot({})"),
     "prepared": ("The prepared transaction {}", "have its coordinator finish it, or run: ROLLBACK PREPARED {}"),
 }
+#: For each defect, its cause and effect, and the fix around its SQL.
+_DEFECTS = {
+    "missing-keys": (
+        "A restore stopped before the constraints, or the tables were copied without them. Jobs are refused.",
+        "finish the restore, or run as the tables' owner: {}",
+    ),
+    "missing-defaults": (
+        "The tables were copied without their definitions, as by CREATE TABLE AS. New rows are refused.",
+        "drop dibs' tables in this copy, and copy the whole schema with pg_dump --schema",
+    ),
+    "sequences-behind": (
+        "Logical replication and copies of tables leave sequences behind. New rows then fail with a duplicate key.",
+        "run as the tables' owner: {}",
+    ),
+    "schema-renamed": (
+        "The schema was renamed, or copied under another name. Jobs are refused, or stored in the other schema.",
+        "rename it back, or run as its owner: {}  # then run the doctor again",
+    ),
+    "jobs-incomplete": (
+        "A restore left that table out, or went into tables that had jobs. These jobs cannot run.",
+        "restore the whole schema into a database without it, or delete these jobs: {}",
+    ),
+}
 
 
 def check(scene: DoctorSnapshot) -> Iterator[Finding]:
@@ -34,12 +58,26 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
         return
     yield from _server(scene, server)
     yield from _schema(scene, server)
-    if server.denials:
+    for defect in server.defects:
+        why, mend = _DEFECTS[defect.name]
+        yield Finding(
+            name=defect.name, severity="problem", what=defect.what, why=why, mend=mend.format(defect.repair)
+        )
+    if server.is_reader:
+        yield Finding(
+            name="missing-rights",
+            severity="warning",
+            what=f"Role {server.role!r} may only read, so no trial job was stored.",
+            why="That is enough for monitoring, but not for producers and workers.",
+            mend=_by_administrator(scene, server),
+        )
+    elif server.denials:
         yield Finding(
             name="missing-rights",
             severity="problem",
             what=f"Role {server.role!r} lacks {list_names(server.denials)}.",
-            why="Producers and workers need to read and write all of dibs' tables.",
+            why="Producers and workers need to read and write all of dibs' tables. A restore with --no-owner or "
+            "--no-acl drops these rights.",
             mend=_by_administrator(scene, server),
         )
     if server.row_security:
@@ -87,14 +125,32 @@ def _server(scene: DoctorSnapshot, server: PostgresFacts) -> Iterator[Finding]:
 def _schema(scene: DoctorSnapshot, server: PostgresFacts) -> Iterator[Finding]:
     name = f"schema {server.schema_name!r}"
     by_administrator = _by_administrator(scene, server)
-    if not server.has_tables:
+    if not server.has_tables and server.other_schemas:
+        yield Finding(
+            name="no-tables",
+            severity="problem",
+            what=f"dibs' tables are not in the {name}, but in {list_names(server.other_schemas)}.",
+            why="The schema was renamed, or no job was ever enqueued in this one.",
+            mend=f"set schema={quote(server.other_schemas[0])} in {url_setting()}, or create new tables: "
+            + (scene.worker_command() if server.may_install else by_administrator),
+        )
+    elif not server.has_tables:
         by_worker = f"{scene.worker_command()}  # creates them; or set {url_setting()} to the right database"
         yield Finding(
             name="no-tables",
             severity="problem",
             what=f"{scene.facts.location} has no dibs tables in the {name}.",
-            why="No job was ever enqueued there, so it may be the wrong database or schema.",
+            why="No job was ever enqueued there, so it may be the wrong database or schema. A restore with "
+            "--data-only creates no tables.",
             mend=by_worker if server.may_install else by_administrator,
+        )
+    elif server.lacks_functions:
+        yield Finding(
+            name="missing-functions",
+            severity="problem",
+            what=f"The {name} has dibs' tables, but not its functions.",
+            why="Only the tables were copied, as by pg_dump --table. Jobs cannot be enqueued or run.",
+            mend=by_administrator,
         )
     elif server.schema is not None and server.schema > server.known_schema:
         yield Finding(

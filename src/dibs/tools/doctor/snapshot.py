@@ -171,6 +171,8 @@ def _try_job(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> Doc
     try:
         broker.check_storage()
     except BrokerError as error:
+        if facts.postgres and facts.postgres.is_reader and isinstance(error, AccessRefused):
+            return scene
         if facts.store is None or not isinstance(error, BrokerBusy):  # a file's writers may only be taking turns
             return msgspec.structs.replace(scene, refusal=str(error))
     return scene
