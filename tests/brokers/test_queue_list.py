@@ -2,6 +2,7 @@
 
 import sqlite3
 from contextlib import closing
+from itertools import product
 
 import pytest
 
@@ -70,3 +71,23 @@ def test_a_role_that_may_only_read_still_gets_an_answer(sql_world, capsys):
         assert main(["jobs", "--url", sql_world.url_for(user=user)]) == 0
 
     assert "first" in capsys.readouterr().out
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("sql_world", ["postgres"], indirect=True)
+@pytest.mark.parametrize("login", ["role", "standby"])
+@pytest.mark.usefixtures("app")
+def test_a_login_that_cannot_write_finds_the_unlisted_queues(sql_world, login, capsys):
+    node = sql_world.node
+    with node.role("IN ROLE pg_read_all_data") if login == "role" else node.standby(is_synchronous=False) as made:
+        url = sql_world.url_for(user=made) if login == "role" else made.url(sql_world.database)
+        for name, new_queue in product(("queues", "names", "jobs", "delayed", "limits"), ("export-*", "unused")):
+            with closing(Dibs(url)) as reader:
+                reader.queue(new_queue)
+
+                assert READERS[name](reader) == 1, name
+
+        assert main(["doctor", "--url", url]) == 9
+        assert "ready in queue 'export-1', and no worker" in capsys.readouterr().out
+        assert main(["status", "--check", "--url", url]) == (9 if login == "role" else 1)
+        assert "without consumers: export-1, export-2, export-3" in capsys.readouterr().out

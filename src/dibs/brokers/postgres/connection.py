@@ -156,6 +156,10 @@ class PostgresConnection:
         else:
             self._exchange([(statement, NO_VALUES, None)])
 
+    def rebind(self, bind: Callable[[str], Bound]) -> None:
+        """Get the server's form of all later statements from this function."""
+        self._bind = bind
+
     def prepare(self, statements: Iterable[str]) -> None:
         """Let the server keep these statements parsed and planned. It must be able to infer all their types."""
         if not self.is_pooled:

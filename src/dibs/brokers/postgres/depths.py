@@ -63,7 +63,7 @@ class Depths:
 
     def _count(self, begun: set[Begun]) -> Iterator[bool]:
         minute = max(each.minute for each in begun)
-        queue_list.complete(self._session)  # for readers that may not write
+        queue_list.complete(self._session)  # readers that may not write have less to search
         gate_table.forget_empty_queues(self._connection)
         ended = {each.queue for each in begun if each.minute == minute}
         ended -= {queue for (queue,) in self._connection.execute(_COUNTED, (minute, list(ended)))}

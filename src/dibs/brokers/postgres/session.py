@@ -16,6 +16,11 @@ from dibs.brokers.sql.workers import Worker
 from dibs.errors import BrokerError
 from dibs.ledger.snapshot import WorkerInfo
 
+_MAY_ADD_QUEUES = """
+SELECT NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'
+   AND has_table_privilege('dibs_queues'::regclass, 'INSERT')
+"""
+
 
 class PostgresSession(Session):
     """Used by one thread at a time. It never reconnects."""
@@ -40,6 +45,12 @@ class PostgresSession(Session):
     def write(self, *, size: int = 0, is_enqueue: bool = False) -> AbstractContextManager[None]:  # noqa: ARG002
         """Run a READ COMMITTED transaction. It takes one round trip if no result is read before its end."""
         return self._connection.transaction()
+
+    def may_add_queues(self) -> bool:
+        return bool(self._connection.execute(_MAY_ADD_QUEUES).fetchone()[0])
+
+    def include_unlisted_queues(self) -> None:
+        self._connection.rebind(self._database.bind_for_reader)
 
     def notify(self, changes: Changes) -> None:
         """See `Session.notify`. Polling finds what a lost notification was about."""

@@ -92,6 +92,8 @@ class SqlBroker:
             if missing or claims:
                 self._unstored |= {name.removeprefix(self._prefix) for name in missing}
                 session.refuse_deadlock(is_thorough=True)
+                if not session.may_add_queues():
+                    return
                 with transaction(session) as changing:
                     changing.add_queues(missing)
                     session.connection.executemany(CLAIM, claims)

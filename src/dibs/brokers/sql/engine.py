@@ -156,6 +156,14 @@ class Session(Protocol):
         """Raise `BrokerBusy` if a write would wait for the calling thread. A thorough check may be slow."""
         return
 
+    def may_add_queues(self) -> bool:
+        """Tell whether this session may write the list of queues. A standby or a monitoring role may not."""
+        return True
+
+    def include_unlisted_queues(self) -> None:
+        """Make later queries read the list of queues as if it were complete. Called if it cannot be written."""
+        return
+
     def deleting(self, delete: Callable[[int], _T], most: int) -> _T:
         """Call `delete` with the number of jobs that it may change: `most`, or fewer while space is short."""
         return delete(most)

@@ -2,6 +2,7 @@
 
 An application's transaction on PostgreSQL adds no row there, because other transactions would wait for it. A clean-up
 can also empty the table while producers remember its rows. A worker adds its own queues when it starts.
+A session that may not write adds them to each of its queries instead.
 """
 
 from __future__ import annotations
@@ -26,7 +27,9 @@ def complete(session: Session) -> list[str]:
     """Add the missing queues, and return them. It writes only if there are any."""
     with session.read():
         names = [name for (name,) in session.connection.execute(UNLISTED)]
-    if names:
+    if names and not session.may_add_queues():
+        session.include_unlisted_queues()
+    elif names:
         session.refuse_deadlock(is_thorough=True)
         with transaction(session) as changing:
             changing.add_queues(names)

@@ -1,15 +1,10 @@
-"""PostgreSQL's versions of the searches for queues. A reader that could not add the unlisted ones finds none."""
+"""PostgreSQL's versions of the searches for queues."""
 
 from __future__ import annotations
 
 from dibs.brokers.postgres.editing import swap
 from dibs.brokers.sql import queue_list
 from dibs.brokers.tables import history, occupied
-
-_MAY_ADD = """
-AND NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'
-AND has_table_privilege('dibs_queues'::regclass, 'INSERT')
-"""
 
 _UNLISTED = swap(queue_list.UNLISTED, "dibs_jobs", "dibs_states")
 _EVERY_QUEUE = f"""
@@ -18,7 +13,7 @@ FROM (SELECT name, paused FROM dibs_queues UNION ALL SELECT name, 0 FROM ({_UNLI
 _SEARCHES = history.UNCOUNTED, occupied.WITH_WAITING, occupied.WITH_DEAD
 
 REPLACED = {
-    queue_list.UNLISTED: _UNLISTED + _MAY_ADD,
+    queue_list.UNLISTED: _UNLISTED,
     **{search: swap(search, "dibs_jobs", "dibs_states") for search in _SEARCHES},
 }
 
