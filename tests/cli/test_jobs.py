@@ -169,7 +169,7 @@ def test_a_follower_of_a_deep_backlog_sees_what_runs_and_is_told_that_it_is_not_
     monkeypatch.setattr("time.sleep", lambda _: next(pauses))
 
     with pytest.raises(StopIteration):
-        _follow(SimpleNamespace(jobs=jobs), Page([], None), {}, Namespace(json=False))
+        _follow(SimpleNamespace(_search=jobs), Page([], None), {}, Namespace(json=False))
 
     said = capsys.readouterr()
     assert [line.split()[1:3] for line in said.out.splitlines()] == [["running", "oldest"]]

@@ -7,11 +7,9 @@ import contextlib
 import os
 import signal
 import socket
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
@@ -810,8 +808,7 @@ def test_who_gives_up_connecting_as_it_succeeds_leaves_no_connection_open(
 def test_under_gevent_who_needs_a_second_loop_is_told_to_use_threads(
     monkeypatch: pytest.MonkeyPatch, closed_port: int
 ) -> None:
-    patched = SimpleNamespace(is_module_patched=lambda name: name == "threading")
-    monkeypatch.setitem(sys.modules, "gevent.monkey", patched)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.amqp.link.has_green_threads", lambda: True)
     broker = connect(f"amqp://127.0.0.1:{closed_port}/", handover_timeout=0.1)
 
     async def ask() -> None:

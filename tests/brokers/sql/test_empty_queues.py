@@ -110,7 +110,7 @@ def test_commands_on_dead_letters_open_only_the_queues_that_have_any(world, brok
     add_empty_queues(broker)
     opened, check = set(), SqlBroker._check
     letter_groups = type(broker.ledger).letter_groups
-    monkeypatch.setattr(SqlBroker, "_check", lambda *given: opened.add(given[2]) or check(*given))
+    monkeypatch.setattr(SqlBroker, "_check", lambda *given: opened.add(given[1]) or check(*given))
     monkeypatch.setattr(
         type(broker.ledger), "letter_groups", lambda *given: opened.add(given[1]) or letter_groups(*given)
     )
