@@ -66,8 +66,8 @@ class Queries:
 
 
 def follow(connection: Any) -> None:
-    """Add a connection of the calling thread to its run, if there is one."""
-    if connection.vendor == "postgresql" and (queries := _CURRENT.get(None)) is not None:
+    """Add an open PostgreSQL connection of the calling thread to its run, if there is one."""
+    if read_status(connection) is not None and (queries := _CURRENT.get(None)) is not None:
         queries.threads[connection] = threading.get_ident()
         if _execute not in connection.execute_wrappers:
             connection.execute_wrappers.insert(0, _execute)  # Django removes the others from the end

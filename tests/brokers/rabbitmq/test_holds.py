@@ -154,7 +154,8 @@ def test_what_is_settled_while_it_is_lost_is_settled_when_it_comes_back(
     assert [letter.message.body for letter in broker.dead("a", limit=9)] == [b"dead"]
 
 
-def test_an_acknowledgement_that_never_arrived_is_made_good(world, rabbit_node):
+def test_an_acknowledgement_that_never_arrived_is_made_good(world, rabbit_node, monkeypatch):
+    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.outcomes._LOGIN_TIMEOUT", 0)  # the silence stops a login too
     world.open().send([job("a", str(number).encode()) for number in range(5)])
     with (
         Proxy(rabbit_node.port) as proxy,
