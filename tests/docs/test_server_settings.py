@@ -1,11 +1,11 @@
-"""The tests' servers have no setting that the manual does not name. One could hide a fault that users meet."""
+"""The tests' servers have no undocumented setting. One could hide a fault that users meet."""
 
 import re
 from contextlib import closing
 
 import pytest
 
-from tests.docs.reader import DOCS
+from tests.docs.reader import DOCS, ROOT
 from tests.support import rabbit_cluster, rabbit_node
 from tests.support.pgbouncer import PgBouncer
 from tests.support.postgres_node import PostgresNode
@@ -41,8 +41,10 @@ def of_pgbouncer(_):
 
 
 @pytest.mark.parametrize("read", [of_rabbitmq, of_postgresql, of_pgbouncer])
-def test_the_manual_names_each_setting(read, tmp_path):
-    named = set(re.findall(r"`([^` ]+)[^`]*`", (DOCS / "reference/servers.md").read_text()))
+def test_each_setting_is_documented(read, tmp_path):
+    section = (ROOT / "CONTRIBUTING.md").read_text().partition("### Settings that only serve the tests")[2]
+    text = (DOCS / "reference/servers.md").read_text() + section.partition("\n#")[0]
+    named = set(re.findall(r"`([^` ]+)[^`]*`", text))
 
     settings = {name for name in read(tmp_path) if not PLUMBING.fullmatch(name)}
 
