@@ -87,8 +87,9 @@ class Task(Generic[P, C, R]):
         self._selections: tuple[Sequence[str | Header], object, object, object] = ((), None, None, None)
         #: The task or `using` has set the priority. The app's `defaults` do not count.
         self._has_priority = False
-        self._enqueue = enqueue
-        self._enqueue_many = enqueue_many
+        # Python would suggest a name like `_enqueue` if a decorator above the task hides `enqueue`.
+        self._store = enqueue
+        self._store_calls = enqueue_many
         # Set by `using`: the caller's tags and headers, and the headers that override the policy.
         self._tags: dict[str, Any] = {}
         self._headers: dict[str, Any] = {}
@@ -136,8 +137,8 @@ class Task(Generic[P, C, R]):
             BrokerError: the job was not stored. After `HandoverUncertain` it may be stored.
         """
         if (message := self._message(args, kwargs)) is None:
-            return self._enqueue_many((self._prepare_waiting(args, kwargs),))[0]
-        return self._enqueue((message,))[0]
+            return self._store_calls((self._prepare_waiting(args, kwargs),))[0]
+        return self._store((message,))[0]
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """Enqueue a call without blocking the event loop. See `enqueue`."""

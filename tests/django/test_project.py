@@ -22,7 +22,7 @@ def test_the_package_uses_only_the_public_api_with_named_exceptions():
     for_systems.add("dibs.system.thread_stacks")  # tells an interrupted query from a later one
     for_names = {"dibs.brokers.url", "dibs.model.names"}  # of brokers, and of queue families
     for_logins = {"dibs.brokers", "dibs.brokers.postgres.url_options", "dibs.client.logins", "dibs.model.url"}
-    others = {"dibs", "dibs.dashboard", "dibs.current", "dibs.text.spelling"}
+    others = {"dibs", "dibs.dashboard", "dibs.current", "dibs.functions.decorators", "dibs.text.spelling"}
     assert ours == {*others, *for_names, *for_flows, *for_systems, *for_logins}
     assert private.intersection(re.findall(r"(?:\.|def )(_\w+)", source)) == {
         "_transactions",

@@ -78,6 +78,8 @@ class Reader:
     def follow(self, text):
         """Run the examples of a text. Return the lines of output that it shows and that were not printed."""
         wrong, logs = [], {}
+        if "load_dotenv()" in text:  # the variable would win over the page's own file
+            del self.environment["DIBS_URL"]
         with ExitStack() as workers:
             for number, block in enumerate(blocks(text)):
                 if block.language == "python":

@@ -96,7 +96,7 @@ class TasksApp(DjangoApp):
         priority = dibs_priority(task.priority)
         added = self.task(function, name=task.module_path, queue=queue, priority=priority, **options)
         added._has_priority = bool(task.priority)  # noqa: SLF001 -- Django cannot tell 0 from no priority
-        added.signature.shown = plain_signature(task)
+        added.signature.shown = plain_signature(task, has_supplied=not is_enforced)
 
     def find(self, name: str) -> AnyTask | None:
         """Import a task that is not in a `tasks` module, or that is declared for another backend."""

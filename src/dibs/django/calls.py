@@ -25,6 +25,7 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 
 from dibs import BadTask, Checkpoint, Ended, Prepared
+from dibs.functions.decorators import read_parameters
 from dibs.model.codec import PREPARED_CALL, Unwritten
 from dibs.model.headers import OF_DJANGO_CALL
 
@@ -118,9 +119,15 @@ def restore_arguments(
     return list(args[:count]), dict(zip(map(str, names), args[count:], strict=True)) | kwargs
 
 
-def plain_signature(task: Task) -> inspect.Signature:
-    """Return the signature of `enqueue`: without the context and the checkpoints, and without annotations."""
-    parameters = [each for each in _parameters(task) if not isinstance(each.default, Checkpoint)]
+def plain_signature(task: Task, *, has_supplied: bool = False) -> inspect.Signature:
+    """Return the signature of `enqueue`: without the context and the checkpoints, and without annotations.
+
+    `has_supplied` keeps the parameters for which a decorator supplies the arguments.
+    """
+    parameters = _parameters(task)
+    if hasattr(task.func, "__wrapped__") and not has_supplied:
+        parameters = list(read_parameters(task.func).signature.parameters.values())[bool(task.takes_context) :]
+    parameters = [each for each in parameters if not isinstance(each.default, Checkpoint)]
     return inspect.Signature([each.replace(annotation=each.empty) for each in parameters])
 
 

@@ -18,7 +18,7 @@ import msgspec
 from msgspec import inspect as shapes
 
 from dibs.functions.samples import MOST_COLUMNS, has_zone_rules, pick_samples
-from dibs.model.codec import SCALARS
+from dibs.model.codec import SCALARS, advise_on_form
 from dibs.model.decoders import is_decoded_as_list
 from dibs.model.numpy_scalars import from_numpy, is_numpy_scalar
 from dibs.model.textual import OneOf, is_textual
@@ -190,8 +190,9 @@ def _type_change(sent: Any, received: Any, shape: _Shape, role: str = "value") -
         return None
     is_base64 = isinstance(sent, bytes | bytearray | memoryview) and arriving is str
     change = f"a {role} of type {kind.__name__} will arrive as {arriving.__name__}{' in base64' * is_base64}"
-    if _is_open(shape):
-        return change, _ANNOTATE
+    form_advice = advise_on_form(kind)
+    if _is_open(shape) or (form_advice and _is_open(getattr(shape, "value_type", None))):
+        return change, form_advice or _ANNOTATE
     if isinstance(sent, str) and isinstance(received, bytes | bytearray):
         return f"a {role} of type {kind.__name__} will be decoded as base64", _CONVERT
     if kind is not arriving and (sent is None or received is None):

@@ -19,6 +19,7 @@ import msgspec
 from dibs.checkpoint import Checkpoint
 from dibs.errors import BadArguments, BadOption, BadTask
 from dibs.functions.annotations import BadAnnotation, describe_type, find_problem, resolve_all, signature_of
+from dibs.functions.decorators import read_parameters
 from dibs.functions.module import MAIN, name_program
 from dibs.model import codec
 from dibs.model.codec import ENCODER, SCALARS, HasPlaceholder, contains_nan, one_line
@@ -78,9 +79,10 @@ class Signature:
         self._unresolved: dict[str, Exception] = {}
         self._is_result_checked = False
         try:
-            self._signature = signature_of(function)
+            self._outer = read_parameters(function)
         except (TypeError, ValueError) as error:
             raise BadTask(f"{function!r} can't be task {name}: {error}. Wrap it in your own function.") from None
+        self._signature = self._outer.signature
         #: The defaults of the parameters that are checkpoints. These parameters are not part of any call.
         self.checkpoints = _find_checkpoints(self._signature, name)
         if self.checkpoints:
@@ -108,7 +110,8 @@ class Signature:
         """
         if kwargs or len(args) not in self._fitting:
             bound = self._bind(args, kwargs)
-            args, kwargs = bound.args, bound.kwargs
+            if not self._outer.needs_keywords:
+                args, kwargs = bound.args, bound.kwargs
         call = {"args": args, "kwargs": kwargs}
         try:
             body = ENCODER.encode(call)
@@ -140,7 +143,8 @@ class Signature:
         An argument with a placeholder is returned as it is; the worker checks it. The others are as in `encode`.
         """
         bound = self._bind(args, kwargs)
-        args, kwargs = bound.args, bound.kwargs
+        if not self._outer.needs_keywords:
+            args, kwargs = bound.args, bound.kwargs
         names = [*self._names(len(args)), *map(self._keyword, kwargs)]
         pairs = [self._encode_one(*each, inputs) for each in zip(names, (*args, *kwargs.values()), strict=True)]
         if not self._is_result_checked:
@@ -218,14 +222,14 @@ class Signature:
         try:
             values, named = self._decode_values(body, notices.warn)
         except BadArguments:
-            self._blame_text_form(args, kwargs)
+            self._blame_json_form(args, kwargs)
             raise
         except Unreadable as error:
             raise BadArguments(f"The arguments of {self._name} can't be sent: {error.reason}.") from None
         return [*values, *named.values()]
 
-    def _blame_text_form(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
-        """Name the type of a refused value that is text in JSON, because the decoder sees only the text."""
+    def _blame_json_form(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+        """Explain a refused value that has another form in JSON, because the decoder sees only that form."""
         names = [*self._names(len(args)), *map(self._keyword, kwargs)]
         for name, value in zip(names, (*args, *kwargs.values()), strict=True):
             data = ENCODER.encode(value)
@@ -235,6 +239,8 @@ class Signature:
                 if data.startswith(b'"') and not isinstance(value, str):
                     text = f"The value has type {type(value).__name__}, which is sent as text."
                     raise BadArguments(f"{error} {text} Convert it to the annotated type.") from error.__cause__
+                if advice := codec.advise_on_form(type(value)):
+                    raise BadArguments(f"{error} {advice}") from error.__cause__
                 return
 
     def _warn_of_changes(self, args: Sequence[Any], kwargs: Mapping[str, Any], received: Sequence[Any]) -> None:
@@ -308,7 +314,8 @@ class Signature:
                 "" if self._others else migration_hints.advise(key for key in kwargs if key not in self._keywords)
             )
             raise BadArguments(
-                f"{self._name}{self._signature} does not accept these arguments: {error}.{advice}"
+                f"{self._name}{self._signature} does not accept these arguments: {error}."
+                + (advice or self._outer.advice)
             ) from None
 
     def _read_at_once(self, body: bytes) -> Any:
@@ -411,6 +418,7 @@ class Signature:
                 why = "Its argument arrives as plain JSON."
             elif name not in self.checkpoints:
                 fix += ' Until then, the task option annotations="warn" passes the argument as plain JSON.'
+            fix += self._outer.advice
             yield BadAnnotation(f"The annotation of parameter {name!r} of task {self._name} {problem}.", why, fix)
 
     @LazyProperty
@@ -438,6 +446,10 @@ class Signature:
     @LazyProperty
     def _hints(self) -> dict[str, Any]:
         hints, self._unresolved = resolve_all(self._function)
+        for name in self._outer.supplied - self.checkpoints.keys():  # a session needs no JSON form
+            self._unresolved.pop(name, None)
+            if name in hints and find_problem(hints[name]) is not None:
+                del hints[name]
         for name, error in self._unresolved.items():
             if self._enforces(name):
                 raise BadTask(
@@ -487,6 +499,7 @@ class Signature:
         if self._rest is None:
             raise BadArguments(
                 f"{self._name}{self._signature} takes {len(self._positional)} positional arguments, not {count}."
+                + self._outer.advice
             )
         return self._positional + [self._rest] * extra
 
@@ -494,7 +507,7 @@ class Signature:
         if key in self._keywords:
             return key
         if self._others is None:
-            raise BadArguments(f"{self._name}{self._signature} has no parameter {key!r}.")
+            raise BadArguments(f"{self._name}{self._signature} has no parameter {key!r}.{self._outer.advice}")
         return self._others
 
     def _decode_one(
@@ -506,7 +519,8 @@ class Signature:
             return decoder.decode(value)
         except Exception as error:  # a type's own validation runs here, and may raise anything
             if self._enforces(name):
-                raise BadArguments(f"Parameter {name!r} of task {self._name}: {one_line(error)}.") from error
+                text = f"Parameter {name!r} of task {self._name}: {one_line(error)}.{self._outer.advice}"
+                raise BadArguments(text) from error
         plain = codec.decode(bytes(value))
         if decoder not in self._misfits:
             warn(
@@ -589,7 +603,10 @@ def task_name(function: Callable[..., Any]) -> str:
     if name is None:
         raise BadTask(f"{function!r} has no name of its own. Give name=.")
     if "<locals>" in name or "<lambda>" in name:
-        raise BadTask(f"{name} is defined inside a function, where a worker can't import it by name. Give name=.")
+        raise BadTask(
+            f"{name} is defined inside a function, where a worker can't import it by name. Give name=. "
+            "If it is a decorator's wrapper, put @functools.wraps on it instead, which also keeps the annotations."
+        )
     if "." in name:
         raise BadTask(f"{name} is a method; a worker has no object to call it on. Make it a function.")
     module = function.__module__

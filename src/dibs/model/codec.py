@@ -212,7 +212,7 @@ def _to_json(value: Any) -> Any:
             return to_plain(value)
     if is_textual(type(value)):
         return str(value)
-    if isinstance(value, Iterator):  # a call is encoded more than once
+    if isinstance(value, Iterator) and not hasattr(type(value), "read"):  # a call is encoded more than once
         raise TypeError(f"type {type(value).__qualname__} has no JSON form. Convert it with list()")
     if isinstance(value, range) and not value[_LONGEST_RANGE:]:
         return list(value)
@@ -221,15 +221,25 @@ def _to_json(value: Any) -> Any:
 
 def no_json_form(kind: type, attributes: Iterable[str]) -> TypeError:
     """Return the error for a type that cannot be sent. Takes names only: reading an attribute may run a query."""
-    text = f"type {kind.__qualname__} has no JSON form"
+    text, names = f"type {kind.__qualname__} has no JSON form", set(attributes)
     if kind.__module__ == "numpy":
         advice = "Convert it to a Python value" if is_numpy_scalar(kind) else "Convert it with .tolist()"
         text = f"type numpy.{kind.__qualname__} has no JSON form. {advice}"
     elif kind.__module__ == "django.utils.functional" and kind.__name__ == "__proxy__":
         text += ". Convert a lazy text with str()"
-    elif not _ORM_ATTRIBUTES.isdisjoint(attributes) or kind.__module__.startswith("sqlalchemy."):
+    elif not _ORM_ATTRIBUTES.isdisjoint(names) or kind.__module__.startswith("sqlalchemy."):
         text += ". For a database object, pass its id and load the object in the task"
+    elif {"read", "seek"} <= names or {"stream", "filename"} <= names:
+        text += ". Save a file or an upload where the workers can read it, and pass its location"
     return TypeError(text)
+
+
+def advise_on_form(kind: type) -> str:
+    """Return how to send the data of a form of Flask or Django, or "" for any other type."""
+    if not (issubclass(kind, dict) and hasattr(kind, "getlist")):
+        return ""
+    method = "to_dict" if hasattr(kind, "to_dict") else "dict"
+    return f"{kind.__name__} holds a list for each key. To send one value per key, convert it with .{method}()."
 
 
 def _dump(model: Any) -> Any:

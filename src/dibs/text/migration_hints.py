@@ -41,7 +41,8 @@ JOB_ATTRIBUTES: Advice = {
     "task_id get_id": "job.id",
 }
 APP_ATTRIBUTES: Advice = {
-    "enqueue send_task": "task.enqueue(...) on a function with @app.task",
+    "enqueue": "task.enqueue(...) on a function with @app.task",
+    "send_task": 'task.enqueue(...). Without the task\'s code, put @app.task(name="...") on an empty function',
     "actor": "@app.task",
     "chain chord pipeline": "other.enqueue(task.prepare(...).output), or a list of outputs for a callback",
     "group": "app.enqueue_many([task.prepare(...), ...])",

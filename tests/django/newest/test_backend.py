@@ -231,6 +231,7 @@ def test_a_decorator_may_supply_arguments(configure):
     configure()
 
     assert finish(tasks.injected.enqueue(1)).return_value == ["client", 1]
+    assert finish(tasks.injected_once.enqueue(2)).return_value == ["client", 2]
 
 
 def test_unique_calls_are_merged(configure):

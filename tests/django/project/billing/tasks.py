@@ -90,7 +90,18 @@ def switch_locale():
 
 
 def with_client(function):
-    return functools.wraps(function)(lambda *args: function("client", *args))
+    @functools.wraps(function)
+    def call(*args):
+        return function("client", *args)
+
+    return call
+
+
+@task
+@task_options(unique="number")
+@with_client
+def injected_once(client, number):
+    return client, number
 
 
 @task

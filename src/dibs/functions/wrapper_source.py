@@ -1,0 +1,117 @@
+"""Reads from a wrapper's source which arguments it adds, as in `function(session, *args, **kwargs)`.
+
+There is an answer only if each call of the wrapped function passes on all that the wrapper has received, and adds
+positional arguments at the same places. No code of the wrapper runs.
+"""
+
+from __future__ import annotations
+
+import ast
+import functools
+import inspect
+from contextlib import suppress
+from types import CodeType, FunctionType
+from typing import Any, NamedTuple
+
+_Definition = ast.FunctionDef | ast.AsyncFunctionDef
+
+
+class Supply(NamedTuple):
+    """The arguments that a wrapper adds to a call."""
+
+    #: The places of positional arguments.
+    places: frozenset[int]
+    #: Keywords that it always adds, and keywords that a caller may pass too.
+    keywords: frozenset[str]
+    optional: frozenset[str]
+    #: The wrapper's own positional parameters.
+    relayed: frozenset[str]
+    #: Whether it looks into `args`, and into `kwargs`.
+    reads_args: bool
+    reads_kwargs: bool
+    #: Whether it cannot take or add any other argument.
+    is_complete: bool
+
+
+def read_supply(wrapper: Any) -> Supply | None:
+    """Return what a wrapper adds to the call of its `__wrapped__`; None if its source does not tell."""
+    inner, callees = wrapper.__wrapped__, set()
+    if type(wrapper) is FunctionType:
+        for name, cell in zip(wrapper.__code__.co_freevars, wrapper.__closure__ or (), strict=True):
+            with suppress(ValueError):  # the cell is empty
+                if cell.cell_contents is inner:
+                    callees.add(name)
+        return _read(wrapper.__code__, frozenset(callees), is_method=False)
+    if type(method := type(wrapper).__call__) is FunctionType:
+        callees = {f"self.{name}" for name, value in getattr(wrapper, "__dict__", {}).items() if value is inner}
+        return _read(method.__code__, frozenset(callees), is_method=True)
+    return None
+
+
+@functools.lru_cache(256)
+def _read(code: CodeType, callees: frozenset[str], *, is_method: bool) -> Supply | None:
+    if (definition := _parse(code)) is None:
+        return None
+    declared = definition.args
+    if None in declared.kw_defaults:  # it requires a keyword of its own
+        return None
+    own = [each.arg for each in (*declared.posonlyargs, *declared.args)][is_method:]
+    args, kwargs = (each.arg if each else None for each in (declared.vararg, declared.kwarg))
+    nodes = [node for statement in definition.body for node in ast.walk(statement)]
+    calls = [node for node in nodes if isinstance(node, ast.Call) and ast.unparse(node.func) in callees]
+    names = [node for node in nodes if isinstance(node, ast.Name)]
+    rebound = {name.id for name in names if isinstance(name.ctx, ast.Store)}
+    rebound.update(node.arg for node in nodes if isinstance(node, ast.arg))
+    found = {_added_places(call, own, args, kwargs) for call in calls}
+    if args in rebound or len(found) != 1 or (places := found.pop()) is None:
+        return None
+    added = [{each.arg for each in call.keywords if each.arg and each.arg not in own} for call in calls]
+    reads_args, reads_kwargs = (sum(name.id == each for name in names) > len(calls) for each in (args, kwargs))
+    always = set() if reads_kwargs else set.intersection(*added) - {each.arg for each in declared.kwonlyargs}
+    stored = {key for node in nodes for key in _stored_keys(node, kwargs)}
+    return Supply(
+        places,
+        frozenset(always),
+        frozenset(stored.union(*added) - always),
+        frozenset(own),
+        reads_args,
+        reads_kwargs,
+        is_complete=not (own or declared.kwonlyargs or reads_kwargs),
+    )
+
+
+def _parse(code: CodeType) -> _Definition | None:
+    try:
+        source = inspect.getsource(code)
+        tree = ast.parse(f"if True:\n{source}" if source[0].isspace() else source)
+    except Exception:  # noqa: BLE001 -- the file may be missing, or may have changed in any way since its import
+        return None
+    found = next((node for node in ast.walk(tree) if isinstance(node, _Definition)), None)
+    return found if found is not None and found.name == code.co_name else None
+
+
+def _added_places(call: ast.Call, own: list[str], args: str | None, kwargs: str | None) -> frozenset[int] | None:
+    """Return the places of the positional arguments that a call adds; None unless it passes on the wrapper's own."""
+    keywords = [ast.unparse(each) for each in call.keywords]
+    given = [ast.unparse(each) for each in call.args]
+    expected = [name for name in own if f"{name}={name}" not in keywords] + [f"*{args}"] * bool(args)
+    if [each for each in given if each in expected or each.startswith("*")] != expected:
+        return None
+    if [each for each in keywords if each.startswith("**")] != [f"**{kwargs}"] * bool(kwargs):
+        return None
+    if args and given[-1] != f"*{args}":  # the place of an argument behind `*args` depends on the call
+        return None
+    return frozenset(place for place, each in enumerate(given) if each not in expected)
+
+
+def _stored_keys(node: ast.AST, kwargs: str | None) -> list[str]:
+    """Return the keys that `kwargs["key"] = …`, `kwargs.setdefault("key", …)` or `kwargs.update(key=…)` sets."""
+    match node:
+        case ast.Subscript(ast.Name(name), ast.Constant(str(key)), ast.Store()) | ast.Call(
+            ast.Attribute(ast.Name(name), "setdefault"), [ast.Constant(str(key)), _]
+        ) if name == kwargs:
+            return [key]
+        case ast.Call(ast.Attribute(ast.Name(name), "update"), _, keywords) if name == kwargs:
+            return [each.arg for each in keywords if each.arg]
+        case _:
+            return []

@@ -1,0 +1,162 @@
+"""A job of a decorated task does what the direct call does, or the refusal names the decorator."""
+
+import datetime as dt
+import functools
+import runpy
+
+import pytest
+
+from dibs import BadArguments, BadTask, Checkpoint, Dibs
+
+DAY = dt.date(2030, 1, 1)
+ANY, DB_FIRST, DB_LAST = "*args, **kwargs", "db: Session, day: date, n=1", "day: date, db: Session, n=1"
+MODULE = """
+import functools
+from datetime import date
+
+class Session:
+    def __repr__(self):
+        return "session"
+
+def with_db(f):
+    @functools.wraps(f)
+    def call({}):
+        {}
+    return call
+
+@with_db
+def ship({}):
+    return repr(sorted(locals().items()))
+"""
+
+
+@pytest.fixture
+def app(tmp_path):
+    made = Dibs(f"sqlite:///{tmp_path}/dibs.db")
+    yield made
+    made.close()
+
+
+@pytest.fixture
+def make(app, tmp_path):
+    def make(takes, body, parameters, **options):
+        (tmp_path / "shop.py").write_text(MODULE.format(takes, body, parameters))
+        return app.task(name="ship", retries=0, **options)(runpy.run_path(tmp_path / "shop.py", None, "shop")["ship"])
+
+    return make
+
+
+def result_of(app, job):
+    app.drain()
+    return job.result(timeout=60)
+
+
+@pytest.mark.parametrize(
+    ("takes", "body", "parameters"),
+    [
+        (ANY, "return f(Session(), *args, **kwargs)", DB_FIRST),
+        (ANY, "return f(Session(), 2, *args, **kwargs)", "db: 'Missing', user, day: date, n=1"),
+        (ANY, "return f(*args, db=Session(), **kwargs)", DB_LAST),
+        (ANY, "return f(*args, **kwargs, db=Session())", "day: date, db: Session = None, n=1"),
+        (ANY, "kwargs['db'] = Session(); return f(*args, **kwargs)", DB_LAST),
+        (ANY, "kwargs.update(db=Session()); return f(*args, **kwargs)", "day: date, *, db: Session, n=1"),
+        (ANY, "return f(*args, **kwargs) if 'db' in kwargs else f(*args, db=Session(), **kwargs)", DB_LAST),
+        ("*args, db=None, **kwargs", "return f(*args, db=db or Session(), **kwargs)", DB_LAST),
+        ("day, n=1", "return f(Session(), day, n)", DB_FIRST),
+        ("day, n=1", "return f(db=Session(), day=day, n=n)", DB_FIRST),
+        ("day, *args, **kwargs", "return f(day, Session(), *args, **kwargs)", DB_LAST),
+        (ANY, "return f(*args, **kwargs)", "day: date, n=1"),
+        ("day, n=1", "return f(day=day, n=n)", "day: date, n=1"),
+    ],
+)
+def test_a_job_gets_the_supplied_argument_and_the_others_are_checked(app, make, takes, body, parameters):
+    ship = make(takes, body, parameters, unique=True, tags="n")
+
+    assert result_of(app, ship.enqueue(DAY)) == ship(DAY)
+    assert result_of(app, ship.enqueue(day=DAY, n=2)) == ship(day=DAY, n=2)
+    assert ship.enqueue(DAY).id == ship.enqueue(day=DAY).id
+    assert not ship.signature.find_bad_annotations()
+    for args in [(), ("no date",), (DAY, 1, 2, 3)]:
+        with pytest.raises(BadArguments):
+            ship.enqueue(*args)
+
+
+@pytest.mark.parametrize(
+    ("body", "args", "kwargs"),
+    [
+        ("kwargs.setdefault('day', None); return f(*args, **kwargs)", (1,), {"day": DAY}),
+        ("return f(*args, **kwargs) if len(args) > 1 else f(*args, day=None, **kwargs)", (1, DAY), {}),
+        ("return f(*args, day=date.fromordinal(kwargs['n']), **kwargs)", (), {"n": 5}),
+        ("return f(*args, n=1, **kwargs)", (), {"day": DAY}),
+        ("return f(*args, **kwargs) * args[0]", (2, DAY), {}),
+        ("n, *args = args; return f(n, *args, **kwargs)", (2, DAY), {}),
+        ("return f(args[0], *args[1:], **kwargs)", (2, DAY), {}),
+    ],
+)
+def test_a_wrapper_finds_the_arguments_where_the_caller_has_put_them(app, make, body, args, kwargs):
+    ship = make(ANY, body, "n: int, day: date")
+
+    assert result_of(app, ship.enqueue(*args, **kwargs)) == ship(*args, **kwargs)
+
+
+@pytest.mark.parametrize(
+    ("takes", "body", "parameters"),
+    [
+        (ANY, "return functools.partial(f, Session())(*args, **kwargs)", DB_FIRST),
+        (ANY, "args = (Session(), *args); return f(*args, **kwargs)", "db: Session, day=None"),
+        (ANY, "return f(*args, Session(), **kwargs)", DB_LAST),
+        (ANY, "kwargs['DB'.lower()] = Session(); return f(*args, **kwargs)", DB_LAST),
+        ("day", "return f(Session())", "db: Session"),
+    ],
+)
+def test_a_decorator_that_cannot_be_read_is_named_with_the_fix(make, takes, body, parameters):
+    ship = make(takes, body, parameters)
+
+    assert "session" in ship(DAY)
+    with pytest.raises(BadArguments, match=r"the decorator shop\.with_db supplies.*from a separate task"):
+        ship.enqueue(DAY)
+
+
+def test_a_decorator_without_source_is_named(app):
+    names = {"__name__": "shop"}
+    exec(MODULE.format(ANY, "return f(1, *args, **kwargs)", DB_FIRST), names)
+
+    with pytest.raises(BadArguments, match=r"shop\.with_db"):
+        app.task(names["ship"]).enqueue(DAY)
+
+
+def test_an_ordinary_wrapper_is_not_blamed(make):
+    with pytest.raises(BadArguments, match=r"missing a required argument: 'day'\.$"):
+        make(ANY, "return f(*args, **kwargs)", "day").enqueue()
+
+
+def test_stacked_async_and_class_decorators_supply_arguments_beside_a_checkpoint(app):
+    class WithUser:
+        def __init__(self, function):
+            functools.update_wrapper(self, function)
+            self.function = function
+
+        def __call__(self, *args, **kwargs):
+            return self.function("user", *args, **kwargs)
+
+    def with_db(function):
+        @functools.wraps(function)
+        async def call(*args, **kwargs):
+            return await function("db", *args, **kwargs)
+
+        return call
+
+    @app.task(name="ship")
+    @with_db
+    @WithUser
+    async def ship(user, db, day: dt.date, *, last: Checkpoint[int] = Checkpoint(3)):
+        return [user, db, day.year, last.value]
+
+    assert result_of(app, ship.enqueue(DAY)) == ["user", "db", 2030, 3]
+
+
+def test_a_wrapper_without_wraps_is_told_to_use_it(app):
+    def call(*args): ...
+
+    with pytest.raises(BadTask, match=r"functools\.wraps"):
+        app.task(call)
