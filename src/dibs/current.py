@@ -78,6 +78,10 @@ class Watch(Protocol):
         """End these calls too if the run is interrupted."""
         ...
 
+    def explain(self, error: BaseException) -> None:
+        """Add a note to an error of the run if its surroundings are the cause."""
+        ...
+
     def why_cancelled(self, error: BaseException) -> BaseException | None:
         """Return the error that decides the outcome of a coroutine that ended with `CancelledError`.
 

@@ -82,7 +82,7 @@ def test_plain_hooks_need_no_event_loop(log: Log) -> None:
     finish(lifespan.start())
     finish(lifespan.stop())
 
-    assert not lifespan.needs_loop
+    assert lifespan.find_async() is None
     assert log == ["a", "enter b", "z", "leave b"]
 
 
@@ -93,7 +93,7 @@ class Resource:
 
 @pytest.mark.parametrize("hook", [note_async([], ""), manager_async([], ""), Resource])
 def test_an_async_hook_is_told_by_its_looks(hook: Callable[[], Any]) -> None:
-    assert Lifespan([hook], []).needs_loop
+    assert Lifespan([hook], []).find_async() is hook
 
 
 def test_a_hook_that_hides_that_it_is_async_is_told_so(log: Log) -> None:

@@ -18,11 +18,12 @@ app = dibs.Dibs()
 task = app.task(retries=0)
 HOME = Path(__file__).parent
 """
-#: The three ways in which an executor runs plain functions: what the module adds, and the worker's options.
+#: The ways in which an executor runs plain functions: what the module adds, and the worker's options.
 MODES = {
     "main-thread": ("", ()),
     "threads": ("", ("-c", "3")),
     "loop": ("@task\nasync def idle(): ...\n", ("-c", "3")),
+    "beside-loop": ("@task\nasync def idle(): ...\n", ()),
 }
 
 

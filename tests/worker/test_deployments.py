@@ -83,7 +83,7 @@ def test_a_new_order_includes_the_jobs_from_before(project):
 @pytest.mark.parametrize("mode", MODES)
 def test_jobs_follow_a_canary_and_its_rollback_while_every_slot_is_busy(project, mode):
     project.write(SOURCE, mode)
-    blockers = [project.enqueue("block") for _ in range(1 if mode == "main-thread" else 3)]
+    blockers = [project.enqueue("block") for _ in range(3 if MODES[mode][1] else 1)]
     with project.worker(LIMIT="daily") as old:
         until(lambda: all(job.status() == "running" for job in blockers))
         project.app.broker.pause("default")

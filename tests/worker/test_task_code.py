@@ -100,7 +100,7 @@ def test_a_background_process_is_logged_when_it_is_killed_and_survives_in_its_ow
 @pytest.mark.long
 @pytest.mark.parametrize("mode", MODES)
 def test_slots_time_limits_and_cancelling_work_under_gevent(project, mode):
-    slots = 1 if mode == "main-thread" else 3
+    slots = 3 if MODES[mode][1] else 1
     project.write(
         f"""
         barrier = threading.Barrier({slots})

@@ -163,7 +163,11 @@ class Hooks:
 
 def blame(error: BaseException, kind: str, hook: object) -> None:
     """Add a hook's name to the traceback of its error."""
-    note = f"Raised by the {kind} hook {name_of(hook)}."
+    add_note(error, f"Raised by the {kind} hook {name_of(hook)}.")
+
+
+def add_note(error: BaseException, note: str) -> None:
+    """Add a line to the traceback of an error, once."""
     with suppress(AttributeError, TypeError):  # a frozen exception takes no note
         if note not in getattr(error, "__notes__", ()):
             error.add_note(note)

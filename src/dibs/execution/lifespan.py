@@ -22,16 +22,19 @@ class Lifespan:
         self._starts = starts
         self._stops = stops
         self._stack = AsyncExitStack()
+        #: The last start hook that has returned something to await.
+        self.awaited: Hook | None = None
 
-    @property
-    def needs_loop(self) -> bool:
-        """Whether a hook is async, so that only an event loop can run it."""
-        return any(
-            inspect.iscoroutinefunction(hook)
-            or inspect.isasyncgenfunction(inspect.unwrap(hook))
-            or hasattr(hook, "__aenter__")  # a class of asynchronous context managers
-            for hook in (*self._starts, *self._stops)
-        )
+    def find_async(self) -> Hook | None:
+        """Return a hook that only an event loop can run."""
+        for hook in (*self._starts, *self._stops):
+            if (
+                inspect.iscoroutinefunction(hook)
+                or inspect.isasyncgenfunction(inspect.unwrap(hook))
+                or hasattr(hook, "__aenter__")  # a class of asynchronous context managers
+            ):
+                return hook
+        return None
 
     async def start(self) -> None:
         """Run the start hooks. If one raises, exit the managers that were entered."""
@@ -55,8 +58,10 @@ class Lifespan:
     async def _enter(self, hook: Hook) -> None:
         made = hook()
         if inspect.isawaitable(made):
+            self.awaited = hook
             await made
         elif hasattr(made, "__aenter__"):
+            self.awaited = hook
             await self._stack.enter_async_context(made)
         elif hasattr(made, "__enter__"):
             self._stack.enter_context(made)

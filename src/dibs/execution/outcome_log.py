@@ -135,6 +135,11 @@ def _repeats(handler: logging.Handler) -> bool:
         return True
     if targets := getattr(getattr(handler, "listener", None), "handlers", None):  # of a `QueueHandler`
         return all(map(_repeats, targets))
+    return prints(handler)
+
+
+def prints(handler: logging.Handler) -> bool:
+    """Tell whether a handler writes to the standard output or error."""
     stream = getattr(handler, "stream", None) or getattr(getattr(handler, "console", None), "file", None)  # Rich's
     if stream is None:
         return False

@@ -89,6 +89,9 @@ class Unwatched:
     def end_with_interrupt(self, blocking: BlockingCalls) -> None:
         """Do nothing."""
 
+    def explain(self, error: BaseException) -> None:
+        """Do nothing."""
+
     def why_cancelled(self, error: BaseException) -> BaseException | None:
         """Return None, because this watch never cancels a coroutine."""
         del error
@@ -321,6 +324,7 @@ class Call(msgspec.Struct, frozen=True):
             return Cancelled(run)
         if watch.is_handed_over:
             return Released()
+        watch.explain(error)
         outcome = self._done(watch, None, run) if is_success(error) else self.judge(error, run)
         if self.hooks is not None and isinstance(outcome, Dead):
             for integration in self.hooks.integrations.values():

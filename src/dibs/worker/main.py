@@ -21,6 +21,7 @@ from dibs.worker.executor.importing import import_app
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.isolation import Isolation
 from dibs.worker.executor.leftovers import Leftovers
+from dibs.worker.executor.log_setup import mark_default_level
 from dibs.worker.executor.stop_signals import outlast_stop_signals
 from dibs.worker.executor.streams import escape_unprintable, flush_each_line
 from dibs.worker.executor.thread_pool import serve
@@ -44,7 +45,7 @@ def main(descriptor: int, permits: int, *, is_template: bool) -> None:
 
         template = Template(line)
     executor = _load(line, template)
-    if executor.needs_loop:
+    if executor.find_async() is not None:
         from dibs.worker.executor.asyncio_pool import serve_on_loop  # noqa: PLC0415 -- asyncio costs 10 MB, even if nothing is async
 
         serve_on_loop(executor)
@@ -63,6 +64,7 @@ def _load(line: SupervisorLine, template: Template | None) -> Executor:
             keep_lines_whole()  # before the app's log handlers take the streams
         isolation = Isolation(setup.slots, line.warn)
         leftovers = Leftovers(line)
+        mark_default_level()
         app = import_app(setup, line)
         for task in app.tasks.values():
             task.signature.resolve()

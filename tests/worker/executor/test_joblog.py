@@ -1,4 +1,4 @@
-"""A job's own log: its lines and nobody else's, in whatever way they are logged; the app's logging is left alone."""
+"""A job's own log: its lines and nobody else's, in whatever way they are logged."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import asyncio
 import logging
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
 from typing import Any, cast
 
 import pytest
@@ -14,7 +13,7 @@ import pytest
 from dibs import CurrentJob, Message
 from dibs.current import RUNNING, Watch
 from dibs.outcome import LOG_LINES
-from dibs.worker.executor.joblog import JobLog, listen
+from dibs.worker.executor.joblog import JobLog
 
 pytestmark = pytest.mark.core
 
@@ -140,62 +139,3 @@ def test_lines_are_cut_and_shown_whole_and_a_traceback_is_several(shop: logging.
     assert lines[:LOG_LINES] == [str(number) for number in range(2 * LOG_LINES, 3 * LOG_LINES)]
     assert lines[LOG_LINES].endswith("ERROR   it failed")
     assert lines[-1] == "ValueError: boom"
-
-
-@contextmanager
-def bare_root() -> Iterator[logging.Logger]:
-    """Have the root logger as Python has it at first. No fixture: pytest adds its own handlers behind those."""
-    logger = logging.getLogger()
-    handlers, level, known = logger.handlers, logger.level, logger.manager.loggerDict
-    logger.handlers = []
-    logger.setLevel(logging.WARNING)
-    # What other tests in this process have imported may have handlers of its own.
-    logger.manager.loggerDict = {name: one for name, one in known.items() if name.partition(".")[0] == "shop"}
-    yield logger
-    logger.handlers, logger.manager.loggerDict = handlers, known
-    logger.setLevel(level)
-
-
-def test_where_the_app_configured_nothing_its_infos_are_seen(capsys: pytest.CaptureFixture[str]) -> None:
-    with bare_root():
-        listen()
-        logging.getLogger("shop.sales").info("hello")
-
-    assert capsys.readouterr().err.endswith("INFO    hello\n")
-
-
-def test_an_apps_own_logging_is_left_as_it_is(capsys: pytest.CaptureFixture[str]) -> None:
-    with bare_root() as root:
-        root.addHandler(logging.NullHandler())
-        root.setLevel(logging.ERROR)
-        listen()
-        logging.getLogger("shop.sales").warning("hello")
-        handlers, level = root.handlers, root.level
-
-    assert level == logging.ERROR
-    assert [type(handler) for handler in handlers] == [logging.NullHandler, JobLog]
-    assert capsys.readouterr().err == ""
-
-
-def test_where_only_some_loggers_have_handlers_nothing_is_seen_twice_and_no_warning_is_lost(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    sales, seen = logging.getLogger("shop.sales"), list[str]()
-
-    class Own(logging.Handler):
-        def emit(self, record: logging.LogRecord) -> None:
-            seen.append(record.getMessage())
-
-    handler = Own()
-    sales.addHandler(handler)
-    with bare_root() as root:
-        listen()
-        logging.getLogger("shop.sales.today").warning("heard")
-        logging.getLogger("shop.stock").warning("unheard")
-        logging.getLogger("shop.stock").info("quiet")
-        level = root.level
-    sales.removeHandler(handler)
-
-    assert seen == ["heard"]
-    assert capsys.readouterr().err == "unheard\n"
-    assert level == logging.WARNING

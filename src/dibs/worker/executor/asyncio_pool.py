@@ -1,8 +1,12 @@
-"""An executor's slots on an event loop. Coroutine functions run as asyncio tasks, plain functions on threads."""
+"""An executor's slots on an event loop. Coroutine functions run as asyncio tasks.
+
+Plain functions run on threads, or with one slot on the main thread (`main_thread.py`).
+"""
 
 from __future__ import annotations
 
 import asyncio
+import functools
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor, thread
 from contextlib import suppress
@@ -11,14 +15,17 @@ from types import FrameType
 from typing import Any, TypeVar
 
 from dibs.execution.exits import exit_child, is_from_signal
+from dibs.execution.hooks import name_of
 from dibs.execution.run import Call, overtime_text
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, JobTimeout, Outcome
 from dibs.system.forks import PID, at_fork
+from dibs.system.green import has_green_threads
 from dibs.system.loops import watching
 from dibs.system.thread_stacks import calls
 from dibs.worker.executor.executor import Executor, end_with
 from dibs.worker.executor.greenlets import SimpleQueue, find_gevent, start_new_thread
 from dibs.worker.executor.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
+from dibs.worker.executor.main_thread import MainThread
 from dibs.worker.executor.stacks import awaits
 from dibs.worker.executor.start_wait import StartWait
 from dibs.worker.executor.watch import ExecutorWatch, Interrupter
@@ -32,27 +39,33 @@ _ALL_CANCELLED = "A job cancelled asyncio tasks that it did not start, so the ex
 
 def serve_on_loop(executor: Executor) -> None:
     """Run jobs until the supervisor sends `Stop`."""
-    # Only the loop reads the socket. A function on a thread must not consume the loop's frames.
+    main_thread = MainThread()
+    # Only the loop reads the socket. A plain function must not consume the loop's frames.
     with executor.line.reading, asyncio.Runner() as runner:
         loop = runner.get_loop()
-        forks = _ForkGuard(loop)
+        run_loop = functools.partial(_run_until_stopped, loop, _ForkGuard(loop))
         # In older Pythons, a child of `multiprocessing` would join the slot's thread, which is itself, and fail.
         at_fork(after_in_child=vars(thread).get("_threads_queues", {}).clear)
-        serving = loop.create_task(_Loop(executor).serve())
+        serving = loop.create_task(_Loop(executor, main_thread).serve())
         serving.add_done_callback(lambda _: loop.stop())
         while not serving.done():
-            try:
-                loop.run_forever()  # also returns when a job stops the loop
-            except (SystemExit, KeyboardInterrupt) as error:
-                # asyncio lets these escape from any task. The job that awaits the task gets the error when the loop
-                # continues. But a signal may have interrupted the loop itself, which then cannot be trusted.
-                forks.exit_if_child(error)
-                if isinstance(error, KeyboardInterrupt) or is_from_signal(error):
-                    end_with(error)
-            forks.exit_if_child(None)
+            run_loop()  # also returns when a job stops the loop
+            main_thread.take_turn(run_loop)
         if serving.cancelled():
             end_with(RuntimeError(_ALL_CANCELLED))
         serving.result()
+
+
+def _run_until_stopped(loop: asyncio.AbstractEventLoop, forks: _ForkGuard) -> None:
+    try:
+        loop.run_forever()
+    except (SystemExit, KeyboardInterrupt) as error:
+        # asyncio lets these escape from any task. The job that awaits the task gets the error when the loop
+        # continues. But a signal may have interrupted the loop itself, which then cannot be trusted.
+        forks.exit_if_child(error)
+        if isinstance(error, KeyboardInterrupt) or is_from_signal(error):
+            end_with(error)
+    forks.exit_if_child(None)
 
 
 class _ForkGuard:
@@ -83,8 +96,10 @@ class _ForkGuard:
 
 
 class _Loop:
-    def __init__(self, executor: Executor) -> None:
+    def __init__(self, executor: Executor, main_thread: MainThread) -> None:
         self._executor = executor
+        self._main_thread = main_thread
+        self._run_plain: Callable[[Callable[[], Outcome]], asyncio.Future[Outcome]] = self._on_thread
         self._line = executor.line
         self._threads = ThreadPoolExecutor(executor.slots, thread_name_prefix="dibs-slot")
         self._native_threads = 0
@@ -98,16 +113,39 @@ class _Loop:
         await self._executor.start()
         self._loop = asyncio.get_running_loop()
         self._serving = asyncio.current_task()
+        save: Callable[[], None] = self._executor.isolation.save
         if self._executor.gevent is not None:  # the pool's threads are greenlets of this thread
             self._interrupter = MainThreadInterrupter(self._line, self._executor.alarms)
             # Python 3.14 does not wake the loop for a future that another greenlet of its own thread completes.
             vars(self._loop)["call_soon"] = self._loop.call_soon_threadsafe
-        self._executor.isolation.save()
+        elif cause := self._why_threads():
+            self._interrupter.why_threads = cause
+        else:
+            self._interrupter = MainThreadInterrupter(self._line, self._executor.alarms)
+            self._run_plain = self._main_thread.submit
+            save = functools.partial(self._main_thread.call_as_plain, save)
+        save()
         self._line.on_cancel = self._cancel
         with watching(self._line.fileno(), self._read):
             await self._stop.wait()
         await self._executor.stop()
         self._threads.shutdown(wait=False)
+
+    def _why_threads(self) -> str:
+        """Say why plain functions cannot share the main thread with the loop, or return "" if they can.
+
+        What a start hook has attached to the loop may rely on the loop's thread, so the loop must then stay on it.
+        """
+        executor = self._executor
+        if executor.slots > 1:
+            return ThreadInterrupter.why_threads
+        if executor.lifespan.awaited is not None:
+            return f"the on_start hook {name_of(executor.lifespan.awaited)} is async"
+        if asyncio.all_tasks() != {self._serving}:
+            return f"{executor.find_async()} is async, and an on_start hook has started an asyncio task"
+        if has_green_threads() or find_gevent() is not None:
+            return f"{executor.find_async()} is async, and the app patches the standard library"
+        return ""
 
     def _read(self) -> None:
         self._line.read()
@@ -154,7 +192,7 @@ class _Loop:
                     await self._on_thread(flush)
         else:
             context = copy_context()  # a thread does not inherit the variables that the start hooks set
-            outcome = await self._on_thread(
+            outcome = await self._run_plain(
                 lambda: context.run(self._executor.call, start.number, begun, self._interrupter)
             )
         if not isinstance(outcome, Done | FannedOut) and self._serving is not None and self._serving.cancelling():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import inspect
 import os
 import sys
 import threading
@@ -12,23 +13,27 @@ from contextvars import Context, copy_context
 from typing import Any, NoReturn
 
 from dibs.app import Dibs
+from dibs.execution.hooks import name_of
 from dibs.execution.lifespan import Lifespan
 from dibs.execution.outcome_log import has_handlers
 from dibs.execution.run import Call
+from dibs.functions.decorators import name_decorator
 from dibs.model.url import mask
 from dibs.operations.schedule_catalog import describe_late
 from dibs.outcome import Dead, JobInterrupted, Outcome, RetryIn, clip_error
 from dibs.system import inspection
 from dibs.system.green import has_green_threads
-from dibs.task import AnyTask
+from dibs.task import AnyTask, Task
 from dibs.worker.executor import stacks
 from dibs.worker.executor.alarms import Alarms
+from dibs.worker.executor.explanations import explain_loop
 from dibs.worker.executor.greenlets import find_gevent, start_new_thread
 from dibs.worker.executor.importing import absolute_url
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.isolation import Isolation
-from dibs.worker.executor.joblog import listen, name_isolated_loggers
+from dibs.worker.executor.joblog import name_isolated_loggers
 from dibs.worker.executor.leftovers import Leftovers
+from dibs.worker.executor.log_setup import listen
 from dibs.worker.executor.logins import serve_logins
 from dibs.worker.executor.notes import ProgressSender
 from dibs.worker.executor.start_wait import StartWait
@@ -39,6 +44,15 @@ _GREEN_THREADS = (
     "A library such as eventlet has replaced Python's threads, so all slots but one would hang. "
     "Start the worker with -c 1, or use gevent."
 )
+_ABOVE = "jobs skip a decorator that stands above @app.task; move it below decorator=%s task=%s"
+
+
+def _find_wrapper_above(task: AnyTask) -> object:
+    """Return the wrapper that has taken the place of a task in its module, or None."""
+    found = getattr(sys.modules.get(task.__module__), "__dict__", {}).get(getattr(task, "__qualname__", ""))
+    if not callable(found) or isinstance(found, Task):
+        return None
+    return found if inspect.unwrap(found, stop=lambda inner: inner is task) is task else None
 
 
 def _hide_handovers(gevent: Any) -> None:
@@ -71,27 +85,28 @@ class Executor:
         self._app = app
         self.runner.on_load = self._on_load
 
-    @property
-    def needs_loop(self) -> bool:
-        """Whether any start or stop hook, task or consumer is async."""
+    def find_async(self) -> str | None:
+        """Name a start or stop hook, a task or a consumer that needs an event loop."""
+        if (hook := self.lifespan.find_async()) is not None:
+            return f"the hook {name_of(hook)}"
         app = self._app
-        return (
-            self.lifespan.needs_loop
-            or any(task.is_async for task in app.tasks.values())
-            or any(listener.is_async for listener in app.listeners.values())
-        )
+        names = [f"the task {task.name}" for task in app.tasks.values() if task.is_async]
+        names += [f"the consumer {name_of(each.function)}" for each in app.listeners.values() if each.is_async]
+        return names[0] if names else None
 
     async def start(self) -> None:
         """Run the start hooks, and send `Ready` or `StartFailed` to the supervisor."""
         app = self._app
         try:
             await self.lifespan.start()
-        except BaseException:  # noqa: BLE001 -- any error of a hook must reach the supervisor
+        except BaseException as error:  # noqa: BLE001 -- any error of a hook must reach the supervisor
+            if (cause := self.find_async()) is not None:
+                explain_loop(error, cause)
             self.line.send(StartFailed(clip_error(f"An on_start hook failed.\n{mask(traceback.format_exc())}")))
             sys.exit(1)
         if has_green_threads():
             self.gevent = find_gevent()
-            if self.gevent is None and self.slots > 1 and not self.needs_loop:
+            if self.gevent is None and self.slots > 1 and self.find_async() is None:
                 self.line.send(StartFailed(_GREEN_THREADS))
                 sys.exit(1)
         _hide_handovers(self.gevent)
@@ -105,7 +120,7 @@ class Executor:
         for warning in app._hooks.check_integrations():  # noqa: SLF001
             self.line.warn(warning)
         for task in app.tasks.values():
-            self._check_annotations(task)
+            self._check_task(task)
         address = app._connection.locate()  # noqa: SLF001
         if address.login is not None:
             serve_logins(self.line, address.login)
@@ -130,11 +145,13 @@ class Executor:
 
     def _on_load(self, task: AnyTask) -> None:
         self.line.send(TasksLoaded({task.name: describe_late(task)}))
-        self._check_annotations(task)
+        self._check_task(task)
 
-    def _check_annotations(self, task: AnyTask) -> None:
+    def _check_task(self, task: AnyTask) -> None:
         for found in task.signature.find_bad_annotations():
             self.line.warn("%s %s %s", *found)
+        if (wrapper := _find_wrapper_above(task)) is not None:
+            self.line.warn(_ABOVE, name_decorator(wrapper), task.name)
 
     def _on_reconcile(self, context: Context, frame: Revise | Overruled) -> None:
         if isinstance(frame, Overruled):

@@ -21,6 +21,7 @@ class MainThreadInterrupter:
     """Interrupts the main thread with a signal, which also interrupts blocking system calls."""
 
     wears_out = False
+    why_threads = ""
 
     def __init__(self, line: SupervisorLine, alarms: Alarms) -> None:
         self.alarms = alarms
@@ -76,6 +77,7 @@ class ThreadInterrupter:
 
     #: An interrupted thread may leave shared state of the process inconsistent.
     wears_out = True
+    why_threads = "the worker's -c is above 1"
 
     def __init__(self, alarms: Alarms) -> None:
         self.alarms = alarms

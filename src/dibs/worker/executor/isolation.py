@@ -74,7 +74,7 @@ class Isolation:
         self._handlers = {number: signal.getsignal(number) for number in signal.valid_signals()}
         self._timers = SavedTimers()
         self._mask = SavedMask()
-        self._loop = getattr(_loop_slot(), "_loop", None)
+        self._loop = getattr(loop_slot(), "_loop", None)
         self._limits = sys.getrecursionlimit(), socket.getdefaulttimeout()
         self._get_ident = threading.get_ident
         self._streams = SavedStreams()
@@ -83,7 +83,7 @@ class Isolation:
 
     def end(self, watch: object) -> None:
         """Clean up after a run, on the thread that it ran on."""
-        if "asyncio" in sys.modules and (slot := _loop_slot()) is not None:
+        if "asyncio" in sys.modules and (slot := loop_slot()) is not None:
             self._restore_loop(slot)
         if not self._changes and self._look() == self._seen:
             del self.running[watch]
@@ -248,6 +248,6 @@ class _Announced(Traced):
         return super().__call__(*args, **kwargs)
 
 
-def _loop_slot() -> Any:
+def loop_slot() -> Any:
     """Return where asyncio keeps this thread's loop. Its public functions would create a loop, and reset nothing."""
     return getattr(getattr(sys.modules.get("asyncio.events"), "_event_loop_policy", None), "_local", None)

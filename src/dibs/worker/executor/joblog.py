@@ -8,31 +8,16 @@ from __future__ import annotations
 
 import functools
 import logging
-import sys
-from typing import TextIO
 from weakref import WeakKeyDictionary
 
 from dibs.current import watch_here
 from dibs.outcome import LOG_LINES
 from dibs.text.escaping import visible
-from dibs.text.logformat import FORMAT, TextFormatter, indented
-from dibs.worker.jsonlog import JsonFormatter
+from dibs.text.logformat import FORMAT
 
 #: The maximum length of a stored line, in characters.
 _LINE_CHARACTERS = 500
 _NOT_KEPT = "logger %r has propagate=False; only lines that reach the root logger are kept here"
-
-
-def listen(*, as_json: bool = False) -> None:
-    """Start capturing the jobs' log records. If the app has not configured logging, also write them to stderr."""
-    root = logging.getLogger()
-    if not root.handlers:
-        # Python prints warnings itself only if there is no handler, and `JobLog` below is always a handler.
-        handler = _Unheard() if _is_configured(root) else _on_stderr(root)
-        if as_json:
-            handler.setFormatter(JsonFormatter())
-        root.addHandler(handler)
-    root.addHandler(JobLog())
 
 
 def name_isolated_loggers() -> None:
@@ -61,19 +46,6 @@ def _find_isolated(logger: logging.Logger) -> str | None:
             return logger.name
         logger = logger.parent
     return None
-
-
-def _is_configured(root: logging.Logger) -> bool:
-    loggers = _loggers(root)
-    heard = [handler for one in loggers for handler in one.handlers if not isinstance(handler, logging.NullHandler)]
-    return root.level != logging.WARNING or bool(heard)
-
-
-def _on_stderr(root: logging.Logger) -> logging.Handler:
-    root.setLevel(logging.INFO)
-    handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(TextFormatter())
-    return handler
 
 
 class JobLog(logging.Handler):
@@ -113,7 +85,7 @@ class SavedLogging:
         self.probe = logging.getLogger("dibs.job")
         self._handlers, self._level = self._root.handlers.copy(), self._root.level
         self._disabled_level = self._root.manager.disable
-        self._disabled = {logger for logger in _loggers(self._root) if logger.disabled}
+        self._disabled = {logger for logger in all_loggers(self._root) if logger.disabled}
 
     def reattach(self) -> None:
         """Restore the handler that captures the jobs' logs, and all other handlers if none is left."""
@@ -126,7 +98,7 @@ class SavedLogging:
         """Enable the levels and loggers that were disabled, and return whether there were any."""
         root = self._root
         has_levels = root.level > self._level or root.manager.disable != self._disabled_level
-        disabled = [logger for logger in _loggers(root) if logger.disabled and logger not in self._disabled]
+        disabled = [logger for logger in all_loggers(root) if logger.disabled and logger not in self._disabled]
         has_loggers = root in disabled or self.probe in disabled
         root.setLevel(min(root.level, self._level))
         logging.disable(self._disabled_level)
@@ -142,24 +114,9 @@ class SavedLogging:
         return (self._handlers, self._level) != before
 
 
-def _loggers(root: logging.Logger) -> list[logging.Logger]:
+def all_loggers(root: logging.Logger) -> list[logging.Logger]:
+    """Return the root logger, then all others."""
     return [root, *(one for one in list(root.manager.loggerDict.values()) if isinstance(one, logging.Logger))]
-
-
-class _Unheard(logging.StreamHandler[TextIO]):
-    """Prints the records that no other handler receives, as Python does when a logger has no handler."""
-
-    def format(self, record: logging.LogRecord) -> str:
-        return indented(super().format(record))
-
-    def emit(self, record: logging.LogRecord) -> None:
-        logger: logging.Logger | None = logging.getLogger(record.name)
-        while logger is not None:
-            if any(not isinstance(handler, (JobLog, _Unheard)) for handler in logger.handlers):
-                return
-            logger = logger.parent
-        if logging.lastResort is not None and record.levelno >= logging.lastResort.level:
-            super().emit(record)
 
 
 def _shown(line: str) -> str:

@@ -25,6 +25,7 @@ from dibs.model.message import Message
 from dibs.outcome import JobCancelled, JobTimeout
 from dibs.system.thread_stacks import calls, read_attribute
 from dibs.worker.executor.alarms import Alarm, Alarms
+from dibs.worker.executor.explanations import explain_debugger, explain_thread
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.notes import Notes, ProgressSender
 from dibs.worker.executor.saves import SaveSender
@@ -87,6 +88,10 @@ class ExecutorWatch:
     def end_with_interrupt(self, blocking: BlockingCalls) -> None:
         """End these calls too if the run is interrupted."""
         self._blocking = blocking
+
+    def explain(self, error: BaseException) -> None:
+        """Add a note to an error of the run if the executor is its cause."""
+        explain_debugger(error)
 
     def why_cancelled(self, error: BaseException) -> BaseException | None:
         """Return the error that decides the outcome of a run that ended with `CancelledError`: by default, itself."""
@@ -246,6 +251,12 @@ class FunctionWatch(ExecutorWatch):
         """Return the run's stack, given the innermost frame of each thread. A greenlet that waits has its own."""
         return calls(read_attribute(self.greenlet, "gr_frame") or tops.get(self.thread))
 
+    def explain(self, error: BaseException) -> None:
+        """Add a note to an error of the run if the executor is its cause."""
+        super().explain(error)
+        if self._interrupter.why_threads:
+            explain_thread(error, self._interrupter.why_threads)
+
     def interrupt(self, kind: type[BaseException]) -> None:
         """Raise `kind` in the function, unless another interrupt was already requested. Thread-safe."""
         if self._wanted is None:
@@ -337,6 +348,8 @@ class Interrupter(Protocol):
     alarms: Alarms
     #: Whether the executor must be replaced after an interrupt.
     wears_out: bool
+    #: Why the functions do not run on the main thread. Empty if they do.
+    why_threads: str
     #: The watches of the current runs, by run number.
     watches: dict[int, FunctionWatch]
 

@@ -1,0 +1,143 @@
+"""An async task or a library's log handler breaks no other task, and an error that the worker causes says so."""
+
+import pytest
+
+from dibs import JobFailed
+from tests.support.waiting import until
+
+STOCK = """
+import sqlite3
+
+@app.on_start
+def connect():
+    global db
+    db = sqlite3.connect(":memory:")
+
+@task
+def count():
+    return db.execute("SELECT 1").fetchone()[0]
+
+@task
+async def fetch():
+    global loop
+    loop = asyncio.get_running_loop()
+    return count()
+"""
+
+
+def error_of(job):
+    with pytest.raises(JobFailed):
+        job.result(timeout=60)
+    return job.info().error
+
+
+def test_with_one_slot_plain_and_async_tasks_use_what_the_start_has_made(project):
+    more = """
+own = asyncio.new_event_loop()
+asyncio.set_event_loop(own)
+logging.getLogger("library").addHandler(logging.StreamHandler())
+
+@task
+def use_own_loop():
+    assert asyncio.get_event_loop() is own
+    return own.run_until_complete(asyncio.sleep(0, 1)) * asyncio.run(asyncio.sleep(0, 1))
+
+@task
+def use_executors_loop():
+    loop.call_soon_threadsafe(loop.stop)
+    return asyncio.run_coroutine_threadsafe(asyncio.sleep(0.01, 1), loop).result(60)
+
+@task
+def stay_in_own_loop():
+    logging.getLogger("shop").info("parcel packed")
+    asyncio._set_running_loop(own)
+    return 1
+"""
+    project.write(STOCK + more)
+    names = [*["count", "fetch", "use_own_loop", "use_executors_loop"] * 20, "stay_in_own_loop", "fetch"]
+    jobs = [project.enqueue(name) for name in names]
+
+    log = project.burst()
+
+    assert {job.result(timeout=60) for job in jobs} == {1}
+    assert log.count("parcel packed") == len(project.log_of(jobs[-2])) == 1
+    assert "WARNING" not in log
+
+
+def test_a_blocked_plain_task_beside_an_async_one_is_stopped_without_a_new_executor(project):
+    source = """
+    @task
+    def hang():
+        (HOME / "started").touch()
+        time.sleep(600)
+
+    limited = app.task(name="jobs.limited", timeout=0.05, retries=0)(lambda: time.sleep(600))
+    pid = app.task(name="jobs.pid")(lambda: os.getpid())
+    """
+    project.write(source, "beside-loop")
+
+    with project.worker():
+        before, job = project.call("pid"), project.enqueue("hang")
+        until((project.folder / "started").exists)
+        job.cancel()
+
+        assert "JobTimeout" in error_of(project.enqueue("limited"))
+        assert project.call("pid") == before
+
+
+@pytest.mark.parametrize(
+    ("more", "slots", "cause"),
+    [
+        ("", "2", "the worker's -c is above 1"),
+        ("@app.on_start\nasync def open_pool(): ...\n", "1", "the on_start hook open_pool is async"),
+        ("app.on_start(lambda: asyncio.create_task(asyncio.sleep(600)) and None)", "1", "the task jobs.fetch is"),
+    ],
+    ids=["slots", "async hook", "background task"],
+)
+def test_a_task_that_fails_on_a_thread_names_the_cause(project, more, slots, cause):
+    project.write(STOCK + more)
+    job = project.enqueue("count")
+
+    log = project.burst("-c", slots)
+
+    assert f"on threads here, because {cause}" in error_of(job)
+    assert cause in log
+
+
+def test_a_start_hook_that_fails_inside_the_loop_names_the_async_task(project):
+    project.write(STOCK + "app.on_start(lambda: asyncio.run(asyncio.sleep(0)))")
+
+    with project.worker() as worker:
+        assert worker.wait(60) != 0
+
+    assert "inside an event loop here, because the task jobs.fetch is async" in worker.log
+
+
+def test_a_breakpoint_and_a_decorator_above_the_task_lead_to_their_fixes(project):
+    source = """
+    import functools, pdb
+
+    @functools.cache
+    @task
+    def halt():
+        breakpoint()
+        return 1
+
+    @task
+    async def trace():
+        pdb.set_trace()
+        return 1
+
+    @task
+    def fail():
+        raise ValueError("thread 7 is closed")
+    """
+    project.write(source)
+    jobs = [project.enqueue(name) for name in ("halt", "trace", "fail")]
+
+    log = project.burst()
+
+    assert ['"Debugging a task"' in error_of(job) for job in jobs] == [True, True, False]
+    assert "app.drain()" in log
+    assert log.count("above @app.task; move it below") == 1
+    assert "decorator=functools._lru_cache_wrapper task=jobs.halt" in log
