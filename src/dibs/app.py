@@ -586,7 +586,8 @@ class Dibs:
             return self._tasks[name]
         except KeyError:
             known = ", ".join(sorted(self._tasks)) or "none"
-            raise UnknownTask(f"This app has no task {name!r}; it has: {known}.") from None
+            advice = self._advise_unknown(name)
+            raise UnknownTask(f"This app has no task {name!r}; it has: {known}. {advice}".rstrip()) from None
 
     def read_result(self, task: str | None, result: bytes) -> Any:
         """Decode a task's result from JSON."""
@@ -800,6 +801,15 @@ class Dibs:
         if isinstance(merged, Merges):
             self._header_warnings.log(merged.dropped)
         return [msgspec.structs.replace(each, id=merged.get(each.id, each.id)) for each in messages]
+
+    def _advise_unknown(self, name: str) -> str:
+        from dibs.client.other_apps import advise_unknown, find_other_apps  # noqa: PLC0415 -- only after a mistake
+
+        return advise_unknown(name, self._tasks, find_other_apps(self, APPS.all()))
+
+    def _expects(self, other: Dibs) -> bool:  # noqa: ARG002
+        """Tell whether a second app is known to be intended. `dibs.django` replaces this."""
+        return False
 
     def _runner(self) -> Runner:
         from dibs.execution.runner import Runner  # noqa: PLC0415 -- a producer does not need it

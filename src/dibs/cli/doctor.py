@@ -10,11 +10,12 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from dibs.app import Dibs
+from dibs.app import APPS, Dibs
 from dibs.brokers import connect
 from dibs.brokers.contract import Queue
 from dibs.cli.arguments import add_broker, add_json, print_json, read_queue, require_shared
 from dibs.cli.padding import remove_padding
+from dibs.client.other_apps import find_other_apps
 from dibs.errors import BrokerError
 from dibs.model.names import check_queue_name
 from dibs.system.shell import user_shell
@@ -49,6 +50,7 @@ findings on every broker:
   nobody-consumes     jobs are ready in a queue without a consumer
   stranded            jobs wait in a queue that the app no longer declares
   unknown-task        no worker of the queue has the task of a waiting job
+  second-app          an imported module has another app with work of its own
   bad-annotation      a parameter's annotation has no JSON form
   stuck               a job has waited over a minute although a slot is free
   paused              jobs wait in a paused queue
@@ -234,7 +236,9 @@ def _examine(options: argparse.Namespace) -> DoctorSnapshot:
             is_deep=options.deep,
         )
         found = [each for task in app.tasks.values() for each in task.signature.find_bad_annotations()]
-        return add_management(msgspec.structs.replace(scene, bad_annotations=found), broker, options.management)
+        others = list(find_other_apps(app, APPS.all())) if options.app else []
+        scene = msgspec.structs.replace(scene, bad_annotations=found, other_apps=others)
+        return add_management(scene, broker, options.management)
     finally:
         broker.close()
 

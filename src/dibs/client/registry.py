@@ -1,4 +1,4 @@
-"""The apps of this process, so that `dibs.testing` can replace their brokers. It keeps no app alive."""
+"""The apps of this process, for `dibs.testing` and for the warning about a second app. It keeps no app alive."""
 
 from __future__ import annotations
 

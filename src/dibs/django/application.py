@@ -11,6 +11,7 @@ from typing import Any
 from urllib.parse import quote
 from weakref import WeakValueDictionary
 
+from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from msgspec.structs import force_setattr, replace
@@ -84,6 +85,9 @@ class DjangoApp(Dibs):
 
     def _locator(self, url: str | None, password: Callable[[], str] | None) -> Locator:  # noqa: ARG002
         return self._locate
+
+    def _expects(self, other: Dibs) -> bool:
+        return isinstance(other, DjangoApp) or "dibs.W004" in settings.SILENCED_SYSTEM_CHECKS
 
     def _locate(self, url: str, address: Address) -> Address:
         """Let the database backend supply the login for its own database, also for `database_url()` in tests."""

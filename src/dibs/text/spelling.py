@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
+
+from dibs.text.commands import command
 
 _MOST_SUGGESTIONS = 5
+#: The most names that a message lists.
+_NAMED = 10
 
 
 def full_task_name(name: str, known: Collection[str]) -> str:
@@ -38,3 +42,30 @@ def did_you_mean(name: str, known: Collection[str]) -> str:
     """Return a sentence with the nearest names, to append to a message; nothing if no name is near."""
     suggestions = " or ".join(map(repr, nearest(name, known)))
     return f" Did you mean {suggestions}?" if suggestions else ""
+
+
+def advise_other_import(name: str, known: Collection[str]) -> str:
+    """Return the fix for an unknown task that is known under another name of its module, or else ""."""
+    for task in sorted(known):
+        if _is_short_for(task, name):
+            module = name.rpartition(".")[0]
+            fix = f"start the worker so that it imports the module as {module}: {command('worker', module)}"
+        elif _is_short_for(name, task):
+            fix = f"import it from {task.rpartition('.')[0]} in the program that enqueues."
+        else:
+            continue
+        return (
+            f"Did you mean {task!r}? A task's name depends on how its module is imported. If this is the same "
+            f"function, name it with @app.task(name={name!r}), or {fix}"
+        )
+    return ""
+
+
+def _is_short_for(short: str, full: str) -> bool:
+    module, _, function = short.rpartition(".")
+    return bool(module) and short != full and full.endswith(f".{function if module == '__main__' else short}")
+
+
+def list_names(names: Sequence[str]) -> str:
+    """Return the first names, and the number of the others."""
+    return ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED:,} more" if len(names) > _NAMED else "")

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dibs.brokers.contract import QueueInfo
+from dibs.client.other_apps import advise_unknown
 from dibs.model.names import family_of
 from dibs.text.commands import command
-from dibs.tools.doctor.finding import Finding, count, list_names
+from dibs.text.spelling import list_names
+from dibs.tools.doctor.finding import Finding, count
 from dibs.tools.doctor.overdue import waits_since
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 
@@ -64,7 +66,8 @@ def _stranded(scene: DoctorSnapshot, queue: QueueInfo) -> Finding | None:
         return None
     mend = scene.worker_command(queue.name) + "  # until the queue is empty"
     if scene.tasks.isdisjoint(tasks):
-        mend = f"{_restore(min(tasks))}, or use the app that has it; then run: {mend}"
+        advice = advise_unknown(min(tasks), scene.tasks, scene.other_apps)
+        mend = advice or f"{_restore(min(tasks))}, or use the app that has it; then run: {mend}"
     return Finding(
         name="stranded",
         severity="problem",
@@ -83,19 +86,25 @@ def _unknown(scene: DoctorSnapshot) -> Iterator[Finding]:
     waiting = [(task, queue, number) for (queue, task), number in scene.backlog.counts.items() if task is not None]
     for task, queue, number in sorted(waiting):
         known = [worker.tasks for worker in scene.workers if queue in worker.queues]
-        if not known or any(tasks is None or task in tasks for tasks in known):
+        if any(tasks is None or task in tasks for tasks in known):
             continue
         is_ours = scene.tasks is not None and task in scene.tasks
+        names = {name for tasks in known for name in tasks or ()} if known else set(scene.tasks or ())
+        # Without a worker, only another name is worth a finding: a second app has its own.
+        advice = advise_unknown(task, names, scene.other_apps if known else ())
+        if not known and (is_ours or not advice or not scene.facts.has_workers):
+            continue
+        start = scene.worker_command(queue)
+        if not is_ours:
+            start = command("worker", "module:app", q=queue, url=scene.url)
+            start += f"  # with the app that has this task; {_restore(task)}"
         yield Finding(
             name="unknown-task",
-            severity="problem",
+            severity="problem" if known else "warning",
             what=f"{count(number, 'job')} of task {task!r} in queue {queue!r}, and no worker there has this task"
             + (" (neither does the app)." if scene.tasks is not None and not is_ours else "."),
             why="A job with an unknown task is retried for an hour, then becomes a dead letter.",
-            mend=scene.worker_command(queue)
-            if is_ours
-            else command("worker", "module:app", q=queue, url=scene.url)
-            + f"  # with the app that has this task; {_restore(task)}",
+            mend=advice or start,
         )
 
 

@@ -10,7 +10,8 @@ from dibs.system.files import HAS_MODES
 from dibs.system.identity import user_id
 from dibs.system.shell import find_users, user_shell
 from dibs.text.commands import shell, url_setting
-from dibs.tools.doctor.finding import Finding, count, list_names
+from dibs.text.spelling import list_names
+from dibs.tools.doctor.finding import Finding, count
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 _MIB = 1024 * 1024

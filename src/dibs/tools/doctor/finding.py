@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Literal
 
 import msgspec
@@ -14,18 +13,11 @@ from dibs.text.commands import shell
 Severity = Literal["problem", "warning", "note"]
 #: The most severe first.
 SEVERITIES: tuple[Severity, ...] = ("problem", "warning", "note")
-#: The most names that a finding lists.
-_NAMED = 10
 
 
 def count(number: int, noun: str) -> str:
     """Return a number with its noun: "1 job", "2 jobs"."""
     return f"{number:,} {noun}" if number == 1 else f"{number:,} {noun}s"
-
-
-def list_names(names: Sequence[str]) -> str:
-    """Return the first names, and the number of the others."""
-    return ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED:,} more" if len(names) > _NAMED else "")
 
 
 def delete_queue(server: ServerFacts, name: str, *, is_empty: bool = False) -> str:

@@ -9,7 +9,8 @@ from dibs.client.gating import Gating
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.keys import Terms, to_terms
 from dibs.text.rates import format_rate
-from dibs.tools.doctor.finding import Finding, count, list_names
+from dibs.text.spelling import list_names
+from dibs.tools.doctor.finding import Finding, count
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 from dibs.tools.doctor.workers import is_too_old, report_too_old
 

@@ -7,7 +7,8 @@ from urllib.parse import quote
 
 from dibs.model.facts import PostgresFacts, SnapshotHolder
 from dibs.text.commands import url_setting
-from dibs.tools.doctor.finding import Finding, count, list_names
+from dibs.text.spelling import list_names
+from dibs.tools.doctor.finding import Finding, count
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 #: A snapshot is old after this many seconds or transactions.

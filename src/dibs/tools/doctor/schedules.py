@@ -10,7 +10,8 @@ from dibs.schedules.info import ScheduleInfo
 from dibs.schedules.records import to_ms
 from dibs.schedules.status import format_time, status_of
 from dibs.text.commands import command
-from dibs.tools.doctor.finding import Finding, count, list_names
+from dibs.text.spelling import list_names
+from dibs.tools.doctor.finding import Finding, count
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 from dibs.tools.doctor.workers import is_too_old, report_too_old
 

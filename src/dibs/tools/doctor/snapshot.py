@@ -11,6 +11,7 @@ from dibs.brokers.contract import Broker, Queue, QueueInfo
 from dibs.brokers.flows.contract import FlowSummary
 from dibs.brokers.gate import GateReport
 from dibs.client.gating import Gating
+from dibs.client.other_apps import OtherApp
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError
 from dibs.functions.annotations import BadAnnotation
 from dibs.ledger.job_info import Backlog, JobInfo, JobSelection, Status
@@ -57,6 +58,8 @@ class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     tasks: frozenset[str] | None = None
     #: The parameters of those tasks whose annotation does not work.
     bad_annotations: Sequence[BadAnnotation] = ()
+    #: The other apps that importing the app has created.
+    other_apps: Sequence[OtherApp] = ()
     #: The queues and families that the app or the user names.
     named: frozenset[str] = frozenset()
     #: Whether the app declares its queues.

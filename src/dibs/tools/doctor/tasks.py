@@ -1,9 +1,10 @@
-"""Findings about the annotations of the app's tasks."""
+"""Findings about the app's code: the annotations of its tasks, and tasks of a second app."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
+from dibs.client.other_apps import OtherApp
 from dibs.tools.doctor.finding import Finding
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 
@@ -12,3 +13,26 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
     for problem in scene.bad_annotations:
         yield Finding(name="bad-annotation", severity="warning", what=problem.what, why=problem.why, mend=problem.fix)
+    for other in scene.other_apps:
+        if not (other.is_intended or _has_worker(scene, other)):
+            yield Finding(
+                name="second-app",
+                severity="note" if other.is_apart else "warning",
+                what=other.describe(),
+                why="A worker runs only one app. "
+                + (
+                    "The second app's workers were not checked."
+                    if other.is_apart
+                    else "None was found for this work."
+                ),
+                mend=other.fix,
+            )
+
+
+def _has_worker(scene: DoctorSnapshot, other: OtherApp) -> bool:
+    return (
+        not other.is_apart
+        and {task for worker in scene.workers for task in worker.tasks or ()}.issuperset(other.tasks)
+        and {queue for worker in scene.workers for queue in worker.queues}.issuperset(other.consumers)
+        and {schedule.name for schedule in scene.schedules}.issuperset(other.schedules)
+    )

@@ -6,7 +6,8 @@ from collections.abc import Iterator, Sequence
 
 from dibs.brokers.faults import STORAGE
 from dibs.ledger.snapshot import WorkerInfo
-from dibs.tools.doctor.finding import Finding, count, list_names
+from dibs.text.spelling import list_names
+from dibs.tools.doctor.finding import Finding, count
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 #: The most workers that a finding names.

@@ -8,8 +8,9 @@ import sys
 import threading
 from contextlib import suppress
 
-from dibs.app import Dibs
+from dibs.app import APPS, Dibs
 from dibs.brokers.url import scheme_of
+from dibs.client.other_apps import find_other_apps
 from dibs.current import IMPORT_WARNING
 from dibs.errors import BadURL
 from dibs.system.thread_stacks import calls, innermost_frames
@@ -38,6 +39,9 @@ def import_app(setup: Setup, line: SupervisorLine) -> Dibs:
     finally:
         is_importing = False
         IMPORT_WARNING.reset(token)
+    for other in find_other_apps(app, APPS.all()):
+        if not other.is_intended:
+            warn("this worker runs only one app. %s %s", other.describe(), other.fix)
     url = url or absolute_url(app)
     app.use(url, may_create=True)
     with suppress(BadURL):  # an app with a URL of its own does not read the variable
