@@ -33,6 +33,9 @@ class Parser(argparse.ArgumentParser):
         #: The command that runs if the words name none.
         self.default_command = ""
         self.commands: Mapping[str, Parser] = {}
+        #: Advice for the options of other queues, by a pattern for the whole word.
+        self.foreign_options: Mapping[str, str] = {}
+        self._words: Sequence[str] = ()
         self._negative_number_matcher = re.compile(r"-\.?\d")  # before Python 3.14, -1e5 counts as an option
 
     def add_argument(self, *names: Any, **settings: Any) -> argparse.Action:
@@ -55,6 +58,8 @@ class Parser(argparse.ArgumentParser):
             args = [self.default_command, *args]
         if args and args[0] not in self.commands:
             self._suggest_group(args[0])
+        if self._may_intermix:
+            self._words = args or ()
         self._suggest_quotes(args or [])
         # The plain way comes first: before Python 3.12 the intermixed way drops a leading "--".
         options, rest = super().parse_known_args(args, namespace)
@@ -93,6 +98,9 @@ class Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         """Print the usage and the message, and exit with 2."""
         hint = "" if message.isprintable() else " (remove the invisible character, such as a Windows line end)"
+        for pattern, advice in self.foreign_options.items():
+            if any(re.fullmatch(pattern, word) for word in self._words):
+                hint += f"\n{advice}"
         super().error(visible(mask(message)) + hint)
 
 

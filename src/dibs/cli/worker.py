@@ -7,6 +7,7 @@ import os
 import sys
 
 from dibs.cli.amounts import read_seconds
+from dibs.cli.parser import Parser
 from dibs.system.tether import follow_parent
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.reload import run_reloading
@@ -38,12 +39,23 @@ examples:
   dibs worker shop/tasks.py --reload
   dibs worker shop.tasks:app -q mail -p 2 -c 20
 """
+_FOREIGN_OPTIONS = {
+    "-l.*|--log(ging)?[-_]?level(=.*)?": (
+        "A worker has no option for the log level: it logs INFO and above, and -v adds every successful job. "
+        "For your tasks' lines, set the level in the app's module: logging.basicConfig(level=logging.DEBUG)"
+    ),
+    "-A.*|--app(=.*)?": "Name the app without an option, as module:app.",
+    "-Q.*|--queues(=.*)?": "To choose queues, repeat -q QUEUE.",
+    "--(concurrency|threads)(=.*)?": "-p N sets the processes, and -c N the concurrent jobs in each.",
+    "-B|--beat|--with-scheduler": "Schedules need no option: every worker runs them.",
+}
 
 
-def configure(parser: argparse.ArgumentParser) -> None:
+def configure(parser: Parser) -> None:
     """Add the command's help and options."""
     parser.description = _DESCRIPTION
     parser.epilog = _EPILOG
+    parser.foreign_options = _FOREIGN_OPTIONS
     default = os.environ.get("DIBS_APP")
     parser.add_argument(
         "app",
