@@ -213,7 +213,7 @@ def test_ids_that_are_not_there_are_named_and_the_others_are_done(shell: Shell) 
         (["show", "nosuch"], "no dead letter 'nosuch'"),
         (["replay", "x", "-q", "nosuch"], "no queue 'nosuch'"),
         (["drop", "x", "-q", "nosuch", "--yes"], "no queue 'nosuch'"),
-        (["drop", "x", "--yes"], "queue 'q': x"),
+        (["drop", "x", "--yes"], "queue.db: x"),
         (["replay"], "--all"),
         (["replay", "-q", "q"], "--all"),
         (["replay", "x", "--all"], "--all"),

@@ -4,6 +4,7 @@ from contextlib import closing
 
 import pytest
 
+from dibs.cli.main import _parser
 from tests.support.waiting import job, until
 
 pytestmark = pytest.mark.everyday
@@ -47,7 +48,11 @@ def test_a_mistyped_task_gets_the_nearest_name_and_no_error(shell):
     assert shell.dibs("jobs", "--task", "fial") == (
         0,
         "no jobs\n",
-        "dibs: No task 'fial'. Did you mean 'tasks.fail'?\n",
+        (
+            "dibs: No task 'fial'. Did you mean 'tasks.fail'?\n"
+            f"dibs: The broker is {shell.directory / 'queue.db'}. "
+            "If your app uses another one, pass --app or --url.\n"
+        ),
     )
 
 
@@ -82,3 +87,11 @@ def test_cancelling_a_running_job_warns_about_its_neighbours(shell):
             consumer.receive(1)
 
             assert "other jobs of its executor may be restarted" in shell.ok("cancel", "it").out
+
+
+@pytest.mark.parametrize("words", ["app --loglevel info", "--loglevel=info", "app --log-level info", "-l info app"])
+def test_an_option_for_the_log_level_gets_a_hint(words, capsys):
+    with pytest.raises(SystemExit, match="2"):
+        _parser(["worker"]).parse_args(["worker", *words.split()])
+
+    assert capsys.readouterr().err.count("-v adds every successful job") == 1

@@ -129,7 +129,7 @@ def test_a_purge_names_the_paused_tasks_whose_jobs_it_leaves(shell):
     ran = shell.ok("purge", "default", "--yes")
 
     assert ran.out == "purged 0\n"
-    assert ran.err == "dibs: The jobs of paused tasks (tasks.add) count as delayed, and were not purged.\n"
+    assert "The jobs of paused tasks (tasks.add) count as delayed, and were not purged." in ran.err
 
 
 def test_an_interrupted_resume_says_that_it_must_be_repeated(shell):

@@ -244,3 +244,17 @@ def test_a_move_says_that_it_cannot_list_the_members_of_a_family(rabbit_shell: S
     ran = shell.ok("move", url, "sqlite:///target.db", "--dry-run")
 
     assert "cannot list the members of export-*" in ran.err
+
+
+def test_without_a_ledger_a_purge_admits_that_it_cannot_see_delayed_jobs(rabbit_shell: Shell) -> None:
+    shell = rabbit_shell
+    shell.env["DIBS_URL"] += "?ledger=off"
+    shell.ok("enqueue", "tasks:app.add", "1")
+
+    refused = shell.dibs("purge", "default", "--state", "all", "--yes")
+    ran = shell.ok("purge", "default", "--yes")
+
+    assert refused.code
+    assert "ledger=off" in refused.err
+    assert ran.out == "purged 1\n"
+    assert "such as delayed ones, may be left" in ran.err

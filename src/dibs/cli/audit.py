@@ -19,6 +19,7 @@ from dibs.cli.arguments import (
 )
 from dibs.cli.catching_up import catching_up
 from dibs.cli.formatting import clock, iso
+from dibs.cli.location import print_broker
 from dibs.ledger.audit import KEEP, AuditRecord, describe_action, describe_source, describe_user
 from dibs.text.commands import command
 
@@ -78,6 +79,8 @@ def run(options: argparse.Namespace) -> int:
     print(f"Actions {asked.describe()}")
     has_namespaces = any(record.namespace for record in records)
     print_table([_as_row(record, has_namespace=has_namespaces) for record in records], "no actions")
+    if not records:
+        print_broker(app, options)
     broker = {"app": options.app or None, "url": options.url}
     if has_more:
         start, end = asked.as_typed()

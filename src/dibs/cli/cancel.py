@@ -21,6 +21,7 @@ from dibs.cli.job_filters import (
     read_times,
     separate_ids,
 )
+from dibs.cli.location import print_broker
 from dibs.errors import UsageError
 from dibs.header import name_of
 from dibs.ledger.job_info import ENDED, STATUSES, JobSelection
@@ -122,6 +123,7 @@ def _cancel_matching(app: Dibs, options: argparse.Namespace, tags: dict[str, str
     if not found.jobs:
         warn_of_tags(app, tags)
         print("No unfinished job matches.")
+        print_broker(app, options)
         return 0
     if not options.yes:
         print_others("cancel", found.count_others())

@@ -34,6 +34,7 @@ from dibs.cli.arguments import (
 from dibs.cli.filters import add_error, resolve_task, suggesting_queues, warn_if_unknown, warn_of_tags
 from dibs.cli.flow_format import print_others
 from dibs.cli.formatting import span
+from dibs.cli.location import describe_broker, print_broker
 from dibs.cli.parser import Parser
 from dibs.errors import AccessRefused, BadOption, LedgerUnavailable, UnknownQueue, UsageError
 from dibs.model.names import check_queue_name
@@ -327,6 +328,7 @@ def _print_page(
         _warn_of_group(options)
         is_search = options.terms or options.error is not None
         print("no matching dead letters" if is_search else f"no dead letters in {visible(options.queue)}")
+        print_broker(app, options)
     elif next(found, None) is not None:
         print(f"There are more. {_next_page(options, filters, last.id)}", file=sys.stderr)
 
@@ -369,6 +371,8 @@ def _summarize(app: Dibs, options: argparse.Namespace, queues: list[str], filter
     names = [max(len(str(row[name])) for row in rows) for name in ("queue", "task", "reason")] if rows else []
     room = shutil.get_terminal_size().columns - sum(names) - _TABLE_REST
     print_table([dead_letter_format.as_row(row, now, max(room, _LEAST_ERROR)) for row in rows], "no dead letters")
+    if not rows:
+        print_broker(app, options)
 
 
 def show_dead(options: argparse.Namespace) -> int:
@@ -377,7 +381,9 @@ def show_dead(options: argparse.Namespace) -> int:
         queues = _queues(app, options, skips_empty=False)
         letter = _find_any(app, options, [options.id])
     if letter is None:
-        raise UsageError(f"There is no dead letter {options.id!r} in {_listed(queues)}. See {_suggest_list(options)}")
+        raise UsageError(
+            f"There is no dead letter {options.id!r} in {_listed(app, queues)}. See {_suggest_list(options)}"
+        )
     if options.json:
         print_json(dead_letter_format.as_json(letter))
     else:
@@ -443,10 +449,12 @@ def _change(options: argparse.Namespace, verb: Literal["replay", "drop"]) -> int
     if done or not missing:
         print(f"{'replayed' if verb == 'replay' else 'dropped'} {done}{_describe_spread(done, options.per_second)}")
     print_others(verb, others)
+    if not (done or missing):
+        print_broker(app, options)
     if missing:
         names = ", ".join(sorted(missing)[:5]) + (f" and {len(missing) - 5} more" if len(missing) > 5 else "")
         raise UsageError(
-            f"Not found among the dead letters of {_listed(queues)}: {names}.{_suggest_group(names)} "
+            f"Not found among the dead letters of {_listed(app, queues)}: {names}.{_suggest_group(names)} "
             f"See {_suggest_list(options)}"
         )
     return 0
@@ -515,7 +523,6 @@ def _question(app: Dibs, verb: str, counts: dict[str, int]) -> str:
     return f"Delete {what} at {app.broker.location} permanently?"
 
 
-def _listed(queues: list[str]) -> str:
-    if len(queues) == 1:
-        return f"queue {queues[0]!r}"
-    return f"any of {len(queues)} queues"
+def _listed(app: Dibs, queues: list[str]) -> str:
+    listed = f"queue {queues[0]!r}" if len(queues) == 1 else f"any of {len(queues)} queues"
+    return f"{listed} in {describe_broker(app)}"

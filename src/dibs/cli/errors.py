@@ -16,6 +16,7 @@ from dibs.cli.arguments import add_broker, add_json, add_range, at_least_one, op
 from dibs.cli.catching_up import catching_up
 from dibs.cli.filters import add_error, known_tasks, resolve_task
 from dibs.cli.formatting import age, clock, count, cut, iso, span
+from dibs.cli.location import print_broker
 from dibs.ledger.error_report import ErrorGroup, ErrorReport
 from dibs.model.ranges import Range
 from dibs.text.commands import command
@@ -92,6 +93,8 @@ def run(options: argparse.Namespace) -> int:
         print(f"No {kind} {shown}. To look further back: {_command(options, 'errors', **_further(options))}")
     else:
         print(f"Errors {shown}")
+    if not report.groups:
+        print_broker(app, options)
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 500
     for group in report.groups:
         head, *details = _describe(group, time.time())

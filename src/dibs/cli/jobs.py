@@ -25,6 +25,7 @@ from dibs.cli.catching_up import catching_up
 from dibs.cli.filters import warn_of_tags
 from dibs.cli.formatting import cut, iso
 from dibs.cli.job_filters import add_filters, read_filters, read_times
+from dibs.cli.location import print_broker
 from dibs.errors import UsageError
 from dibs.ledger.job_info import STATUSES, JobInfo, Page
 from dibs.model.ranges import Range
@@ -117,10 +118,12 @@ def run(options: argparse.Namespace) -> int:
             print(f"Jobs enqueued, started or finished {asked.describe()}", flush=True)
         if not page.jobs:
             warn_of_tags(app, tags)
+        if not options.follow:
+            _print(page, options, asked)
+        if not page.jobs and page.next is None:
+            print_broker(app, options)
         if options.follow:
             _follow(app, page, filters | {"since": _OVERLAP}, options)
-        else:
-            _print(page, options, asked)
     return 0
 
 

@@ -19,6 +19,7 @@ from dibs.cli.amounts import read_rate
 from dibs.cli.arguments import add_broker, add_json, add_verb, find_workers, open_app, print_json, print_table
 from dibs.cli.filters import warn_if_unknown
 from dibs.cli.formatting import clock, count, iso, span
+from dibs.cli.location import describe_broker, print_broker
 from dibs.errors import BadOption, BrokerBusy, BrokerUnavailable
 from dibs.model.keys import MAX_RUNNING, SECOND
 from dibs.model.message import now_ms
@@ -106,7 +107,7 @@ def list_limits(options: argparse.Namespace) -> int:
     from dibs.tools.doctor.limits import check_gate  # noqa: PLC0415 -- loads the checks of the doctor
 
     with open_app(options) as app:
-        report, location = _read(app), app.broker.location
+        report, location = _read(app), describe_broker(app)
         workers, gating = find_workers(app), app._gating  # noqa: SLF001
         findings = list(check_gate(report, workers, gating))
         fanned_out = find_fanned_out(app.broker, (key for limit in report.limits for key in limit.busiest))
@@ -147,6 +148,8 @@ def change(options: argparse.Namespace) -> int:
     print(
         f"set {name} to {' and '.join(values)}" + " (no such limit is in use yet)" * (name not in known), flush=True
     )
+    if name not in known:
+        print_broker(app, options)
     undo = command("limits reset", name, app=options.app or None, url=options.url)
     print(f"dibs: This lasts until you run: {undo}", file=sys.stderr)
     _tell_of_pauses(limit, options)
@@ -160,6 +163,8 @@ def reset(options: argparse.Namespace) -> int:
         was_set = reset_limit(app.broker, name)
     warn_if_unknown("limit", name, known.keys())
     print(visible(f"reset {name}" if was_set else f"{name} was not set by hand"))
+    if not was_set:
+        print_broker(app, options)
     _tell_of_pauses(known.get(name), options)
     return 0
 
@@ -181,6 +186,7 @@ def resume(options: argparse.Namespace) -> int:
     else:
         warn_if_unknown("limit", name, known.keys())
         print(visible(f"{name} has no paused key"))
+        print_broker(app, options)
     return 0
 
 

@@ -244,7 +244,8 @@ def _show_plan(options: argparse.Namespace, origin: Broker, found: dict[str, dic
         print_table(rows, "")
         print(visible(_FLOWS_STAY.format(origin.location)))
     else:
-        print_table([{name: row[name] for name in row if name != "in_flows"} for row in rows], "no queues")
+        rows = [{name: row[name] for name in row if name != "in_flows"} for row in rows]
+        print_table(rows, f"no queues in {origin.location}")
 
 
 def _report(
@@ -273,7 +274,7 @@ def _report(
             }
         )
     else:
-        print_table(rows, "no jobs to move" if tally.schedules else "nothing to move")
+        print_table(rows, f"{'no jobs' if tally.schedules else 'nothing'} to move in {origin.location}")
         for line in _remarks(origin, tally, running, has_flows=has_flows):
             print(visible(line))
     if error is not None:

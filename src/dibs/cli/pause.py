@@ -15,6 +15,7 @@ from dibs.cli.arguments import add_broker, find_workers, open_app, read_queue, t
 from dibs.cli.catching_up import catching_up
 from dibs.cli.filters import known_tasks, warn_if_unknown
 from dibs.cli.formatting import clock_seconds
+from dibs.cli.location import print_broker, with_broker
 from dibs.errors import LedgerUnavailable, UsageError
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.names import check_queue_name
@@ -84,6 +85,8 @@ def _change_queues(app: Dibs, options: argparse.Namespace) -> None:
         else:
             app.control.resume(name)
             tell(f"resumed {name}" if known.get(name) else f"{name} was not paused")
+    if not all(name in known if options.is_pause else known.get(name) for name in names):
+        print_broker(app, options)
 
 
 def _is_unused(app: Dibs, queue: QueueInfo) -> bool:
@@ -149,6 +152,7 @@ def _resume_task(app: Dibs, options: argparse.Namespace) -> None:
         raise
     if task not in paused:
         tell(f"task {visible(task)} was not paused")
+        print_broker(app, options)
     elif app.broker.capabilities.counts_held:
         tell(f"resumed task {visible(task)}")
     else:
@@ -160,5 +164,5 @@ def _find_task(app: Dibs, name: str, known: set[str]) -> str:
     known = _with_recorded_tasks(app, name, known)
     if (task := full_task_name(name, known)) not in known:
         advice = "" if app.tasks else " If it has no job yet, name the app with --app."
-        raise UsageError(f"{describe_unknown('task', name, known)}{advice} Nothing was changed.")
+        raise UsageError(with_broker(f"{describe_unknown('task', name, known)}{advice} Nothing was changed.", app))
     return task

@@ -3,17 +3,32 @@
 from __future__ import annotations
 
 import argparse
+import functools
 import sys
 
+from dibs.app import Dibs
 from dibs.cli.arguments import DECLINED, add_broker, add_yes, confirm, open_app, read_queue
+from dibs.cli.catching_up import catching_up
 from dibs.cli.filters import suggesting_queues
 from dibs.cli.flow_format import print_others
+from dibs.cli.formatting import count
+from dibs.cli.location import describe_broker, print_broker
+from dibs.errors import BrokerError, LedgerUnavailable, UsageError
+from dibs.ledger.job_info import JobSelection, Status
 from dibs.operations import audit, reach
+from dibs.operations.batches import read_batches
+from dibs.text.commands import command
 from dibs.text.escaping import visible
 
+_STAY_LISTED = "On RabbitMQ, a cancelled job can stay listed until a worker discards it after its delay."
+
 _DESCRIPTION = """\
-Delete the ready or the delayed jobs of a queue. Running jobs and dead letters
-stay. RabbitMQ cannot purge delayed jobs.
+Delete the waiting jobs of a queue, and say which are left. Jobs that wait for a
+key or a limit count as ready, and the pending jobs of flows as delayed.
+--state all deletes both kinds. Running jobs and dead letters always stay.
+
+RabbitMQ cannot purge delayed jobs. There, --state all cancels them, which needs
+the ledger, and leaves the pending jobs that need no deleted job.
 
 The jobs of a flow that need a deleted job are cancelled. The command says how
 many those are.
@@ -25,7 +40,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.description = _DESCRIPTION
     parser.add_argument("queue", type=read_queue, metavar="QUEUE", help="the queue to purge")
     parser.add_argument(
-        "--state", choices=["ready", "delayed"], default="ready", help="the jobs to delete (default: ready)"
+        "--state", choices=["ready", "delayed", "all"], default="ready", help="the jobs to delete (default: ready)"
     )
     add_broker(parser)
     add_yes(parser)
@@ -33,15 +48,74 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Ask, purge, and say how many."""
+    """Ask, purge, and say how many jobs were deleted and which are left."""
     with open_app(options) as app, suggesting_queues(app.broker, [options.queue]):
+        broker, queue, is_all = app.broker, options.queue, options.state == "all"
+        states = reach.purgeable_states(broker) if is_all else [options.state]
+        if options.state == "delayed" and "delayed" not in reach.purgeable_states(broker):
+            cancel = command("cancel", q=queue, state="delayed", app=options.app or None, url=options.url)
+            raise UsageError(f"RabbitMQ can't purge delayed messages. Cancel them instead: {cancel}")
+        must_cancel = is_all and "delayed" not in states
         if not options.yes:
-            print_others("purge", reach.of_purge(app.broker, options.queue, [options.state]))
-        if not confirm(options, f"Delete every {options.state} message of {options.queue} at {app.broker.location}?"):
+            print_others("purge", reach.of_purge(broker, queue, states))
+        kind = "waiting" if is_all else options.state
+        if not confirm(options, f"Delete every {kind} message of {queue} at {describe_broker(app)}?"):
             return DECLINED
-        print(f"purged {app.control.purge(options.queue, state=options.state)}")
+        cancelled = _cancel_delayed(app, queue) if must_cancel else 0  # first, because they may become ready
+        audit.count_others("purge", lambda: reach.of_purge(broker, queue, states))
+        purged = sum(app.control.purge(queue, state=state) for state in states)
+        print(f"purged {purged}", flush=True)
         print_others("purge", audit.others("purge"))
-        if options.state == "ready" and (pauses := app.control.paused_tasks()):
-            tasks = visible(", ".join(pause.task for pause in pauses))
-            print(f"dibs: The jobs of paused tasks ({tasks}) count as delayed, and were not purged.", file=sys.stderr)
+        if cancelled:
+            _explain(f"Cancelled {count(cancelled, 'delayed job', 'delayed jobs')}. {_STAY_LISTED}")
+            print_others("cancel", audit.others("cancel"))
+        elif not purged:
+            print_broker(app, options)
+        try:
+            _tell_of_rest(app, options)
+        except (BrokerError, LedgerUnavailable) as error:  # the purge has succeeded
+            _explain(f"Other jobs, such as delayed ones, may be left. They could not be counted: {error}")
     return 0
+
+
+def _cancel_delayed(app: Dibs, queue: str) -> int:
+    """Pending jobs are left, because a cancel would also stop their running inputs."""
+    with catching_up(app.broker.ledger):
+        return app.control.cancel(queue=queue, status="delayed")
+
+
+def _tell_of_rest(app: Dibs, options: argparse.Namespace) -> None:
+    suggest = functools.partial(command, app=options.app or None, url=options.url)
+    queue = options.queue
+    info = next((each for each in app.broker.queues([queue]) if each.name == queue), None)
+    if info is None:
+        return
+    remove = f"To remove them: {suggest('purge', queue, state='all')}"
+    if info.delayed is not None:
+        pending = info.pending or 0
+        _tell_left(remove, ready=info.ready, delayed=info.delayed - pending, pending=pending)
+    else:
+        if options.state != "all":
+            _tell_left(f"{_STAY_LISTED} {remove}", delayed=_count_listed(app, queue, "delayed"))
+        cancel = suggest("cancel", q=queue, state="pending")
+        _tell_left(f"To cancel them, with their inputs: {cancel}", pending=_count_listed(app, queue, "pending"))
+    if options.state == "all":
+        _tell_left(f"To delete them: {suggest('dead drop', all=True, q=queue)}", dead=info.dead)
+    if options.state == "ready" and (pauses := app.control.paused_tasks()):
+        tasks = ", ".join(pause.task for pause in pauses)
+        _explain(f"The jobs of paused tasks ({tasks}) count as delayed, and were not purged.")
+
+
+def _count_listed(app: Dibs, queue: str, status: Status) -> int:
+    with catching_up(app.broker.ledger) as ledger:
+        return sum(map(len, read_batches(ledger, JobSelection(queue=queue, statuses=frozenset({status})))))
+
+
+def _tell_left(advice: str, **counts: int) -> None:
+    left = ", ".join(f"{number:,} {state}" for state, number in counts.items() if number > 0)
+    if left:
+        _explain(f"Jobs left in the queue: {left}. {advice}")
+
+
+def _explain(text: str) -> None:
+    print(f"dibs: {visible(text)}", file=sys.stderr)

@@ -23,6 +23,7 @@ from dibs.cli.arguments import (
     table,
 )
 from dibs.cli.formatting import describe_pause
+from dibs.cli.location import describe_broker
 from dibs.operations.forecast import forecast_queues
 from dibs.operations.status import gather_app_status
 from dibs.system.console import accepts_escapes
@@ -81,7 +82,7 @@ def run(options: argparse.Namespace) -> int:
         _report_missing(app, {row["name"] for row in found}, options)
         if options.watch is not None:
             _watch(app, names, options)
-        lines = [] if options.json else _lines(app, app.broker.location, found)
+        lines = [] if options.json else _lines(app, describe_broker(app), found)
     if options.json:
         print_json(found)
     else:
@@ -106,11 +107,11 @@ def _watch(app: Dibs, names: Collection[str], options: argparse.Namespace) -> No
             print(json.dumps(found), flush=True)
         elif is_terminal:
             lines = [
-                f"{line}\x1b[K" for line in _lines(app, f"{app.broker.location}  {time.strftime('%H:%M:%S')}", found)
+                f"{line}\x1b[K" for line in _lines(app, f"{describe_broker(app)}  {time.strftime('%H:%M:%S')}", found)
             ]
             print("\x1b[2J" * is_first + "\x1b[H" + "\n".join(lines) + "\n\x1b[J", end="", flush=True)
         else:
-            print(*[""] * (not is_first), *_lines(app, app.broker.location, found), sep="\n", flush=True)
+            print(*[""] * (not is_first), *_lines(app, describe_broker(app), found), sep="\n", flush=True)
         is_first = False
         time.sleep(options.watch)
 

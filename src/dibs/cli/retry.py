@@ -14,6 +14,7 @@ from dibs.cli.catching_up import catching_up
 from dibs.cli.filters import add_error, known_tasks, resolve_task, warn_if_unknown, warn_of_tags
 from dibs.cli.formatting import count
 from dibs.cli.job_filters import add_ids_or_terms, raise_if_unknown, separate_ids
+from dibs.cli.location import print_broker
 from dibs.errors import UsageError
 from dibs.ledger.job_info import JobInfo
 from dibs.operations.batches import SelectedJob
@@ -79,6 +80,7 @@ def run(options: argparse.Namespace) -> int:
                 print(f"To see whether they fail again: {suggest('errors')}")
         else:
             print(f"No matching job waits for a retry. For dead letters, see: {suggest('dead')}")
+            print_broker(app, options)
         if not (changed or retries.delayed):
             warn_of_tags(app, tags)
         if ended := len(changed & paused):

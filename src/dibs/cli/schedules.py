@@ -22,6 +22,7 @@ from dibs.cli.arguments import (
     tell,
 )
 from dibs.cli.formatting import count, cut, iso, pretty, span, text_of
+from dibs.cli.location import describe_broker
 from dibs.errors import UnknownSchedule
 from dibs.model.message import now_ms
 from dibs.schedules.records import to_ms
@@ -113,7 +114,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def list_schedules(options: argparse.Namespace) -> int:
     """Print the table."""
     with open_app(options) as app:
-        now, location = now_ms(), app.broker.location
+        now, location = now_ms(), describe_broker(app)
         found = [each for each in app.schedules if options.status in {None, status_of(each, now)}]
     if options.json:
         print_json_list(_as_json(each, now) for each in found)

@@ -11,6 +11,7 @@ from dibs.app import Dibs
 from dibs.brokers.faults import STORAGE
 from dibs.cli.arguments import add_broker, add_json, open_app, print_json, read_queue, require_queues
 from dibs.cli.formatting import count
+from dibs.cli.location import describe_broker
 from dibs.errors import AccessRefused, BrokerError
 from dibs.model.names import check_queue_name
 from dibs.operations.status import StatusSnapshot, gather_app_status
@@ -76,7 +77,7 @@ def run(options: argparse.Namespace) -> int:
     if options.json:
         print_json(status)
     else:
-        print(_line(status))
+        print(_line(status | {"broker": describe_broker(app)}))
     if status["ok"] or not options.check:
         return 0
     return UNATTENDED if can_store else 1

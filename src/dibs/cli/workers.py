@@ -10,6 +10,7 @@ import msgspec
 
 from dibs.cli.arguments import add_broker, add_json, open_app, print_json, print_table
 from dibs.cli.formatting import age, megabytes
+from dibs.cli.location import describe_broker
 from dibs.ledger.slots import busy
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.text.escaping import visible
@@ -50,7 +51,7 @@ def run(options: argparse.Namespace) -> int:
     """Print the table."""
     with open_app(options) as app:
         workers = app.control.workers()
-        location = app.broker.location
+        location = describe_broker(app)
     if options.json:
         print_json(msgspec.to_builtins(workers))
         return 0

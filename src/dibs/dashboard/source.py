@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, TypeVar, Unpack
 
 import msgspec
 
-from dibs.brokers.contract import Broker, CancelAnswer, PurgeState
+from dibs.brokers.contract import Broker, CancelAnswer
 from dibs.brokers.gate import KeyInfo
 from dibs.control import Control
 from dibs.dashboard.caches import CountCache, DepthSamples, FirstRead, TaskNames
@@ -237,15 +237,11 @@ class DataSource:
     def purge(self, queue: str) -> int:
         """Delete a queue's ready jobs, and its delayed jobs if the broker can."""
         audit.count_others("purge", lambda: self.reach_of_purge(queue))
-        return sum(self.control.purge(queue, state=state) for state in self._purged_states())
+        return sum(self.control.purge(queue, state=state) for state in reach.purgeable_states(self.broker))
 
     def reach_of_purge(self, queue: str) -> int | None:
         """Count the other jobs that `purge` would cancel."""
-        return reach.of_purge(self.broker, queue, self._purged_states())
-
-    def _purged_states(self) -> list[PurgeState]:
-        # Pending jobs count as delayed. They go first, or the purge of their inputs would cancel or release them.
-        return ["delayed", "ready"] if self.broker.capabilities.counts_held else ["ready"]
+        return reach.of_purge(self.broker, queue, reach.purgeable_states(self.broker))
 
     def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:
         """Cancel jobs."""

@@ -37,6 +37,12 @@ def of_purge(broker: Broker, queue: str, states: Collection[PurgeState]) -> int 
     return _ask(lambda: broker.flows.reach_of_purge(queue, states))
 
 
+def purgeable_states(broker: Broker) -> list[PurgeState]:
+    """Return the states that the broker can purge, in the order that empties a queue."""
+    # Pending jobs count as delayed. They go first, or the purge of their inputs would cancel or release them.
+    return ["delayed", "ready"] if broker.capabilities.counts_held else ["ready"]
+
+
 def as_clause(action: str, others: int | None) -> str:
     """Return words such as "cancels 3 other jobs", or "" if there are none."""
     verb = "revive" if action == "replay" else "cancel"

@@ -1,0 +1,28 @@
+"""Names the broker in an empty answer and in a "not found" error. Their usual cause is the wrong broker."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+
+from dibs.app import Dibs
+from dibs.text.escaping import visible
+
+
+def describe_broker(app: Dibs) -> str:
+    """Return the broker's absolute path or its URL without the password, and the app's namespace."""
+    return app.broker.location + (f" (namespace {app.namespace})" if app.namespace else "")
+
+
+def with_broker(text: str, app: Dibs) -> str:
+    """Return a message that names the broker once."""
+    location, described = app.broker.location, describe_broker(app)
+    return text.replace(location, described, 1) if location in text else f"{text} The broker is {described}."
+
+
+def print_broker(app: Dibs, options: argparse.Namespace) -> None:
+    """Name the broker after an empty answer. This goes to stderr, because scripts read the answer."""
+    if not getattr(options, "json", False):
+        advice = "" if options.app or options.url else " If your app uses another one, pass --app or --url."
+        sys.stdout.flush()
+        print(visible(f"dibs: The broker is {describe_broker(app)}.{advice}"), file=sys.stderr)
