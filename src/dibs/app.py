@@ -820,6 +820,7 @@ class Dibs:
             self._hooks,
             fan_out=self._fan_out,
             find_task=self._find_task,
+            advise_unknown=self._advise_unknown,
             default_policy=self._default_policy,
             unknown_task_limit=self.unknown_task_limit,
         )

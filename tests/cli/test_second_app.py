@@ -143,3 +143,19 @@ def test_another_import_of_a_module_gets_its_fix(name, known, fix):
 
 def test_a_function_of_another_module_is_not_suggested():
     assert not advise_other_import("shop.tasks.greet", ["blog.tasks.greet", "greet", "myshop.tasks.greet"])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("name", "advice"), [("billing.remind", "import it in billing"), ("shop.tasks.add", "worker shop.tasks")]
+)
+def test_the_log_and_the_error_of_a_job_say_where_its_unknown_task_is(shell, name, advice):
+    write(shell)
+    with closing(shell.open()) as app:
+        job = app.task(name=name)(lambda: None).enqueue()
+
+        log = shell.ok("worker", "main", "-p", "1", "--burst").err
+
+        for text in (log, job.info().error):
+            assert advice in text
+            assert "Import the task's module" not in text

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from dibs.execution.unknown_tasks import unknown_since
 from dibs.model.headers import FLOW
 from dibs.model.message import Message
 from dibs.model.raised import gist, raised_in
@@ -55,16 +56,18 @@ def describe(message: Message, outcome: RetryIn | Dead) -> LogEntry:
     # Without a run, the traceback is from an earlier attempt.
     is_shown = outcome.run is not None and not message.is_private and _TRACEBACK in error
     flow = one_line(message.tags[FLOW]) if FLOW in message.tags else None
+    # The error of an unknown task ends with its fix.
+    longest = 600 if reason == "unknown-task" or unknown_since(message, outcome) else 200
     return LogEntry(
         level,
         f"{text} job=%s task=%s queue=%s attempt=%d error=%s",
-        (first, job, task, queue, message.attempt, _gist(message, error)),
+        (first, job, task, queue, message.attempt, _gist(message, error, longest)),
         mask(error).rstrip() if is_shown else "",
         {"job": job, "task": task, "queue": queue, "attempt": message.attempt, "reason": reason, "flow": flow},
     )
 
 
-def _gist(message: Message, error: str) -> str:
+def _gist(message: Message, error: str, longest: int) -> str:
     """Summarize the exception, or return the last line of another error text.
 
     For a private job, return only the exception's name.
@@ -72,7 +75,7 @@ def _gist(message: Message, error: str) -> str:
     has_traceback = _TRACEBACK in error  # without one, the job's own text might be mistaken for a name
     if message.is_private:
         return one_line(raised_in(error)[0][:200] if has_traceback else "") or "private"
-    return one_line(mask(gist(error) if has_traceback else error.strip().rpartition("\n")[2])[:200])
+    return one_line(mask(gist(error) if has_traceback else error.strip().rpartition("\n")[2])[:longest])
 
 
 def describe_failure(message: Message, outcome: Outcome) -> LogEntry | None:

@@ -51,6 +51,7 @@ class Runner:
         *,
         fan_out: Callable[[Message, Any, KeyRule | None], FannedOut],
         find_task: Callable[[str], object] | None,
+        advise_unknown: Callable[[str], str],
         default_policy: Policy,
         unknown_task_limit: float,
     ) -> None:
@@ -62,6 +63,7 @@ class Runner:
         self._hooks = hooks
         self._fan_out = fan_out
         self._find_task = find_task
+        self._advise_unknown = advise_unknown
         self._default_policy = default_policy
         self._unknown_task_limit = unknown_task_limit
         #: The tasks whose modules are completely imported.
@@ -231,10 +233,12 @@ class Runner:
         now = now_ms()
         since = min(message.unknown_since or now, now)  # another program may have set a time in the future
         waited = (now - since) / 1000
-        text = (
-            f"Job {message.id} names task {name!r}, which is not registered in any worker that received it. "
+        advice = self._advise_unknown(name) or (
             "Import the task's module in the module of the app. This worker has: "
             f"{', '.join(sorted(self._tasks)) or 'none'}."
+        )
+        text = (
+            f"Job {message.id} names task {name!r}, which is not registered in any worker that received it. {advice}"
         )
         if waited >= self._unknown_task_limit:
             return Dead("unknown-task", clip_error(text))
