@@ -28,6 +28,7 @@ def test_the_package_uses_only_the_public_api_with_named_exceptions():
         "_transactions",
         "_connection",
         "_locator",
+        "_expects",
         "_hooks",  # `before_save`
     }
     exempt = [line for line in source.splitlines() if "SLF001" in line]  # ruff refuses other objects' private members

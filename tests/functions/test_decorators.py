@@ -136,8 +136,8 @@ def test_stacked_async_and_class_decorators_supply_arguments_beside_a_checkpoint
             functools.update_wrapper(self, function)
             self.function = function
 
-        def __call__(self, *args, **kwargs):
-            return self.function("user", *args, **kwargs)
+        def __call__(this, *args, **kwargs):  # noqa: N805
+            return this.function("user", *args, **kwargs)
 
     def with_db(function):
         @functools.wraps(function)

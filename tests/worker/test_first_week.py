@@ -44,6 +44,7 @@ def use_own_loop():
 
 @task
 def use_executors_loop():
+    assert loop.is_running()
     loop.call_soon_threadsafe(loop.stop)
     return asyncio.run_coroutine_threadsafe(asyncio.sleep(0.01, 1), loop).result(60)
 
@@ -104,6 +105,28 @@ def test_a_task_that_fails_on_a_thread_names_the_cause(project, more, slots, cau
     assert cause in log
 
 
+def test_the_worker_explains_what_plain_jobs_mean_for_its_loop(project):
+    more = """
+async def audit():
+    await asyncio.sleep(600)
+
+@task
+async def leave():
+    asyncio.create_task(audit())
+
+@task
+def run_loop():
+    loop.run_until_complete(loop.create_future())
+"""
+    project.write(STOCK + more)
+    *_, job = [project.enqueue(name) for name in ("fetch", "leave", "count", "run_loop")]
+
+    log = project.burst()
+
+    assert "because the task jobs.fetch is async. Give plain tasks their own" in error_of(job)
+    assert log.count("add an async on_start hook coroutine=audit") == 1
+
+
 def test_a_start_hook_that_fails_inside_the_loop_names_the_async_task(project):
     project.write(STOCK + "app.on_start(lambda: asyncio.run(asyncio.sleep(0)))")
 
@@ -138,6 +161,6 @@ def test_a_breakpoint_and_a_decorator_above_the_task_lead_to_their_fixes(project
     log = project.burst()
 
     assert ['"Debugging a task"' in error_of(job) for job in jobs] == [True, True, False]
-    assert "app.drain()" in log
+    assert log.count("A worker has no terminal") == 4, "in each summary and each traceback"
     assert log.count("above @app.task; move it below") == 1
     assert "decorator=functools._lru_cache_wrapper task=jobs.halt" in log

@@ -234,7 +234,7 @@ class Runner:
         since = min(message.unknown_since or now, now)  # another program may have set a time in the future
         waited = (now - since) / 1000
         advice = self._advise_unknown(name) or (
-            "Import the task's module in the module of the app. This worker has: "
+            "Import the task's module at the end of the module that the worker loads. This worker has: "
             f"{', '.join(sorted(self._tasks)) or 'none'}."
         )
         text = (

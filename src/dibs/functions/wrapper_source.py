@@ -43,7 +43,8 @@ def read_supply(wrapper: Any) -> Supply | None:
                     callees.add(name)
         return _read(wrapper.__code__, frozenset(callees), is_method=False)
     if type(method := type(wrapper).__call__) is FunctionType:
-        callees = {f"self.{name}" for name, value in getattr(wrapper, "__dict__", {}).items() if value is inner}
+        own = method.__code__.co_varnames[0]
+        callees = {f"{own}.{name}" for name, value in getattr(wrapper, "__dict__", {}).items() if value is inner}
         return _read(method.__code__, frozenset(callees), is_method=True)
     return None
 

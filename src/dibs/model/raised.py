@@ -99,7 +99,10 @@ def _read(text: str) -> tuple[str, str]:
     path = ""
     if named := _NAMED_CLASS.match(text, max(0, text.rfind(CLASS_LINE))):
         path, text = named[1], text[: named.start()] + text[named.end() :]
-    found = _RAISED.fullmatch(_split(_CHAIN.split(text)[-1])[1])
+    stack, raised = _split(_CHAIN.split(text)[-1])
+    found = _RAISED.fullmatch(raised)
+    if found is None and stack:  # an exception without a message may still have notes
+        found = _RAISED.fullmatch(raised.replace("\n", ": ", 1))
     if found is None:
         return path, text
     return path or found[1], (found[2] or "").rstrip("\n")

@@ -35,6 +35,10 @@ from dibs.worker.options import INTERRUPT_TIMEOUT
 _T = TypeVar("_T")
 
 _ALL_CANCELLED = "A job cancelled asyncio tasks that it did not start, so the executor cannot continue."
+_BACKGROUND = (
+    "a job left an asyncio task running, which continues on another thread during plain jobs; if it uses an object "
+    "of one thread, such as a sqlite3 connection, await it in the job or add an async on_start hook coroutine=%s"
+)
 
 
 def serve_on_loop(executor: Executor) -> None:
@@ -102,6 +106,7 @@ class _Loop:
         self._run_plain: Callable[[Callable[[], Outcome]], asyncio.Future[Outcome]] = self._on_thread
         self._line = executor.line
         self._threads = ThreadPoolExecutor(executor.slots, thread_name_prefix="dibs-slot")
+        self._has_warned = False
         self._native_threads = 0
         self._native_calls: SimpleQueue[tuple[Callable[[], Any], asyncio.Future[Any]]] = SimpleQueue()
         self._interrupter: Interrupter = ThreadInterrupter(executor.alarms)
@@ -122,9 +127,10 @@ class _Loop:
             self._interrupter.why_threads = cause
         else:
             self._interrupter = MainThreadInterrupter(self._line, self._executor.alarms)
-            self._run_plain = self._main_thread.submit
+            self._run_plain = self._on_main_thread
             save = functools.partial(self._main_thread.call_as_plain, save)
         save()
+        self._interrupter.why_loop = self._executor.find_async() or ""
         self._line.on_cancel = self._cancel
         with watching(self._line.fileno(), self._read):
             await self._stop.wait()
@@ -198,6 +204,12 @@ class _Loop:
         if not isinstance(outcome, Done | FannedOut) and self._serving is not None and self._serving.cancelling():
             end_with(RuntimeError(_ALL_CANCELLED))  # unlike a failure, a crash costs the other jobs no attempt
         self._line.finish(start.number, outcome)
+
+    def _on_main_thread(self, call: Callable[[], _T]) -> asyncio.Future[_T]:
+        if not self._has_warned and (others := asyncio.all_tasks() - self._running - {self._serving}):
+            self._has_warned = True
+            self._line.warn(_BACKGROUND, min(name_of(task.get_coro()) for task in others))
+        return self._main_thread.submit(call)
 
     def _on_thread(self, call: Callable[[], _T]) -> asyncio.Future[_T]:
         if self._executor.gevent is not None or find_gevent() is None:

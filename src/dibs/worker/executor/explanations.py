@@ -30,7 +30,7 @@ def explain_thread(error: BaseException, cause: str) -> None:
         add_note(
             error,
             f"Plain tasks run on threads here, because {cause}. Change that, or create what belongs to one thread, "
-            'such as a sqlite3 connection or an event loop, inside the task. See "Concurrency" in the manual.',
+            'such as a sqlite3 connection or an event loop, inside the task. See "Threads" in the manual.',
         )
 
 
@@ -41,6 +41,16 @@ def explain_loop(error: BaseException, cause: str) -> None:
             error,
             f"Start hooks run inside an event loop here, because {cause} is async. Do this work at import, in a "
             "@functools.cache function that the tasks call, or with `await asyncio.to_thread(...)` in an async hook.",
+        )
+
+
+def explain_busy_loop(error: BaseException, cause: str) -> None:
+    """Add a note if a plain task may have tried to run the executor's loop."""
+    if _mentions(error, ("event loop is already running",)):
+        add_note(
+            error,
+            f"The executor runs the loop that start hooks get, because {cause} is async. Give plain tasks their own "
+            "with asyncio.new_event_loop(), or use asyncio.run_coroutine_threadsafe(coroutine, loop).result().",
         )
 
 

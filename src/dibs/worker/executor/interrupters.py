@@ -22,6 +22,7 @@ class MainThreadInterrupter:
 
     wears_out = False
     why_threads = ""
+    why_loop = ""
 
     def __init__(self, line: SupervisorLine, alarms: Alarms) -> None:
         self.alarms = alarms
@@ -78,6 +79,7 @@ class ThreadInterrupter:
     #: An interrupted thread may leave shared state of the process inconsistent.
     wears_out = True
     why_threads = "the worker's -c is above 1"
+    why_loop = ""
 
     def __init__(self, alarms: Alarms) -> None:
         self.alarms = alarms

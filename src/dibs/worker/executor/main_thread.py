@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from queue import Empty
 from typing import Any, TypeVar
 
 from dibs.worker.executor.executor import end_with
@@ -27,7 +26,8 @@ class MainThread:
         self._waiting: tuple[Callable[[], Any], asyncio.Future[Any]] | None = None
         self._has_spare_thread = False
         self._lent: SimpleQueue[None] = SimpleQueue()
-        self._returned: SimpleQueue[None] = SimpleQueue()
+        #: Gets one item when the spare thread runs the loop, and one when it has stopped.
+        self._answers: SimpleQueue[None] = SimpleQueue()
 
     def submit(self, call: Callable[[], _T]) -> asyncio.Future[_T]:
         """Stop the running loop, so that `take_turn` makes this call."""
@@ -45,13 +45,17 @@ class MainThread:
         if not self._has_spare_thread:
             start_new_thread(self._keep_running, (run_loop,))
             self._has_spare_thread = True
+        loop = outcome.get_loop()
+        loop.call_soon(self._answers.put, None)
         self._lent.put(None)
+        self._answers.get()  # a function that found the loop stopped might run it too
         try:
             result = self.call_as_plain(call)
         except BaseException as error:  # noqa: BLE001 -- the slot would hold its job forever
             end_with(error)
         self._waiting = None
-        self._take_back(outcome.get_loop())
+        loop.call_soon_threadsafe(loop.stop)
+        self._answers.get()
         if not outcome.cancelled():
             outcome.set_result(result)
 
@@ -76,16 +80,9 @@ class MainThread:
                 self._lent.get()
                 while self._waiting is not None:
                     run_loop()
-                self._returned.put(None)
+                self._answers.put(None)
         except BaseException as error:  # noqa: BLE001 -- the main thread would wait for the loop forever
             end_with(error)
-
-    def _take_back(self, loop: asyncio.AbstractEventLoop) -> None:
-        try:
-            self._lent.get_nowait()  # after a short job, the spare thread has not taken the loop yet
-        except Empty:
-            loop.call_soon_threadsafe(loop.stop)
-            self._returned.get()
 
 
 def _current_loop() -> dict[str, Any]:

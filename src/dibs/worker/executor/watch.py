@@ -25,7 +25,7 @@ from dibs.model.message import Message
 from dibs.outcome import JobCancelled, JobTimeout
 from dibs.system.thread_stacks import calls, read_attribute
 from dibs.worker.executor.alarms import Alarm, Alarms
-from dibs.worker.executor.explanations import explain_debugger, explain_thread
+from dibs.worker.executor.explanations import explain_busy_loop, explain_debugger, explain_thread
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.notes import Notes, ProgressSender
 from dibs.worker.executor.saves import SaveSender
@@ -256,6 +256,8 @@ class FunctionWatch(ExecutorWatch):
         super().explain(error)
         if self._interrupter.why_threads:
             explain_thread(error, self._interrupter.why_threads)
+        if self._interrupter.why_loop:
+            explain_busy_loop(error, self._interrupter.why_loop)
 
     def interrupt(self, kind: type[BaseException]) -> None:
         """Raise `kind` in the function, unless another interrupt was already requested. Thread-safe."""
@@ -350,6 +352,8 @@ class Interrupter(Protocol):
     wears_out: bool
     #: Why the functions do not run on the main thread. Empty if they do.
     why_threads: str
+    #: The async function for which the executor has an event loop. Empty if it has none.
+    why_loop: str
     #: The watches of the current runs, by run number.
     watches: dict[int, FunctionWatch]
 

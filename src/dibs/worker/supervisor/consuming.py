@@ -42,7 +42,7 @@ def consume(address: Address, ready: Ready, options: WorkerOptions) -> tuple[Bro
     if not declared:
         raise UnknownQueue(
             f"{options.app} has no task, no consumer and no queue: there is nothing to work on. Import the modules "
-            "that define its tasks in the module of the app, and check that they use this app."
+            "that define its tasks at the end of that module, and check that they use this app."
         )
     broker = connect(address, namespace=ready.namespace, may_declare=ready.may_declare)
     if not broker.capabilities.is_shared:
