@@ -586,8 +586,7 @@ class Dibs:
             return self._tasks[name]
         except KeyError:
             known = ", ".join(sorted(self._tasks)) or "none"
-            advice = self._advise_unknown(name)
-            raise UnknownTask(f"This app has no task {name!r}; it has: {known}. {advice}".rstrip()) from None
+            raise UnknownTask(f"This app has no task {name!r}; it has: {known}.") from None
 
     def read_result(self, task: str | None, result: bytes) -> Any:
         """Decode a task's result from JSON."""
@@ -802,11 +801,6 @@ class Dibs:
             self._header_warnings.log(merged.dropped)
         return [msgspec.structs.replace(each, id=merged.get(each.id, each.id)) for each in messages]
 
-    def _advise_unknown(self, name: str) -> str:
-        from dibs.client.other_apps import advise_unknown, find_other_apps  # noqa: PLC0415 -- only after a mistake
-
-        return advise_unknown(name, self._tasks, find_other_apps(self, APPS.all()))
-
     def _expects(self, other: Dibs) -> bool:  # noqa: ARG002
         """Tell whether a second app is known to be intended. `dibs.django` replaces this."""
         return False
@@ -820,7 +814,6 @@ class Dibs:
             self._hooks,
             fan_out=self._fan_out,
             find_task=self._find_task,
-            advise_unknown=self._advise_unknown,
             default_policy=self._default_policy,
             unknown_task_limit=self.unknown_task_limit,
         )

@@ -10,12 +10,11 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from dibs.app import APPS, Dibs
+from dibs.app import Dibs
 from dibs.brokers import connect
 from dibs.brokers.contract import Queue
 from dibs.cli.arguments import add_broker, add_json, print_json, read_queue, require_shared
 from dibs.cli.padding import remove_padding
-from dibs.client.other_apps import find_other_apps
 from dibs.errors import BrokerError
 from dibs.model.names import check_queue_name
 from dibs.system.shell import user_shell
@@ -27,6 +26,7 @@ from dibs.tools.doctor.management import add_management
 from dibs.tools.doctor.snapshot import DoctorSnapshot, gather
 from dibs.version import VERSION
 from dibs.worker.loading import load_app
+from dibs.worker.other_apps import find_other_apps
 
 #: The exit code where a problem was found.
 _SICK = 9
@@ -236,7 +236,7 @@ def _examine(options: argparse.Namespace) -> DoctorSnapshot:
             is_deep=options.deep,
         )
         found = [each for task in app.tasks.values() for each in task.signature.find_bad_annotations()]
-        others = list(find_other_apps(app, APPS.all())) if options.app else []
+        others = list(find_other_apps(app)) if options.app else []
         scene = msgspec.structs.replace(scene, bad_annotations=found, other_apps=others)
         return add_management(scene, broker, options.management)
     finally:

@@ -18,6 +18,7 @@ from dibs.task import AnyTask
 from dibs.text.commands import shell
 from dibs.text.escaping import trimmed
 from dibs.text.spelling import full_task_name
+from dibs.worker.other_apps import advise_unknown, find_other_apps
 
 #: An error repeats at most so many characters of an argument.
 _SHOWN = 200
@@ -62,7 +63,10 @@ def run(options: argparse.Namespace) -> int:
     kwargs = dict(_read_keyword(text) for text in options.kw)
     options.app = f"{drive}{module}:{attribute}"
     with open_app(options, enqueues=True) as app:
-        task = app.get_task(full_task_name(name, app.tasks))
+        try:
+            task = app.get_task(full_task_name(name, app.tasks))
+        except UnknownTask as error:
+            raise UnknownTask(f"{error} {advise_unknown(name, app.tasks, find_other_apps(app))}".rstrip()) from None
         args, kwargs = _with_exact_decimals(task, args, kwargs)
         task = task.using(queue=options.queue, delay=options.delay, id=options.id)
         print(task.enqueue(*args, **kwargs).id)

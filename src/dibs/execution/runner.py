@@ -30,6 +30,7 @@ from dibs.model.results import done_with
 from dibs.model.starts import bury_lost_run, has_start_mark
 from dibs.outcome import Dead, FannedOut, Outcome, RetryIn, clip_error
 from dibs.task import AnyTask, Task
+from dibs.text.spelling import advise_other_import
 
 if TYPE_CHECKING:
     from dibs.functions.keys import KeyRule
@@ -51,7 +52,6 @@ class Runner:
         *,
         fan_out: Callable[[Message, Any, KeyRule | None], FannedOut],
         find_task: Callable[[str], object] | None,
-        advise_unknown: Callable[[str], str],
         default_policy: Policy,
         unknown_task_limit: float,
     ) -> None:
@@ -63,13 +63,14 @@ class Runner:
         self._hooks = hooks
         self._fan_out = fan_out
         self._find_task = find_task
-        self._advise_unknown = advise_unknown
         self._default_policy = default_policy
         self._unknown_task_limit = unknown_task_limit
         #: The tasks whose modules are completely imported.
         self._loaded = {name: (task, DecoratedBody.of(task.function)) for name, task in tasks.items()}
         #: Called with each task that is loaded later.
         self.on_load: Callable[[AnyTask], None] = lambda _: None
+        #: Returns the cause and the fix for the name of an unknown task, or "".
+        self.advise_unknown: Callable[[str], str] = lambda name: advise_other_import(name, list(tasks))
         #: See `Standing.overruled`.
         self.overruled: Mapping[str, DerivedOptions] = {}
         self._loading = threading.RLock()
@@ -233,7 +234,7 @@ class Runner:
         now = now_ms()
         since = min(message.unknown_since or now, now)  # another program may have set a time in the future
         waited = (now - since) / 1000
-        advice = self._advise_unknown(name) or (
+        advice = self.advise_unknown(name) or (
             "Import the task's module at the end of the module that the worker loads. This worker has: "
             f"{', '.join(sorted(self._tasks)) or 'none'}."
         )

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dibs.brokers.contract import QueueInfo
-from dibs.client.other_apps import advise_unknown
 from dibs.model.names import family_of
 from dibs.text.commands import command
 from dibs.text.spelling import list_names
 from dibs.tools.doctor.finding import Finding, count
 from dibs.tools.doctor.overdue import waits_since
 from dibs.tools.doctor.snapshot import DoctorSnapshot
+from dibs.worker.other_apps import advise_unknown
 
 _RESTART = " After a restart, RabbitMQ can also hold delayed jobs back for three minutes."
 _WAIT = (

@@ -11,7 +11,6 @@ from dibs.brokers.contract import Broker, Queue, QueueInfo
 from dibs.brokers.flows.contract import FlowSummary
 from dibs.brokers.gate import GateReport
 from dibs.client.gating import Gating
-from dibs.client.other_apps import OtherApp
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError
 from dibs.functions.annotations import BadAnnotation
 from dibs.ledger.job_info import Backlog, JobInfo, JobSelection, Status
@@ -26,6 +25,7 @@ from dibs.schedules.info import ScheduleInfo
 from dibs.schedules.records import Definition, Record
 from dibs.text.commands import command
 from dibs.tools.doctor.overdue import MissingJobs, find_overdue, waits_since
+from dibs.worker.other_apps import OtherApp
 
 #: The most jobs of each kind that are read, newest first.
 MOST_JOBS = 1000

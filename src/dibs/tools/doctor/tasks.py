@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dibs.client.other_apps import OtherApp
 from dibs.tools.doctor.finding import Finding
 from dibs.tools.doctor.snapshot import DoctorSnapshot
+from dibs.worker.other_apps import OtherApp
 
 
 def check(scene: DoctorSnapshot) -> Iterator[Finding]:

@@ -39,6 +39,7 @@ from dibs.worker.executor.notes import ProgressSender
 from dibs.worker.executor.start_wait import StartWait
 from dibs.worker.executor.watch import FunctionWatch, Interrupter
 from dibs.worker.frames import Overruled, Ready, Revise, Revised, Setup, Start, StartFailed, TasksLoaded, TimerStarted
+from dibs.worker.other_apps import advise_unknown, find_other_apps
 
 _GREEN_THREADS = (
     "A library such as eventlet has replaced Python's threads, so all slots but one would hang. "
@@ -84,6 +85,7 @@ class Executor:
         self._catalog = app.schedules._pack_catalog()  # noqa: SLF001
         self._app = app
         self.runner.on_load = self._on_load
+        self.runner.advise_unknown = lambda name: advise_unknown(name, app.tasks, find_other_apps(app))
 
     def find_async(self) -> str | None:
         """Name a start or stop hook, a task or a consumer that needs an event loop."""

@@ -8,15 +8,15 @@ import sys
 import threading
 from contextlib import suppress
 
-from dibs.app import APPS, Dibs
+from dibs.app import Dibs
 from dibs.brokers.url import scheme_of
-from dibs.client.other_apps import find_other_apps
 from dibs.current import IMPORT_WARNING
 from dibs.errors import BadURL
 from dibs.system.thread_stacks import calls, innermost_frames
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.frames import Setup
 from dibs.worker.loading import load_app
+from dibs.worker.other_apps import find_other_apps
 
 #: The thread that imports. A coroutine enqueues on another one.
 _MAIN_THREAD = threading.get_ident()
@@ -39,7 +39,7 @@ def import_app(setup: Setup, line: SupervisorLine) -> Dibs:
     finally:
         is_importing = False
         IMPORT_WARNING.reset(token)
-    for other in find_other_apps(app, APPS.all()):
+    for other in find_other_apps(app):
         if not other.is_intended:
             warn("this worker runs only one app. %s %s", other.describe(), other.fix)
     url = url or absolute_url(app)

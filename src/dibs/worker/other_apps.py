@@ -9,15 +9,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
+from dibs.app import APPS, Dibs
 from dibs.errors import BadURL
 from dibs.functions.module import find_app
 from dibs.text.commands import command
 from dibs.text.spelling import advise_other_import, list_names
-
-if TYPE_CHECKING:
-    from dibs.app import Dibs
 
 
 class OtherApp(NamedTuple):
@@ -42,9 +40,9 @@ class OtherApp(NamedTuple):
         return f"Module {self.module} has a second app{' for another broker or namespace' * self.is_apart} ({work})."
 
 
-def find_other_apps(app: Dibs, apps: Iterable[Dibs]) -> Iterator[OtherApp]:
-    """Yield those of `apps` that have a task, a schedule or a consumer that `app` lacks."""
-    for other in apps:
+def find_other_apps(app: Dibs) -> Iterator[OtherApp]:
+    """Yield the apps of this process that have a task, a schedule or a consumer that `app` lacks."""
+    for other in APPS.all():
         if other is app:
             continue
         tasks = sorted(set(other.tasks).difference(app.tasks, other._hooks.integration_tasks))
