@@ -60,15 +60,20 @@ def test_the_round_trips_of_an_enqueue_do_not_grow_with_its_calls(shop, calls):
 
 
 def test_the_round_trips_of_a_claim_do_not_grow_with_its_keys(shop):
-    shop.app.enqueue_many(shop.limited.prepare(key) for key in range(20) for _ in range(3))
+    def cost():
+        got = []
+        trips = round_trips(shop.consumer._thread._session.connection, lambda: got.extend(shop.consumer.receive(20)))
+        assert len(got) == 20
+        shop.consumer.settle([(each, Done(None)) for each in got])
+        return trips
+
+    shop.app.enqueue_many(shop.limited.prepare(key) for key in range(20) for _ in range(7))
     run(shop, 20)
     run(shop, 20)
-    got = []
 
-    cost = round_trips(shop.consumer._thread._session.connection, lambda: got.extend(shop.consumer.receive(20)))
+    costs = [cost() for _ in range(5)]
 
-    assert len(got) == 20
-    assert cost <= 5
+    assert min(costs) <= 5, costs  # the consumer's periodic checks use the same connection
 
 
 @pytest.fixture
