@@ -212,7 +212,7 @@ class Isolation:
     def _restore_loop(self, slot: Any) -> None:
         """Let `asyncio.get_event_loop()` work again after a job's `asyncio.run()` or `loop.close()`."""
         loop = getattr(slot, "_loop", None)
-        if getattr(slot, "_set_called", False) if loop is None else loop.is_closed():
+        if "_loop" in vars(slot) if loop is None else loop.is_closed():
             is_usable = self._loop is not None and get_ident() == self._main_thread and not self._loop.is_closed()
             vars(slot).update(_loop=self._loop if is_usable else None, _set_called=False)
 
