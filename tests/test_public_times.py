@@ -11,6 +11,7 @@ TIMES = {
     "AuditRecord": {"acted_at": "at"},
     "ErrorGroup": {"first_at": "first", "last_at": "last", "began_at": "began", "released_at": "released"},
     "ErrorReport": {"start_at": "start", "end_at": "end"},
+    "FlowInfo": {"changed_at": "changed"},
     "JobStack": {"started_at": "started", "taken_at": "at"},
     "PausedTask": {"since_at": "since", "until_at": "until"},
     "Release": {"started_at": "at"},

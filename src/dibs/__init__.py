@@ -80,6 +80,8 @@ _LAZY = {
     "AuditRecord": "audit",
     "ErrorGroup": "error_report",
     "ErrorReport": "error_report",
+    "FlowBox": "flow_info",
+    "FlowInfo": "flow_info",
     "Forecast": "forecast",
     "JobStack": "stack",
     "Release": "releases",
@@ -91,6 +93,7 @@ _LAZY = {
 if typing.TYPE_CHECKING:
     from dibs.ledger.audit import AuditRecord
     from dibs.ledger.error_report import ErrorGroup, ErrorReport
+    from dibs.ledger.flow_info import FlowBox, FlowInfo
     from dibs.ledger.forecast import Forecast
     from dibs.ledger.releases import Release
     from dibs.ledger.stack import JobStack, StackFrame
@@ -138,6 +141,8 @@ __all__ = [
     "ErrorReport",
     "Every",
     "FannedOut",
+    "FlowBox",
+    "FlowInfo",
     "Forecast",
     "HandoverUncertain",
     "Header",

@@ -29,12 +29,14 @@ if TYPE_CHECKING:
     from dibs.job import Job
     from dibs.ledger.audit import AuditRecord
     from dibs.ledger.error_report import ErrorReport
+    from dibs.ledger.flow_info import FlowInfo
     from dibs.ledger.forecast import Forecast
     from dibs.ledger.stack import JobStack
     from dibs.ledger.task_sums import TaskReport
 else:
     AuditRecord = lazy_type("dibs.ledger.audit", "AuditRecord")
     ErrorReport = lazy_type("dibs.ledger.error_report", "ErrorReport")
+    FlowInfo = lazy_type("dibs.ledger.flow_info", "FlowInfo")
     Forecast = lazy_type("dibs.ledger.forecast", "Forecast")
     JobStack = lazy_type("dibs.ledger.stack", "JobStack")
     TaskReport = lazy_type("dibs.ledger.task_sums", "TaskReport")
@@ -116,6 +118,29 @@ class Control:
         from dibs.operations.stack import read_stack  # noqa: PLC0415 -- keeps `import dibs` light
 
         return read_stack(self._app.broker, self._app.job(id).info())
+
+    def flows(
+        self, *, status: Literal["stalled", "unfinished", "finished"] | None = None, limit: int = 50
+    ) -> list[FlowInfo]:
+        """Return the stalled flows, the other unfinished ones, and those that finished in the last ten minutes.
+
+        Args:
+            status: only one of these three groups.
+            limit: the most flows to return, up to 1,000.
+        """
+        from dibs.operations.flows.report import list_flows  # noqa: PLC0415 -- keeps `import dibs` light
+
+        return list_flows(None if self._is_empty() else self._app.broker, status, limit)
+
+    def flow(self, id: str | UUID) -> FlowInfo:  # noqa: A002 -- the word of the API
+        """Return the flow with this id or job, with its graph, its times and its dead letters. It reads each job.
+
+        Raises:
+            UnknownJob: the job is in no flow, or its flow finished more than ten minutes ago.
+        """
+        from dibs.operations.flows.report import read_flow  # noqa: PLC0415 -- keeps `import dibs` light
+
+        return read_flow(None if self._is_empty() else self._app.broker, self._app.job(id).id)
 
     def errors(
         self,
@@ -346,6 +371,16 @@ class Control:
     async def astack(self, id: str | UUID) -> JobStack:  # noqa: A002
         """Call `stack` without blocking the event loop."""
         return await in_thread(self.stack, id)
+
+    async def aflows(
+        self, *, status: Literal["stalled", "unfinished", "finished"] | None = None, limit: int = 50
+    ) -> list[FlowInfo]:
+        """Call `flows` without blocking the event loop."""
+        return await in_thread(self.flows, status=status, limit=limit)
+
+    async def aflow(self, id: str | UUID) -> FlowInfo:  # noqa: A002
+        """Call `flow` without blocking the event loop."""
+        return await in_thread(self.flow, id)
 
     async def aerrors(
         self,

@@ -5,7 +5,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from dibs import Dibs, Limit
+from dibs import BrokerError, Dibs, Limit
 from dibs.model.message import new_id
 from tests.compat.test_versions import Version
 from tests.support.waiting import TIMEOUT, until
@@ -90,6 +90,8 @@ def test_a_covering_job_strands_no_job_when_versions_take_over_from_each_other(s
             until(lambda: app.broker.gate.blockers(second.id))
         with old.worker("covering:app"):  # it frees the key, and ends the job
             until(lambda: second.status() == "pending")
+            with pytest.raises(BrokerError, match="cannot list them"):
+                app.control.flows()
             app.broker.resume("pages")
             assert (first.result(TIMEOUT), second.result(TIMEOUT)) == ([1], [2])
             app.broker.pause("pages")

@@ -9,7 +9,7 @@ from dibs import Dibs, Limit, Unique
 from dibs.brokers.sql import pruner
 from tests.brokers.sql.test_flows import count_rows
 from tests.compat.test_versions import Version
-from tests.conformance.flowing import Mill
+from tests.conformance.flowing import Mill, shape
 from tests.conftest import make_world
 from tests.support.waiting import until
 
@@ -97,3 +97,17 @@ def test_the_first_call_on_an_old_file_can_be_a_unique_one_in_a_transaction(tmp_
         connection.commit()
 
         assert job.status() == "ready"
+
+
+def test_the_old_version_continues_a_flow_that_remembers_a_fan_out(mill, old):
+    mill.broken = {-1}
+    earlier = mill.number.prepare(-1)
+    job = mill.returning(mill.part(5).output).using(after=earlier.ended).enqueue()
+    mill.serve("dead", earlier)
+    until(lambda: mill.serve("pending", job) or job.info().runs)
+
+    old.dibs("dead", "drop", earlier.id, "--yes")
+    old.dibs("worker", "released:app", "-p", "1", "--burst")
+
+    assert job.result(60) == 5
+    assert shape(mill.app.control.flow(job.id)) == [("number", 1, []), ("parent", 1, [0]), ("number", 1, [1])]

@@ -111,3 +111,8 @@ class Mill:
             held = {each.message.id: each for each in receive(consumer, len(calls))}
             assert held.keys() == {call.id for call in calls}
             yield consumer, [held[call.id] for call in calls]
+
+
+def shape(flow):
+    """Return the first task, the number of jobs and the predecessors of each box."""
+    return [(box.tasks[0], sum(box.counts.values()), box.after) for box in flow.boxes]

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import msgspec
 from playwright.sync_api import sync_playwright
 
-from dibs import Dibs
+from dibs import Dibs, FlowBox, FlowInfo
 from dibs.brokers.contract import QueueInfo
 from dibs.dashboard.access import Access
 from dibs.dashboard.auth_middleware import Cookies
@@ -190,6 +190,42 @@ class Shop(DataSource):
             for place, (task, queue, error, outcome) in enumerate(found * 2, start=1)
         ][:limit]
 
+    def flow(self, job_id):
+        """Return an import that one bad image has stalled."""
+        steps = (
+            ("download", 1, [], {"done": 1}, 0.4, 21),
+            ("load_prices", 1, [], {"done": 1}, 0.4, 8.2),
+            ("split_catalogue", 2, [0], {"stalled": 1}, 0.1, 4.5),
+            ("resize", 3, [2], {"done": 11_999, "dead": 1}, 12, 187),
+            ("store_product", 4, [3], {"done": 11_999, "stalled": 1}, 186, 54),
+            ("publish", 5, [1, 4], {"stalled": 1}, 0, 0),
+        )
+        boxes = [
+            FlowBox(
+                tasks=[f"shop.{task}"],
+                depth=depth,
+                last_depth=depth,
+                after=after,
+                parents=after if task == "resize" else [],
+                counts=counts,
+                ids={state: [task] for state in counts},
+                waited=waited,
+                ran=ran,
+                untimed=0,
+            )
+            for task, depth, after, counts, waited, ran in steps
+        ]
+        error = "ValueError: cannot identify image file 'products/8812.jpg'"
+        return FlowInfo(
+            id=job_id,
+            task="shop.publish",
+            status="stalled",
+            counts={"done": 24_000, "dead": 1, "stalled": 3},
+            changed=self._now,
+            boxes=boxes,
+            causes=[msgspec.structs.replace(self.job(_DEAD), task="shop.resize", error=error)],
+        )
+
     def parameters(self, task: str | None) -> list[str]:
         """Return what the one that failed is called with."""
         return ["url", "order"]
@@ -307,6 +343,7 @@ def main() -> None:
         ("dashboard-dark", "dark", "/", 1052),
         ("dashboard-errors", "light", "/errors?from=1h", 990),
         ("dashboard-job", "light", f"/job?id={_DEAD}", 1060),
+        ("dashboard-flow", "light", f"/flow?id={_DEAD[:-4]}41c7", 830),
         ("dashboard-phone", "phone", "/", 1180),
     )
     with sync_playwright() as playwright, serving(site.app) as url:

@@ -25,6 +25,7 @@ def test_every_page_says_what_is_to_be_done_where_there_is_nothing(browser: Brow
             *PAGES,
             "/schedules",
             "/limits",
+            "/flows",
             "/job?id=nobody",
             "/jobs?status=running",
             "/dead?reason=failed",

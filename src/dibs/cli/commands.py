@@ -23,6 +23,7 @@ GROUPS = {
     "Inspect jobs": {
         "jobs": "list and search jobs, newest first",
         "job": "show one job with its history",
+        "flows": "list flows, or show one as a tree",
         "stack": "show the Python stack of a running job",
         "result": "print a job's result",
     },

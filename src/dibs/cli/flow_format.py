@@ -15,7 +15,7 @@ def flow_lines(place: FlowPlace, job: JobInfo, command: Callable[..., str]) -> l
     """Return the sections about the flow. `command` builds a command line for the same broker."""
     if (links := place.links) is None:
         return []
-    lines = []
+    lines = ["", f"To see its whole flow: {command('flows', job.id)}"]
     if (cause := links.cause) is not None:
         queue = place.cause and place.cause.queue
         lines += [

@@ -8,8 +8,9 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import lru_cache, partial
 from typing import Generic, TypeVar
 
 import msgspec
@@ -38,7 +39,7 @@ _TASKS_FRESH = 30.0
 
 
 class CountCache(Generic[T]):
-    """The last count of the queues. A million jobs take long to count, so a slow count runs in the background."""
+    """The last count of queues or flows. A million jobs take long, so a slow count runs in the background."""
 
     def __init__(self, count: Callable[[], T], why_late: Callable[[float], str]) -> None:
         self._count = count
@@ -109,6 +110,19 @@ class DepthSamples:
                 known = minutes.get((start, queue)) or Minute(start=start, queue=queue)
                 minutes[start, queue] = msgspec.structs.replace(known, depth=depth)
         return sorted(minutes.values(), key=lambda minute: minute.start)
+
+
+class CountsByKey:
+    """A `CountCache` for each of the keys that were used last."""
+
+    def __init__(self, why_late: Callable[[float], str], *, size: int) -> None:
+        self._cache_for = lru_cache(size)(lambda count, given: CountCache(partial(count, *given), why_late))
+        self.forget = self._cache_for.cache_clear
+
+    def get(self, count: Callable[..., T], *arguments: Hashable) -> T:
+        """Return a recent result of this call, which is the key."""
+        found: T = self._cache_for(count, arguments).get()
+        return found
 
 
 class FirstRead:

@@ -15,11 +15,12 @@ import msgspec
 from dibs.brokers.contract import Broker, CancelAnswer
 from dibs.brokers.gate import KeyInfo
 from dibs.control import Control
-from dibs.dashboard.caches import CountCache, DepthSamples, FirstRead, TaskNames
-from dibs.errors import BadOption
+from dibs.dashboard.caches import CountCache, CountsByKey, DepthSamples, FirstRead, TaskNames
+from dibs.errors import BadName, BadOption, UnknownJob
 from dibs.functions.annotations import signature_of
 from dibs.ledger.audit import AuditRecord
 from dibs.ledger.error_report import ErrorGroup
+from dibs.ledger.flow_info import FlowInfo, FlowStatus
 from dibs.ledger.forecast import Forecast
 from dibs.ledger.job_info import JobInfo, Page
 from dibs.ledger.ledger import Ledger
@@ -48,6 +49,8 @@ T = TypeVar("T")
 
 #: The most answers that `history` keeps.
 _ANSWERS = 64
+#: The most flows and lists of flows that are kept. A flow has the ids of all its jobs.
+_FLOWS = 16
 
 
 class DataSource:
@@ -61,6 +64,7 @@ class DataSource:
         self._depths = DepthSamples()
         self._recorded_tasks = TaskNames()
         self._answers = CachedByKey(size=_ANSWERS)
+        self._flows = CountsByKey(self.why_late, size=_FLOWS)
         self.limits = Cached(lambda: read_limits(app.broker, app._gating.limits))  # noqa: SLF001
         #: The time of the read, and all schedules.
         self.schedule_list = Cached(lambda: (now_ms(), list(app.schedules)))
@@ -117,6 +121,7 @@ class DataSource:
         """Discard the cached answers after a change. Does not wait for running reads."""
         for cached in (self._board, self._answers, self.limits, self.schedule_list, self.schedule_metrics):
             cached.forget()
+        self._flows.forget()
 
     def ready_since(self, board: StatusSnapshot) -> dict[str, int]:
         """Return when the oldest ready job of each queue became ready, as far as the ledger knows."""
@@ -222,6 +227,31 @@ class DataSource:
         """Return a job's place in its flow."""
         whole = self.ledger.job(job.id) if self.hides_arguments else None  # the tags tell whether it is in one
         return read_place(self.broker, whole or job)
+
+    def flows(self, status: FlowStatus | None, limit: int) -> list[FlowInfo]:
+        """Return a recent list of flows."""
+        return self._flows.get(self._read_flows, status, limit)
+
+    def flow(self, job_id: str) -> FlowInfo | None:
+        """Return a recent state of a job's flow, without hidden fields."""
+        if not self.board().no_ledger:
+            self._catch_up()
+        return self._flows.get(self._read_flow, job_id)
+
+    def _read_flows(self, status: FlowStatus | None, limit: int) -> list[FlowInfo]:
+        return self.control.flows(status=status, limit=limit)
+
+    def _read_flow(self, job_id: str) -> FlowInfo | None:
+        try:
+            flow = self.control.flow(job_id)
+        except (BadName, UnknownJob):
+            return None if job_id == job_id.strip() else self._read_flow(job_id.strip())
+        return msgspec.structs.replace(flow, causes=list(map(self._redact, flow.causes)))
+
+    def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
+        """Return the known jobs among these, without hidden fields."""
+        found = self.ledger.find(ids) if ids and not self.board().no_ledger else {}
+        return {job_id: self._redact(job) for job_id, job in found.items()}
 
     def fanned_out(self, keys: Iterable[KeyInfo]) -> set[str]:
         """Call `find_fanned_out`, unless that would wait for the first read of the ledger."""

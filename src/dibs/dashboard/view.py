@@ -58,7 +58,7 @@ class Renderer:
             "is_read_only": is_read_only,
             "has_login": has_login,
             "hides_arguments": source.hides_arguments,
-            "pages": [page for page in PAGES.values() if page.path not in {"/job", "/schedule"}],
+            "pages": [page for page in PAGES.values() if page.path not in {"/job", "/flow", "/schedule"}],
             "target": target,
             "stamp": fingerprint_assets(),
         }

@@ -45,6 +45,9 @@ SIGNS = {
     "asleep": "○",
     "overdue": "◷",
     "failing": "✕",
+    "stalled": "‖",
+    "unfinished": "●",
+    "finished": "■",
 }
 #: In seconds, the longest first, each with the unit of its remainder.
 _UNITS = ((86_400, "d", 3_600, "h"), (3_600, "h", 60, "min"), (60, "min", 1, "s"))

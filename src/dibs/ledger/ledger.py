@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from dibs.ledger.job_info import Backlog, Ending, JobInfo, JobSelection, Page
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from dibs.ledger.periods import Window
     from dibs.ledger.releases import Release
     from dibs.ledger.task_sums import SumsByStart
+    from dibs.ledger.timing import Timing
     from dibs.model.error_groups import LetterGroup
     from dibs.model.selection import Selection
 
@@ -80,6 +81,10 @@ class Ledger(Protocol):
 
         Jobs that are due much later, or whose record is gone, are left out.
         """
+        ...
+
+    def timings(self, ids: Sequence[str]) -> dict[str, Timing]:
+        """Return the status and the times of the known jobs among `ids`. Other calls get turns in between."""
         ...
 
     def ask_for_stack(self, id: str) -> None:  # noqa: A002

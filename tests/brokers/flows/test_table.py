@@ -6,7 +6,7 @@ from contextlib import closing
 import msgspec
 import pytest
 
-from dibs.brokers.flows import reading, records, statements
+from dibs.brokers.flows import listing, reading, records, statements
 from dibs.brokers.flows.contract import Cause, Count, FlowSummary, LinkedJob
 from dibs.brokers.flows.records import Record, following
 from dibs.brokers.flows.table import FlowTable, HoldingFlowTable
@@ -216,7 +216,7 @@ def test_only_the_summaries_read_a_whole_table(connection):
     HoldingFlowTable(connection)
     scanning = set()
     for name, text in vars(statements).items():
-        if name.isupper() and isinstance(text, str) and text.split()[0] in {"SELECT", "WITH", "DELETE"}:
+        if name.isupper() and isinstance(text, str) and text.lstrip().startswith(("SELECT", "WITH", "DELETE")):
             plan = connection.execute(f"EXPLAIN QUERY PLAN {text}", [None] * text.count("?"))
             derived = {"json_each", "above", "below", *["edge"] * (") AS edge" in text)}
             if any(row[3].startswith("SCAN") and row[3].split()[1] not in derived for row in plan):
@@ -229,3 +229,20 @@ def test_only_the_summaries_read_a_whole_table(connection):
 def test_an_invalid_message_is_refused(body):
     with pytest.raises(ValueError, match="invalid records"):
         records.decode(body)
+
+
+@pytest.mark.parametrize("first_batch", [0, 3])
+def test_the_former_inputs_of_a_fan_out_outlast_a_dump_and_go_with_the_flow(holding, connection, first_batch):
+    fan_out = msgspec.structs.replace(member("parent", "child", version=2), children=(member("child"),))
+    history = [member("before"), member("parent", "before"), end("before"), fan_out, end("child"), end("parent")]
+    holding.apply(history[:first_batch])
+    holding.apply(history[first_batch:])
+    copy = HoldingFlowTable(connection)
+
+    for page in holding.dump(1):
+        copy.apply(page)
+    edges = {each.job: (each.inputs, each.origin) for each in listing.members(connection, "f")}
+    copy.forget(["f"], 10)
+
+    assert edges == {"before": (None, None), "parent": ("child", "parent\nbefore"), "child": (None, None)}
+    assert connection.execute("SELECT * FROM dibs_inputs").fetchall() == []

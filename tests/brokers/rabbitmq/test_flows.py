@@ -180,6 +180,35 @@ def test_without_a_ledger_a_running_worker_finds_the_first_flow(world, monkeypat
         assert receive(consumer, 1)[0].message.id == job.id
 
 
+def test_without_a_ledger_a_flow_has_its_boxes_and_its_cause_but_no_times(world):
+    with closing(Dibs(f"{world.url}?ledger=off", namespace=world.namespace)) as app:
+        mill = Mill(app)
+        world.open().declare(app.declared())
+        call = mill.number.prepare(1)
+        job = mill.total.enqueue([call.output])
+
+        with mill.holding(call) as (consumer, (held,)):
+            consumer.settle([(held, Dead("failed", "KeyError: 'a'"))])
+            until(lambda: app.control.flows(status="stalled"))
+            flow = app.control.flow(job.id)
+
+    assert [box.counts for box in flow.boxes] == [{"dead": 1}, {"stalled": 1}]
+    assert [(cause.id, cause.reason, cause.error) for cause in flow.causes] == [(call.id, "failed", "KeyError: 'a'")]
+    assert flow.note.startswith("Times are missing.")
+
+
+def test_two_flows_with_one_id_can_both_be_shown(mill):
+    mill.total.using(id="nightly").enqueue([mill.part(1).output])
+    mill.finish.using(id="nightly").enqueue([mill.part(2).ended])
+    control = mill.app.control
+
+    with mill.holding():
+        until(lambda: mill.app.broker.flows.summary().unfinished_flows == 2)
+
+        assert [control.flow(flow.id).task for flow in control.flows()] == ["finish", "total"]
+        assert control.flow("nightly").task == "finish"
+
+
 def counting(function, calls):
     return lambda *arguments, **options: (calls.append(arguments), function(*arguments, **options))[1]
 

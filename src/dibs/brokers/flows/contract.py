@@ -7,6 +7,8 @@ from typing import Literal, Protocol
 
 import msgspec
 
+from dibs.brokers.flows.rules import State
+from dibs.ledger.flow_info import FlowInfo, FlowStatus
 from dibs.ledger.job_info import Status
 
 #: What an operator does to jobs or dead letters.
@@ -14,7 +16,7 @@ Change = Literal["cancel", "purge", "drop", "replay"]
 
 #: The most jobs that `Neighbours` lists.
 MOST_LISTED = 20
-#: The most causes that `FlowSummary` lists.
+#: The most causes that `FlowSummary` and `FlowInfo` list.
 MOST_CAUSES = 5
 
 
@@ -92,6 +94,19 @@ class FlowSummary(msgspec.Struct, frozen=True, kw_only=True):
     has_reader: bool = True
 
 
+class Member(msgspec.Struct, array_like=True, gc=False):
+    """A job of a flow with its edges. See `Step`."""
+
+    job: str
+    task: str
+    state: State
+    changed: int
+    #: Ids, one on each line. Those of a job that has fanned out are its children.
+    inputs: str | None
+    #: Likewise: the job itself and its former inputs, if it has fanned out.
+    origin: str | None
+
+
 class Flows(Protocol):
     """Thread-safe. On RabbitMQ the gate's owner answers, and a `BrokerError` says so if there is none."""
 
@@ -112,6 +127,14 @@ class Flows(Protocol):
 
     def reach_of_purge(self, queue: str, states: Collection[Literal["ready", "delayed"]]) -> int:
         """Count the jobs that purges of these states would cancel because they need a purged one."""
+        ...
+
+    def newest(self, status: FlowStatus | None, most: int) -> list[FlowInfo]:
+        """List flows as `Control.flows` does. Held, with `whole`, by `tests/conformance/test_flow_reports.py`."""
+        ...
+
+    def whole(self, job_id: str, most: int) -> tuple[FlowInfo, list[Member]] | None:
+        """Return the flow with this id or job, without boxes, and its members unless it has more than `most`."""
         ...
 
     def summary(self) -> FlowSummary:

@@ -48,6 +48,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, g
     children: tuple[Record, ...] = ()
     #: In a dump of a fan-out: the number of inputs that have fanned out too. They come first.
     nested: int = 0
+    #: In a dump of a fan-out: the job itself, and then its former inputs. See `statements.ORIGIN`.
+    origin: tuple[str, ...] = ()
 
 
 _RECORDS = msgspec.msgpack.Decoder(list[Record])

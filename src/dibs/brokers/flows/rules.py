@@ -27,6 +27,14 @@ SEEN: Mapping[State | None, End] = {
     "cancelled": "cancelled",
     "skipped": "cancelled",
 }
+#: How a state is counted in `FlowInfo`.
+SHOWN: Mapping[State | None, str] = {
+    **SEEN,
+    "pending": "pending",
+    "ready": "enqueued",
+    "released": "enqueued",
+    "stalled": "stalled",
+}
 #: A cancel adds this to `Step.needed_cancelled`. Every version of dibs then skips the job when its inputs have ended.
 CANCEL_MARK = 1 << 30
 #: Between records of one version.

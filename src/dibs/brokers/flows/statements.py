@@ -17,10 +17,14 @@ INPUT_COLUMNS = ("job", "place", "input", "must_succeed", "needs_result")
 FLOW_COLUMNS = ("flow", "namespace", "steps", "unfinished", "pending", "stalled", "changed")
 #: Added to the place of a fan-out among the inputs of its parent. The primary key then finds it without the others.
 NESTED = -(1 << 30)
+#: A fan-out replaces a job's inputs with its children. Its id with this suffix, which no id has, then gets the job
+#: and its former inputs as inputs, for the flow's picture. No step has that name, so every version of dibs ignores
+#: these edges, and deletes them with their inputs.
+ORIGIN = "\n"
 #: The condition of dibs_steps_waiting, which SQLite must find in a statement word for word.
 _WAITING = "state IN ('pending', 'ready', 'stalled')"
 #: The conditions of dibs_flows_open and dibs_flows_over.
-_OPEN, _OVER = "(unfinished > 0 OR stalled > 0)", "unfinished = 0 AND stalled = 0"
+OPEN, OVER = "(unfinished > 0 OR stalled > 0)", "unfinished = 0 AND stalled = 0"
 
 
 def _following(*, edges: str = "TRUE", steps: str = "TRUE") -> str:
@@ -40,7 +44,7 @@ SELECT id, state FROM below
 
 # Served by the primary keys.
 TASKS = f"SELECT DISTINCT queue, task FROM dibs_steps WHERE job {IDS}"
-IS_OPEN = f"SELECT {_OPEN} FROM dibs_flows WHERE flow = ?"
+IS_OPEN = f"SELECT {OPEN} FROM dibs_flows WHERE flow = ?"
 STEPS = f"SELECT {STEP} FROM dibs_steps WHERE job {IDS}"
 PAGE = f"SELECT {STEP} FROM dibs_steps WHERE job > ? ORDER BY job LIMIT ?"
 ENDS = f"SELECT job, detail, result FROM dibs_steps WHERE job {IDS}"
@@ -109,17 +113,17 @@ READY = f"SELECT {STEP} FROM dibs_steps WHERE state = 'ready' AND {_WAITING} AND
 COUNT_WAITING = f"SELECT state, queue, count(*) FROM dibs_steps WHERE {_WAITING} GROUP BY state, queue"
 
 # Served by dibs_flows_over and dibs_steps_of.
-FINISHED = f"SELECT flow FROM dibs_flows WHERE {_OVER} AND changed <= ? ORDER BY changed LIMIT ?"
+FINISHED = f"SELECT flow FROM dibs_flows WHERE {OVER} AND changed <= ? ORDER BY changed LIMIT ?"
 MEMBERS = f"SELECT job, flow FROM dibs_steps WHERE flow {IDS} ORDER BY flow LIMIT ?"
 # Served by dibs_flows_open.
 SUMMARY = f"""
 SELECT count(CASE WHEN unfinished > 0 THEN 1 END), coalesce(sum(unfinished), 0), coalesce(sum(pending), 0),
        count(CASE WHEN stalled > 0 THEN 1 END), coalesce(sum(stalled), 0)
-FROM dibs_flows WHERE {_OPEN} AND namespace = ?
+FROM dibs_flows WHERE {OPEN} AND namespace = ?
 """
 SOME_CAUSES = f"""
 SELECT (SELECT cause FROM dibs_steps AS step WHERE step.flow = known.flow AND cause IS NOT NULL LIMIT 1)
-FROM dibs_flows AS known WHERE {_OPEN} AND namespace = ? AND stalled > 0 ORDER BY flow LIMIT ?
+FROM dibs_flows AS known WHERE {OPEN} AND namespace = ? AND stalled > 0 ORDER BY flow LIMIT ?
 """
 # It reads all flows.
 COUNT_STEPS = "SELECT coalesce(sum(steps), 0) FROM dibs_flows"

@@ -198,15 +198,17 @@ class HoldingFlowTable(FlowTable):
         execute, jobs = self._connection.execute, (listed(step.job for step in steps),)
         calls = dict(execute(statements.CALLS, jobs).fetchall())
         ends = {job: (result, detail) for job, detail, result in execute(statements.ENDS, jobs)}
-        inputs = reading.inputs(self._connection, [step.job for step in steps])
+        origins = [step.job + statements.ORIGIN for step in steps if step.inputs]
+        inputs = reading.inputs(self._connection, [step.job for step in steps] + origins)
         nested = dict(execute(statements.COUNT_NESTED, jobs).fetchall())
         records = []
         for step in steps:
             own, (result, detail) = tuple(inputs[step.job]), ends[step.job]
             state = _recorded_state(step, has_all_inputs=len(own) == step.inputs)
             data = result if state in SEEN else calls.get(step.job)
-            head = step.job, step.flow, step.version, state, step.changed
-            records.append(Record(*head, data, detail, step.task, step.queue, own, nested=nested.get(step.job, 0)))
+            head = step.job, step.flow, step.version, state, step.changed, data, detail, step.task, step.queue
+            origin = tuple(name for name, _, _ in inputs.get(step.job + statements.ORIGIN, ()))
+            records.append(Record(*head, own, nested=nested.get(step.job, 0), origin=origin))
         return records
 
 

@@ -100,6 +100,8 @@ class Update:
         self._shown: dict[str, _Shown] = {}
         #: `Record.nested` of the new inputs.
         self._nested: dict[str, int] = {}
+        #: `Record.origin` of the new fan-outs. It lacks the former inputs if those are still in the table.
+        self._origins: dict[str, Sequence[str]] = {}
         self._replayed: list[str] = []
         #: The jobs that have fanned out, and may not be `NESTED` among the inputs of their parents yet.
         self._fan_outs: list[str] = []
@@ -133,6 +135,9 @@ class Update:
                 self._take_inputs(old, record)  # its end has overtaken a dump, but its parent's progress needs them
 
     def _take_inputs(self, step: Step, record: Record) -> None:
+        if record.origin or step.has_fanned_out:
+            former = (name for name, _, _ in self._inputs.get(step.job, ()))
+            self._origins[step.job] = record.origin or (step.job, *former)
         step.inputs = step.awaited = len(record.inputs)
         step.dead = step.cancelled = step.needed_dead = step.needed_cancelled = 0
         self._inputs[step.job], self._nested[step.job] = record.inputs, record.nested
@@ -142,8 +147,9 @@ class Update:
 
     def _store_inputs(self) -> None:
         """Count new inputs as they were before these records. Their changes then arrive as for any dependent."""
-        self._change(statements.DELETE_INPUTS, [job for job in self._inputs if self._old[job] is not None])
-        rows = []
+        rows = self._list_origins()
+        replaced = [job for job in self._inputs if self._old[job] is not None]
+        self._change(statements.DELETE_INPUTS, replaced + [job + statements.ORIGIN for job in self._origins])
         for job, inputs in self._inputs.items():
             nested = self._nested[job]
             for index, (name, must_succeed, needs_result) in enumerate(inputs):
@@ -152,6 +158,19 @@ class Update:
                 if (old := self._old[name]) is not None:
                     rules.count(self._steps[job], None, SEEN.get(old.state), old.changed, must_succeed)
         self._write(statements.ADD_INPUT, rows)
+
+    def _list_origins(self) -> list[tuple[str, int, str, int, int]]:
+        """Return the rows of `dibs_inputs` that remember what the new fan-outs have waited for."""
+        known = filter(None, (self._old[job] for job, origin in self._origins.items() if len(origin) == 1))
+        stored = [step.job for step in known if step.inputs]
+        if stored:
+            for job, inputs in reading.inputs(self._connection, stored).items():
+                self._origins[job] = job, *(name for name, _, _ in inputs)
+        return [
+            (job + statements.ORIGIN, place, name, 0, 0)
+            for job, origin in self._origins.items()
+            for place, name in enumerate(origin)
+        ]
 
     def _decide(self, jobs: Iterable[str]) -> None:
         stalled = []
@@ -201,7 +220,7 @@ class Update:
         edges = self._connection.execute(statements.DEPENDENTS, (listed(jobs),)).fetchall()
         for name, job, must_succeed in edges:
             self._dependents[name].append((job, must_succeed))
-        self._load(job for _, job, _ in edges)
+        self._load(job for _, job, _ in edges if not job.endswith(statements.ORIGIN))
 
     def _load_inputs(self, jobs: Iterable[str]) -> None:
         if missing := [job for job in jobs if job not in self._inputs]:

@@ -255,7 +255,7 @@ class SqlBroker:
         """The links between the jobs of flows."""
         from dibs.brokers.sql.flow_report import SqlFlows  # noqa: PLC0415 -- most programs have no flows
 
-        return SqlFlows(self._engine, self._prefix)
+        return SqlFlows(self._engine, self._prefix, has_app=self._ownership.has_app)
 
     @property
     def schedules(self) -> SqlSchedules:

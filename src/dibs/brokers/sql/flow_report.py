@@ -6,7 +6,8 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from dibs.brokers.contract import PurgeState
-from dibs.brokers.flows.contract import Change, FlowSummary, Links
+from dibs.brokers.flows import listing
+from dibs.brokers.flows.contract import Change, FlowSummary, Links, Member
 from dibs.brokers.flows.reading import listed
 from dibs.brokers.flows.table import FlowTable
 from dibs.brokers.sql.engine import Engine
@@ -14,7 +15,9 @@ from dibs.brokers.sql.failover import repeatable
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.job_table import WAITING
 from dibs.brokers.sql.moving import ANY_OPEN_FLOW
+from dibs.brokers.sql.rows import FLOW_KEEP
 from dibs.brokers.tables.connection import Connection
+from dibs.ledger.flow_info import FlowInfo, FlowStatus
 
 # Served by the primary keys.
 _OWN = """
@@ -32,11 +35,12 @@ _WAITING_MEMBERS = {
 
 
 class SqlFlows:
-    """See `Flows`. `prefix` is the namespace with its dot, or ""."""
+    """See `Flows`. `prefix` is the namespace with its dot, or "". Without it and an app, all flows are listed."""
 
-    def __init__(self, engine: Engine, prefix: str) -> None:
+    def __init__(self, engine: Engine, prefix: str, *, has_app: bool) -> None:
         self._engine = engine
         self._prefix = prefix
+        self._listed = prefix if prefix or has_app else None
 
     @repeatable
     def links(self, job_id: str) -> Links | None:
@@ -72,6 +76,24 @@ class SqlFlows:
         """Count the flows that have not finished."""
         with self._engine.snapshot() as connection:
             return FlowTable(connection, self._prefix).summary()
+
+    @repeatable
+    def newest(self, status: FlowStatus | None, most: int) -> list[FlowInfo]:
+        """List the unfinished and recent flows."""
+        with self._engine.snapshot() as connection:
+            return self._list(connection).newest(status, most)
+
+    @repeatable
+    def whole(self, job_id: str, most: int) -> tuple[FlowInfo, list[Member]] | None:
+        """Return a job's flow and its members."""
+        with self._engine.snapshot() as connection:
+            flow = self._list(connection).find(merges.resolve(connection, [job_id])[job_id])
+            if flow is None:
+                return None
+            return flow, listing.members(connection, flow.id) if sum(flow.counts.values()) <= most else []
+
+    def _list(self, connection: Connection) -> listing.FlowList:
+        return listing.FlowList(connection, self._listed, self._engine.now() - round(FLOW_KEEP * 1000))
 
     def _own(self, connection: Connection, ids: Collection[str]) -> list[str]:
         """Return those of these jobs that are in a flow of this namespace."""

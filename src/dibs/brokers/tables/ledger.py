@@ -1,13 +1,14 @@
 """The reports of a `Ledger` that the tables alone can answer, for the SQL brokers and for RabbitMQ's index.
 
-A subclass lends the connection, and adds the methods that need more than the tables. Four queries are imported on
+A subclass lends the connection, and adds the methods that need more than the tables. Some queries are imported on
 first use: only operators need them, and every process that enqueues on a SQL broker loads this module.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, TypedDict, TypeVar
 
 from dibs.brokers.tables import history, queries, releases, task_sums
@@ -23,10 +24,14 @@ if TYPE_CHECKING:
     from dibs.ledger.periods import Window
     from dibs.ledger.releases import Release
     from dibs.ledger.task_sums import SumsByStart
+    from dibs.ledger.timing import Timing
     from dibs.model.error_groups import LetterGroup
     from dibs.model.selection import Selection
 
 _T = TypeVar("_T")
+
+#: The jobs in one read of times. Other threads wait for its connection.
+_TIMED_AT_ONCE = 5000
 
 
 class _Scope(TypedDict):
@@ -101,6 +106,15 @@ class TableLedger(ABC):
                 connection, since, now=self._now(), limit=limit, **self._scope(connection)
             )
         )
+
+    def timings(self, ids: Sequence[str]) -> dict[str, Timing]:
+        """Return the status and the times of the known jobs among these."""
+        from dibs.brokers.tables.timings import read  # noqa: PLC0415
+
+        found: dict[str, Timing] = {}
+        for start in range(0, len(ids), _TIMED_AT_ONCE):
+            found |= self._read(partial(read, ids=ids[start : start + _TIMED_AT_ONCE], now=self._now()))
+        return found
 
     def failures(self, *, limit: int) -> list[Failure]:
         """Return the latest failures of dead and unfinished jobs."""

@@ -470,7 +470,7 @@ def _to_info(row: _Summary, *, now: int, prefix: str) -> JobInfo:
         id=row.id,
         task=row.task,
         queue=row.queue.removeprefix(prefix),
-        status=_to_status(row, now),
+        status=to_status(row.state, row.due, now),
         priority=row.priority,
         attempt=max(1, row.attempt),
         crashes=max(0, row.crashes),
@@ -488,10 +488,11 @@ def _to_info(row: _Summary, *, now: int, prefix: str) -> JobInfo:
     )
 
 
-def _to_status(row: _Summary, now: int) -> Status:
-    if row.state != DELAYED:
-        return _STATUSES[row.state] if 0 <= row.state < len(_STATUSES) else "cancelled"
-    return _MARKS.get(row.due) or ("ready" if row.due is None or row.due <= now else "delayed")
+def to_status(state: int, due: int | None, now: int) -> Status:
+    """Return the status of a job with this stored state and this value of `DUE`."""
+    if state != DELAYED:
+        return _STATUSES[state] if 0 <= state < len(_STATUSES) else "cancelled"
+    return _MARKS.get(due) or ("ready" if due is None or due <= now else "delayed")
 
 
 def _detailed(connection: Connection, infos: list[JobInfo]) -> dict[str, JobInfo]:

@@ -13,6 +13,8 @@ from dibs.dashboard.page import PageSpec
 from dibs.dashboard.pages import (
     dead,
     errors,
+    flow,
+    flows,
     job,
     jobs,
     limits,
@@ -28,6 +30,20 @@ from dibs.dashboard.pages import (
 PAGES: Mapping[str, PageSpec] = MappingProxyType(
     {
         each.PAGE.path: each.PAGE
-        for each in (overview, queues, tasks, errors, jobs, job, dead, schedules, schedule, limits, workers)
+        for each in (
+            overview,
+            queues,
+            tasks,
+            errors,
+            jobs,
+            job,
+            flows,
+            flow,
+            dead,
+            schedules,
+            schedule,
+            limits,
+            workers,
+        )
     }
 )

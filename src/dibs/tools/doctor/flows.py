@@ -24,7 +24,7 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
             what=f"{count(flows.stalled_jobs, 'job')} in {count(flows.stalled_flows, 'flow')} cannot start because "
             f"of dead letters{causes and f', such as {causes}'}.",
             why="A flow continues when its dead letter is replayed. Dropping the letter cancels these jobs.",
-            mend=f"{scene.command('job', first)}  # fix the cause, then: {scene.command('dead replay', first)}",
+            mend=f"{scene.command('flows', first)}  # fix the cause, then: {scene.command('dead replay', first)}",
         )
     if flows.unread and not flows.has_reader:
         yield Finding(

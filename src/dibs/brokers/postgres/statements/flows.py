@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from dibs.brokers.flows import statements
+from dibs.brokers.flows import listing, statements
 from dibs.brokers.flows.statements import IDS, STEP_COLUMNS
 from dibs.brokers.postgres.binding import ByColumns
 from dibs.brokers.postgres.editing import swap
@@ -74,4 +74,5 @@ REPLACED = {
     statements.BELOW: _BELOW,
     statements.WAITS_FOR: _WAITS_FOR,
     statements.NEEDED_BY: _NEEDED_BY,
+    listing.MEMBERS: swap(listing.MEMBERS, "group_concat", "string_agg"),
 }

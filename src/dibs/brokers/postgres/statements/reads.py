@@ -7,7 +7,7 @@ import re
 
 from dibs.brokers.postgres.editing import swap
 from dibs.brokers.sql import dead, moving, ownership, snoozes
-from dibs.brokers.tables import history, letter_groups, queries, ready, tags
+from dibs.brokers.tables import history, letter_groups, queries, ready, tags, timings
 from dibs.brokers.tables.queries import FITS, IN_SCOPE
 from dibs.brokers.tables.schema import select_list
 from dibs.brokers.tables.states import CANCELLED, DONE, READY
@@ -125,7 +125,7 @@ _SELECTING_BY_STATE = (
 _SELECTING_BY_ID = (
     *(queries.BY_ID, queries.BY_IDS, queries.DETAILS, queries.PLACES_OF_IDS, queries.ENDINGS, queries.EXISTING),
     *(queries.FITTING_TAGGED, history.RUNS, history.FAILED_LAST, dead.NAMED, ownership.JOBS_IN),
-    *(moving.PARKED_AMONG, snoozes.SNOOZED),
+    *(moving.PARKED_AMONG, snoozes.SNOOZED, timings.JOBS),
 )
 
 _OWN = {

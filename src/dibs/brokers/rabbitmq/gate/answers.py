@@ -65,11 +65,7 @@ class Answers:
                 turns = [each for each in blockers if each.kind == "fair"]
                 return Answer(question.id, blockers=[each for each in blockers if each not in turns], turns=turns)
             case "links":
-                if question.query is not None:
-                    return self._answer_query(question.id, question.query, now)
-                names = self._flows.find([question.job_id])
-                links = self._flows.table.links(names[-1]) if names else None
-                return Answer(question.id, links=links and plain_links(links))
+                return self._answer_links(question, now)
             case "summary":
                 return Answer(question.id, summary=self._flows.summary())
             case _:
@@ -78,6 +74,15 @@ class Answers:
     def forget_report(self) -> None:
         """Make the next report show a change that an operator has made."""
         self._reported_numbers = None
+
+    def _answer_links(self, question: Question, now: int) -> Answer:
+        if question.read is not None:
+            return Answer(question.id, page=self._flows.describe(question.read, now))
+        if question.query is not None:
+            return self._answer_query(question.id, question.query, now)
+        names = self._flows.find([question.job_id])
+        links = self._flows.table.links(names[-1]) if names else None
+        return Answer(question.id, links=links and plain_links(links))
 
     def _answer_query(self, question_id: str, query: FlowQuery, now: int) -> Answer:
         flows, table = self._flows, self._flows.table

@@ -14,7 +14,7 @@ from functools import lru_cache
 
 from msgspec.structs import replace
 
-from dibs.brokers.flows.contract import Cause, Links, Neighbours
+from dibs.brokers.flows.contract import Cause, Links, Member, Neighbours
 from dibs.brokers.flows.reading import listed
 from dibs.brokers.flows.records import Record
 from dibs.brokers.rabbitmq.queues.flow_batch import shown_flow
@@ -34,12 +34,18 @@ def named(record: Record) -> Record:
     """Return a record of the log for the tables. Its children stay as they are."""
     suffix = _suffix(record.flow)
     inputs = record.inputs and tuple([(job + suffix, needed, used) for job, needed, used in record.inputs])
-    return replace(record, job=record.job + suffix, inputs=inputs)
+    origin = record.origin and tuple([job + suffix for job in record.origin])
+    return replace(record, job=record.job + suffix, inputs=inputs, origin=origin)
 
 
 def name_of(record: Record) -> str:
     """Return the name of the job in a record of the log."""
     return record.job + _suffix(record.flow)
+
+
+def last_job_of(flow: str) -> str:
+    """Return the name of the job after which a flow is named."""
+    return shown_flow(flow) + _suffix(flow)
 
 
 def find_names(database: sqlite3.Connection, ids: Collection[str]) -> list[str]:
@@ -55,7 +61,14 @@ def id_of(name: str) -> str:
 def plain_record(record: Record) -> Record:
     """Undo `named`."""
     inputs = record.inputs and tuple([(id_of(job), needed, used) for job, needed, used in record.inputs])
-    return replace(record, job=id_of(record.job), inputs=inputs)
+    return replace(record, job=id_of(record.job), inputs=inputs, origin=tuple(map(id_of, record.origin)))
+
+
+def plain_member(member: Member, flow: str) -> Member:
+    """Return a member of this flow with ids."""
+    inputs = member.inputs and member.inputs.replace(_suffix(flow), "")
+    origin = member.origin and member.origin.replace(_suffix(flow), "")
+    return Member(id_of(member.job), member.task, member.state, member.changed, inputs, origin)
 
 
 def plain_end(end: InputEnd) -> InputEnd:

@@ -22,6 +22,7 @@ from dibs.brokers.flows.contract import FlowSummary
 from dibs.brokers.flows.records import Record
 from dibs.brokers.flows.table import HoldingFlowTable
 from dibs.brokers.flows.update import Effects
+from dibs.brokers.rabbitmq.gate import flow_list
 from dibs.brokers.rabbitmq.gate.dispatch import STEP_BYTES
 from dibs.brokers.rabbitmq.gate.flow_cancels import FlowCancels
 from dibs.brokers.rabbitmq.gate.flow_entries import FlowEntries
@@ -30,7 +31,7 @@ from dibs.brokers.rabbitmq.gate.flow_names import find_names, name_of, named, pl
 from dibs.brokers.rabbitmq.gate.flow_reader import LogReader
 from dibs.brokers.rabbitmq.gate.flow_releases import MemberGate, Releases
 from dibs.brokers.rabbitmq.gate.pace_book import PaceBook
-from dibs.brokers.rabbitmq.gate.protocol import Logged, LogPart, Paces, Returns, Signal
+from dibs.brokers.rabbitmq.gate.protocol import FlowPage, FlowRead, Logged, LogPart, Paces, Returns, Signal
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Entry
 from dibs.brokers.rabbitmq.queues.flow_batch import advance
@@ -145,6 +146,12 @@ class FlowState:
     def summary(self) -> FlowSummary:
         summary = self.table.summary()
         return replace(summary, causes=list(map(plain_cause, summary.causes)), has_reader=self.log.is_ready)
+
+    def describe(self, read: FlowRead, now: int) -> FlowPage:
+        """Answer a question about whole flows."""
+        if not self.log.is_ready:
+            return FlowPage(is_ready=False)
+        return flow_list.answer(self._database, read, now - REMEMBER)
 
     def read(self, now: int) -> None:
         """Apply a slice of the large messages, and one of the other unread records."""

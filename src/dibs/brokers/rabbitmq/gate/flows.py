@@ -9,10 +9,12 @@ from functools import partial
 from msgspec.structs import replace
 
 from dibs.brokers.contract import PurgeState
-from dibs.brokers.flows.contract import Change, FlowSummary, Links
+from dibs.brokers.flows.contract import Change, FlowSummary, Links, Member
+from dibs.brokers.rabbitmq.gate.flow_list import unpack
 from dibs.brokers.rabbitmq.gate.operations import RabbitGate
-from dibs.brokers.rabbitmq.gate.protocol import Answer, FlowQuery
-from dibs.errors import BrokerError
+from dibs.brokers.rabbitmq.gate.protocol import Answer, FlowPage, FlowQuery, FlowRead
+from dibs.errors import BrokerBusy, BrokerError
+from dibs.ledger.flow_info import FlowInfo, FlowStatus
 
 #: Seconds that a new owner may take until it consumes the log, and between two checks.
 _TAKEOVER_TIMEOUT, _CHECK_INTERVAL = 5.0, 0.05
@@ -54,16 +56,47 @@ class RabbitFlows:
             return FlowSummary(unread=unread, has_reader=False)
         return replace(answer.summary, unread=self._depth(self._context.names.flow_log)[0])
 
+    def newest(self, status: FlowStatus | None, most: int) -> list[FlowInfo]:
+        """Ask the owner for the unfinished and recent flows. See `Flows.newest`."""
+        return self._read(FlowRead(status, most)).flows
+
+    def whole(self, job_id: str, most: int) -> tuple[FlowInfo, list[Member]] | None:
+        """See `Flows.whole`. A large flow goes on while its pages are read."""
+        first = self._read(FlowRead(name=job_id))
+        if not first.flows:
+            return None
+        members: list[Member] = []
+        if sum(first.flows[0].counts.values()) > most:
+            return first.flows[0], members
+        after: str | None = ""
+        while after is not None:
+            page = self._read(FlowRead(name=first.stored_id, after=after))
+            members += unpack(page) if page.members else []
+            after = page.next
+        return (first.flows[0], members) if members else None
+
+    def _read(self, read: FlowRead) -> FlowPage:
+        deadline = time.monotonic() + min(_TAKEOVER_TIMEOUT, self._context.timeout)
+        while True:
+            page = self._ask(read=read).page
+            if page is None:
+                raise BrokerError("A worker of dibs 0.3.0 coordinates the flows, and cannot list them.")
+            if page.is_ready:
+                return page
+            if time.monotonic() >= deadline:
+                raise BrokerBusy("A worker has taken over the flows, and is still reading them. Try again.")
+            time.sleep(_CHECK_INTERVAL)
+
     def _reach(self, query: FlowQuery) -> int:
         if (reach := self._ask(query=query).reach) is None:
             raise BrokerError("A worker of dibs 0.3.0 coordinates the flows, and cannot count the affected jobs.")
         return reach
 
-    def _ask(self, job_id: str = "", *, query: FlowQuery | None = None) -> Answer:
+    def _ask(self, job_id: str = "", *, query: FlowQuery | None = None, read: FlowRead | None = None) -> Answer:
         unread, readers = self._look_at_log()
         if not (unread or readers):
-            return Answer("", reach=0)
-        if not readers or (answer := self._gate.ask("links", job_id, query)) is None:
+            return Answer("", reach=0, page=FlowPage())
+        if not readers or (answer := self._gate.ask("links", job_id, query, read)) is None:
             raise BrokerError(
                 f"No worker reads the log of flows, {self._context.names.flow_log!r}, so flows stand still. "
                 "Start a worker, and stop all workers of dibs 0.2.0."

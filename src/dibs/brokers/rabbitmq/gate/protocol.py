@@ -15,6 +15,7 @@ from dibs.brokers.rabbitmq.amqp.channel import Envelope
 from dibs.brokers.rabbitmq.queues.flow_log import to_log
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.reconciling import Standing
+from dibs.ledger.flow_info import FlowInfo, FlowStatus
 from dibs.model.facts import Unreconciled
 from dibs.model.keys import Keys, Terms
 from dibs.model.message import Message, new_id
@@ -204,6 +205,28 @@ class FlowQuery(_Fields, frozen=True):
     names: list[str]
 
 
+class FlowRead(_Fields, frozen=True):
+    """A question about whole flows: for a list, for the flow of the job `name`, or for a page of members."""
+
+    status: FlowStatus | None = None
+    most: int = 0
+    name: str = ""
+    #: For members: `FlowPage.next`, or "" at first. `name` is then `FlowPage.stored_id`.
+    after: str | None = None
+
+
+class FlowPage(_Fields, frozen=True):
+    """The answer to a `FlowRead`."""
+
+    flows: list[FlowInfo] = []
+    stored_id: str = ""
+    #: See `flow_list.unpack`.
+    members: bytes = b""
+    next: str | None = None
+    #: False while a new owner reads the log. It answers nothing else then.
+    is_ready: bool = True
+
+
 class Question(_Fields, frozen=True, tag="question"):
     """A request to the owner. It may be answered late or twice."""
 
@@ -216,6 +239,8 @@ class Question(_Fields, frozen=True, tag="question"):
     retry: list[str] = []
     #: Likewise, the keys whose pauses must end.
     resume: KeyChoice | None = None
+    #: With "links", for the same reason.
+    read: FlowRead | None = None
 
 
 class Answer(_Fields, frozen=True, tag="answer"):
@@ -242,6 +267,8 @@ class Answer(_Fields, frozen=True, tag="answer"):
     #: The answers to a `FlowQuery`.
     reach: int | None = None
     awaited: list[tuple[str, str]] = []
+    #: None from an owner of 0.3.0.
+    page: FlowPage | None = None
 
 
 class LogPart(_Fields, frozen=True, tag="part"):

@@ -13,7 +13,7 @@ from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.amqp.probe import Probe
 from dibs.brokers.rabbitmq.amqp.publisher import publish_confirmed
 from dibs.brokers.rabbitmq.gate.inbox import open_inbox
-from dibs.brokers.rabbitmq.gate.protocol import TICK, Answer, FlowQuery, Question, Signal, Topic, to_reports
+from dibs.brokers.rabbitmq.gate.protocol import TICK, Answer, Question, Signal, Topic, to_reports
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import BrokerBusy, BrokerError
 from dibs.model.message import new_id
@@ -31,9 +31,9 @@ class RpcClient:
         self._alarm: str | None = None
         self.link = Link(address, "gate-asker", on_open=self._on_open)
 
-    def ask(self, topic: Topic, job_id: str, timeout: float, query: FlowQuery | None = None) -> Answer | None:
+    def ask(self, topic: Topic, job_id: str, timeout: float) -> Answer | None:
         """Return the owner's answer, or None if there is no owner. Raises a `BrokerError` otherwise."""
-        return self.send(Question("", new_id(), topic, job_id, query), timeout)
+        return self.send(Question("", new_id(), topic, job_id), timeout)
 
     def send(self, question: Question, timeout: float) -> Answer | None:
         """Do as `ask` does. The question gets this client's inbox."""

@@ -7,7 +7,7 @@ import sqlite3
 import threading
 import time
 import weakref
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
@@ -32,6 +32,7 @@ from dibs.system.forks import PerProcess
 if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.ledger.follower import Follower
     from dibs.ledger.releases import Release
+    from dibs.ledger.timing import Timing
 
 #: A job's entry may still be in transit for this many ms after its id was generated.
 _LATE = 2000
@@ -142,6 +143,16 @@ class RabbitLedger(TableLedger):
         return {
             asked: _as_running(job, *running[job.id]) if job.id in running else job for asked, job in found.items()
         }
+
+    def timings(self, ids: Sequence[str]) -> dict[str, Timing]:
+        """Return the status and the times of the known jobs among these. See `Ledger.timings`."""
+        running, _ = _running(self._replies().call_roll(self._timeout))
+        found = super().timings(ids)
+        for job_id, (run, _) in running.items():
+            if job_id in found and found[job_id].status in _WAITING:
+                found[job_id].status = "running"
+                found[job_id].runs += ((run.since, now_ms()),)
+        return found
 
     def merged_into(self, ids: Collection[str]) -> dict[str, str]:
         """Return the id of the unique job for each of these calls that was merged."""

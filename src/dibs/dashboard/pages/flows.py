@@ -1,0 +1,31 @@
+"""The stalled, unfinished and recent flows."""
+
+from __future__ import annotations
+
+from dibs.dashboard.flow_layout import divide_bar
+from dibs.dashboard.page import PageSpec, Query, Shown
+from dibs.dashboard.source import DataSource
+from dibs.ledger.flow_info import FLOW_STATUSES, MOST_FLOWS, FlowStatus
+from dibs.model.message import now_ms
+
+
+class FlowsQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """The filter and the length of the list."""
+
+    status: FlowStatus | None = None
+    limit: int = 50
+
+
+def look(source: DataSource, query: FlowsQuery) -> Shown:
+    """Return the list."""
+    return {
+        "board": source.board(),
+        "flows": source.flows(query.status, query.limit),
+        "statuses": FLOW_STATUSES,
+        "most": MOST_FLOWS,
+        "divide_bar": divide_bar,
+        "now": now_ms(),
+    }
+
+
+PAGE = PageSpec("/flows", "Flows", "Flows", "flows.html", FlowsQuery, look)

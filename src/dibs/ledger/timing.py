@@ -1,0 +1,16 @@
+"""The times of a job without its other fields, so that those of a whole flow can be read."""
+
+from __future__ import annotations
+
+import msgspec
+
+from dibs.ledger.job_info import Status
+
+
+class Timing(msgspec.Struct, gc=False):
+    """Times are ms since 1970. See `JobInfo`."""
+
+    status: Status
+    enqueued: int | None
+    #: The start and the end of each run. A run that goes on ends at the time of the read.
+    runs: tuple[tuple[int, int], ...]

@@ -1,0 +1,100 @@
+"""Groups the members of a flow into boxes, so that the size of its picture does not depend on their number."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+
+from dibs.brokers.flows.contract import Member
+from dibs.brokers.flows.rules import SHOWN
+from dibs.ledger.flow_info import JOB_STATES, FlowBox
+from dibs.ledger.timing import Timing
+from dibs.operations.flows.order import Order
+from dibs.operations.flows.times import Times
+
+#: A task that is found at more depths is one box.
+_MOST_REPEATS = 8
+#: If boxes still begin at more depths, those between the first and the last few depths are one box.
+_MOST_DEPTHS, _FEW = 24, 3
+
+
+@dataclass
+class _Group:
+    tasks: list[str]
+    depth: int
+    last_depth: int
+    jobs: list[str]
+
+
+def build_boxes(found: Iterable[Member], timings: Mapping[str, Timing], now: int) -> list[FlowBox]:
+    """Return the boxes by depth and task. An edge that folding has turned backwards is left out."""
+    members = {member.job: member for member in found}
+    order = Order(members)
+    times = Times(members, order, timings, now)
+    groups = _fold_middle(_fold_repeats(_group(members, order)))
+    places = {job: place for place, group in enumerate(groups) for job in group.jobs}
+
+    def earlier(jobs: Iterable[str], group: _Group) -> set[int]:
+        return {place for place in {places[job] for job in jobs} if groups[place].depth < group.depth}
+
+    boxes = []
+    for group in groups:
+        inputs = order.last_jobs({each for job in group.jobs for each in order.inputs.get(job, ())})
+        parents = earlier(filter(None, map(order.parents.get, group.jobs)), group)
+        ids = _by_state(group.jobs, members, timings)
+        spent = times.of(group.jobs)
+        boxes.append(
+            FlowBox(
+                tasks=group.tasks,
+                depth=group.depth,
+                last_depth=group.last_depth,
+                after=sorted(earlier(inputs, group) | parents),
+                parents=sorted(parents),
+                counts={state: len(jobs) for state, jobs in ids.items()},
+                ids=ids,
+                ran=spent.ran / 1000,
+                waited=spent.waited / 1000,
+                untimed=spent.untimed,
+            )
+        )
+    return boxes
+
+
+def _group(members: Mapping[str, Member], order: Order) -> list[_Group]:
+    found: defaultdict[tuple[int, str], list[str]] = defaultdict(list)
+    for job, member in members.items():
+        found[order.depth(job), member.task].append(job)
+    return [_Group([task], depth, depth, sorted(jobs)) for (depth, task), jobs in sorted(found.items())]
+
+
+def _fold_repeats(groups: Sequence[_Group]) -> list[_Group]:
+    repeats = Counter(group.tasks[0] for group in groups)
+    parts: defaultdict[str | int, list[_Group]] = defaultdict(list)
+    for place, group in enumerate(groups):
+        task = group.tasks[0]
+        parts[task if repeats[task] > _MOST_REPEATS else place].append(group)
+    return list(map(_join, parts.values()))
+
+
+def _fold_middle(groups: list[_Group]) -> list[_Group]:
+    depths = sorted({group.depth for group in groups})
+    if len(depths) <= _MOST_DEPTHS:
+        return groups
+    first, last = (sum(group.depth < depths[place] for group in groups) for place in (_FEW, -_FEW))
+    return [*groups[:first], _join(groups[first:last]), *groups[last:]]
+
+
+def _join(groups: Sequence[_Group]) -> _Group:
+    tasks = list(dict.fromkeys(task for group in groups for task in group.tasks))
+    jobs = [job for group in groups for job in group.jobs]
+    return _Group(tasks, groups[0].depth, max(group.last_depth for group in groups), jobs)
+
+
+def _by_state(jobs: list[str], members: Mapping[str, Member], timings: Mapping[str, Timing]) -> dict[str, list[str]]:
+    """Return the ids by state. Only the ledger knows what an "enqueued" job is doing."""
+    ids: dict[str, list[str]] = {state: [] for state in JOB_STATES}
+    for job in jobs:
+        state = SHOWN[members[job].state]
+        ids[timings[job].status if state == "enqueued" and job in timings else state].append(job)
+    return {state: own for state, own in ids.items() if own}
