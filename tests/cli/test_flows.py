@@ -1,6 +1,7 @@
 """Flows as `dibs job` and `dibs jobs` show them."""
 
 import json
+import re
 from contextlib import closing
 
 from dibs import Ended
@@ -32,10 +33,10 @@ def test_the_arguments_of_a_pending_job_name_its_inputs(shell):
         first, second = mill.number.using(id='a"\\1').prepare(1), mill.number.prepare(2)
         job = app.task(name="report")(report).enqueue(first.output, [second.ended], "dibs-input:x:output:0")
 
-    arguments = json.loads(shell.ok("job", job.id).out.partition("\narguments:\n")[2])
+    arguments = re.split(r"\n  \d: ", shell.ok("job", job.id).out.partition("\narguments:")[2])[1:]
 
     shown = [f"<output of {first.id}>", [f"<end of {second.id}>"], "dibs-input:x:output:0"]
-    assert arguments == {"args": shown, "kwargs": {}}
+    assert list(map(json.loads, arguments)) == shown
 
 
 def test_a_stalled_job_names_its_cause_and_a_command_that_continues_the_flow(shell):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import pty
 import signal
@@ -9,13 +10,13 @@ import subprocess
 from argparse import Namespace
 from collections.abc import Sequence
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
 from dibs.cli.jobs import _follow
 from dibs.ledger.job_info import JobInfo, Page
 from dibs.model.message import new_id
+from dibs.operations.finding import Found
 from tests.cli.conftest import DIBS, Shell
 from tests.support.waiting import until
 
@@ -52,7 +53,7 @@ def test_jobs_are_listed_newest_first_with_what_they_say(shell: Shell, three: Se
 
     lines = shell.ok("jobs").out.splitlines()
 
-    assert lines[0].split() == ["id", "status", "queue", "task", "attempt", "last", "took", "details"]
+    assert lines[0].split() == ["id", "status", "queue", "task", "attempt", "last", "took", "details", "arguments"]
     assert [line.split()[:4] for line in lines[1:]] == [
         [delayed, "delayed", "default", "tasks.add"],
         [dead, "dead", "fragile", "tasks.fail"],
@@ -65,8 +66,8 @@ def test_jobs_are_listed_newest_first_with_what_they_say(shell: Shell, three: Se
     ("width", "header"),
     [
         (60, "id status queue task last"),
-        (100, "id status queue task attempt last took"),
-        (140, "id status queue task attempt last took details"),
+        (100, "id status queue task last arguments"),
+        (140, "id status queue task attempt last took details arguments"),
     ],
 )
 def test_a_terminal_is_shown_what_it_has_room_for(
@@ -162,17 +163,18 @@ def test_a_follower_of_a_deep_backlog_sees_what_runs_and_is_told_that_it_is_not_
 ) -> None:
     oldest = JobInfo(id="oldest", task="t", queue="a", status="running", priority=4, attempt=1)
 
-    def jobs(status=None, **_):
-        return Page([oldest], None) if status == "running" else Page([], "1", is_cut=True)
+    def search(_, filters, *__):
+        return Found(Page([oldest], None) if filters.get("status") == "running" else Page([], "1", is_cut=True))
 
+    monkeypatch.setattr("dibs.cli.jobs._search", search)
     pauses = iter([None, None])
     monkeypatch.setattr("time.sleep", lambda _: next(pauses))
 
     with pytest.raises(StopIteration):
-        _follow(SimpleNamespace(_search=jobs), Page([], None), {}, Namespace(json=False))
+        _follow(None, Page([], None), {}, Namespace(json=True))
 
     said = capsys.readouterr()
-    assert [line.split()[1:3] for line in said.out.splitlines()] == [["running", "oldest"]]
+    assert [json.loads(line)["id"] for line in said.out.splitlines()] == ["oldest"]
     assert said.err.count("too many jobs") == 1
 
 
@@ -187,7 +189,7 @@ def test_a_job_is_shown_whole(shell: Shell, three: Sequence[str]) -> None:
     assert (head["id"], head["task"], head["queue"], head["status"]) == (three[0], "tasks.add", "default", "done")
     assert head["enqueued"].endswith("ago)")
     assert "\nresult:\n3\n" in page
-    assert '"args": [\n    1\n  ]' in page
+    assert "arguments:\n  1: 1\n" in page
     assert "\nruns:\n    1  " in page
 
 

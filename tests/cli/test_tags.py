@@ -166,7 +166,7 @@ def test_a_search_with_a_slip_gets_a_hint(shell, words, term, hint):
         app.get_task("tasks.fail").using(tags=tags).enqueue()
         app.drain()
 
-    said = shell.ok(*words, term).err.partition("dibs: The broker is")[0]
+    said = shell.ok(*words, term).err.partition("dibs: The broker is")[0].partition("dibs: Searched")[0]
 
     assert hint in said
     assert bool(said) == bool(hint)

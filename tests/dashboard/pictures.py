@@ -57,6 +57,7 @@ class Shop(DataSource):
 
     def __init__(self) -> None:
         super().__init__(Dibs("memory://"), hides_arguments=False)
+        self._app.task(name="hooks.deliver")(_deliver)
         self._random = random.Random(7)
         self._now = now_ms()
         self._runs: list[PastRun] = []
@@ -226,10 +227,6 @@ class Shop(DataSource):
             causes=[msgspec.structs.replace(self.job(_DEAD), task="shop.resize", error=error)],
         )
 
-    def parameters(self, task: str | None) -> list[str]:
-        """Return what the one that failed is called with."""
-        return ["url", "order"]
-
     def job(self, id: str) -> JobInfo:  # noqa: A002 -- the word of the API
         """Return the one that failed three times."""
         sent = self._now - 214_000
@@ -300,6 +297,9 @@ class Shop(DataSource):
         return PastRun(
             id=job, task=task, queue=queue, attempt=attempt, started=at, ended=ended, worker=worker, outcome=outcome
         )
+
+
+def _deliver(url, order, *, signed): ...
 
 
 def _as_running(runs: list[PastRun]) -> Iterator[Running]:

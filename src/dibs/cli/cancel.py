@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import argparse
 import sys
-from collections import Counter
 
 from dibs.app import Dibs
 from dibs.brokers.contract import CancelAnswer
 from dibs.cli.arguments import DECLINED, add_broker, add_yes, confirm_removal, open_app
 from dibs.cli.catching_up import catching_up
-from dibs.cli.filters import warn_of_tags
+from dibs.cli.filters import print_note, warn_of_tags
 from dibs.cli.flow_format import print_others
 from dibs.cli.formatting import count
 from dibs.cli.job_filters import (
@@ -24,10 +23,12 @@ from dibs.cli.job_filters import (
 from dibs.cli.location import print_broker
 from dibs.errors import UsageError
 from dibs.header import name_of
-from dibs.ledger.job_info import ENDED, STATUSES, JobSelection
+from dibs.ledger.job_info import ENDED, STATUSES, JobInfo, JobSelection
 from dibs.operations import audit
+from dibs.operations.arguments import ArgumentNames
 from dibs.operations.batches import read_batches, require_values
 from dibs.operations.cancelling import Cancellation
+from dibs.operations.finding import JobSearch
 from dibs.operations.flow_place import find_pending
 from dibs.text.escaping import visible
 
@@ -56,6 +57,7 @@ does not stop, its executor is killed, and the other jobs of that executor are
 restarted.
 
 Name the jobs by id, or select unfinished jobs with the filters of dibs jobs.
+As there, TAG=VALUE also matches an argument of a job that has no such tag.
 With filters, the command shows the count and asks first. Jobs that are enqueued
 after the question are not cancelled.
 
@@ -117,19 +119,20 @@ def _cancel_named(app: Dibs, ids: list[str]) -> None:
 
 def _cancel_matching(app: Dibs, options: argparse.Namespace, tags: dict[str, str]) -> int:
     with catching_up(app.broker.ledger):
-        found = Cancellation(app.broker, read_filters(app, options, tags, read_times(options)))
+        filters = read_filters(app, options, tags, read_times(options))
+        search = JobSearch(app.broker, ArgumentNames(app.tasks), filters)
+        found = Cancellation(app.broker, filters, search.read_all)
+        print_note(search.note)
         if tags and not app.broker.capabilities.counts_held:
             _warn_of_untagged(app, set(tags), found)
     if not found.jobs:
-        warn_of_tags(app, tags)
+        warn_of_tags(app, tags, ArgumentNames(app.tasks))
         print("No unfinished job matches.")
         print_broker(app, options)
         return 0
     if not options.yes:
         print_others("cancel", found.count_others())
-    counts = Counter(job.status for job in found.jobs)
-    states = ", ".join(f"{counts[status]:,} {status}" for status in STATUSES if counts[status])
-    question = f"Cancel {count(len(found.jobs), 'job', 'jobs')} ({states}) at {app.broker.location}?"
+    question = f"Cancel {found.describe()} at {app.broker.location}?"
     if not confirm_removal(options, question, app.broker, found.queues):
         return DECLINED
     answers = found.carry_out()
@@ -150,9 +153,18 @@ def _warn_of_untagged(app: Dibs, names: set[str], found: Cancellation) -> None:
         for name, task in app.tasks.items()
         if names.intersection(map(name_of, task._selections[0]))  # noqa: SLF001 -- not part of the public interface
     }
+    arguments = ArgumentNames(app.tasks)
+
+    def count_unknown(jobs: list[JobInfo]) -> int:
+        bodies = app.broker.ledger.bodies([job.id for job in jobs])
+        known = (
+            {*job.tags, *(arguments.name(job.task, bodies.get(job.id)) or ())} for job in jobs if not job.is_private
+        )
+        return sum(not names <= each for each in known)
+
     for task in sorted(declaring.union(job.task for job in found.jobs if job.task)):
         waiting = read_batches(app.broker.ledger, JobSelection(statuses=frozenset({"ready", "delayed"}), task=task))
-        if untagged := sum(not (job.is_private or names <= job.tags.keys()) for jobs in waiting for job in jobs):
+        if untagged := sum(map(count_unknown, waiting)):
             text = (
                 f"Not selected: {count(untagged, 'waiting job', 'waiting jobs')} of {task} without tag "
                 f"{' or '.join(sorted(names))}. On RabbitMQ, a job gets a new tag only when a worker receives it."

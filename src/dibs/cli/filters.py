@@ -15,6 +15,7 @@ from dibs.app import Dibs
 from dibs.brokers.contract import Broker
 from dibs.errors import LedgerUnavailable, UnknownQueue
 from dibs.ledger.task_sums import OTHER
+from dibs.operations.arguments import ArgumentNames
 from dibs.operations.tag_hints import explain_no_match
 from dibs.text.escaping import visible
 from dibs.text.spelling import describe_unknown, did_you_mean, full_task_name
@@ -53,11 +54,17 @@ def warn_if_unknown(kind: str, name: str, known: Collection[str]) -> None:
         print(f"dibs: {describe_unknown(kind, name, known)}", file=sys.stderr)
 
 
-def warn_of_tags(app: Dibs, tags: Mapping[str, str]) -> None:
+def warn_of_tags(app: Dibs, tags: Mapping[str, str], arguments: ArgumentNames | None = None) -> None:
     """Write a hint to standard error if a search that found nothing has a slip in a tag."""
     with suppress(LedgerUnavailable):  # dead letters are searched without it
-        if hint := explain_no_match(tags, app.jobs):
-            print(f"dibs: {visible(hint)}", file=sys.stderr)
+        print_note(explain_no_match(tags, app.jobs, arguments))
+
+
+def print_note(text: str) -> None:
+    """Write a remark about a search to standard error, unless it is empty."""
+    if text:
+        sys.stdout.flush()
+        print(f"dibs: {visible(text)}", file=sys.stderr)
 
 
 @contextmanager

@@ -14,6 +14,7 @@ from dibs.cli.arguments import add_broker, add_json, open_app, print_json
 from dibs.cli.catching_up import catching_up
 from dibs.cli.flow_format import flow_lines
 from dibs.cli.formatting import describe_pause
+from dibs.operations.arguments import ArgumentNames
 from dibs.operations.flow_place import read_place
 from dibs.operations.limits import find_fanned_out, read_blockers
 from dibs.operations.waits import describe_remedy
@@ -110,5 +111,8 @@ def run(options: argparse.Namespace) -> int:
             flow = ["", *filter(None, remedies), *flow]
         if info.status == "running" and not info.is_private:
             flow = ["", f"To see where it stands: {suggest('stack', info.id)}", *flow]
-        print(job_format.as_page(info, time.time(), blockers or (), merged_id, flow, fanned_out=fanned_out))
+        names = ArgumentNames(app.tasks)
+        print(
+            job_format.as_page(info, time.time(), blockers or (), merged_id, flow, names=names, fanned_out=fanned_out)
+        )
     return 0

@@ -6,6 +6,7 @@ import base64
 import datetime as dt
 import json
 from collections.abc import Collection, Sequence
+from textwrap import indent
 from typing import Any, assert_never
 
 import msgspec
@@ -14,8 +15,8 @@ from msgspec.structs import asdict
 from dibs.brokers.gate import Blocker
 from dibs.cli.formatting import age, clock, count, cut, header_lines, iso, pretty, span, text_of
 from dibs.ledger.job_info import JobInfo, Progress, RunInfo
-from dibs.model.flows import readable_body
 from dibs.model.raised import gist
+from dibs.operations.arguments import ArgumentNames
 from dibs.operations.tag_search import format_tags
 from dibs.text.escaping import amount, visible
 from dibs.text.rates import format_rate
@@ -100,13 +101,17 @@ def as_row(info: JobInfo, now: float) -> dict[str, Any]:
     }
 
 
-def as_step(info: JobInfo, width: int) -> str:
+def as_step(info: JobInfo, width: int, arguments: str = "") -> str:
     """Return a job's line for `--follow`: the time, the status and the job."""
     last = _last(info)
     when = "-" if last is None else clock(last).partition(" ")[2]
     head = visible(f"{when:12}  {info.status:9}  {info.id}  {info.queue}  {info.task or '-'}").replace("\n", " ")
     took = _took(info, 0) if info.status in {"done", "dead"} else "-"
-    tail = "  ".join(part for part in (format_tags(info.tags), took, _details(info)) if part not in {"", "-"})
+    tail = "  ".join(
+        part
+        for part in (format_tags(info.tags), cut(arguments, width // 4), took, _details(info))
+        if part not in {"", "-"}
+    )
     # The id is never truncated, so that it can be copied.
     return f"{head}  {cut(tail, max(width - len(head) - 2, _LEAST_DETAILS))}".rstrip()
 
@@ -118,6 +123,7 @@ def as_page(
     merged_id: str | None = None,
     flow: Sequence[str] = (),
     *,
+    names: ArgumentNames,
     fanned_out: Collection[str] = (),
 ) -> str:
     """Return a job's detail page, with these lines about its flow. Times are in the local time zone."""
@@ -164,8 +170,16 @@ def as_page(
     if info.status == "done":
         shown = info.note or "none" if info.result is None else pretty(info.result)
         lines += ["", "result:", _PRIVATE if info.is_private else shown]
-    lines += ["", "arguments:" if info.task else "body:", _PRIVATE if info.is_private else _body(info)]
+    lines += ["", "arguments:" if info.task else "body:", _PRIVATE if info.is_private else _body(info, names)]
     return visible("\n".join(lines))
+
+
+def format_arguments(names: ArgumentNames, task: str | None, body: bytes) -> str:
+    """Return the indented arguments by name, or the whole body if it is not a call."""
+    named = names.name(task, body)
+    if named is None:
+        return pretty(body)
+    return indent("\n".join(f"{name}: {pretty(bytes(value))}" for name, value in named.items()) or "none", "  ")
 
 
 def _status(info: JobInfo) -> str:
@@ -184,10 +198,10 @@ def _cancel(info: JobInfo, now: float) -> str | None:
     return f"requested {age(info.cancel_asked, now)}{wait}"
 
 
-def _body(info: JobInfo) -> str:
+def _body(info: JobInfo, names: ArgumentNames) -> str:
     if info.body is None:
         return info.note or "not kept"
-    return pretty(readable_body(info.body) if info.task else info.body)
+    return format_arguments(names, info.task, info.body)
 
 
 def _blocker(blocker: Blocker, now: float, fanned_out: Collection[str]) -> list[str]:

@@ -22,20 +22,20 @@ from dibs.cli.arguments import (
     print_table,
 )
 from dibs.cli.catching_up import catching_up
-from dibs.cli.filters import warn_of_tags
+from dibs.cli.filters import print_note, warn_of_tags
 from dibs.cli.formatting import cut, iso
 from dibs.cli.job_filters import add_filters, read_filters, read_times
 from dibs.cli.location import print_broker
 from dibs.errors import UsageError
 from dibs.ledger.job_info import STATUSES, JobInfo, Page
 from dibs.model.ranges import Range
+from dibs.operations.arguments import ArgumentNames
+from dibs.operations.finding import TIMEOUT, Found, JobSearch
 from dibs.operations.search import JobFilters
 from dibs.operations.tag_search import parse_terms
 from dibs.text.commands import command
 
-#: Seconds after which a search stops, and offers to continue.
-_TIMEOUT = 2.0
-#: At a terminal, the column "tags" is cut to this width.
+#: At a terminal, the columns "tags" and "arguments" are cut to this width.
 _NARROW_TAGS = 32
 #: The column "details" is left out if it would be narrower than this.
 _LEAST_DETAILS = 16
@@ -49,7 +49,9 @@ List the jobs that match all filters, newest first. If there are more, the
 command for the next page is printed.
 
 TAG=VALUE matches exactly that value. A final * matches any ending, and a final
-\\* is a literal asterisk. Private jobs cannot be found by their tags.
+\\* is a literal asterisk. A job without that tag matches by its argument of that
+name, among the newest 100,000 jobs that the other filters select. Without
+--app, positional arguments are named 1, 2 and so on. Private jobs never match.
 
 --from and --to select the jobs that were enqueued, started or finished in that
 range.
@@ -69,6 +71,7 @@ JSON output (with --follow, one job per line instead):
   jobs    an array of jobs
   next    the cursor for --after, or null
   is_cut  true if the search timed out before the page was full
+  note    if a search read arguments, how far it looked
   from    with --from or --to, the start of the range, or null
   to      with --from or --to, its end
 
@@ -113,13 +116,14 @@ def run(options: argparse.Namespace) -> int:
     with open_app(options) as app:
         with catching_up(app.broker.ledger):
             filters = read_filters(app, options, tags, asked)
-            page = app._search(limit=options.limit, after=options.cursor, timeout=_TIMEOUT, **filters)  # noqa: SLF001
+            page, note = _search(app, filters, options.limit, TIMEOUT, options.cursor)
         if asked is not None and not options.json:
             print(f"Jobs enqueued, started or finished {asked.describe()}", flush=True)
         if not page.jobs:
-            warn_of_tags(app, tags)
+            warn_of_tags(app, tags, ArgumentNames(app.tasks))
         if not options.follow:
-            _print(page, options, asked)
+            _print(app, page, note, options, asked)
+        print_note(note)
         if not page.jobs and page.next is None:
             print_broker(app, options)
         if options.follow:
@@ -127,19 +131,28 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def _print(page: Page, options: argparse.Namespace, asked: Range | None) -> None:
+def _search(app: Dibs, filters: JobFilters, limit: int, timeout: float, after: str | None = None) -> Found:
+    search = JobSearch(app.broker, ArgumentNames(app.tasks), filters)
+    return search.read_page(limit=limit, after=after, timeout=timeout)
+
+
+def _print(app: Dibs, page: Page, note: str, options: argparse.Namespace, asked: Range | None) -> None:
     if page.no_workers is not None:
         print(f"dibs: {page.no_workers} Running jobs are shown as ready.", file=sys.stderr)
     if options.json:
         times = {} if asked is None else {"from": iso(asked.start or None, dt.UTC), "to": iso(asked.end, dt.UTC)}
         jobs = [job_format.as_json(info) for info in page.jobs]
-        print_json({"jobs": jobs, "next": page.next, "is_cut": page.is_cut, **times})
+        print_json(
+            {"jobs": jobs, "next": page.next, "is_cut": page.is_cut, **times} | ({"note": note} if note else {})
+        )
         return
     now = time.time()
-    rows = [job_format.as_row(info, now) for info in page.jobs]
-    if not any(info.tags for info in page.jobs):
-        for row in rows:
-            del row["tags"]
+    arguments = ArgumentNames(app.tasks).read_lines(app.broker.ledger, page.jobs)
+    rows = [job_format.as_row(info, now) | {"arguments": arguments[info.id] or "-"} for info in page.jobs]
+    for name in ("tags", "arguments"):
+        if all(row[name] == "-" for row in rows):
+            for row in rows:
+                del row[name]
     shown = _fit(rows, shutil.get_terminal_size().columns) if sys.stdout.isatty() else rows
     print_table(shown, "no jobs so far" if page.is_cut else "no jobs")
     if page.next is not None:
@@ -164,25 +177,30 @@ def _print(page: Page, options: argparse.Namespace, asked: Range | None) -> None
 
 def _fit(rows: list[dict[str, Any]], width: int) -> list[dict[str, Any]]:
     """Leave out of a table what a terminal has no room for; the ids never: they are there to be copied."""
-    rows = [row | {"tags": cut(row["tags"], _NARROW_TAGS)} if "tags" in row else row for row in rows]
+    rows = [row | {name: cut(row[name], _NARROW_TAGS) for name in row.keys() & {"tags", "arguments"}} for row in rows]
     widths = {name: max(len(name), *(len(str(row[name])) for row in rows)) + 2 for name in (rows[0] if rows else ())}
     room = width + 2 - sum(widths.values()) + widths.get("details", 0)
-    if room - 2 >= _LEAST_DETAILS:
-        return [row | {"details": cut(row["details"], room - 2)} for row in rows]
-    left_out = {"details"}
-    for name in ("took", "attempt", "tags"):
-        if room < 0:
+    left_out = set[str]()
+    # Errors and arguments tell more than these two columns.
+    has_details = any(row["details"] != "-" for row in rows)
+    wanted = _LEAST_DETAILS + 2 if has_details and "arguments" in widths else 0
+    for name, least in (("took", wanted), ("attempt", wanted), ("arguments", 0), ("tags", 0)):
+        if name == "arguments" and room < 0 and widths.get(name, 0) + room - 2 >= _LEAST_DETAILS:
+            rows = [row | {name: cut(row[name], widths[name] + room - 2)} for row in rows]
+            room = 0
+        if room < least:
             left_out.add(name)
             room += widths.get(name, 0)
+    if room - 2 < _LEAST_DETAILS:
+        left_out.add("details")
+    rows = [row | {"details": cut(row["details"], room - 2)} for row in rows]
     return [{name: value for name, value in row.items() if name not in left_out} for row in rows]
 
 
 def _follow(app: Dibs, page: Page, filters: JobFilters, options: argparse.Namespace) -> None:
     """Print a line for each change of each job, until interrupted."""
-    seen: dict[str, tuple[str, int]] = {}
-    for info in reversed(page.jobs):
-        seen[info.id] = (info.status, info.attempt)
-        _print_step(info, is_json=options.json)
+    seen = {info.id: (info.status, info.attempt) for info in reversed(page.jobs)}
+    _print_steps(app, page.jobs, is_json=options.json)
     is_whole = True
     while True:
         time.sleep(_INTERVAL)
@@ -194,9 +212,8 @@ def _follow(app: Dibs, page: Page, filters: JobFilters, options: argparse.Namesp
                 "Use a narrower filter.",
                 file=sys.stderr,
             )
-        for info in reversed(found):
-            if seen.get(info.id) != (info.status, info.attempt):
-                _print_step(info, is_json=options.json)
+        changed = [info for info in found if seen.get(info.id) != (info.status, info.attempt)]
+        _print_steps(app, changed, is_json=options.json)
         seen |= {info.id: (info.status, info.attempt) for info in found}
         for forgotten in list(seen)[: -_FOLLOW_LIMIT * 4]:
             del seen[forgotten]
@@ -204,18 +221,20 @@ def _follow(app: Dibs, page: Page, filters: JobFilters, options: argparse.Namesp
 
 def _recent(app: Dibs, filters: JobFilters) -> tuple[list[JobInfo], bool]:
     """Return the matching jobs, newest first, and whether the search timed out."""
-    page = app._search(limit=_FOLLOW_LIMIT, timeout=_FOLLOW_TIMEOUT, **filters)  # noqa: SLF001
+    page = _search(app, filters, _FOLLOW_LIMIT, _FOLLOW_TIMEOUT).page
     found = {info.id: info for info in page.jobs}
     if page.is_cut and "running" in (filters.get("status") or STATUSES):
         # Workers take the oldest jobs of a deep queue, which the search above did not reach.
         running: JobFilters = {**filters, "status": "running"}
-        found |= {info.id: info for info in app._search(limit=_FOLLOW_LIMIT, timeout=0, **running).jobs}  # noqa: SLF001
+        found |= {info.id: info for info in _search(app, running, _FOLLOW_LIMIT, 0).page.jobs}
     return list(found.values()), page.is_cut
 
 
-def _print_step(info: JobInfo, *, is_json: bool) -> None:
-    if is_json:
-        print(json.dumps(job_format.as_json(info)), flush=True)
-    else:
-        width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 500
-        print(job_format.as_step(info, width), flush=True)
+def _print_steps(app: Dibs, jobs: list[JobInfo], *, is_json: bool) -> None:
+    arguments = {} if is_json else ArgumentNames(app.tasks).read_lines(app.broker.ledger, jobs)
+    width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 500
+    for info in reversed(jobs):
+        line = (
+            json.dumps(job_format.as_json(info)) if is_json else job_format.as_step(info, width, arguments[info.id])
+        )
+        print(line, flush=True)

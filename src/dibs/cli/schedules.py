@@ -21,10 +21,12 @@ from dibs.cli.arguments import (
     table,
     tell,
 )
-from dibs.cli.formatting import count, cut, iso, pretty, span, text_of
+from dibs.cli.formatting import count, cut, iso, span, text_of
+from dibs.cli.job_format import format_arguments
 from dibs.cli.location import describe_broker
 from dibs.errors import UnknownSchedule
 from dibs.model.message import now_ms
+from dibs.operations.arguments import ArgumentNames
 from dibs.schedules.records import to_ms
 from dibs.schedules.status import STATUSES, format_rule, format_time, next_times, status_of
 from dibs.text.escaping import trimmed, visible
@@ -137,7 +139,7 @@ def show(options: argparse.Namespace) -> int:
     if options.json:
         print_json(_as_json(schedule, now))
     else:
-        print(_page(schedule, now))
+        print(_page(schedule, now, ArgumentNames(app.tasks)))
     return 0
 
 
@@ -234,7 +236,7 @@ def _row(schedule: ScheduleInfo, now: int) -> dict[str, Any]:
     }
 
 
-def _page(schedule: ScheduleInfo, now: int) -> str:
+def _page(schedule: ScheduleInfo, now: int, names: ArgumentNames) -> str:
     def describe_time(moment: dt.datetime) -> str:
         left = to_ms(moment) - now
         return format_time(moment, schedule) + (f"  (in {span(left)})" if left > 0 else f"  ({span(-left)} ago)")
@@ -263,5 +265,9 @@ def _page(schedule: ScheduleInfo, now: int) -> str:
     if times := next_times(schedule, now):
         lines += ["", "next:", *(f"  {describe_time(moment)}" for moment in times)]
     lines += ["", "last ticks:", *(f"  {line}" for line in table(ticks, "none"))]
-    lines += ["", "arguments:", "private: not shown" if schedule.body is None else pretty(schedule.body)]
+    lines += [
+        "",
+        "arguments:",
+        "private: not shown" if schedule.body is None else format_arguments(names, schedule.task, schedule.body),
+    ]
     return visible("\n".join(lines))

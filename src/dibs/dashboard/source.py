@@ -17,7 +17,6 @@ from dibs.brokers.gate import KeyInfo
 from dibs.control import Control
 from dibs.dashboard.caches import CountCache, CountsByKey, DepthSamples, FirstRead, TaskNames
 from dibs.errors import BadName, BadOption, UnknownJob
-from dibs.functions.annotations import signature_of
 from dibs.ledger.audit import AuditRecord
 from dibs.ledger.error_report import ErrorGroup
 from dibs.ledger.flow_info import FlowInfo, FlowStatus
@@ -31,6 +30,8 @@ from dibs.model.message import now_ms
 from dibs.model.pauses import PausedTask
 from dibs.model.ranges import Range
 from dibs.operations import audit, reach
+from dibs.operations.arguments import ArgumentNames
+from dibs.operations.finding import Found, JobSearch
 from dibs.operations.flow_place import FlowPlace, read_place
 from dibs.operations.forecast import forecast_queues
 from dibs.operations.limits import find_fanned_out, read_limits
@@ -190,16 +191,19 @@ class DataSource:
             self._recorded_tasks.refresh(self.ledger.tasks)
         return sorted(self._recorded_tasks.names.union(self.tasks()))
 
-    def parameters(self, task: str | None) -> list[str]:
-        """Return the names of a task's positional parameters, or none if the app does not have the task."""
-        known = self._app.tasks.get(task or "")
-        found = signature_of(known.function).parameters.values() if known else ()
-        return [one.name for one in found if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD)]
+    @property
+    def names(self) -> ArgumentNames:
+        """The names of the arguments of the app's tasks."""
+        return ArgumentNames(self._app.tasks)
+
+    def arguments(self, jobs: list[JobInfo]) -> dict[str, str]:
+        """Return the shortened arguments of a list's jobs by id, unless they are hidden."""
+        return self.names.read_lines(self.ledger, jobs) if jobs and not self.hides_arguments else {}
 
     def parse_tags(self, search: str | None) -> dict[str, str]:
         """Return the patterns of a search by tag, or raise `BadOption`."""
         if search and self.hides_arguments:  # searching by prefix would reveal an argument letter by letter
-            raise BadOption("This dashboard hides arguments, so it cannot search by tag.")
+            raise BadOption("This dashboard hides arguments, so it cannot search by tag or argument.")
         return parse_search(search or "")
 
     def jobs(self, *, limit: int, after: str | None, **filters: Unpack[JobFilters]) -> Page:
@@ -210,11 +214,19 @@ class DataSource:
         page = self._app._search(limit=limit, after=after, timeout=0, **filters)  # noqa: SLF001
         return msgspec.structs.replace(page, jobs=[self._redact(job) for job in page.jobs])
 
-    def explain_tags(self, line: str | None, found: Page) -> str:
+    def search(self, key: Hashable, filters: JobFilters, *, limit: int, after: str | None) -> Found:
+        """Do as `jobs`, but match arguments too. Calls with the same key share a slow scan; the jobs are current."""
+        if not filters.get("tags") or self.board().no_ledger:
+            return Found(self.jobs(limit=limit, after=after, **filters))
+        self._catch_up()
+        search = JobSearch(self.broker, self.names, filters)
+        return search.read_page(limit=limit, after=after, timeout=0, reuse=lambda scan: self.history(key, scan))
+
+    def explain_tags(self, line: str | None, found: Page, arguments: ArgumentNames | None = None) -> str:
         """Return a hint if this search by tag found nothing because of a slip, or else ""."""
         if found.jobs or self.board().no_ledger:
             return ""
-        return explain_no_match(self.parse_tags(line) or {}, self._app.jobs)
+        return explain_no_match(self.parse_tags(line) or {}, self._app.jobs, arguments)
 
     def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
         """Return one job, without hidden fields."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 from collections.abc import Iterator
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 
@@ -215,6 +215,19 @@ class JobSelection(msgspec.Struct, frozen=True, kw_only=True):
     until: int | None = None
     tags: tuple[TagFilter, ...] = ()
     ids: frozenset[str] | None = None
+
+
+#: A job's position, id, task, headers as JSON, and body. The body is empty if it exceeds `BODY_BYTES` or was not
+#: recorded. It is None for a private job, a plain message and a skipped task.
+StoredCall = tuple[int, str, str, str | None, bytes | None]
+
+
+class Calls(NamedTuple):
+    """One batch of `Ledger.calls`."""
+
+    calls: list[StoredCall]
+    #: The position before which the next batch starts. None after the last batch.
+    next: int | None
 
 
 class Backlog(msgspec.Struct, frozen=True):

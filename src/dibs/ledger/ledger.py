@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from dibs.ledger.job_info import Backlog, Ending, JobInfo, JobSelection, Page
+from dibs.ledger.job_info import Backlog, Calls, Ending, JobInfo, JobSelection, Page
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 
@@ -59,6 +59,18 @@ class Ledger(Protocol):
             limit: the maximum number of jobs.
             after: `next` of the previous page.
         """
+        ...
+
+    def calls(self, selection: JobSelection, before: int | None, skipped: Collection[str]) -> Iterator[Calls]:
+        """Yield the calls of the selected jobs, newest first, without the bodies of the `skipped` tasks.
+
+        Each batch takes a bounded time. Tags are ignored, and only `jobs` is exact about errors and running jobs.
+        Held by `tests/operations/test_finding.py`.
+        """
+        ...
+
+    def bodies(self, ids: Collection[str]) -> dict[str, bytes]:
+        """Return the bodies of the jobs in a list, except private ones. One of more than `BODY_BYTES` is empty."""
         ...
 
     def queues(self) -> frozenset[str]:

@@ -26,7 +26,10 @@ class TagFilter(msgspec.Struct, frozen=True):
 
     def matches(self, tags: Mapping[str, str]) -> bool:
         """Tell whether one of these tags meets the condition."""
-        text = tags.get(self.name)
+        return self.matches_text(tags.get(self.name))
+
+    def matches_text(self, text: str | None) -> bool:
+        """Tell whether a tag with this text meets the condition."""
         return text is not None and (text.startswith(self.text) if self.is_prefix else text == self.text)
 
 

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import functools
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from msgspec.structs import replace
 
 from dibs.brokers.contract import Broker, CancelAnswer
 from dibs.errors import BadOption
-from dibs.ledger.job_info import ENDED, STATUSES, Status
+from dibs.ledger.job_info import ENDED, STATUSES, JobInfo, Status
 from dibs.model.names import check_id
 from dibs.operations import audit, reach
 from dibs.operations.batches import SelectedJob, in_batches, read_batches, require_values
@@ -34,11 +34,18 @@ def cancel(broker: Broker, ids: Collection[object], filters: JobFilters) -> int:
 class Cancellation:
     """The unfinished jobs that match all filters now. The caller has checked that there is a filter.
 
+    A tool passes `find` to select the jobs that it shows. It gets the states that may be cancelled.
+
     Raises:
         BadOption: a filter is empty or invalid, or selects jobs that have ended.
     """
 
-    def __init__(self, broker: Broker, filters: JobFilters) -> None:
+    def __init__(
+        self,
+        broker: Broker,
+        filters: JobFilters,
+        find: Callable[[frozenset[Status]], Iterable[JobInfo]] | None = None,
+    ) -> None:
         selection = select_jobs(filters)
         require_values(filters)
         require_values({tag.name: tag.text for tag in selection.tags if not tag.is_prefix})
@@ -51,9 +58,16 @@ class Cancellation:
             self._statuses = selection.statuses
             self._details = audit.describe_filters({"state": " or ".join(sorted(self._statuses)), **filters})
         batches = read_batches(broker.ledger, replace(selection, statuses=self._statuses))
+        found = find(self._statuses) if find else (job for batch in batches for job in batch)
         #: Newest first, so that cancelling the first job of an ordered key does not start the next.
-        self.jobs = [SelectedJob.of(job) for batch in batches for job in batch]
+        self.jobs = [SelectedJob.of(job) for job in found]
         self.queues = sorted({job.queue for job in self.jobs})
+
+    def describe(self) -> str:
+        """Return the count for a question, such as "3 jobs (1 delayed, 2 ready)"."""
+        counts = Counter(job.status for job in self.jobs)
+        states = ", ".join(f"{counts[status]:,} {status}" for status in STATUSES if counts[status])
+        return f"{len(self.jobs):,} {'job' if len(self.jobs) == 1 else 'jobs'} ({states})"
 
     def count_others(self) -> int | None:
         """Return the number of other jobs in their flows that would be cancelled. See `dibs.operations.reach`."""

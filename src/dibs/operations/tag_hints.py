@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 
 from dibs.ledger.job_info import Page
 from dibs.model.selection import exact_pattern
+from dibs.operations.arguments import ArgumentNames
 from dibs.operations.tag_search import format_tags
 from dibs.text.spelling import describe_unknown
 
@@ -14,14 +15,20 @@ from dibs.text.spelling import describe_unknown
 _SAMPLE = 200
 
 
-def explain_no_match(tags: Mapping[str, str], jobs: Callable[..., Page]) -> str:
-    """Return a hint for the first tag that matches no job by itself, or "". `jobs` is `app.jobs`."""
+def explain_no_match(
+    tags: Mapping[str, str], jobs: Callable[..., Page], arguments: ArgumentNames | None = None
+) -> str:
+    """Return a hint for the first tag that matches no job by itself, or "". `jobs` is `app.jobs`.
+
+    Pass `arguments` if the search has read arguments too.
+    """
+    parameters = arguments.parameters() if arguments else set[str]()
 
     def search(name: str | None, pattern: str, limit: int = 1) -> Page:
         return jobs(tags=None if name is None else {name: pattern}, limit=limit, timeout=0)
 
     for name, pattern in tags.items():
-        if _finds_nothing(search(name, pattern)) and (hint := _explain(name, pattern, search)):
+        if _finds_nothing(search(name, pattern)) and (hint := _explain(name, pattern, search, parameters)):
             return hint
     return ""
 
@@ -30,11 +37,14 @@ def _finds_nothing(page: Page) -> bool:
     return not page.jobs and not page.is_cut
 
 
-def _explain(name: str, pattern: str, search: Callable[..., Page]) -> str:
+def _explain(name: str, pattern: str, search: Callable[..., Page], parameters: set[str]) -> str:
     named = search(name, "*", _SAMPLE)
     if _finds_nothing(named):
         names = {each for job in search(None, "", _SAMPLE).jobs for each in job.tags}
-        return describe_unknown("job has the tag", name, names)
+        if name not in parameters:
+            return describe_unknown("job has the tag", name, names | parameters)
+        if pattern in {"True", "False"}:
+            return f"Did you mean {name}={pattern.lower()}?"
     if pattern in {"None", "null"}:
         return f"A value of None gives no tag. To find the jobs that have one, search for {name}=*"
     plain = _plain(pattern)

@@ -6,14 +6,15 @@ first use: only operators need them, and every process that enqueues on a SQL br
 
 from __future__ import annotations
 
+import json
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, TypedDict, TypeVar
 
 from dibs.brokers.tables import history, queries, releases, task_sums
 from dibs.brokers.tables.connection import Connection
-from dibs.ledger.job_info import Backlog
+from dibs.ledger.job_info import Backlog, Calls, JobSelection
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.model.message import now_ms
 
@@ -51,6 +52,10 @@ class TableLedger(ABC):
     def _read(self, query: Callable[[Connection], _T], *, needs_queue_list: bool = False) -> _T:
         """Run a query on a current snapshot. With `needs_queue_list`, `dibs_queues` has every queue with jobs."""
 
+    def _read_more(self, query: Callable[[Connection], _T]) -> _T:
+        """Run a query that continues an earlier read, and so needs no newer records."""
+        return self._read(query)
+
     def _now(self) -> int:
         """Return the time by which stored times are compared, in ms since 1970."""
         return now_ms()
@@ -62,6 +67,28 @@ class TableLedger(ABC):
     def _audit_prefix(self) -> str | None:
         """Return the prefix whose actions the audit shows, or None for all."""
         return self._prefix
+
+    def calls(self, selection: JobSelection, before: int | None, skipped: Collection[str]) -> Iterator[Calls]:
+        """Yield the calls of the selected jobs, newest first."""
+        from dibs.brokers.tables.calls import read  # noqa: PLC0415
+
+        wanted, few = self._read(
+            lambda connection: queries.plan_scan(
+                connection, selection, before, now=self._now(), **self._scope(connection)
+            ),
+            needs_queue_list=True,
+        )
+        wanted["skipped"] = json.dumps(list(skipped))
+        while wanted["before"] is not None:
+            batch = self._read_more(partial(read, wanted=wanted, few=few))
+            yield batch
+            wanted["before"] = batch.next
+
+    def bodies(self, ids: Collection[str]) -> dict[str, bytes]:
+        """Return the bodies of the jobs in a list."""
+        from dibs.brokers.tables.calls import bodies  # noqa: PLC0415
+
+        return self._read_more(partial(bodies, ids=ids))
 
     def queues(self) -> frozenset[str]:
         """Return the names of the known queues."""

@@ -278,22 +278,9 @@ def jobs(
         asked = _SELECTABLE if selection.statuses is None else selection.statuses
         selection = msgspec.structs.replace(selection, statuses=frozenset(asked) - {"done", "cancelled"})
         deadline += _GROUP_BUDGET
-    statuses = selection.statuses
-    wanted = {
-        "statuses": None if statuses is None else sum(1 << _SELECTABLE.index(status) for status in statuses),
-        **scope(prefix, hidden),
-        "task": selection.task,
-        "reason": selection.reason,
-        "error": selection.error,
-        "since": selection.since if selection.until is None else selection.since or 0,
-        "last": _END if selection.until is None else selection.until - 1,
-        "now": now,
-        "before": _END if after is None else read_cursor(after),
-    }
-    if selection.queue is not None:
-        wanted["low"] = wanted["high"] = prefix + selection.queue
-        if connection.execute(_HAS_QUEUE, (wanted["low"],)).fetchone() is None:
-            return Page([], None)  # otherwise a typo in its name would cost a scan of all jobs
+    wanted = _parameters(selection, prefix, hidden, now, None if after is None else read_cursor(after))
+    if _lacks_queue(connection, selection, prefix):
+        return Page([], None)
     found: list[int] = []
     position, is_cut = 0, False
     candidates = _candidates(connection, wanted, selection, has_tasks=has_tasks)
@@ -310,6 +297,46 @@ def jobs(
     rows = {row.seq: row for row in starmap(_Summary, connection.execute(BY_SEQ, (json.dumps(found),)))}
     infos = [_to_info(rows[seq], now=now, prefix=prefix) for seq in found if seq in rows]
     return Page(infos, str(position) if is_cut or len(found) == limit else None, is_cut)
+
+
+def plan_scan(
+    connection: Connection,
+    selection: JobSelection,
+    before: int | None,
+    *,
+    prefix: str,
+    hidden: Collection[str],
+    now: int,
+) -> tuple[dict[str, Any], list[int] | None]:
+    """Return the parameters of `FITS`, and the `seq` of each candidate, downwards, if there are few."""
+    wanted = _parameters(selection, prefix, hidden if selection.queue is None else (), now, before)
+    return wanted, [] if _lacks_queue(connection, selection, prefix) else _places(connection, wanted, selection, _FEW)
+
+
+def _parameters(
+    selection: JobSelection, prefix: str, hidden: Collection[str], now: int, before: int | None
+) -> dict[str, Any]:
+    statuses = selection.statuses
+    wanted = {
+        "statuses": None if statuses is None else sum(1 << _SELECTABLE.index(status) for status in statuses),
+        **scope(prefix, hidden),
+        "task": selection.task,
+        "reason": selection.reason,
+        "error": selection.error,
+        "since": selection.since if selection.until is None else selection.since or 0,
+        "last": _END if selection.until is None else selection.until - 1,
+        "now": now,
+        "before": _END if before is None else before,
+    }
+    if selection.queue is not None:
+        wanted["low"] = wanted["high"] = prefix + selection.queue
+    return wanted
+
+
+def _lacks_queue(connection: Connection, selection: JobSelection, prefix: str) -> bool:
+    """Without this check, a typo in a queue's name would cost a scan of all jobs."""
+    queue = selection.queue
+    return queue is not None and connection.execute(_HAS_QUEUE, (prefix + queue,)).fetchone() is None
 
 
 def queues(connection: Connection, *, prefix: str = "", hidden: Collection[str] = ()) -> frozenset[str]:

@@ -47,6 +47,7 @@ def look(source: DataSource, query: DeadQuery) -> Shown:
         "board": board,
         "filters": filters,
         "found": found,
+        "arguments": source.arguments(found.jobs),
         "tag_hint": source.explain_tags(query.tags, found),
         "now": now,
         "reasons": Reason.__args__,  # type: ignore[attr-defined]  # typing gives Literal no such attribute

@@ -14,6 +14,9 @@ from dibs.model.message import now_ms
 from dibs.operations.flow_place import count_by_task
 from dibs.operations.limits import find_fanned_out, read_blockers
 
+#: The most arguments of a long body that are shown one by one. Each may have `LONGEST` characters.
+_FEW = 10
+
 
 class JobQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The job's id."""
@@ -40,7 +43,7 @@ def look(source: DataSource, query: JobQuery) -> Shown:
         "place": source.place(job),
         "count_by_task": count_by_task,
         "life": draw(job, now),
-        "arguments": None if job.task is None else _arguments(body, source.parameters(job.task)),
+        "arguments": name_arguments(source, job.task, body),
         "body": None if body is None else pretty(body),
         "result": None if job.result is None else pretty(job.result),
         "error": None if job.error is None else clip(job.error),
@@ -54,21 +57,12 @@ def _by_name(values: dict[str, Any]) -> list[tuple[str, str]]:
     return [(whole(name), pretty(json.dumps(value, default=str).encode())) for name, value in values.items()]
 
 
-def _arguments(body: bytes | None, names: list[str]) -> list[tuple[str, str]] | None:
-    """Return a call's arguments by name, or by position if the name is unknown. None: the body is not a call."""
-    if body is None or len(body) > LONGEST:
+def name_arguments(source: DataSource, task: str | None, body: bytes | None) -> list[tuple[str, str]] | None:
+    """Return a call's arguments for a page. None: the body is not a call, or is too long for a list."""
+    named = source.names.name(task, body)
+    if named is None or (len(body or b"") > LONGEST and len(named) > _FEW):
         return None
-    try:
-        call: Any = json.loads(body)
-        match call:
-            case {"args": list(args), "kwargs": dict(kwargs)}:
-                places = [*names, *map(str, range(len(names) + 1, len(args) + 1))]
-                pairs = [*zip(places, args, strict=False), *kwargs.items()]
-                return [(whole(name), whole(json.dumps(each, ensure_ascii=False, indent=2))) for name, each in pairs]
-            case _:
-                return None
-    except (ValueError, RecursionError):
-        return None
+    return [(whole(name), pretty(bytes(value))) for name, value in named.items()]
 
 
 PAGE = PageSpec("/job", "Job", "Job", "job.html", JobQuery, look)

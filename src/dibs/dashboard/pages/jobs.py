@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Literal, cast
 
 from dibs.dashboard.filters import resolve
 from dibs.dashboard.page import PageSpec, Shown
 from dibs.dashboard.ranges import RangeQuery
 from dibs.dashboard.source import DataSource
-from dibs.ledger.job_info import STATUSES, Status
-from dibs.model.message import now_ms
+from dibs.dashboard.zones import shown_zone
+from dibs.ledger.job_info import ENDED, STATUSES, Page, Status
+from dibs.model.message import now_ms, to_datetime
+from dibs.operations.finding import Found
+from dibs.operations.search import JobFilters
 from dibs.text.spelling import nearest
 
 _ROWS = 50
@@ -40,22 +43,18 @@ def look(source: DataSource, query: JobsQuery) -> Shown:
     now = now_ms()
     asked = query.read(now) if query.start or query.end else None
     filters = resolve(source, query.queue, query.task)
-    found = source.jobs(
-        status=query.status,
-        queue=filters.queue,
-        task=filters.task,
-        tags=source.parse_tags(query.tags),
-        error=query.error,
-        since=asked.since if asked and query.start else AGES.get(query.since or ""),
-        until=asked.until if asked and query.end else None,
-        limit=_ROWS,
-        after=query.after,
-    )
+    if query.missing:
+        found, note = Found(Page([], None))
+    else:
+        found, note = source.search((query, shown_zone()), select(source, query, now), limit=_ROWS, after=query.after)
     return {
         "board": board,
         "filters": filters,
         "found": found,
-        "tag_hint": source.explain_tags(query.tags, found),
+        "note": note,
+        "arguments": source.arguments(found.jobs),
+        "ended": ENDED,
+        "tag_hint": source.explain_tags(query.tags, found, source.names),
         "now": now,
         "statuses": STATUSES,
         "period": asked,
@@ -64,6 +63,22 @@ def look(source: DataSource, query: JobsQuery) -> Shown:
         "tasks": source.tasks(),
         "similar": _similar(query.missing, source.all_tasks()) if query.missing else [],
     }
+
+
+def select(source: DataSource, query: JobsQuery, now: int) -> JobFilters:
+    """Return the filters that an address has at this time, for the page and for its buttons."""
+    names = resolve(source, query.queue, query.task)
+    age = to_datetime(now - AGES[query.since] * 1000) if query.since else None
+    filters = JobFilters(
+        status=query.status,
+        queue=names.queue,
+        task=names.task,
+        tags=source.parse_tags(query.tags),
+        error=query.error,
+        since=query.read(now).since if query.start else age,
+        until=query.read(now).until if query.end else None,
+    )
+    return cast("JobFilters", {name: value for name, value in filters.items() if value})
 
 
 def _similar(text: str, tasks: list[str]) -> list[str]:

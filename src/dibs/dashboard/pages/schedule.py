@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dibs.dashboard.page import PageSpec, Query, Shown
+from dibs.dashboard.pages.job import name_arguments
 from dibs.dashboard.source import DataSource
 from dibs.model.message import now_ms
 from dibs.schedules.status import next_times, status_of
@@ -22,6 +23,7 @@ def look(source: DataSource, query: ScheduleQuery) -> Shown:
         "board": board,
         "now": now,
         "schedule": schedule,
+        "arguments": schedule and name_arguments(source, schedule.task, schedule.body),
         "status": schedule and status_of(schedule, now),
         "times": schedule and next_times(schedule, now),
     }

@@ -7,7 +7,7 @@ import re
 
 from dibs.brokers.postgres.editing import swap
 from dibs.brokers.sql import dead, moving, ownership, snoozes
-from dibs.brokers.tables import history, letter_groups, queries, ready, tags, timings
+from dibs.brokers.tables import calls, history, letter_groups, queries, ready, tags, timings
 from dibs.brokers.tables.queries import FITS, IN_SCOPE
 from dibs.brokers.tables.schema import select_list
 from dibs.brokers.tables.states import CANCELLED, DONE, READY
@@ -18,12 +18,14 @@ _FINISHED = 1 << DONE | 1 << CANCELLED
 # Served by the primary keys. OFFSET hides the selection from the planner, which sorts all jobs if it expects few
 # to fit. A table without a selected state is skipped, so that a backlog does not hide the finished jobs, nor the
 # reverse. Finished jobs have no lane.
-_FITTING = f"""
-SELECT seq, CASE WHEN {FITS} THEN seq END FROM (
+_NEWEST = f"""(
     SELECT * FROM dibs_jobs WHERE seq < :before
     AND (lane IS NULL AND (CAST(:statuses AS BIGINT) & {_FINISHED} > 0) IS NOT FALSE
          OR lane IS NOT NULL AND (CAST(:statuses AS BIGINT) & ~{_FINISHED} > 0) IS NOT FALSE)
-    ORDER BY seq DESC OFFSET 0) AS newest
+    ORDER BY seq DESC OFFSET 0) AS newest"""
+_CALLS = f"SELECT {calls.COLUMNS} FROM {_NEWEST} WHERE {calls.IS_MILESTONE} OR {FITS} ORDER BY seq DESC LIMIT :rows"
+_FITTING = f"""
+SELECT seq, CASE WHEN {FITS} THEN seq END FROM {_NEWEST}
 WHERE seq % 1021 = 0 OR {FITS} ORDER BY seq DESC LIMIT :rows
 """
 # Reads the whole table. Looking up each job's queue takes far longer, and is needed only if apps share the schema.
@@ -117,14 +119,14 @@ AND CASE WHEN name = :name AND text BETWEEN :low AND :high AND number < :before 
 """
 
 _SELECTING_BY_STATE = (
-    *(queries.BY_SEQ, queries.FITTING_AMONG, ready.DUE),
+    *(queries.BY_SEQ, queries.FITTING_AMONG, calls.AMONG, ready.DUE),
     *(history.OVER, history.DEAD, history.DEAD_LAST, dead.SMALL_LETTERS),
     *(moving.NEXT["delayed"], moving.NEXT["dead"], moving.NEXT_PARKED, moving.MARKED, *moving.COUNT_STAYING),
     *(letter_groups.WITHOUT_ROW, letter_groups.EXAMPLES),
 )
 _SELECTING_BY_ID = (
     *(queries.BY_ID, queries.BY_IDS, queries.DETAILS, queries.PLACES_OF_IDS, queries.ENDINGS, queries.EXISTING),
-    *(queries.FITTING_TAGGED, history.RUNS, history.FAILED_LAST, dead.NAMED, ownership.JOBS_IN),
+    *(queries.FITTING_TAGGED, calls.BODIES, history.RUNS, history.FAILED_LAST, dead.NAMED, ownership.JOBS_IN),
     *(moving.PARKED_AMONG, snoozes.SNOOZED, timings.JOBS),
 )
 
@@ -139,6 +141,7 @@ _OWN = {
     **{statement: _by_state(own) for statement, own in _BACKLOG.items()},
     **{each: _by_state(swap(each, dead.RANGE, _DEAD_RANGE)) for each in (dead.WINDOW, dead.CAUSES)},
     queries.FITTING: _by_state(_FITTING),
+    calls.NEWEST: _by_state(_CALLS),
     queries.TASKS: _TASKS,
     ready.NEXT_PRIORITY: _NEXT_PRIORITY,
     ready.READY: _by_state(_READY),

@@ -1,0 +1,128 @@
+"""Finds jobs by their arguments. No index has them, so it reads the newest jobs of a selection.
+
+A term is compared with the job's tag of that name, or else with its argument. Jobs with a tag for every term are
+left to the index of tags.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+import time
+from typing import NamedTuple
+
+from dibs.brokers.tables.tags import read_headers
+from dibs.ledger.job_info import JobSelection
+from dibs.ledger.ledger import Ledger
+from dibs.model.headers import read_tags
+from dibs.operations.arguments import TOO_LARGE, ArgumentNames, as_tag
+
+#: The most jobs whose arguments a search reads, over all its pages.
+MOST_SEARCHED = 100_000
+#: The most tasks that a note names.
+_NAMED = 3
+
+
+class Place(NamedTuple):
+    """How far a scan has come."""
+
+    #: The position of the last job that it has read. None at the start.
+    before: int | None = None
+    searched: int = 0
+
+
+class ArgumentScan:
+    """One part of a search, and what it could not read."""
+
+    def __init__(self, names: ArgumentNames, selection: JobSelection, start: Place) -> None:
+        self._names = names
+        self._selection = selection
+        #: By id, newest first: the place from which a scan finds this job first.
+        self.found: dict[str, Place] = {}
+        #: None at the end of the search.
+        self.next: Place | None = start
+        self.searched = start.searched
+        #: The selection has more than `MOST_SEARCHED` jobs.
+        self._has_older = False
+        self._too_large = 0
+        #: The unknown tasks that have a wanted value in a positional argument.
+        self._unnamed: set[str] = set()
+
+    def run(self, ledger: Ledger, limit: float = math.inf, timeout: float | None = None) -> ArgumentScan:
+        """Read until `limit` jobs are found, the time is over, or the search ends."""
+        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        terms = self._selection.tags
+        wanted = {term.name for term in terms}
+        # No JSON encoder escapes these characters, so a job without them needs no decoding.
+        word = max((part for term in terms for part in re.findall(r"\w*", term.text, re.ASCII)), key=len)
+        needle = word.encode()
+        before = self.next.before if self.next else None
+        for calls, position in ledger.calls(self._selection, before, self._names.tasks_without(wanted)):
+            for seq, job_id, task, headers, body in calls:
+                if self.searched >= MOST_SEARCHED:
+                    self.next, self._has_older = None, True
+                    return self
+                if body == b"":
+                    self._too_large += not wanted <= _tags(headers).keys()
+                elif body and (body.find(needle) >= 0 or word in (headers or "")) and self._fits(task, headers, body):
+                    self.next = Place(seq + 1, self.searched)
+                    if len(self.found) >= limit:
+                        return self
+                    self.found[job_id] = self.next
+                self.searched += 1
+            if position is not None and time.monotonic() >= deadline:
+                self.next = Place(position, self.searched)
+                return self
+        self.next = None
+        return self
+
+    def _fits(self, task: str, headers: str | None, body: bytes) -> bool:
+        tags, arguments, lacks_name = _tags(headers), None, False
+        for term in self._selection.tags:
+            if term.name in tags:
+                if not term.matches(tags):
+                    return False
+                continue
+            arguments = arguments or self._names.name(task, body) or {}
+            if term.name in arguments:
+                if not term.matches_text(as_tag(arguments[term.name])):
+                    return False
+            elif task in self._names.tasks or task in self._unnamed:
+                return False
+            elif any(name.isdecimal() and term.matches_text(as_tag(value)) for name, value in arguments.items()):
+                lacks_name = True
+            else:
+                return False
+        if lacks_name:
+            self._unnamed.add(task)
+        return arguments is not None and not lacks_name
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether it has read the arguments of every selected job that could match."""
+        return not (self.next or self._has_older or self._too_large or self._unnamed)
+
+    def describe(self) -> str:
+        """Say how far the search has looked, and which jobs it could not check."""
+        text = f"Searched all tags, and the arguments of the newest {_jobs(self.searched)}"
+        if self._has_older:
+            text += ". To reach older jobs, narrow the filter. A tag would reach them all: add tags= to the task."
+        else:
+            text += " so far. A tag would reach all jobs at once." if self.next else ", which is the whole selection."
+        if self._too_large:
+            text += f" Not searched: {_jobs(self._too_large)} whose arguments are {TOO_LARGE} or not in the ledger."
+        if self._unnamed:
+            tasks = ", ".join(sorted(self._unnamed)[:_NAMED]) + " and more" * (len(self._unnamed) > _NAMED)
+            text += (
+                f" Jobs of {tasks} have such a value, but only their app knows the names of positional arguments. "
+                "Pass it with --app, or search by position, as in 1=VALUE."
+            )
+        return text
+
+
+def _tags(headers: str | None) -> dict[str, str]:
+    return read_tags(read_headers(headers)) if headers else {}
+
+
+def _jobs(count: int) -> str:
+    return f"{count:,} {'job' if count == 1 else 'jobs'}"

@@ -1,0 +1,117 @@
+"""Names the arguments in a stored call, for every list, page and search.
+
+A body has only the names of keyword arguments. The others come from the app's code, or else are positions from 1.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from dibs.ledger.job_info import BODY_BYTES, JobInfo
+from dibs.ledger.ledger import Ledger
+from dibs.model.flows import readable_body
+from dibs.text.escaping import visible
+
+if TYPE_CHECKING:
+    from dibs.task import AnyTask
+
+#: The size above which lists and searches do not read a job's arguments.
+TOO_LARGE = f"over {BODY_BYTES // 1024} KiB"
+#: The most characters of one value in a list, which fits a UUID, and of all arguments.
+_LONGEST_VALUE, _LONGEST_LINE = 40, 200
+
+
+class _Call(msgspec.Struct, gc=False):
+    args: list[msgspec.Raw] | None = None
+    kwargs: dict[str, msgspec.Raw] | None = None
+
+
+_CALL = msgspec.json.Decoder(_Call)
+
+
+class ArgumentNames:
+    """The parameters of an app's tasks."""
+
+    def __init__(self, tasks: Mapping[str, AnyTask]) -> None:
+        self.tasks = tasks
+        self._positional: dict[str, list[str]] = {}
+
+    def name(self, task: str | None, body: bytes | None) -> dict[str, msgspec.Raw] | None:
+        """Return the JSON of each argument by name. None: the body is not a call."""
+        if task is None or body is None:
+            return None
+        try:
+            call = _CALL.decode(readable_body(body))
+        except (ValueError, RecursionError):
+            return None
+        if call.args is None:
+            return call.kwargs
+        if task not in self._positional:
+            self._positional[task] = self._read_positional(task)
+        named = dict(zip(self._positional[task], call.args, strict=False))
+        for place in range(len(named), len(call.args)):
+            named[str(place + 1)] = call.args[place]
+        return named | call.kwargs if call.kwargs else named
+
+    def _read_positional(self, task: str) -> list[str]:
+        found = self.tasks[task].signature.shown.parameters.values() if task in self.tasks else ()
+        return [each.name for each in found if each.kind in (each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD)]
+
+    def as_line(self, task: str | None, body: bytes | None, tags: Mapping[str, str]) -> str:
+        """Return the shortened arguments for a list, without those that a tag beside them repeats."""
+        if task is None or body is None or self._is_private(task):
+            return ""
+        if not 0 < len(body) <= BODY_BYTES:
+            return f"({TOO_LARGE})"
+        words = [
+            f"{name}={_shorten(_compact(value), _LONGEST_VALUE)}"
+            for name, value in (self.name(task, body) or {}).items()
+            if name not in tags or tags[name] != as_tag(value)
+        ]
+        return visible(_shorten(" ".join(words), _LONGEST_LINE))
+
+    def read_lines(self, ledger: Ledger, jobs: Sequence[JobInfo]) -> dict[str, str]:
+        """Return `as_line` for the jobs of a list, by id."""
+        bodies = ledger.bodies([job.id for job in jobs]) if jobs else {}
+        return {job.id: self.as_line(job.task, bodies.get(job.id), job.tags) for job in jobs}
+
+    def parameters(self) -> set[str]:
+        """Return the names of all tasks' parameters."""
+        return {name for task in self.tasks.values() for name in task.signature.shown.parameters}
+
+    def tasks_without(self, names: Collection[str]) -> list[str]:
+        """Return the tasks whose jobs cannot be found by an argument with one of these names."""
+        return [task for task in self.tasks if self._is_private(task) or not self._may_take(task, names)]
+
+    def _may_take(self, task: str, names: Collection[str]) -> bool:
+        found = self.tasks[task].signature.shown.parameters.values()
+        return any(each.name in names or each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) for each in found)
+
+    def _is_private(self, task: str) -> bool:
+        """A job from older code or from another producer may lack the mark of its private task."""
+        return task in self.tasks and self.tasks[task].options.private
+
+
+def as_tag(value: msgspec.Raw) -> str | None:
+    """Return the text that `tag_text` gives for the value with this JSON."""
+    data = bytes(value)
+    if data.isalnum():
+        return None if data == b"null" else data.decode()
+    try:
+        return msgspec.json.decode(data, type=str) if data.startswith(b'"') else _compact(value)
+    except ValueError:
+        return None
+
+
+def _compact(value: msgspec.Raw) -> str:
+    try:
+        return msgspec.json.format(bytes(value), indent=-1).decode("utf-8", "backslashreplace")
+    except (ValueError, RecursionError):
+        return "…"
+
+
+def _shorten(text: str, room: int) -> str:
+    return text if len(text) <= room else text[: room - 1] + "…"

@@ -1,0 +1,117 @@
+"""The operator's search: `NAME=VALUE` matches a tag, or else an argument. `app.jobs` matches only tags.
+
+A page merges two lists that share no job: one from the index of tags, and one from an `ArgumentScan`.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import islice
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from dibs.brokers.contract import Broker
+from dibs.ledger.job_info import JobInfo, JobSelection, Page, Status, read_cursor
+from dibs.model.headers import FLOW
+from dibs.operations.argument_scan import ArgumentScan, Place
+from dibs.operations.arguments import ArgumentNames
+from dibs.operations.batches import in_batches, read_batches
+from dibs.operations.search import JobFilters, find_jobs, select_jobs
+
+#: Seconds after which a search stops, and offers to continue.
+TIMEOUT = 2.0
+#: No tag comes after this cursor.
+_END = "0"
+_INEXACT = " RabbitMQ's ledger lacks jobs from before its retention, and waiting jobs that other programs published."
+
+
+class Found(NamedTuple):
+    """A page of a search."""
+
+    page: Page
+    #: How far the arguments were searched. Empty if tags gave the whole answer.
+    note: str = ""
+
+
+class JobSearch:
+    """The jobs that match filters. It raises `BadOption` for an invalid one."""
+
+    def __init__(self, broker: Broker, names: ArgumentNames, filters: JobFilters) -> None:
+        self._ledger = broker.ledger
+        self._caveat = "" if broker.capabilities.is_ledger_exact else _INEXACT
+        self._names = names
+        self._filters = filters
+        self._selection = select_jobs(filters)
+        self._needs_scan = any(term.name != FLOW for term in self._selection.tags)
+        #: `Found.note` for `read_all`, once that has ended.
+        self.note = ""
+
+    def read_page(
+        self,
+        *,
+        limit: int,
+        after: str | None = None,
+        timeout: float,
+        reuse: Callable[[Callable[[], ArgumentScan]], ArgumentScan] | None = None,
+    ) -> Found:
+        """Return a page, newest first. `reuse` is a cache for the scan, which may then take the whole `TIMEOUT`."""
+        tag_after, start = _read_cursor(after)
+        tagged = find_jobs(self._ledger, self._filters, limit=limit, after=tag_after, timeout=timeout)
+        if start is None or not self._needs_scan:
+            return Found(tagged)
+        fresh = ArgumentScan(self._names, self._selection, start)
+        if reuse is None:
+            scan = fresh.run(self._ledger, limit, timeout)
+        else:
+            scan = reuse(lambda: fresh.run(self._ledger, limit, TIMEOUT))
+        # A worker may have tagged a job since the scan.
+        tagged_ids = {job.id for job in tagged.jobs}
+        others = [job for job in self._read(self._selection, scan.found) if job.id not in tagged_ids]
+        share = sum(job.id in tagged_ids for job in islice(_merge(tagged.jobs, others), limit))
+        if share == 0 and tagged.jobs:
+            tagged = replace(tagged, jobs=[], next=tag_after or "")
+        elif share < len(tagged.jobs):  # only the ledger knows the cursor of a shorter page
+            tagged = find_jobs(self._ledger, self._filters, limit=share, after=tag_after, timeout=timeout)
+        shown, left = others[: limit - share], others[limit - share :]
+        cursor = _write_cursor(tagged.next, scan.found[left[0].id] if left else scan.next)
+        jobs = list(_merge(tagged.jobs, shown))
+        page = replace(tagged, jobs=jobs, next=cursor, is_cut=cursor is not None and len(jobs) < limit)
+        return Found(page, "" if jobs and not others and scan.is_complete else scan.describe() + self._caveat)
+
+    def read_all(self, statuses: frozenset[Status]) -> Iterator[JobInfo]:
+        """Yield the jobs of all pages that are in these states, newest first."""
+        narrow = replace(self._selection, statuses=statuses & (self._selection.statuses or statuses))
+        ids: Collection[str] = ()
+        if self._needs_scan:  # of the whole selection, because a narrower one would reach jobs that no page shows
+            scan = ArgumentScan(self._names, self._selection, Place()).run(self._ledger)
+            ids = scan.found
+            self.note = scan.describe() + self._caveat if ids or not scan.is_complete else ""
+        tagged = (job for batch in read_batches(self._ledger, narrow) for job in batch if job.id not in ids)
+        yield from _merge(tagged, self._read(narrow, ids))
+
+    def _read(self, selection: JobSelection, ids: Collection[str]) -> Iterator[JobInfo]:
+        for part in in_batches(list(ids)):
+            for batch in read_batches(self._ledger, replace(selection, tags=(), ids=frozenset(part))):
+                yield from batch
+
+
+def _merge(*lists: Iterable[JobInfo]) -> Iterator[JobInfo]:
+    yield from heapq.merge(*lists, key=lambda job: (job.enqueued or 0, job.id), reverse=True)
+
+
+def _write_cursor(tag_after: str | None, place: Place | None) -> str | None:
+    """None stands for a list that has ended, and "" for the start of the tags."""
+    if place is None:
+        return ".." if tag_after == "" else tag_after
+    return f"{_END if tag_after is None else tag_after}.{place.before}.{place.searched}"
+
+
+def _read_cursor(after: str | None) -> tuple[str | None, Place | None]:
+    if after is None:
+        return None, Place()
+    if after.count(".") != 2:
+        return after, None
+    tag_after, before, searched = after.split(".")
+    return tag_after or None, Place(read_cursor(before), read_cursor(searched)) if before else None

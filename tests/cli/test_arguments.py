@@ -1,0 +1,22 @@
+"""Arguments by name on the command line."""
+
+from contextlib import closing
+
+from tests.cli.test_tags import jobs
+from tests.support.waiting import job
+
+
+def test_a_job_is_listed_found_and_cancelled_by_its_argument(shell):
+    with closing(shell.open()) as app:
+        app.broker.send([job("default", id=f"j{n}", task="tasks.add", body=b'{"args":[%d,1]}' % n) for n in (7, 8)])
+    assert "Pass it with --app" in shell.ok("jobs", "left=7").err
+    shell.env["DIBS_APP"] = "tasks"
+
+    listed = shell.ok("jobs", "left=7")
+    page = shell.ok("job", "j7").out
+    shell.ok("cancel", "left=7", "--yes")
+
+    assert ("left=7 right=1" in listed.out, "j8" in listed.out) == (True, False)
+    assert "the arguments of the newest 2 jobs" in listed.err
+    assert page.endswith("arguments:\n  left: 7\n  right: 1\n")
+    assert jobs(shell, "--state", "cancelled") == {"j7"}
