@@ -94,6 +94,7 @@ def eye(browser: Browser, mode: Mode = "light", **options: Any) -> Iterator[Eye]
             context.close()
         else:
             page.goto("about:blank")
+            page.mouse.move(0, 0)
             context.clear_cookies()
             for event, listener in tab.listeners.items():
                 page.remove_listener(event, listener)

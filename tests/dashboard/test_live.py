@@ -174,7 +174,7 @@ def test_news_leave_alone_what_somebody_is_at(browser: Browser, scene: Scene) ->
         box = page.locator("input[name=letter]").nth(1)
         ticked = box.get_attribute("value")
         box.check()
-        box.focus()
+        page.mouse.move(0, 0)
 
         scene.ran("hooks", Dead("failed", "a new one", run=a_run()), "shop.deliver")
 
@@ -274,14 +274,41 @@ def test_the_focus_returns_to_a_button_or_goes_to_its_result(browser, scene):
         expect(page.get_by_text("1 waiting jobs deleted.")).to_be_focused()
 
 
-def test_the_focus_stays_when_a_row_above_it_goes(browser, scene):
+@pytest.mark.long
+@pytest.mark.parametrize("how", ["hover", "focus"])
+def test_nothing_moves_under_the_user_but_figures_change(browser, scene, how):
+    scene.send("mail")
+
+    with served(scene.app) as dashboard, eye(browser) as tab:
+        page = tab.open(f"{dashboard.url}/queues")
+        button = page.get_by_label("Purge mail")
+        getattr(button, how)()
+        place = button.bounding_box()
+
+        for queue in ("above", *["mail"] * 6):
+            scene.send(queue)
+
+        expect(page.get_by_role("cell", name="7", exact=True)).to_be_visible()
+        assert button.bounding_box() == pytest.approx(place, abs=0.5)
+        expect(page.locator("#held")).to_contain_text("Some updates wait")
+        page.mouse.click(0, 0)
+        expect(page.get_by_label("Purge above")).to_be_visible()
+        expect(page.locator("#held")).to_be_empty()
+        tab.check()
+
+
+def test_a_selected_row_stays_until_it_is_deselected(browser, scene):
     newest = busy(scene)
 
     with served(scene.app) as dashboard, eye(browser) as tab:
-        boxes = tab.open(f"{dashboard.url}/dead").locator("input[name=letter]")
-        boxes.last.focus()
+        page = tab.open(f"{dashboard.url}/dead")
+        boxes = page.locator("input[name=letter]")
+        boxes.first.check()
+        page.mouse.move(0, 0)
 
         scene.broker.drop("hooks", Selection(ids=frozenset({newest})))
 
+        expect(page.locator("tr.stale input")).to_be_checked()
+        boxes.first.uncheck()
+        page.mouse.move(0, 0)
         expect(boxes).to_have_count(2)
-        expect(boxes.last).to_be_focused()

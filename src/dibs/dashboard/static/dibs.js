@@ -11,6 +11,16 @@
   const PRESSED = "dibs-pressed";
   const words = { live: "Live", paused: "Paused", lost: "Offline", wait: "…" };
   const LONGEST_WAIT = 10000;
+  const CONTROLS = "a, button, input, select, summary, label, pre";
+  // The changes inside such an element are made together, so that it never mixes two moments.
+  const UNITS = "td, th, p, li, h1, h2, dl > div, figure, svg";
+  // Milliseconds after which a change that was held back is tried again. The pointer may only be crossing a gap.
+  const SETTLE = 400;
+  // The newest HTML of each region that does not show all of it yet.
+  const pending = new Map();
+  const held = Object.assign(document.createElement("p"), { id: "held", className: "held" });
+  let isLifted = false;
+  let settling = 0;
   let source = null;
   let isPaused = false;
   let wait = 1000;
@@ -43,7 +53,8 @@
       say(news.gone);
       show(news.gone === null ? "live" : "lost");
       if (wasStuck && news.gone === null) return location.reload(); // the page was loaded while the broker was gone
-      for (const [name, html] of Object.entries(news.regions)) put(name, html);
+      for (const [name, html] of Object.entries(news.regions)) pending.set(name, html);
+      update();
     });
     // The server keeps no stream open. The data is the number of milliseconds until the next request.
     source.addEventListener("poll", (event) => {
@@ -76,19 +87,62 @@
     return fields.size ? "?" + fields : "";
   }
 
-  function put(name, html) {
-    const region = document.querySelector(`[data-live="${name}"]`);
-    if (!region) return;
-    const box = document.createElement("template");
-    box.innerHTML = html;
+  // Shows the pending regions, except for changes that would move or remove what the user is at.
+  function update() {
     const focused = document.activeElement;
-    morph(region, box.content);
-    reveal(region);
+    // A touch screen keeps its last hover after the finger has left.
+    const pointed = isLifted ? null : [...document.querySelectorAll(":hover")].pop();
+    const anchors = [pointed?.closest(`${CONTROLS}, tr, li, .panel`), document.querySelector(":focus-visible")]
+      .filter((one) => one?.isConnected);
+    const kept = [...anchors, ...main.querySelectorAll("td input:checked")];
+    const isStill = watchPlaces(anchors);
+    for (const [name, html] of pending) {
+      const region = document.querySelector(`[data-live="${name}"]`);
+      const box = document.createElement("template");
+      box.innerHTML = html;
+      reveal(box.content);
+      const units = [];
+      if (region) planChildren(region, box.content, units, null);
+      const needed = units.filter((unit) => unit.length);
+      const removesKept = (change) => change.removed?.some((node) => kept.some((one) => node.contains(one)));
+      const allowed = needed.filter((unit) => !unit.some(removesKept));
+      if (applyIf(isStill, allowed) && allowed.length === needed.length) pending.delete(name);
+      for (const node of needed.flat().flatMap((change) => change.removed ?? [])) node.classList?.add("stale");
+    }
+    const text = pending.size ? "Some updates wait, so that nothing moves under your pointer, focus or selection." : "";
+    if (held.textContent !== text) held.textContent = text;
     weigh();
-    // An element loses the focus when its row moves, when it is removed, and when it is disabled.
+    // An element loses the focus when it is removed, and when it is disabled.
     if (document.activeElement !== focused || focused.disabled) {
       (focused.isConnected && !focused.disabled ? focused : main).focus({ preventScroll: true });
     }
+  }
+
+  function updateSoon() {
+    clearTimeout(settling);
+    if (pending.size) settling = setTimeout(() => isPaused || update(), SETTLE);
+  }
+
+  // Returns a function that tells whether these elements are still where they are now.
+  function watchPlaces(anchors) {
+    const places = anchors.map((one) => one.getBoundingClientRect());
+    return () => anchors.every((one, index) => {
+      const { left, top } = one.getBoundingClientRect();
+      return Math.abs(left - places[index].left) < 0.5 && Math.abs(top - places[index].top) < 0.5;
+    });
+  }
+
+  // Makes as many units of changes as possible, and tells whether those were all. The browser paints no failed try.
+  function applyIf(isStill, units) {
+    const changes = units.flat();
+    const place = [scrollX, scrollY];
+    for (const change of changes) change.set(change.to);
+    if (isStill()) return true;
+    for (const change of changes.reverse()) change.set(change.from);
+    if (scrollY !== place[1]) scrollTo(...place);
+    if (units.length < 2) return false;
+    const half = units.length >> 1;
+    return [units.slice(0, half), units.slice(half)].map((part) => applyIf(isStill, part)).every(Boolean);
   }
 
   // Identifies a button across page loads. "Resume" takes the place of "Pause".
@@ -104,52 +158,57 @@
     (pressed ?? document.getElementById("did"))?.focus();
   }
 
-  // Updates the children of `old` to match `fresh`. It changes only the differences, which preserves the focus,
-  // checked boxes, open details, selected text and the scroll position.
-  function morph(old, fresh) {
-    const keyed = new Map();
-    for (const child of old.children) if (child.dataset.key !== undefined) keyed.set(child.dataset.key, child);
-    let at = old.firstChild;
-    for (const wanted of [...fresh.childNodes]) {
-      const key = wanted.nodeType === 1 ? wanted.dataset.key : undefined;
-      let have = key === undefined ? at : keyed.get(key);
-      if (key === undefined) while (have && have.nodeType === 1 && have.dataset.key !== undefined) have = have.nextSibling;
-      if (have && isLike(have, wanted)) {
-        if (have !== at) old.insertBefore(have, at);
-        else at = at.nextSibling;
-        patch(have, wanted);
-      } else {
-        old.insertBefore(wanted, at);
-      }
+  // Adds the changes that make the children of `old` match `fresh`. They cover only the differences, which preserves
+  // the focus, checked boxes, open details, selected text and the scroll position.
+  function planChildren(old, fresh, units, unit) {
+    const from = [...old.childNodes];
+    const unused = new Map();
+    for (const node of from) {
+      const key = identify(node);
+      if (!unused.has(key)) unused.set(key, []);
+      unused.get(key).push(node);
     }
-    while (at) {
-      const next = at.nextSibling;
-      at.remove();
-      at = next;
+    const own = unit ?? units[units.push([]) - 1];
+    const to = [...fresh.childNodes].map((wanted) => {
+      const have = unused.get(identify(wanted))?.shift();
+      if (!have || have.isEqualNode(wanted)) return have ?? wanted;
+      if (have.nodeType === 1) planElement(have, wanted, units, unit);
+      else own.push({ set: (text) => (have.nodeValue = text), from: have.nodeValue, to: wanted.nodeValue });
+      return have;
+    });
+    if (from.length !== to.length || from.some((node, index) => node !== to[index])) {
+      own.push({ set: (nodes) => arrange(old, nodes), from, to, removed: [...unused.values()].flat() });
     }
   }
 
-  function isLike(left, right) {
-    return left.nodeType === right.nodeType && left.nodeName === right.nodeName &&
-      (left.nodeType !== 1 || left.dataset.key === right.dataset.key);
-  }
-
-  function patch(have, wanted) {
-    if (have.nodeType !== 1) {
-      if (have.nodeValue !== wanted.nodeValue) have.nodeValue = wanted.nodeValue;
-      return;
-    }
-    if (have.isEqualNode(wanted)) return;
-    const isOpen = have.nodeName === "DETAILS" && have.open;
+  function planElement(have, wanted, units, unit) {
+    const own = unit ?? units[units.push([]) - 1];
     // By name: reading `attributes` creates a node for each attribute, which lives as long as its element.
-    for (const name of have.getAttributeNames()) {
-      if (!wanted.hasAttribute(name) && !(name === "open" && isOpen) && name !== "hidden") have.removeAttribute(name);
+    for (const name of new Set([...have.getAttributeNames(), ...wanted.getAttributeNames()])) {
+      const [from, to] = [have.getAttribute(name), wanted.getAttribute(name)];
+      const set = (value) => (value === null ? have.removeAttribute(name) : have.setAttribute(name, value));
+      if (from !== to && !(name === "open" && to === null)) own.push({ set, from, to });
     }
-    for (const name of wanted.getAttributeNames()) {
-      const value = wanted.getAttribute(name);
-      if (have.getAttribute(name) !== value && name !== "hidden") have.setAttribute(name, value);
+    planChildren(have, wanted, units, unit ?? (have.matches(UNITS) ? own : null));
+  }
+
+  // Nodes with the same identity stand for the same thing. So a button never gets another meaning in place.
+  function identify(node) {
+    if (node.nodeType !== 1) return node.nodeName;
+    const heading = node.matches("tr, dl > div") ? node.querySelector("th, dt")?.textContent : null;
+    const name = node.dataset.key ?? node.getAttribute("aria-labelledby") ?? heading;
+    return [node.nodeName, name, node.getAttribute("href"), node.getAttribute("value"), node.tHead?.rows[0].cells.length].join("\n");
+  }
+
+  // Gives a parent these children. The one with the focus is never taken out, or it would lose the focus.
+  function arrange(parent, nodes) {
+    const wanted = new Set(nodes);
+    for (const node of [...parent.childNodes]) if (!wanted.has(node)) node.remove();
+    let at = parent.firstChild;
+    for (const node of nodes) {
+      if (node === at || node.contains(document.activeElement)) at = node.nextSibling;
+      else parent.insertBefore(node, at);
     }
-    morph(have, wanted);
   }
 
   // Controls that need this script are hidden until it runs.
@@ -166,7 +225,16 @@
     const name = event.target.dataset ? event.target.dataset.ticks : undefined;
     for (const box of document.querySelectorAll(`input[name="${name}"]`)) box.checked = event.target.checked;
     weigh();
+    updateSoon();
   });
+
+  for (const type of ["pointerover", "pointerout"]) {
+    document.addEventListener(type, (event) => {
+      isLifted = type === "pointerout" && event.pointerType !== "mouse";
+      updateSoon();
+    });
+  }
+  document.addEventListener("focusout", updateSoon);
 
   main.addEventListener("submit", (event) => {
     if (event.submitter) sessionStorage.setItem(PRESSED, buttonKey(event.submitter));
@@ -196,6 +264,8 @@
   const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
   document.cookie = `dibs-zone=${zone}; path=${new URL(".", find.form.action).pathname}; max-age=31536000; samesite=lax`;
 
+  held.setAttribute("role", "status");
+  main.after(held);
   button.hidden = false;
   show("wait");
   reveal(document);
