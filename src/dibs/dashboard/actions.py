@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
 from typing import NamedTuple, cast
 
 from dibs.brokers.flows.contract import Change
 from dibs.control import RetryFilters
+from dibs.dashboard import job_actions
+from dibs.dashboard.forms import Confirmation, Form
 from dibs.dashboard.page import BadQuery
 from dibs.dashboard.pages.jobs import AGES
 from dibs.dashboard.source import DataSource
@@ -19,8 +21,6 @@ from dibs.operations.limits import reset_limit, set_limit
 from dibs.operations.search import DeadFilters
 from dibs.text.rates import format_period
 
-#: The most digits of a number in a form. Times in ms have 13.
-_DIGITS = 15
 _FILTER_LABELS = {
     "task": "of task",
     "tags": "with tags",
@@ -28,65 +28,6 @@ _FILTER_LABELS = {
     "error": "in error group",
     "since": "that died in the last",
 }
-
-
-class Form(NamedTuple):
-    """The fields of a form. A dead letter is `queue<TAB>id`, because a job id is unique only within its queue."""
-
-    fields: Mapping[str, Sequence[str]]
-
-    def one(self, name: str) -> str:
-        """Return a field that must be there.
-
-        Raises:
-            BadQuery: it is not.
-        """
-        values = self.fields.get(name) or [""]
-        if not values[0]:
-            raise BadQuery(f"The form field {name!r} is missing.")
-        return values[0]
-
-    def optional(self, name: str) -> str:
-        """Return a field, or "" if it is missing."""
-        return (self.fields.get(name) or [""])[0]
-
-    def letters(self) -> dict[str, frozenset[str]]:
-        """Return the selected letters, by queue."""
-        found: dict[str, set[str]] = {}
-        for value in self.fields.get("letter", ()):
-            queue, tab, job_id = value.partition("\t")
-            if tab:
-                found.setdefault(queue, set()).add(job_id)
-        return {queue: frozenset(ids) for queue, ids in found.items()}
-
-    def number(self, name: str) -> int:
-        """Return a field that must be there, and a number.
-
-        Raises:
-            BadQuery: it is not.
-        """
-        value = self.one(name)
-        if not value.isdecimal() or len(value) > _DIGITS:
-            raise BadQuery(f"The form field {name!r} is not a number: {value!r:.40}.")
-        return int(value)
-
-
-class Confirmation(NamedTuple):
-    """The question that is shown before an action."""
-
-    text: str
-    #: Fields that the answer carries besides those of the form. They record the subject of the question.
-    about: Mapping[str, int] = MappingProxyType({})
-    #: A side effect to know about before answering.
-    warning: str = ""
-    #: The label and the initial value of a number to enter. Without an initial value, the field may stay empty.
-    number: tuple[str, float | None] | None = None
-    #: The number is a duration or a rate, which may be typed with its unit.
-    allows_units: bool = False
-    #: Explains the number.
-    hint: str = ""
-    #: Says how many other jobs the action changes.
-    others: str = ""
 
 
 class Action(NamedTuple):
@@ -167,6 +108,13 @@ def _ask_limit(source: DataSource, form: Form) -> Confirmation:
 def _set_limit(source: DataSource, form: Form) -> int:
     set_limit(source.broker, form.one("name"), running=(running := form.number("number")))
     return running
+
+
+def _resume_key(source: DataSource, form: Form) -> int:
+    if source.hides_arguments:  # the count would confirm a guess
+        raise BadQuery("This dashboard hides keys. Resume the whole limit instead.")
+    name, _, label = form.one("key").partition("\t")
+    return source.control.resume_limit(name, key=label)
 
 
 def _ask_rate(source: DataSource, form: Form) -> Confirmation:
@@ -359,6 +307,20 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
             "Cancel job",
             subject="id",
         ),
+        "cancel-all": Action(
+            job_actions.cancel,
+            "Cancel requested for {n}. A running job may still finish first.",
+            job_actions.ask_cancel,
+            "Cancel jobs",
+            subject="which",
+        ),
+        "start-all": Action(
+            job_actions.start,
+            "{n} can start now. Pauses and limits still apply.",
+            job_actions.ask_start,
+            "Start now",
+            subject="which",
+        ),
         "replay": Action(_replay, "{n} replayed."),
         "drop": Action(_drop, "{n} dropped.", _ask_drop, "Drop permanently"),
         "replay-all": Action(_replay_all, "{n} replayed.", _ask_replay_all, "Replay", subject="error"),
@@ -383,6 +345,7 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
         "resume-limit": _by_name(
             lambda source, name: source.control.resume_limit(name), "No key of this limit is paused now."
         ),
+        "resume-key": Action(_resume_key, "This key is not paused now.", subject="key"),
         "pause-schedule": _by_name(lambda source, name: source.schedules.pause(name), "Schedule paused."),
         "resume-schedule": _by_name(lambda source, name: source.schedules.resume(name), "Schedule resumed."),
         "run-schedule": _by_name(

@@ -17,9 +17,10 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response, Stream
 from starlette.routing import Mount, Route
 
 from dibs.dashboard.access import Access, refusal
-from dibs.dashboard.actions import ACTIONS, Confirmation, Form, carry_out, message_for
+from dibs.dashboard.actions import ACTIONS, carry_out, message_for
 from dibs.dashboard.assets import serve_asset
 from dibs.dashboard.auth_middleware import AuthMiddleware, Cookies
+from dibs.dashboard.forms import Confirmation, Form
 from dibs.dashboard.page import read_name, read_query
 from dibs.dashboard.pages import PAGES
 from dibs.dashboard.source import DataSource
@@ -128,7 +129,7 @@ class Site:
         return StreamingResponse(stream(self.watch, view), media_type="text/event-stream", headers=headers)
 
     async def _find(self, request: Request) -> Response:
-        """Redirect to the job with this id, or to the jobs with these tags or of this task."""
+        """Redirect to the job with this id, or to the jobs with these tags or arguments, or of this task."""
         wanted = read_name(request.query_params.get("id", ""))
         root = _root(request)
         if not wanted or not wanted.isprintable():
@@ -186,14 +187,15 @@ class Site:
             raise HTTPException(400, "Unknown action.")
         if rest:
             form = Form({**form.fields, action.subject: [rest]})
+        in_zone = showing(_zone(request))
         if action.question is not None and "sure" not in form.fields:
             ask = action.question
-            question = await self._in_thread(lambda: ask(self._source, form))
+            question = await self._in_thread(in_zone(lambda: ask(self._source, form)))
             form = Form({**form.fields, **{name: [str(value)] for name, value in question.about.items()}})
             return self._ask(request, form, question, action.verb)
         origin = request.client.host if request.client else None
         actor = acting("dashboard", user=request.scope.get("dibs.user"), origin=origin)
-        did = await self._in_thread(actor(lambda: carry_out(name, self._source, form)))
+        did = await self._in_thread(actor(in_zone(lambda: carry_out(name, self._source, form))))
         self._source.forget()
         back = _back(form)
         more = urlencode(did)

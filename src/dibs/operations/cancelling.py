@@ -32,7 +32,7 @@ def cancel(broker: Broker, ids: Collection[object], filters: JobFilters) -> int:
 
 
 class Cancellation:
-    """The unfinished jobs that match all filters now. The caller has checked that there is a filter.
+    """The unfinished jobs that match all filters now. Without a filter, those are all unfinished jobs.
 
     A tool passes `find` to select the jobs that it shows. It gets the states that may be cancelled.
 
@@ -52,6 +52,7 @@ class Cancellation:
         if selection.reason is not None or ENDED.intersection(selection.statuses or ()):
             raise BadOption("Only unfinished jobs can be cancelled; drop dead letters instead. Nothing was changed.")
         self._broker = broker
+        self._has_filter = bool(filters)
         self._statuses: frozenset[Status] = frozenset(STATUSES) - ENDED
         self._details = audit.describe_filters(filters)
         if selection.statuses is not None:
@@ -85,7 +86,8 @@ class Cancellation:
         audit.count_others("cancel", self.count_others)
         for batch in in_batches(self.jobs):
             act = functools.partial(cancel_batch, batch)
-            audit.counted(self._broker, "cancel", self.queues, act, details=self._details)
+            targets = self.queues if self._has_filter else [job.id for job in batch]
+            audit.counted(self._broker, "cancel", targets, act, details=self._details)
         return answers
 
     def _cancel(self, batch: Sequence[SelectedJob]) -> Counter[CancelAnswer]:

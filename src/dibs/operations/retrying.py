@@ -61,6 +61,16 @@ def retry(broker: Broker, ids: Collection[object], filters: Mapping[str, Any], *
     return retries
 
 
+def start_now(broker: Broker, jobs: Iterable[JobInfo], filters: JobFilters) -> Retries:
+    """End any delay of the jobs that a tool has found with these filters, and record it."""
+    queues = {job.id: job.queue for job in jobs}
+    batches = (list(broker.ledger.find(batch).values()) for batch in in_batches(list(queues)))
+    retries, details = Retries(), audit.describe_filters(filters)
+    targets = sorted(set(queues.values()) if filters else queues)
+    audit.counted(broker, "retry", targets, lambda: _end_delays(broker, batches, retries), details=details)
+    return retries
+
+
 def _end_delays(broker: Broker, batches: Iterable[list[JobInfo]], retries: Retries) -> int:
     for batch in batches:
         jobs = {job.id: job for job in batch if job.status == "delayed"}

@@ -53,7 +53,7 @@ def look(source: DataSource, query: JobsQuery) -> Shown:
         "found": found,
         "note": note,
         "arguments": source.arguments(found.jobs),
-        "ended": ENDED,
+        "is_actionable": query.status not in ENDED and not query.missing and not board.no_ledger,
         "tag_hint": source.explain_tags(query.tags, found, source.names),
         "now": now,
         "statuses": STATUSES,
