@@ -187,7 +187,8 @@
     for (const name of new Set([...have.getAttributeNames(), ...wanted.getAttributeNames()])) {
       const [from, to] = [have.getAttribute(name), wanted.getAttribute(name)];
       const set = (value) => (value === null ? have.removeAttribute(name) : have.setAttribute(name, value));
-      if (from !== to && !(name === "open" && to === null)) own.push({ set, from, to });
+      const isLocal = to === null && ["open", "style"].includes(name); // set by the user or by a browser extension
+      if (from !== to && !isLocal) own.push({ set, from, to });
     }
     planChildren(have, wanted, units, unit ?? (have.matches(UNITS) ? own : null));
   }
