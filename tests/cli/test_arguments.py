@@ -20,3 +20,11 @@ def test_a_job_is_listed_found_and_cancelled_by_its_argument(shell):
     assert "the arguments of the newest 2 jobs" in listed.err
     assert page.endswith("arguments:\n  left: 7\n  right: 1\n")
     assert jobs(shell, "--state", "cancelled") == {"j7"}
+
+
+def test_dead_letters_show_their_arguments_but_are_dropped_by_tag_only(shell):
+    shell.make_dead("boom")
+
+    shell.dibs("dead", "drop", "text=boom", "--yes", DIBS_APP="tasks")
+
+    assert shell.ok("dead", "list", "fragile", DIBS_APP="tasks").out.endswith('\n  text="boom"\n')

@@ -39,6 +39,7 @@ from dibs.cli.parser import Parser
 from dibs.errors import AccessRefused, BadOption, LedgerUnavailable, UnknownQueue, UsageError
 from dibs.model.names import check_queue_name
 from dibs.operations import audit, reach
+from dibs.operations.arguments import ArgumentNames
 from dibs.operations.rescheduling import spread
 from dibs.operations.search import DeadFilters, check_group, select_dead
 from dibs.operations.tag_search import is_term, parse_terms
@@ -321,8 +322,11 @@ def _print_page(
         print_json_list(dead_letter_format.as_json(letter) for letter in page)
         return
     now, last = time.time(), None
+    names = ArgumentNames(app.tasks)
     for last in page:
         print(dead_letter_format.as_entry(last, now))
+        if arguments := names.as_short_line(last.message):
+            print(f"  {arguments}")
     if last is None:
         warn_of_tags(app, filters.get("tags", {}))
         _warn_of_group(options)

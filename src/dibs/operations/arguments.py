@@ -13,6 +13,7 @@ import msgspec
 from dibs.ledger.job_info import BODY_BYTES, JobInfo
 from dibs.ledger.ledger import Ledger
 from dibs.model.flows import readable_body
+from dibs.model.message import Message
 from dibs.text.escaping import visible
 
 if TYPE_CHECKING:
@@ -21,12 +22,14 @@ if TYPE_CHECKING:
 #: The size above which lists and searches do not read a job's arguments.
 TOO_LARGE = f"over {BODY_BYTES // 1024} KiB"
 #: The most characters of one value in a list, which fits a UUID, and of all arguments.
-_LONGEST_VALUE, _LONGEST_LINE = 40, 200
+_LONGEST_VALUE, _LONGEST_LINE, _SHORT_LINE = 40, 200, 78
 
 
 class _Call(msgspec.Struct, gc=False):
     args: list[msgspec.Raw] | None = None
     kwargs: dict[str, msgspec.Raw] | None = None
+    #: Only a job that waits for others has placeholders.
+    inputs: msgspec.Raw = msgspec.Raw()
 
 
 _CALL = msgspec.json.Decoder(_Call)
@@ -44,7 +47,9 @@ class ArgumentNames:
         if task is None or body is None:
             return None
         try:
-            call = _CALL.decode(readable_body(body))
+            call = _CALL.decode(body)
+            if call.inputs:
+                call = _CALL.decode(readable_body(body))
         except (ValueError, RecursionError):
             return None
         if call.args is None:
@@ -72,6 +77,11 @@ class ArgumentNames:
             if name not in tags or tags[name] != as_tag(value)
         ]
         return visible(_shorten(" ".join(words), _LONGEST_LINE))
+
+    def as_short_line(self, message: Message) -> str:
+        """Return `as_line` for a dead letter, short enough for any terminal."""
+        body = None if message.is_private else message.body or None
+        return _shorten(self.as_line(message.task, body, message.tags), _SHORT_LINE)
 
     def read_lines(self, ledger: Ledger, jobs: Sequence[JobInfo]) -> dict[str, str]:
         """Return `as_line` for the jobs of a list, by id."""
