@@ -27,6 +27,7 @@ class Shop:
         self.waiting: deque[int] = deque()
         self._sums = MinuteSums()
         self._arrivals: Counter[int] = Counter()
+        self.cancelled: Counter[int] = Counter()
         self._owed_in = self._owed_out = 0.0
 
     def flood(self, count: int) -> Shop:
@@ -50,7 +51,7 @@ class Shop:
         return [minute for minute in self._sums.minutes() if minute.start >= since]
 
     def arrivals(self, since):
-        return Arrivals({"q": self._arrivals}, since)
+        return Arrivals({"q": self._arrivals}, since, {"q": self.cancelled})
 
     def forecast(self, *, slots=4, held=4, **queue):
         counts = {"ready": len(self.waiting), "running": held, "delayed": 0, "dead": 0, "consumers": 1} | queue
@@ -178,3 +179,28 @@ def test_an_unreadable_ledger_gives_no_forecast():
     shop.minutes = refuse
 
     assert shop.forecast().text == "no forecast: no ledger"
+
+
+@pytest.mark.parametrize("way", ["cancel", "expiry", "no record"])
+def test_a_queue_does_not_grow_if_its_jobs_leave_without_a_run(way):
+    shop = Shop().flood(50 if way == "no record" else 5000)
+    for _ in range(300):
+        for _ in range(4):
+            shop.waiting.pop()
+            shop.cancelled[shop.now] += way == "cancel"
+            if way == "expiry":
+                shop._sums.add("q", "dead", shop.now, started=None, ended=None, since=None)
+        shop.run(1, arriving=8, ending=4)
+
+    assert shop.forecast().trend == "steady"
+
+
+def test_random_arrivals_rarely_look_like_growth():
+    shop, chance = Shop().flood(500), random.Random(1)
+
+    trends = [
+        shop.flood(sum(chance.random() < 0.1 for _ in range(50))).run(5, ending=1).forecast().trend
+        for _ in range(400)
+    ]
+
+    assert trends.count("grows") < 20

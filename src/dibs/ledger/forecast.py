@@ -19,7 +19,7 @@ class Forecast(msgspec.Struct, Value, frozen=True, kw_only=True):
     text: str
     #: Seconds until no job is ready or pending. None unless the queue shrinks.
     empty_in: float | None = None
-    #: Jobs per second that are enqueued. None if they were not measured.
+    #: Jobs per second that are enqueued or become due. None if they were not measured.
     arriving: float | None = None
     #: Jobs per second that end as done, dead or cancelled. None if they were not measured.
     ending: float | None = None
@@ -28,9 +28,11 @@ class Forecast(msgspec.Struct, Value, frozen=True, kw_only=True):
 
 
 class Arrivals(msgspec.Struct, frozen=True):
-    """The numbers of recently enqueued jobs."""
+    """The numbers of jobs that recently became ready or pending."""
 
     #: By queue, then by the first ms of a second.
     counts: dict[str, dict[int, int]]
     #: From this time on, `counts` is complete.
     whole_since: int
+    #: The jobs that were cancelled after they had arrived, in the form of `counts`.
+    cancelled: dict[str, dict[int, int]] = {}

@@ -3,6 +3,9 @@
 Each rate is measured over the longest recent period in which it was steady, so a flood that has ended or a new
 worker soon changes the answer. The rate of ends counts only while jobs were waiting: before that, it shows the load
 and not the capacity. If either rate is unknown, there is no forecast. Pending jobs count from their enqueue.
+
+A job ends as done, dead (which includes an expiry) or cancelled. A retry, a snooze and a fan-out end nothing. Merged,
+stalled, purged and moved jobs count as neither arrivals nor ends.
 """
 
 from __future__ import annotations
@@ -32,6 +35,8 @@ _ENOUGH_TIME, _ENOUGH_JOBS, _BACK = 3 * MINUTE, 200, 60 * MINUTE
 _TOLERANCE, _DEVIATIONS = 0.1, 2.5
 #: If the two rates differ by less than this share, the difference is within the error of measurement.
 _BALANCED = 0.03
+#: A trend needs this many standard deviations of arrivals. Growth needs a backlog of this share of the added jobs.
+_CHANCE, _SHOWN = 2.0, 0.5
 #: If no job of a minute waited for this many ms, the workers were keeping up.
 _BACKLOG_WAIT = 1000
 #: Workers that spent less than this share of their slots' time in jobs are not short of slots.
@@ -95,21 +100,26 @@ def _measure(queue: QueueInfo, status: StatusSnapshot, minutes: Sequence[Minute]
     ended = _Count(sum(map(_ends, period)), now - start)
     if ended.jobs < _FEWEST:
         return _unknown(queue, "runs fail and are retried" if _mostly_retried(period) else "not enough data")
-    arriving = _arrival_rate(arrivals.counts.get(queue.name, {}), arrivals.whole_since, now)
-    if arriving is None:
-        return _unknown(queue, "jobs arrive in bursts")
-    ending = ended.per_second
+    arrived = _steady_count(arrivals.counts.get(queue.name, {}), arrivals.whole_since, now)
+    cancelled = _steady_count(arrivals.cancelled.get(queue.name, {}), arrivals.whole_since, now)
+    if arrived is None or cancelled is None:
+        return _unknown(queue, "jobs arrive in bursts" if arrived is None else "jobs are cancelled in bursts")
+    arriving, ending = arrived.per_second, ended.per_second + cancelled.per_second
+    backlog = queue.ready + (queue.pending or 0)
     rates = Forecast(
         queue=queue.name, trend="steady", text="neither grows nor shrinks", arriving=arriving, ending=ending
     )
-    if abs(ending - arriving) <= _BALANCED * ending:
+    chance = _CHANCE * math.sqrt(min(arriving, ending) * _SECOND / arrived.span)
+    # Growth must show in the backlog, because jobs can also leave without a record.
+    is_absent = backlog < _SHOWN * (arriving - ending) * min(arrived.span, ended.span) / _SECOND
+    if abs(ending - arriving) <= max(_BALANCED * ending, chance) or is_absent:
         return rates
     if ending > arriving:
-        seconds = (queue.ready + (queue.pending or 0)) / (ending - arriving)
+        seconds = backlog / (ending - arriving)
         return replace(rates, trend="shrinks", text=f"empty in {_duration(seconds)}", empty_in=seconds)
     text, more = f"grows by {_rate(arriving - ending)}", None
     if used := _slots_used(queue.name, status, [minute for minute in minutes if minute.start >= start], ended.span):
-        more = math.ceil(round(used * (arriving / ending - 1), 1)) or 1
+        more = math.ceil(round(used * (arriving - ending) / ended.per_second, 1)) or 1
         text += f"; {more:,} more {'slot' if more == 1 else 'slots'} would hold it"
     elif used == 0:
         text += "; slots are free, so check its limits"
@@ -117,8 +127,8 @@ def _measure(queue: QueueInfo, status: StatusSnapshot, minutes: Sequence[Minute]
 
 
 def _ends(minute: Minute) -> int:
-    """Return the jobs that a worker has ended. A job that is cancelled while it waits has no run."""
-    return min(minute.done + minute.dead + minute.cancelled, minute.runs - minute.retried)
+    """Return the jobs that a worker has ended. Cancelled jobs are in `Arrivals`, because most have no worker."""
+    return minute.done + minute.dead
 
 
 def _mostly_retried(period: Sequence[Minute]) -> bool:
@@ -159,8 +169,8 @@ def _backlog_since(minutes: Mapping[int, Minute], now: int) -> int:
     return since
 
 
-def _arrival_rate(counts: Mapping[int, int], whole_since: int, now: int) -> float | None:
-    """Return the jobs per second of the longest period, up to now, in which they arrived steadily."""
+def _steady_count(counts: Mapping[int, int], whole_since: int, now: int) -> _Count | None:
+    """Return the jobs of the longest period, up to now, in which their rate was steady."""
     end = now - now % _SECOND
     known = (end - whole_since) // (3 * _SECOND) * _SECOND
     for third in sorted({min(length, known) for length in _THIRDS if known > 0}, reverse=True):
@@ -169,7 +179,7 @@ def _arrival_rate(counts: Mapping[int, int], whole_since: int, now: int) -> floa
             for start in range(end - 3 * third, end, third)
         ]
         if min(parts).agrees_with(max(parts)):
-            return _Count(sum(part.jobs for part in parts), 3 * third).per_second
+            return _Count(sum(part.jobs for part in parts), 3 * third)
     return None
 
 

@@ -7,8 +7,9 @@ from dibs.brokers.tables import arrivals
 
 # Served by the primary keys. OFFSET keeps the planner from reading all jobs for a join.
 _NEWEST = """
-FROM (SELECT seq, enqueued FROM dibs_calls ORDER BY seq DESC LIMIT :newest) AS newest,
-     LATERAL (SELECT queue, due FROM dibs_jobs AS job WHERE job.seq = newest.seq OFFSET 0) AS its
+FROM (SELECT seq, enqueued, attempt, headers FROM dibs_calls ORDER BY seq DESC LIMIT :newest) AS newest,
+     LATERAL (SELECT queue, due, state, ended, reason
+              FROM dibs_jobs AS job WHERE job.seq = newest.seq OFFSET 0) AS its
 """
 
 REPLACED = {
