@@ -37,6 +37,8 @@ class Notification(NamedTuple):
     correlation_id: str | None = None
     #: Returns the bodies that replace one above the server's size limit.
     fit: Callable[[bytes, int], list[bytes]] = fit_entries
+    #: None for the exchange of the reply queues.
+    exchange: str | None = None
 
 
 class Notifier:
@@ -55,11 +57,14 @@ class Notifier:
     def on_open(self, connection: Connection) -> None:
         """Use this connection from now on."""
         self._connection, self._channel, self._is_refused = connection, None, False
+        self.send([])
 
     def send(self, answers: Iterable[Notification]) -> None:
-        """Send messages, or drop them if there is no connection or permission."""
+        """Send messages, or drop them if the connection is lost or a permission is missing."""
         self._waiting.extend(answers)
-        if not self._waiting or self._connection is None or self._is_refused:
+        if self._connection is None:
+            return  # they wait for the first connection
+        if not self._waiting or self._is_refused:
             self._waiting.clear()
         elif self._channel is not None and self._channel.is_open:
             self._flush(self._channel)
@@ -85,7 +90,7 @@ class Notifier:
             limit = connection.size_limit
             bodies = [answer.body] if limit is None or len(answer.body) <= limit else answer.fit(answer.body, limit)
             header = codec.encode({"app_id": "dibs", "correlation_id": answer.correlation_id})
-            envelopes += [Envelope(self._exchange, answer.queue, header, body) for body in bodies]
+            envelopes += [Envelope(answer.exchange or self._exchange, answer.queue, header, body) for body in bodies]
         self._waiting.clear()
         connection.write(channel.frames(envelopes, is_mandatory=False))
 

@@ -23,6 +23,7 @@ from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, Channel, request
 from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded, resolve
 from dibs.brokers.rabbitmq.ledger.fitting import fit_snapshot
 from dibs.brokers.rabbitmq.ledger.notifications import Notification
+from dibs.brokers.rabbitmq.ledger.peers import GREETING, Peers
 from dibs.brokers.rabbitmq.ledger.streams import AFTER_REFUSAL, Streams
 from dibs.ledger.snapshot import WorkerInfo
 
@@ -37,13 +38,14 @@ _MOST_REQUESTS = 100
 class Presence:
     """Makes one worker visible to roll calls."""
 
-    def __init__(self, streams: Streams, notify: Callable[[Notification], None]) -> None:
+    def __init__(self, streams: Streams, exchange: str, notify: Callable[[Notification], None]) -> None:
         #: Called on the I/O thread when there is a request for `take_stack_requests`.
         self.on_stack_request: Callable[[], object] = bool
         self._stack_requests: deque[str] = deque(maxlen=_MOST_REQUESTS)
         self._streams = streams
         self._names = streams.names
         self._notify = notify
+        self.peers = Peers(streams, exchange, notify)
         #: See `WorkerInfo.errors`. Any thread may change it.
         self.errors: dict[str, str] = {}
         self._snapshot: WorkerInfo | None = None
@@ -55,6 +57,7 @@ class Presence:
     def show(self, snapshot: WorkerInfo) -> None:
         """Answer with this snapshot from now on. Thread-safe."""
         self._snapshot = snapshot
+        self.peers.introduce(snapshot.host, snapshot.pid)
 
     def take_stack_requests(self) -> list[str]:
         """See `Consumer.take_stack_requests`. A request is a roll call whose body is a job's id."""
@@ -93,6 +96,7 @@ class Presence:
             await channel.call(raw.queue_bind, queue=queue, exchange=self._names.roll, routing_key="")
             if self._streams.may_declare:
                 await self._make_way_back(connection)
+            self._background.begin(self.peers.watch(connection, queue))
         except exceptions.AMQPError as error:
             if connection.is_open:
                 self._streams.tell("This worker cannot report its status", errors.text_of(error))
@@ -149,10 +153,13 @@ class Presence:
             await request(connection, "exchange_declare", exchange=self._names.reply, durable=True)
 
     def _on_call(self, _channel: Any, _method: Any, properties: Encoded, body: bytes) -> None:
+        asked = codec.decode(properties.data)
+        if asked.get("correlation_id") == GREETING:
+            self.peers.on_greeting(body)
+            return
         if body:
             self._stack_requests.append(body.decode("utf-8", "replace"))
             self.on_stack_request()
-        asked = codec.decode(properties.data)
         if (queue := self._names.reply_queue(asked.get("reply_to"))) is None:
             return
         snapshot = self._snapshot

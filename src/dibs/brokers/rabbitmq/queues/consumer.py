@@ -278,6 +278,8 @@ class RabbitConsumer:
         self.is_closed = True
         receiver = self._receiver
         if receiver.link.trouble is None:
+            if receiver.roll is not None:
+                receiver.roll.peers.leave()
             self._run(receiver.stop, _GIVE_BACK_TIMEOUT, "ending its subscriptions")
             self._finish(receiver.link, receiver.link.begin(receiver.finish), timeout)
             self._run(receiver.requeue, _GIVE_BACK_TIMEOUT, "requeueing deliveries")

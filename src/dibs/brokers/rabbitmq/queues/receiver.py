@@ -95,7 +95,11 @@ class Receiver:
         self.mailbox: Mailbox = Mailbox(self.control)
         self.settlement = Acknowledger(topology.names, producer, self.mailbox, memory=self.limit * len(self.queues))
         self._renewal = Renewal(topology, self.settlement, producer, address.masked)
-        self.roll = None if streams is None else Presence(streams, lambda answer: producer().notify(answer))
+        self.roll = (
+            None
+            if streams is None
+            else Presence(streams, self.topology.names.exchange, lambda answer: producer().notify(answer))
+        )
         self._long_runs = LongRuns(self.worker, lambda: self.mailbox.taken().values(), self.write)
         self._has_seen_release = False
         #: The prefetch of each queue. Only the I/O thread writes it, and wakes the worker after lowering it.
