@@ -17,7 +17,7 @@ def test_a_paused_task_is_shown_until_it_is_resumed(shell):
     assert paused.endswith("To resume it: dibs resume --task tasks.add\n")
     assert "task tasks.add is paused since 2" in shell.ok("job", job_id).out
     assert "paused tasks: tasks.add" in shell.ok("status").out
-    assert "Task 'tasks.add' is paused and has 1 waiting job." in shell.dibs("doctor").out
+    assert "Task 'tasks.add' is paused and has 1 unfinished job." in shell.dibs("doctor").out
     assert shell.ok("resume", "--task", "add").out == "resumed task tasks.add\n"
     assert shell.counts("default") == (1, 0, 0)
     with closing(shell.open()) as app:

@@ -45,7 +45,7 @@ def test_the_last_depth_of_each_minute_joins_the_recorded_minutes():
 
     minutes = samples.merge_into([Minute(start=6 * MINUTE, queue="a", done=4)], 5 * MINUTE)
 
-    assert [(minute.depth, minute.done) for minute in minutes] == [(5, 0), (7, 4)]
+    assert [(minute.depth, minute.done) for minute in minutes] == [(2, 0), (7, 4)]
 
 
 def test_the_first_read_is_repeated_only_after_a_failure():

@@ -1,4 +1,4 @@
-"""`dibs purge`: delete the waiting jobs of a queue."""
+"""`dibs purge`: delete the queued jobs of a queue."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from dibs.text.escaping import visible
 _STAY_LISTED = "On RabbitMQ, a cancelled job can stay listed until a worker discards it after its delay."
 
 _DESCRIPTION = """\
-Delete the waiting jobs of a queue, and say which are left. Jobs that wait for a
+Delete the queued jobs of a queue, and say which are left. Jobs that wait for a
 key or a limit count as ready, and the pending jobs of flows as delayed.
 --state all deletes both kinds. Running jobs and dead letters always stay.
 
@@ -58,7 +58,7 @@ def run(options: argparse.Namespace) -> int:
         must_cancel = is_all and "delayed" not in states
         if not options.yes:
             print_others("purge", reach.of_purge(broker, queue, states))
-        kind = "waiting" if is_all else options.state
+        kind = "queued" if is_all else options.state
         if not confirm(options, f"Delete every {kind} message of {queue} at {describe_broker(app)}?"):
             return DECLINED
         cancelled = _cancel_delayed(app, queue) if must_cancel else 0  # first, because they may become ready

@@ -95,7 +95,7 @@ class DepthSamples:
 
     def add(self, at: int, queues: Iterable[QueueInfo]) -> None:
         """Record a count. `at` is in ms since 1970."""
-        depths = {queue.name: queue.ready + (queue.delayed or 0) for queue in queues}
+        depths = {queue.name: queue.ready for queue in queues}
         start = at - at % MINUTE
         if self._samples and self._samples[-1][0] == start:
             self._samples.pop()

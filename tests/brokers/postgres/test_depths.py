@@ -23,7 +23,7 @@ def test_a_long_queue_is_counted_exactly_in_several_steps(postgres_world, monkey
     consumer.settle([(delivery, Done())])
 
     until(lambda: consumer.declare_limits({}) or postgres_world.sql(DEPTHS))  # each call makes the thread take a turn
-    assert postgres_world.sql(DEPTHS) == [("a", 19), ("unserved", 1)]
+    assert postgres_world.sql(DEPTHS) == [("a", 18), ("unserved", 1)]
 
 
 def test_many_queues_with_jobs_are_counted_in_several_steps(postgres_world, monkeypatch):

@@ -39,7 +39,7 @@ def test_how_many_wait_is_counted_once_a_minute_behind_the_first_batch(world: Sq
     consumer.settle([(delivery, Done())])
     consumer.close()
 
-    assert counted()[0] == 3  # two that were ready, one that is delayed; the second batch had no more counted
+    assert counted()[0] == 2  # without the delayed job; the second batch had no more counted
 
 
 def test_a_queue_that_nobody_works_on_is_counted_with_the_others(world: SqliteWorld) -> None:
@@ -49,7 +49,7 @@ def test_a_queue_that_nobody_works_on_is_counted_with_the_others(world: SqliteWo
 
     consumer.settle([(delivery, Done()) for delivery in receive(consumer, 1)])
 
-    until(lambda: {minute.queue: minute.depth for minute in broker.ledger.minutes(0)} == {"a": 0, "b": 2})
+    until(lambda: {minute.queue: minute.depth for minute in broker.ledger.minutes(0)} == {"a": 0, "b": 1})
 
 
 def test_where_no_thread_is_to_be_had_a_job_is_settled_all_the_same(world: SqliteWorld) -> None:

@@ -1,4 +1,4 @@
-"""Counts the waiting jobs for the statistics, once per minute and queue.
+"""Counts the ready jobs for the statistics, once per minute and queue.
 
 The count shares the worker's only connection. Long queues, and many queues, are therefore counted in slices, between
 which jobs and heartbeats go on. Each count first updates the lists of queues.
@@ -13,9 +13,10 @@ from collections.abc import Collection, Generator, Iterator
 from dibs.brokers.postgres import gate_table
 from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.engine import Session
+from dibs.brokers.sql.job_table import COUNT_DUE
 from dibs.brokers.tables import history
 from dibs.brokers.tables.history import Begun
-from dibs.brokers.tables.states import DELAYED, READY, STALLED
+from dibs.brokers.tables.states import READY
 
 #: The ready jobs that one statement counts, which takes about 10 ms, and the seconds between two.
 _SLICE, _PAUSE = 50_000, 0.2
@@ -27,9 +28,9 @@ _COUNTED = "SELECT queue FROM dibs_minutes WHERE minute = ? AND queue = ANY(?) A
 # Served by dibs_ready, in its order, and by dibs_delayed.
 _FIRST = f"""
 SELECT (SELECT count(*) FROM (
-            SELECT FROM dibs_states WHERE state = {READY} AND queue = ?1
-            ORDER BY lane DESC, xid, seq LIMIT ?2) AS ready),
-       (SELECT count(*) FROM dibs_states WHERE state = {DELAYED} AND queue = ?1 AND due IS DISTINCT FROM {STALLED})
+            SELECT FROM dibs_states WHERE state = {READY} AND queue = :queue
+            ORDER BY lane DESC, xid, seq LIMIT :limit) AS ready),
+       {COUNT_DUE.replace("dibs_jobs", "dibs_states")}
 """
 _NEXT_LANE = f"SELECT max(lane) FROM dibs_states WHERE state = {READY} AND queue = ? AND lane < ?"
 _REST = f"FROM dibs_states WHERE state = {READY} AND queue = ? AND lane = ? AND (xid, seq) > (CAST(? AS xid8), ?)"
@@ -72,12 +73,14 @@ class Depths:
         for first in range(0, len(queues), _QUEUES):
             if first:
                 yield True
+            wanted = {"limit": _SLICE, "now": self._session.jobs.now()}
             firsts = {
-                queue: self._connection.execute(_FIRST, (queue, _SLICE)) for queue in queues[first : first + _QUEUES]
+                queue: self._connection.execute(_FIRST, wanted | {"queue": queue})
+                for queue in queues[first : first + _QUEUES]
             }
             depths: dict[Begun, int] = {}
-            for queue, (ready, delayed) in [(queue, cursor.fetchone()) for queue, cursor in firsts.items()]:
-                depth = delayed + (ready if ready < _SLICE else (yield from self._count_ready(queue)))
+            for queue, (ready, due) in [(queue, cursor.fetchone()) for queue, cursor in firsts.items()]:
+                depth = due + (ready if ready < _SLICE else (yield from self._count_ready(queue)))
                 if depth or queue in ended:
                     depths[Begun(minute, queue)] = depth
             if depths:

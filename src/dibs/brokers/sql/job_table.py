@@ -21,16 +21,25 @@ from dibs.brokers.tables.states import DELAYED, DUE, PARKED, READY, RUNNING, STA
 from dibs.ledger.tally import MinuteSums
 from dibs.model.message import Delivery, Message, now_ms
 
-#: The index ranges of the ready and of the delayed jobs. A parked job that is due counts as ready, a
-#: pending job as delayed, and a stalled job as neither.
+#: The index ranges of the ready and of the delayed jobs. A job that is due counts as ready, also if it is parked
+#: or no worker has promoted it. A pending job counts as delayed, and a stalled job as neither.
 WAITING: dict[PurgeState, tuple[str, ...]] = {
-    "ready": (f"state = {READY}", f"state = {DELAYED} AND due BETWEEN {PARKED} AND {PARKED} + :now"),
+    "ready": (
+        f"state = {READY}",
+        f"state = {DELAYED} AND due BETWEEN {PARKED} AND {PARKED} + :now",
+        f"state = {DELAYED} AND due <= :now",
+    ),
     "delayed": (
         f"state = {DELAYED} AND due IS NULL",
-        f"state = {DELAYED} AND due < {PARKED}",
+        f"state = {DELAYED} AND due > :now AND due < {PARKED}",
         f"state = {DELAYED} AND due > {PARKED} + :now AND due <> {STALLED}",
     ),
 }
+#: Counts the ready jobs of `:queue` that are stored as delayed. Served by dibs_delayed.
+COUNT_DUE = " + ".join(
+    f"(SELECT count(*) FROM dibs_jobs WHERE {part} AND queue = :queue)"  # noqa: S608 -- built from constants
+    for part in WAITING["ready"][1:]
+)
 
 #: Why waiting jobs get another due time. `set_aside.py` explains "set aside"; "spread" is for a replay with a rate.
 Rescheduling = Literal["set aside", "resume", "retry", "spread"]

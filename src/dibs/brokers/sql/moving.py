@@ -46,8 +46,12 @@ NEXT = {
     state: f"{CANDIDATES} WHERE state = {_STATES[state]} AND queue = ? AND {IS_MOVABLE} ORDER BY {order} LIMIT ?"
     for state, order in _ORDERS.items()
 }
-#: Parked jobs that are due count as ready.
+#: Parked and delayed jobs that are due count as ready.
 NEXT_PARKED = f"{CANDIDATES} WHERE {WAITING['ready'][1]} AND queue = :queue AND {IS_MOVABLE} LIMIT {BATCH}"
+NEXT_DUE = f"""
+{CANDIDATES} WHERE {WAITING["ready"][2]} AND queue = :queue AND {IS_MOVABLE}
+ORDER BY {_ORDERS["delayed"]} LIMIT {BATCH}
+"""
 # Served by the index of the keys and positions.
 _ORDERED = f"""
 SELECT limit_key, position, job FROM dibs_order WHERE (limit_key, position) > (?, ?)
@@ -368,7 +372,8 @@ def _find_next(connection: Connection, queue: str, state: MoveState, now: Callab
     found = connection.execute(NEXT[state], (queue, BATCH)).fetchall()
     if found or state != "ready":
         return found
-    return connection.execute(NEXT_PARKED, {"queue": queue, "now": now()}).fetchall()
+    wanted = {"queue": queue, "now": now()}
+    return connection.execute(NEXT_DUE, wanted).fetchall() or connection.execute(NEXT_PARKED, wanted).fetchall()
 
 
 def _fitting(found: Iterable[tuple[int, int]]) -> Generator[int]:

@@ -23,7 +23,7 @@ Kind = Literal["ready", "aside"]
 
 #: The index ranges with the jobs of each kind. Those that are set aside must be due by `:until`.
 RANGES: dict[Kind, tuple[str, ...]] = {
-    "ready": (*WAITING["ready"], f"state = {DELAYED} AND due <= :now"),
+    "ready": WAITING["ready"],
     "aside": (
         f"state = {DELAYED} AND due BETWEEN :now AND :until AND +receipt = 0",
         f"state = {DELAYED} AND due BETWEEN {PARKED} + :now AND {PARKED} + :until AND +receipt = 0",

@@ -1,4 +1,4 @@
-"""Counts the waiting jobs for the statistics, once per minute and queue.
+"""Counts the ready jobs for the statistics, once per minute and queue.
 
 A million jobs take a tenth of a second. A separate thread therefore counts them in slices, with pauses, so that
 neither jobs nor writers are delayed.
@@ -12,11 +12,13 @@ import threading
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 
+from dibs.brokers.sql.job_table import COUNT_DUE
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.tables import history
 from dibs.brokers.tables.history import Begun
-from dibs.brokers.tables.states import DELAYED, READY
+from dibs.brokers.tables.states import READY
 from dibs.errors import BrokerError
+from dibs.model.message import now_ms
 
 #: Seconds that the thread waits for other writers. Closing the consumer waits for the thread.
 _TIMEOUT = 0.5
@@ -36,7 +38,7 @@ SELECT count(*), max(seq) FROM (
     SELECT seq FROM dibs_jobs WHERE state = {READY} AND queue = :queue AND priority = :priority AND seq > :seq
     ORDER BY seq LIMIT :limit)
 """
-_COUNT_DELAYED = f"SELECT count(*) FROM dibs_jobs WHERE state = {DELAYED} AND queue = :queue"
+_COUNT_DUE = f"SELECT {COUNT_DUE}"
 
 
 class Depths:
@@ -95,8 +97,8 @@ class Depths:
 
 
 def count_waiting(connection: sqlite3.Connection, queue: str) -> Iterator[int]:
-    """Yield partial counts of a queue's waiting jobs: first the delayed ones, then the ready ones in slices."""
-    yield connection.execute(_COUNT_DELAYED, {"queue": queue}).fetchone()[0]
+    """Yield partial counts of a queue's ready jobs: first those stored as delayed, then the others in slices."""
+    yield connection.execute(_COUNT_DUE, {"queue": queue, "now": now_ms()}).fetchone()[0]
     wanted = {"queue": queue, "priority": _MOST, "seq": _LEAST, "limit": _SLICE}
     while (priority := connection.execute(_NEXT_PRIORITY, wanted).fetchone()[0]) is not None:
         wanted |= {"priority": priority, "seq": _LEAST}

@@ -31,12 +31,12 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
 def _unconsumed(scene: DoctorSnapshot) -> Iterator[Finding]:
     served = {queue for worker in scene.workers for queue in worker.queues}
     for queue in scene.queues:
-        waiting = queue.ready + (queue.delayed or 0)
-        if queue.is_paused and waiting:
+        if queue.is_paused and (queue.ready or queue.delayed):
+            later = f" and {count(queue.delayed, 'delayed job')}" if queue.delayed else ""
             yield Finding(
                 name="paused",
                 severity="warning",
-                what=f"Queue {queue.name!r} is paused and has {count(waiting, 'waiting job')}.",
+                what=f"Queue {queue.name!r} is paused and has {count(queue.ready, 'waiting job')}{later}.",
                 why="Its jobs will not start until the queue is resumed.",
                 mend=scene.command("resume", queue.name),
             )

@@ -65,7 +65,7 @@ def _check_waits(scene: DoctorSnapshot, limit: LimitInfo) -> Iterator[Finding]:
         yield Finding(
             name="limit-undeclared",
             severity="warning",
-            what=f"No worker has limit {limit.name!r}, but it applies to {count(jobs, 'waiting job')} of "
+            what=f"No worker has limit {limit.name!r}, but it applies to {count(jobs, 'queued job')} of "
             f"{list_names(limit.tasks)}.",
             why="A job keeps the limit that it was enqueued with, until a worker that has its task updates it.",
             mend="start a current worker that has the task, or cancel the jobs: "

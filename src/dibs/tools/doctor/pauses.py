@@ -13,13 +13,12 @@ from dibs.tools.doctor.workers import report_too_old
 def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
     for pause in scene.pauses:
-        waiting = sum(number for (_, task), number in scene.backlog.counts.items() if task == pause.task)
+        jobs = sum(number for (_, task), number in scene.backlog.counts.items() if task == pause.task)
         end = "the task is resumed" if pause.until is None else "the pause ends by itself, or the task is resumed"
         yield Finding(
             name="task-paused",
-            severity="warning" if waiting else "note",
-            what=f"Task {pause.task!r} is paused"
-            + (f" and has {count(waiting, 'waiting job')}." if waiting else "."),
+            severity="warning" if jobs else "note",
+            what=f"Task {pause.task!r} is paused" + (f" and has {count(jobs, 'unfinished job')}." if jobs else "."),
             why=f"Its jobs will not start until {end}.",
             mend=scene.command("resume", task=pause.task),
         )
