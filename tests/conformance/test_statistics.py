@@ -57,13 +57,14 @@ def test_outcomes_are_counted_by_queue_and_kind(world: World) -> None:
         (job("a"), Done(run=a_run())),
         (again, RetryIn(3600.0, again.after_failure("boom"), a_run())),
         (job("a"), Dead("failed", "boom", run=a_run())),
-        (job("a"), Cancelled()),
+        (job("a"), Cancelled()),  # it never ran
+        (job("a"), Cancelled(a_run())),
         (job("b"), Done(run=a_run())),
     )
 
-    until(lambda: (total(broker, "b").done, total(broker).runs, total(broker).cancelled) == (1, 4, 1))
+    until(lambda: (total(broker, "b").done, total(broker).runs, total(broker).cancelled) == (1, 5, 1))
     found = total(world.open())
-    assert (found.done, found.retried, found.dead, found.cancelled, found.runs) == (2, 1, 1, 1, 4)
+    assert (found.done, found.retried, found.dead, found.cancelled, found.runs) == (2, 1, 1, 1, 5)
     assert total(broker, "c") == Minute(start=0, queue="c")
 
 

@@ -105,7 +105,6 @@ class Shop(DataSource):
                         done=done,
                         retried=done // 130,
                         dead=int(place % 13 == 4 and queue == "webhooks"),
-                        runs=done,
                         ran=done * 300,
                         waits=done,
                         waited=wait,

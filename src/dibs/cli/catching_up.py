@@ -7,6 +7,8 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from dibs.app import Dibs
+from dibs.cli.formatting import clock_seconds
 from dibs.ledger.ledger import Ledger
 from dibs.tools.harness.screen import Screen
 
@@ -37,5 +39,15 @@ def catching_up(ledger: Ledger) -> Iterator[Ledger]:
         print(
             f"dibs: {ledger.missed:,} entries of the ledger were deleted before they were read, so some job "
             "history is missing. To keep more, raise ledger_age= and ledger_bytes= in the URL.",
+            file=sys.stderr,
+        )
+
+
+def warn_if_incomplete(app: Dibs, start: int) -> None:
+    """Say so if the counts of a range with this start lack runs that the ledger no longer has."""
+    if not app.broker.capabilities.is_ledger_exact and start < (since := app.broker.ledger.counted_since()):
+        print(
+            f"dibs: Counts before {clock_seconds(since)} are incomplete: the server has deleted the ledger's oldest "
+            "entries.",
             file=sys.stderr,
         )

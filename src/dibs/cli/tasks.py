@@ -10,7 +10,7 @@ from typing import Any
 from msgspec import to_builtins
 
 from dibs.cli.arguments import add_broker, add_json, add_range, open_app, print_json, print_table, typed_range
-from dibs.cli.catching_up import catching_up
+from dibs.cli.catching_up import catching_up, warn_if_incomplete
 from dibs.cli.formatting import clock, count, iso, span
 from dibs.cli.location import describe_broker
 from dibs.ledger.task_sums import OTHER, TaskReport, TaskStats
@@ -60,6 +60,7 @@ def run(options: argparse.Namespace) -> int:
     asked = typed_range(options, _DEFAULT)
     with open_app(options) as app, catching_up(app.broker.ledger):
         report = app.control.tasks(since=asked.since, until=asked.until)
+        warn_if_incomplete(app, report.start)
         location = describe_broker(app)
     if options.json:
         print_json(_as_json(report))

@@ -12,13 +12,13 @@ from dibs.cli.arguments import add_broker, add_json, open_app, print_json, print
 from dibs.cli.formatting import age, megabytes
 from dibs.cli.location import describe_broker
 from dibs.ledger.slots import busy
-from dibs.ledger.snapshot import WorkerInfo
+from dibs.ledger.snapshot import WorkerInfo, total_memory
 from dibs.text.escaping import visible
 
 _DESCRIPTION = """\
 List the running workers with their queues, slots, memory and version. "done"
 and "failed" count runs since the worker started. The figures are up to a
-second old.
+second old. "memory" is that of the supervisor and its executors together.
 """
 _EPILOG = """\
 JSON output (an array; times are milliseconds since 1970):
@@ -27,7 +27,7 @@ JSON output (an array; times are milliseconds since 1970):
   release               the worker's DIBS_RELEASE, or null
   started, at           the times of the start and of this report
   queues, tasks, slots  "tasks" is null if the worker does not report them
-  ended                 runs by outcome: done, retry, dead, cancelled
+  ended                 runs by outcome: done, fan-out, retry, dead, cancelled
   memory_bytes          the supervisor's memory
   is_ending             true while the worker shuts down
   errors                why its "schedules" or its "gate" cannot start
@@ -68,7 +68,6 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _row(worker: WorkerInfo, now: float) -> dict[str, Any]:
-    memory = worker.memory_bytes + sum(executor.memory_bytes for executor in worker.executors)
     return {
         "worker": worker.worker + " (stopping)" * worker.is_ending,
         "queues": ", ".join(worker.queues),
@@ -76,7 +75,7 @@ def _row(worker: WorkerInfo, now: float) -> dict[str, Any]:
         "running": busy(worker),
         "done": worker.ended.get("done", 0),
         "failed": worker.ended.get("retry", 0) + worker.ended.get("dead", 0),
-        "memory": megabytes(memory),
+        "memory": megabytes(total_memory(worker)),
         "started": age(worker.started, now),
         "version": worker.version,
     }

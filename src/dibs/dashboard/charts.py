@@ -66,6 +66,11 @@ class Mark(NamedTuple):
     #: Empty if the next mark leaves no room.
     label: str
 
+    @property
+    def is_label_before(self) -> bool:
+        """Whether the label has room on the left of the line. Otherwise it shares the room of the next label."""
+        return self.left > _LABEL_ROOM * 100
+
 
 def marks(releases: Iterable[Release], start: int, end: int) -> list[Mark]:
     """Return the marks of the releases in a chart from `start` to `end`. Latest first."""
@@ -74,7 +79,7 @@ def marks(releases: Iterable[Release], start: int, end: int) -> list[Mark]:
     for at, name in sorted(((release.at, release.name) for release in releases), reverse=True):
         if start <= at < end:
             share, label = (at - start) / (end - start), ""
-            if labelled - share >= _LABEL_ROOM:
+            if labelled - share >= _LABEL_ROOM * (1 if share > _LABEL_ROOM else 2):
                 labelled, label = share, name if len(name) <= _LABEL_LENGTH else name[: _LABEL_LENGTH - 1] + "…"
             found.append(Mark(name, at, round(share * 100, 2), label))
     return found

@@ -15,8 +15,21 @@ from typing import NamedTuple
 
 from dibs.ledger.slots import running
 from dibs.ledger.snapshot import WorkerInfo
-from dibs.ledger.statistics import PastRun, PastRuns
+from dibs.ledger.statistics import MINUTE, Minute, PastRun, PastRuns
 
+#: The name of each kind of bar: every `RunInfo.outcome`, and "running".
+LEGEND = {
+    "running": "running",
+    "done": "done",
+    "fan-out": "fanned out",
+    "retry": "failed, retried",
+    "dead": "dead",
+    "cancelled": "cancelled",
+    "interrupted": "interrupted",
+    "lost": "worker died",
+}
+#: The runs that `Minute.runs` does not count.
+_UNSETTLED = frozenset({"lost", "interrupted"})
 #: The most workers that are drawn, and the most lanes of each.
 _WORKERS, _LANES = 12, 16
 #: In pixels: a worker's name, a lane with its gap, the gap between workers.
@@ -101,6 +114,8 @@ class Timeline(NamedTuple):
     #: Before this, in percent across, runs that are done are not drawn: there were too many.
     veil: float
     whole_since: int
+    #: The left edge and the width, in percent, of each period with runs that have no record.
+    gaps: list[tuple[float, float]]
 
 
 class _Stretch(NamedTuple):
@@ -113,19 +128,22 @@ class _Stretch(NamedTuple):
     outcome: str
 
 
-def lay_out(past: PastRuns, workers: Sequence[WorkerInfo], *, span: int, now: int) -> Timeline:
+def lay_out(
+    past: PastRuns, workers: Sequence[WorkerInfo], *, span: int, now: int, minutes: Sequence[Minute] = ()
+) -> Timeline:
     """Lay out the runs of the last `span` ms.
 
     Args:
-        past: the runs that ended in that time.
+        past: the runs that ended in that time, from the start of its first minute.
         workers: the live workers, with their running jobs.
         span: in ms.
         now: in ms since 1970.
+        minutes: the statistics, which also count the runs of jobs that are no longer kept.
     """
     step = max(span // _STEPS, 1)
     now = -(-now // step) * step  # so that the picture moves in steps, and not at every update
     since = now - span
-    stretches = list(_stretch(past.runs))
+    stretches = list(_stretch([run for run in past.runs if run.ended >= since]))
     # A snapshot may still show a run that has ended. An attempt's number repeats after a replay or an interruption.
     ends = {(run.id, run.attempt, run.worker): run.ended for run in sorted(past.runs, key=lambda run: run.ended)}
     stretches += [
@@ -137,7 +155,35 @@ def lay_out(past: PastRuns, workers: Sequence[WorkerInfo], *, span: int, now: in
     veil = round(max(past.whole_since - since, 0) / span * 100, 2)
     veil = veil if veil > 1 else 0.0
     bands, bars, height = _place(stretches, workers, since, now, veil)
-    return Timeline(since, now, height, bands, bars, _link(bars), veil, past.whole_since)
+    gaps = [
+        (round((start - since) / span * 100, 2), round((end - start) / span * 100, 2))
+        for start, end in _find_gaps(past, minutes, since, now)
+    ]
+    return Timeline(since, now, height, bands, bars, _link(bars), veil, past.whole_since, gaps)
+
+
+def _find_gaps(past: PastRuns, minutes: Sequence[Minute], since: int, now: int) -> list[tuple[int, int]]:
+    """Return the periods in which more runs were counted than are recorded, the latest first."""
+    runs, ran = Counter[int](), Counter[int]()
+    for minute in minutes:
+        runs[minute.start] += minute.runs
+        ran[minute.start] += minute.ran
+    for run in past.runs:
+        if run.outcome not in _UNSETTLED:
+            start = run.ended - run.ended % MINUTE
+            runs[start] -= 1
+            ran[start] -= run.ended - run.started
+    starts = [start for start in runs if start >= past.whole_since and since < start + MINUTE and start < now]
+    if sum(runs[start] for start in starts) <= 0:
+        return []  # a run may be counted in the minute after its end
+    gaps: list[tuple[int, int]] = []
+    for start in sorted((start for start in starts if runs[start] > 0), reverse=True):
+        left, right = max(start - max(ran[start], 0) // runs[start], since), min(start + MINUTE, now)
+        if gaps and gaps[-1][0] <= right:
+            later, right = gaps.pop()
+            left = min(left, later)
+        gaps.append((left, right))
+    return gaps
 
 
 def _stretch(runs: Sequence[PastRun]) -> Iterator[_Stretch]:

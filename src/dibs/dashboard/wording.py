@@ -33,6 +33,7 @@ SIGNS = {
     "dead": "✕",
     "cancelled": "⊘",
     "retry": "↻",
+    "fan-out": "⋔",
     "lost": "⚡",
     "interrupted": "‖",
     "waiting": "○",
@@ -137,6 +138,11 @@ def size(count: int) -> str:
     return ""
 
 
+def megabytes(count: int) -> str:
+    """Return a process's memory in whole MB, as the commands do."""
+    return f"{count / 1e6:.0f} MB"
+
+
 def status(value: str) -> Markup:
     """Return a state or outcome as a word with its sign, in its colour."""
     return Markup('<span class="status {0}"><span aria-hidden="true">{1}</span>{0}</span>').format(
@@ -207,6 +213,7 @@ FILTERS: dict[str, Any] = {
     "sign": SIGNS.get,
     "visible": visible,
     "size": size,
+    "megabytes": megabytes,
     "status": status,
     "clip": clip,
     "gist": gist_of,

@@ -60,7 +60,7 @@ class WorkerInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     slots: int
     #: Each has `pid`, `memory_bytes` and `running`: jobs with `id`, `task`, `queue`, `since` and `progress`.
     executors: list[ExecutorInfo] = []
-    #: Outcomes since it started, by kind: "done", "retry", "dead", "cancelled".
+    #: Outcomes since it started, by kind: "done", "fan-out", "retry", "dead", "cancelled".
     ended: dict[str, int] = {}
     #: Resident set size of the supervisor.
     memory_bytes: int = 0
@@ -70,3 +70,8 @@ class WorkerInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     errors: dict[str, str] = {}
     #: The answers to recent requests for stacks: a `JobStack` as JSON, by the job's id.
     _stacks: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
+
+
+def total_memory(worker: WorkerInfo) -> int:
+    """Return the resident bytes of a worker's supervisor and executors."""
+    return worker.memory_bytes + sum(executor.memory_bytes for executor in worker.executors)

@@ -42,18 +42,18 @@ class MinuteSums:
 
         Args:
             queue: the job's queue.
-            outcome: "done", "retry", "dead", "cancelled", or "snooze", of which only the run counts.
+            outcome: "done", "retry", "dead" or "cancelled". Of a "snooze" or a "fan-out", only the run counts.
             at: when the outcome was recorded.
             started, ended: the times of the run. None if there was no run.
             since: the earliest time at which the job could have started. None if unknown, or if the job ran before.
         """
-        if outcome == "retry" and started is None:
-            return  # the job was postponed, which is not an attempt
+        if started is None and outcome in {"retry", "cancelled"}:
+            return  # the job was postponed, or cancelled while it waited
         key = (at - at % MINUTE, queue)
         sums = self._sums.get(key)
         if sums is None:
             sums = self._sums[key] = Sums()
-        if outcome != "snooze":
+        if outcome in KINDS:
             setattr(sums, KINDS[outcome], getattr(sums, KINDS[outcome]) + 1)
         if started is None or ended is None:
             return
@@ -77,8 +77,8 @@ class MinuteSums:
             if kind is Released:
                 continue
             run = outcome.run  # type: ignore[union-attr]  # only a release has none
-            if run is None and kind is RetryIn:
-                continue  # the job was postponed, which is not an attempt
+            if run is None and kind in (RetryIn, Cancelled):
+                continue  # the job was postponed, or cancelled while it waited
             message = delivery.message
             sums = by_queue.get(message.queue)
             if sums is None:

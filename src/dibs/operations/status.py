@@ -64,7 +64,19 @@ class StatusSnapshot(RollCall, frozen=True, kw_only=True):
         """
         if queue.running is not None or self.no_workers is not None:
             return queue.running
-        return sum(job.queue == queue.name for worker in self.workers for job in slots.running(worker))
+        return sum(slots.busy_with(worker, queue.name) for worker in self.workers)
+
+    def running_in_slots(self) -> dict[str, int | None]:
+        """Return the running jobs by queue, for a screen that also shows the workers' reports.
+
+        The broker's count is newer than those, and includes prefetched jobs. It is used only if they are incomplete.
+        """
+        reported = {
+            queue.name: sum(slots.busy_with(worker, queue.name) for worker in self.workers) for queue in self.queues
+        }
+        if self.workers and sum(reported.values()) == sum(map(slots.busy, self.workers)):
+            return dict(reported)
+        return {queue.name: self.running(queue) for queue in self.queues}
 
 
 def gather_app_status(

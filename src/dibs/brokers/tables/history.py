@@ -183,7 +183,8 @@ def runs(
     dead = [map(read, connection.execute(DEAD, {**wanted, "queue": queue})) for queue in queues]
     failed = [*map(read, connection.execute(RUNS, wanted)), *islice(merge(*dead, key=_latest), limit)]
     failed = sorted(failed, key=_latest)[:limit]
-    ended, whole_since = [], since
+    ended, whole_since = [run for run in failed if run.outcome == "fan-out"], since
+    failed = [run for run in failed if run.outcome != "fan-out"]
     for (keep,) in connection.execute(_RECENT_KEEPS, (_KEEPS,)).fetchall():
         for state in (states.DONE, states.CANCELLED):
             rows = connection.execute(OVER, {**wanted, "keep": keep, "state": state}).fetchall()

@@ -48,6 +48,7 @@ def look(source: DataSource, query: ErrorsQuery) -> Shown:
     releases = marks(source.releases(), axis.starts.start, axis.end)
     return shown | {
         "report": report,
+        "counted_since": source.ledger.counted_since(),
         "period": asked._replace(start=report.start, end=report.end),
         "marks": releases,
         "chart": _chart(report, axis),

@@ -12,11 +12,11 @@ from dibs.dashboard.columns import Axis, Columns
 from dibs.dashboard.page import PageSpec, Shown
 from dibs.dashboard.ranges import RangeQuery
 from dibs.dashboard.source import DataSource
-from dibs.dashboard.timeline import Timeline, lay_out
+from dibs.dashboard.timeline import LEGEND, Timeline, lay_out
 from dibs.dashboard.wording import duration, number
 from dibs.dashboard.zones import shown_zone
 from dibs.ledger import periods, slots
-from dibs.ledger.statistics import MINUTE
+from dibs.ledger.statistics import MINUTE, Minute
 from dibs.model.ranges import Range
 from dibs.operations.status import StatusSnapshot
 
@@ -43,7 +43,8 @@ def look(source: DataSource, query: OverviewQuery) -> Shown:
     board = source.board()
     now = board.at
     asked = query.read(now, _DEFAULT_RANGE) if query.start or query.end else None
-    hour = Columns(source.minutes(now - 59 * MINUTE), Axis.last_hour(now))
+    minutes = source.minutes(now - 60 * MINUTE)
+    hour = Columns(minutes, Axis.last_hour(now))
     if asked is None or board.no_ledger:
         shown, drawn = Range(hour.axis.starts.start, hour.axis.end, shown_zone()), hour
     else:
@@ -54,7 +55,8 @@ def look(source: DataSource, query: OverviewQuery) -> Shown:
     rate = totals.failures / totals.outcomes if totals.outcomes else 0.0
     releases = source.releases()
     marked = marks(releases, drawn.axis.starts.start, drawn.axis.end)
-    timeline = _timeline(source, board, query)
+    timeline = _timeline(source, board, query, minutes)
+    by_queue = board.running_in_slots()
     running = ((job, worker) for worker in board.workers for job in slots.running(worker))
     return {
         "board": board,
@@ -64,10 +66,13 @@ def look(source: DataSource, query: OverviewQuery) -> Shown:
         "alarm": "bad" if rate >= _BAD else "warn" if rate >= _WORRYING else "",
         "last": _last_minute(hour),
         "slots": sum(worker.slots for worker in board.workers),
+        "running": by_queue,
+        "listed": sum(count or 0 for count in by_queue.values()),
         "busy": sum(map(slots.busy, board.workers)),
         "default_range": _DEFAULT_RANGE,
         "period": shown,
         "marks": marked,
+        "counted_since": 0 if board.no_ledger else source.ledger.counted_since(),
         "throughput": _throughput(drawn),
         "waiting": _waiting(drawn),
         "depth": _depth(drawn),
@@ -75,6 +80,7 @@ def look(source: DataSource, query: OverviewQuery) -> Shown:
         "forecasts": source.forecasts(board),
         "paused": source.paused_tasks(),
         "timeline": timeline,
+        "legend": LEGEND,
         "timeline_marks": marks(releases, timeline.since, timeline.until),
         "longest": heapq.nsmallest(_LONGEST_RUNNING, running, key=lambda each: each[0].since),
         "failures": source.failures(limit=_FAILURES),
@@ -159,10 +165,11 @@ def _rows(board: StatusSnapshot, columns: Columns, marked: list[Mark]) -> list[S
     return rows
 
 
-def _timeline(source: DataSource, board: StatusSnapshot, query: OverviewQuery) -> Timeline:
+def _timeline(source: DataSource, board: StatusSnapshot, query: OverviewQuery, minutes: list[Minute]) -> Timeline:
+    """`minutes` must be read before the runs. Otherwise a run that has just ended would seem to be gone."""
     span = _SPANS[query.span]
-    past = source.runs(board.at - span, limit=_RUNS)
-    return lay_out(past, board.workers, span=span, now=board.at)
+    past = source.runs(periods.floor(board.at - span, MINUTE), limit=_RUNS)
+    return lay_out(past, board.workers, span=span, now=board.at, minutes=minutes)
 
 
 PAGE = PageSpec("/", "Overview", "Overview", "overview.html", OverviewQuery, look)

@@ -16,6 +16,7 @@ def look(source: DataSource, query: QueuesQuery) -> Shown:
     board = source.board()
     return {
         "board": board,
+        "running": board.running_in_slots(),
         "counts_held": source.broker.capabilities.counts_held,
         "forecasts": source.forecasts(board),
         "paused": source.paused_tasks(),

@@ -55,6 +55,7 @@ def look(source: DataSource, query: TasksQuery) -> Shown:
     number = min(query.page, last_page)
     return shown | {
         "report": report,
+        "counted_since": source.ledger.counted_since(),
         "period": asked._replace(start=report.start, end=report.end),
         "marks": marks(report.releases, axis.starts.start, axis.end),
         "chart": source.history(("chart", key, query.search, axis), lambda: _chart(source, window, axis, names)),

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
-from dibs.ledger.slots import busy
+from dibs.ledger.slots import busy, per_executor
+from dibs.ledger.snapshot import total_memory
 
 
 class WorkersQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -16,7 +17,14 @@ def look(source: DataSource, query: WorkersQuery) -> Shown:
     del query
     board = source.board()
     versions = {worker.version for worker in board.workers}
-    return {"board": board, "now": board.at, "versions": versions, "busy": busy}
+    return {
+        "board": board,
+        "now": board.at,
+        "versions": versions,
+        "busy": busy,
+        "per_executor": per_executor,
+        "total_memory": total_memory,
+    }
 
 
 PAGE = PageSpec("/workers", "Workers", "Workers", "workers.html", WorkersQuery, look)

@@ -120,9 +120,10 @@ def look(app: Dibs, tags: Mapping[str, str], now: Callable[[], int]) -> TopSnaps
         note = explain_no_match(tags, app.jobs)
     if not (status.queues or app.declared()) and not broker.capabilities.lists_queues and not note:
         note = "This broker can't list its queues, and none has been used yet. Name the app with --app."
+    running = status.running_in_slots()
     return TopSnapshot(
         at=now(),
-        queues=[msgspec.structs.replace(queue, running=status.running(queue)) for queue in status.queues],
+        queues=[msgspec.structs.replace(queue, running=running[queue.name]) for queue in status.queues],
         workers=status.workers,
         forecasts=forecast_queues(broker, status),
         failures=failures,

@@ -10,7 +10,7 @@ import msgspec
 
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.model.message import now_ms
-from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn
+from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, RetryIn
 from dibs.system.processes import resident_bytes
 from dibs.version import VERSION
 from dibs.worker.options import WorkerOptions
@@ -27,7 +27,13 @@ _MOST_RUNNING = 100
 #: The characters of `DIBS_RELEASE` that are reported.
 _LONGEST_RELEASE = 200
 #: The kinds of outcomes that are counted, as the snapshot names them.
-_KINDS: dict[str, type[Outcome]] = {"done": Done, "retry": RetryIn, "dead": Dead, "cancelled": Cancelled}
+_KINDS: dict[str, type[Outcome]] = {
+    "done": Done,
+    "fan-out": FannedOut,
+    "retry": RetryIn,
+    "dead": Dead,
+    "cancelled": Cancelled,
+}
 
 
 class SnapshotPublisher:

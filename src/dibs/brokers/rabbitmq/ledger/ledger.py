@@ -23,7 +23,9 @@ from dibs.brokers.tables.ready import ready_times
 from dibs.brokers.tables.states import DELAYED, PARKED, PENDING
 from dibs.errors import BrokerBusy
 from dibs.ledger.job_info import ENDED, Ending, JobInfo, JobSelection, Page, Status
+from dibs.ledger.periods import HOUR
 from dibs.ledger.snapshot import Running, WorkerInfo
+from dibs.ledger.statistics import MINUTE
 from dibs.model.message import now_ms
 from dibs.model.url import Address
 from dibs.process.closing import close_with
@@ -60,6 +62,11 @@ _KNOWN_CHANGES = """
 SELECT started FROM dibs_releases AS later WHERE (SELECT first FROM dibs_index) = 0
 OR EXISTS (SELECT 1 FROM dibs_releases WHERE queue = later.queue AND started < later.started)
 """
+# Served by the primary key and by dibs_hours_in_order. The first period may be incomplete too.
+_COUNTED_SINCE = f"""
+SELECT coalesce((SELECT min(hour) + {HOUR} FROM dibs_hours), (SELECT min(minute) + {MINUTE} FROM dibs_minutes), ?)
+FROM dibs_index WHERE first > 0
+"""  # noqa: S608
 
 _T = TypeVar("_T")
 
@@ -239,6 +246,11 @@ class RabbitLedger(TableLedger):
         """Return the endings of the jobs among these that have ended. See `Ledger.endings`."""
         self.refresh()
         return self._follower().ask(lambda connection: _follow_merges(connection, ids, queries.endings))
+
+    def counted_since(self) -> int:
+        """Return the time from which the index has counts. See `Ledger.counted_since`."""
+        found = self._read(lambda connection: connection.execute(_COUNTED_SINCE, (now_ms(),)).fetchone())
+        return 0 if found is None else int(found[0])
 
     def releases(self) -> list[Release]:
         """Return the changes of the release. See `Ledger.releases`."""

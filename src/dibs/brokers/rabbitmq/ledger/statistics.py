@@ -37,7 +37,7 @@ def count(
         outcome = "snooze" if entry.is_snooze else entry.outcome
         if entry.started is not None and entry.ended is not None:
             tasks.add(entry.task, entry.started, entry.ended, is_failed=outcome in {"retry", "dead"}, now=now)
-        if entry.outcome not in KINDS:
+        if entry.outcome not in KINDS and outcome != "fan-out":
             continue
         tally.add(
             entry.queue,
