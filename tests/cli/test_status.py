@@ -110,7 +110,7 @@ def test_in_a_pipe_top_prints_one_snapshot(shell: Shell, term: str) -> None:
     assert "QUEUES 1                ready running delayed  dead    done   change consumers" in lines
     assert "fragile                     0       0       0     1     0/s                  0" in lines
     assert "no workers" in lines
-    assert lines[-1].endswith("  dead   tasks.fail                 ValueError: boom")
+    assert lines[-1].endswith("  dead   tasks.fail                               ValueError: boom")
 
 
 def test_on_a_dumb_terminal_top_prints_one_snapshot(shell: Shell) -> None:

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import base64
 import datetime as dt
-import shutil
 from collections.abc import Iterable
 from typing import Any
 
-from dibs.cli.formatting import age, count, header_lines, iso, pretty, text_of
+from dibs.cli.formatting import age, count, header_lines, iso, pretty, room_for, text_of
 from dibs.model.error_groups import LetterGroup, group_letters
 from dibs.model.headers import user_headers
 from dibs.model.raised import gist
@@ -57,7 +56,7 @@ def as_entry(letter: DeadLetter, now: float) -> str:
     tail = (
         f"  {age(letter.died, now)}, {count(message.attempt, 'attempt', 'attempts')}{crashes}: {_gist(letter.error)}"
     )
-    width = shutil.get_terminal_size().columns
+    width = room_for()
     # The id is never truncated, so that it can be copied.
     return f"{visible(head).replace(chr(10), ' ')}\n{tail if len(tail) <= width else tail[: width - 1] + '…'}"
 

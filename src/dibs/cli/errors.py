@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import argparse
 import datetime as dt
-import shutil
-import sys
 import time
 from typing import Any
 
@@ -13,9 +11,9 @@ from msgspec.structs import asdict
 
 from dibs.app import Dibs
 from dibs.cli.arguments import add_broker, add_json, add_range, at_least_one, open_app, print_json, typed_range
-from dibs.cli.catching_up import catching_up
+from dibs.cli.catching_up import catching_up, warn_if_incomplete
 from dibs.cli.filters import add_error, known_tasks, resolve_task
-from dibs.cli.formatting import age, clock, count, cut, iso, span
+from dibs.cli.formatting import age, clock, count, cut, iso, room_for, span
 from dibs.cli.location import print_broker
 from dibs.ledger.error_report import ErrorGroup, ErrorReport
 from dibs.model.ranges import Range
@@ -81,6 +79,7 @@ def run(options: argparse.Namespace) -> int:
     asked = typed_range(options, _DAY)
     with open_app(options) as app, catching_up(app.broker.ledger):
         report = _find(app, options, asked)
+        warn_if_incomplete(app, report.start)
         is_exact = app.broker.capabilities.is_ledger_exact
     if options.json:
         print_json(_as_json(report))
@@ -95,7 +94,7 @@ def run(options: argparse.Namespace) -> int:
         print(f"Errors {shown}")
     if not report.groups:
         print_broker(app, options)
-    width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 500
+    width = room_for()
     for group in report.groups:
         head, *details = _describe(group, time.time())
         print("", head, *(f"  {cut(line, width - 2)}" for line in details), sep="\n")

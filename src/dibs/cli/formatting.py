@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import datetime as dt
+import shutil
+import sys
 from collections.abc import Mapping
 
 import msgspec
@@ -62,6 +64,11 @@ def megabytes(count: int) -> str:
 def count(number: int, one: str, many: str) -> str:
     """Return a number with its noun."""
     return f"{number} {one if number == 1 else many}"
+
+
+def room_for(columns: int | None = None) -> int:
+    """Return these columns, or by default the terminal's width. Output into a pipe or a file has no limit."""
+    return (columns or shutil.get_terminal_size().columns) if sys.stdout.isatty() else sys.maxsize
 
 
 def cut(text: str, room: int) -> str:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import argparse
-import shutil
 import sys
 
 from dibs.cli.amounts import read_interval
 from dibs.cli.arguments import add_broker, add_terms, open_app
+from dibs.cli.formatting import room_for
 from dibs.errors import UsageError
 from dibs.operations.tag_search import parse_terms
 from dibs.system.console import CAN_READ_KEYS
@@ -16,8 +16,6 @@ from dibs.tools.top.drawing import snapshot
 
 #: Seconds between two looks, where nothing else is said.
 _INTERVAL = 1.0
-#: Columns of a snapshot, where nobody says how wide it may be.
-_WIDTH = 100
 
 _DESCRIPTION = """\
 Watch queues, workers, running jobs and the latest failures live. You can pause
@@ -80,6 +78,5 @@ def run(options: argparse.Namespace) -> int:
                 Live(app, tags, options.interval, terminal).run()
         else:
             view = peek(app, tags)
-            width = shutil.get_terminal_size((_WIDTH, 24)).columns
-            print(*map(plain, snapshot(view, width)), sep="\n")
+            print(*map(plain, snapshot(view, room_for())), sep="\n")
     return 0

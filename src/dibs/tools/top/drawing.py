@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dibs.brokers.contract import QueueInfo
 from dibs.ledger.slots import busy
 from dibs.tools.top import wording
-from dibs.tools.top.cells import StyledLine, fit, left, one_line
+from dibs.tools.top.cells import StyledLine, fit, left, one_line, width_of
 from dibs.tools.top.panes import PaneContent, Row, body
 from dibs.tools.top.view import PANES, Operation, Pane, View
 
@@ -22,6 +22,8 @@ _NOTICE = 3
 _LATEST = 10
 #: The columns left of the panes, for the marker of the selected row.
 _MARGIN = 2
+#: The columns of the first line that the title and the clock take.
+_AROUND_LOCATION = 20
 
 _HELP = """\
 Tab, 1 2 3     switch panes
@@ -67,7 +69,8 @@ def draw(view: View, width: int, height: int) -> list[StyledLine]:
 
 def snapshot(view: View, width: int) -> list[StyledLine]:
     """Return all panes without a limit on the height, for a pipe or a dumb terminal."""
-    lines = [_head(view, width), _summary(view), *_notice(view, width)]
+    head = _head(view, min(width, width_of(view.location) + _AROUND_LOCATION))
+    lines = [head, _summary(view), *_notice(view, width)]
     for pane in PANES:
         shown = body(pane, view, width)
         rows = shown.rows[:_LATEST] if pane == "failures" and not view.state.tags else shown.rows

@@ -8,10 +8,10 @@ import msgspec
 
 from dibs.brokers.contract import QueueInfo
 from dibs.ledger.slots import busy, running
-from dibs.ledger.snapshot import Running, WorkerInfo
+from dibs.ledger.snapshot import Running, WorkerInfo, total_memory
 from dibs.operations.tag_search import format_tags
 from dibs.tools.top import wording
-from dibs.tools.top.cells import Span, StyledLine, fit, left, one_line, right, width_of
+from dibs.tools.top.cells import Span, StyledLine, cut, fit, left, one_line, right, width_of
 from dibs.tools.top.snapshot import Failed, FoundJob, Rates
 from dibs.tools.top.view import Operation, Pane, View
 
@@ -86,6 +86,11 @@ def _breadth(view: View, width: int) -> int:
     return min(width, max(_NARROWEST, *needed))
 
 
+def _column(names: Iterable[str], usual: int, width: int) -> int:
+    """Return the width of a column of names. Long names may widen it by the room that a wide screen has to spare."""
+    return max(usual, min(max(map(width_of, names), default=0), width - _WIDE))
+
+
 def _names(worker: WorkerInfo) -> str:
     return one_line(", ".join(worker.queues))
 
@@ -118,7 +123,7 @@ def _queue(info: QueueInfo, workers: Sequence[WorkerInfo], rates: Rates, room: i
         (right(wording.per_second(done), 8), "" if done else "dim"),
         (right(wording.change(rates.changes.get(info.name)), 9), "dim"),
         (right(wording.number(info.consumers), 10), "bad" if info.ready and not info.consumers else ""),
-        *[(f"  {left(forecast, spare).rstrip()}", "")] * bool(spare and forecast),
+        *[(f"  {cut(forecast, spare)}", "")] * bool(spare and forecast),
     )
     operation = Operation("resume" if info.is_paused else "pause", info.name, name=name)
     outlook = f" · {forecast}" if forecast and info.consumers and not info.is_paused else ""
@@ -161,7 +166,6 @@ def _workers(view: View, width: int) -> PaneContent:
 
 def _worker(worker: WorkerInfo, view: View, room: int, slots: int) -> Row:
     pace = view.rates.workers.get(worker.worker)
-    memory = worker.memory_bytes + sum(executor.memory_bytes for executor in worker.executors)
     taken = busy(worker)
     name, queues = one_line(worker.worker), _names(worker)
     failed = pace.failed if pace else None
@@ -170,7 +174,7 @@ def _worker(worker: WorkerInfo, view: View, room: int, slots: int) -> Row:
         (right(f"{taken}/{worker.slots}", slots), "good" if taken else "dim"),
         (right(wording.per_second(pace.done if pace else None), 8), ""),
         (right(wording.per_second(failed), 9), "bad" if failed else "dim"),
-        (right(wording.megabytes(memory), 9), ""),
+        (right(wording.megabytes(total_memory(worker)), 9), ""),
         (right(wording.age(view.now - worker.started), 6), "dim"),
     )
     counts = ", ".join(f"{wording.number(count)} {one_line(kind)}" for kind, count in worker.ended.items() if count)
@@ -189,11 +193,11 @@ def _running(job: Running, worker: WorkerInfo, now: int, width: int) -> Row:
     task = one_line(job.task or "plain message")
     where = one_line(job.queue)
     attempt = f"attempt {job.attempt}" if job.attempt > 1 else ""
-    names = 26 if width < _WIDE else 40
+    names = _column([task], 26 if width < _WIDE else 40, width)
     line = [
         ("  " + right(wording.span(now - job.since), 7) + "  ", "good"),
         (left(task, names) + " ", ""),
-        (left(where, 12) + " ", "dim"),
+        (left(where, _column([where], 12, width)) + " ", "dim"),
     ]
     if attempt:
         line.append((f"{attempt}  ", "warn"))
@@ -223,7 +227,7 @@ def _search_result(found: FoundJob, width: int, now: int) -> Row:
     line = (
         (left(wording.moment(changed, now) if changed else "–", 11), "dim"),
         (left(job.status, 10), {"dead": "bad", "running": "good"}.get(job.status, "")),
-        (left(task, 22 if width < _WIDE else 32) + " ", ""),
+        (left(task, _column([task], 22 if width < _WIDE else 32, width)) + " ", ""),
         (f"{tags}  ", "dim"),
         (note, ""),
     )
@@ -237,7 +241,7 @@ def _search_result(found: FoundJob, width: int, now: int) -> Row:
 
 def _failures(view: View, width: int) -> PaneContent:
     found = view.look.failures if view.look else ()
-    names = 26 if width < _WIDE else 40
+    names = _column(map(_task_of, found), 26 if width < _WIDE else 40, width)
     made = [_failure(info, names, width, view.now) for info in found]
     heads = left("task", names) + " error"
     return PaneContent(
@@ -245,8 +249,12 @@ def _failures(view: View, width: int) -> PaneContent:
     )
 
 
+def _task_of(info: Failed) -> str:
+    return one_line(info.task or f"plain message of {info.queue}")
+
+
 def _failure(info: Failed, names: int, width: int, now: int) -> Row:
-    task = one_line(info.task or f"plain message of {info.queue}")
+    task = _task_of(info)
     is_dead = info.outcome == "dead"
     line = fit(
         (
