@@ -151,6 +151,15 @@ class Shell:
         os.close(ours)
         return Ran(process.returncode, out, err)
 
+    def on_screen(self, *arguments, columns):
+        """Return the short output of a command at a terminal of this width."""
+        ours, theirs = pty.openpty()
+        env = self.env | {"COLUMNS": str(columns)}
+        subprocess.run([*DIBS, *arguments], cwd=self.directory, env=env, stdout=theirs, timeout=60, check=True)
+        os.close(theirs)
+        with os.fdopen(ours, "rb", buffering=0) as screen:
+            return screen.read(10_000).decode()
+
     def open(self) -> Dibs:
         """Return an app on the same broker, for what the test itself does: that costs no process."""
         app = Dibs(f"sqlite:///{self.directory}/queue.db")

@@ -51,10 +51,10 @@ def test_a_list_fits_80_columns(shell: Shell) -> None:
     (job_id,) = shell.make_dead("no such customer: " + "x" * 200)
 
     for command in (["dead", "list", "fragile"], ["dead", "list"]):
-        out = shell.ok(*command, COLUMNS="80").out
+        out = shell.on_screen(*command, columns=80)
         assert max(map(len, out.splitlines())) <= 80, out
         assert "ValueError: no such customer" in out
-    assert job_id in shell.ok("dead", "list", "fragile", COLUMNS="20").out
+    assert job_id in shell.on_screen("dead", "list", "fragile", columns=20)
 
 
 def test_without_a_queue_all_are_counted_by_task_and_reason(shell: Shell) -> None:
