@@ -181,7 +181,7 @@ def test_jobs_are_found_by_a_part_of_their_tasks_name(browser: Browser, scene: S
     with served(scene.app) as dashboard, eye(browser) as tab:
         for word, tasks in (("Deliver", {"shop.deliver"}), ("shop.re", {"shop.report", "shop.resize"})):
             tab.open(dashboard.url)
-            tab.page.get_by_label("Job id, task or tag=value").fill(word)
+            tab.page.get_by_label("Job id, task or name=value").fill(word)
             tab.page.keyboard.press("Enter")
             tab.page.get_by_role("heading", name="Jobs").wait_for()
             if len(tasks) > 1:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import datetime as dt
-import shutil
 import sys
 import time
 from collections.abc import Generator, Iterable, Iterator
@@ -33,7 +32,7 @@ from dibs.cli.arguments import (
 )
 from dibs.cli.filters import add_error, resolve_task, suggesting_queues, warn_if_unknown, warn_of_tags
 from dibs.cli.flow_format import print_others
-from dibs.cli.formatting import span
+from dibs.cli.formatting import room_for, span
 from dibs.cli.location import describe_broker, print_broker
 from dibs.cli.parser import Parser
 from dibs.errors import AccessRefused, BadOption, LedgerUnavailable, UnknownQueue, UsageError
@@ -373,7 +372,7 @@ def _summarize(app: Dibs, options: argparse.Namespace, queues: list[str], filter
         return
     now = time.time()
     names = [max(len(str(row[name])) for row in rows) for name in ("queue", "task", "reason")] if rows else []
-    room = shutil.get_terminal_size().columns - sum(names) - _TABLE_REST
+    room = room_for() - sum(names) - _TABLE_REST
     print_table([dead_letter_format.as_row(row, now, max(room, _LEAST_ERROR)) for row in rows], "no dead letters")
     if not rows:
         print_broker(app, options)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import datetime as dt
 import json
-import shutil
 import sys
 import time
 from typing import Any
@@ -23,7 +22,7 @@ from dibs.cli.arguments import (
 )
 from dibs.cli.catching_up import catching_up
 from dibs.cli.filters import print_note, warn_of_tags
-from dibs.cli.formatting import cut, iso
+from dibs.cli.formatting import cut, iso, room_for
 from dibs.cli.job_filters import add_filters, read_filters, read_times
 from dibs.cli.location import print_broker
 from dibs.errors import UsageError
@@ -153,7 +152,7 @@ def _print(app: Dibs, page: Page, note: str, options: argparse.Namespace, asked:
         if all(row[name] == "-" for row in rows):
             for row in rows:
                 del row[name]
-    shown = _fit(rows, shutil.get_terminal_size().columns) if sys.stdout.isatty() else rows
+    shown = _fit(rows, room_for()) if sys.stdout.isatty() else rows
     print_table(shown, "no jobs so far" if page.is_cut else "no jobs")
     if page.next is not None:
         why = "The search timed out, so there may be more" if page.is_cut else "There are more"
@@ -232,7 +231,7 @@ def _recent(app: Dibs, filters: JobFilters) -> tuple[list[JobInfo], bool]:
 
 def _print_steps(app: Dibs, jobs: list[JobInfo], *, is_json: bool) -> None:
     arguments = {} if is_json else ArgumentNames(app.tasks).read_lines(app.broker.ledger, jobs)
-    width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 500
+    width = room_for()
     for info in reversed(jobs):
         line = (
             json.dumps(job_format.as_json(info)) if is_json else job_format.as_step(info, width, arguments[info.id])

@@ -21,7 +21,7 @@ from dibs.cli.arguments import (
     table,
     tell,
 )
-from dibs.cli.formatting import count, cut, iso, span, text_of
+from dibs.cli.formatting import count, cut, iso, room_for, span, text_of
 from dibs.cli.job_format import format_arguments
 from dibs.cli.location import describe_broker
 from dibs.errors import UnknownSchedule
@@ -123,7 +123,10 @@ def list_schedules(options: argparse.Namespace) -> int:
         return 0
     rows = [_row(each, now) for each in found]
     if any(each.error for each in found):
-        rows = [row | {"error": cut(each.error or "-", _ERROR_WIDTH)} for row, each in zip(rows, found, strict=True)]
+        rows = [
+            row | {"error": cut(each.error or "-", room_for(_ERROR_WIDTH))}
+            for row, each in zip(rows, found, strict=True)
+        ]
     print(location)
     empty = f"no {options.status} schedules" if options.status else "no schedules"
     print_table(rows, empty if options.app else f"{empty} (those of an app with a namespace need --app)")

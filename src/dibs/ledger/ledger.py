@@ -88,10 +88,14 @@ class Ledger(Protocol):
         """
         ...
 
-    def arrivals(self, since: int) -> Arrivals:
-        """Return the numbers of jobs that were enqueued since then, by queue and second. Takes a bounded time.
+    def counted_since(self) -> int:
+        """Return the time before which counts are incomplete because the server has deleted entries, or else 0."""
+        ...
 
-        Jobs that are due much later, or whose record is gone, are left out.
+    def arrivals(self, since: int) -> Arrivals:
+        """Return the numbers of jobs that arrived or were cancelled since then. Takes a bounded time.
+
+        A delayed job arrives when it is due. Jobs whose record is gone are left out.
         """
         ...
 

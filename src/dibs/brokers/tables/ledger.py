@@ -108,6 +108,10 @@ class TableLedger(ABC):
             lambda connection: queries.backlog(connection, **self._scope(connection)), needs_queue_list=True
         )
 
+    def counted_since(self) -> int:
+        """Return 0: the counts are complete."""
+        return 0
+
     def arrivals(self, since: int) -> Arrivals:
         """Return the numbers of jobs that were enqueued since then."""
         from dibs.brokers.tables.arrivals import count  # noqa: PLC0415

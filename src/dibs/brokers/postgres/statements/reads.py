@@ -121,7 +121,8 @@ AND CASE WHEN name = :name AND text BETWEEN :low AND :high AND number < :before 
 _SELECTING_BY_STATE = (
     *(queries.BY_SEQ, queries.FITTING_AMONG, calls.AMONG, ready.DUE),
     *(history.OVER, history.DEAD, history.DEAD_LAST, dead.SMALL_LETTERS),
-    *(moving.NEXT["delayed"], moving.NEXT["dead"], moving.NEXT_PARKED, moving.MARKED, *moving.COUNT_STAYING),
+    *(moving.NEXT["delayed"], moving.NEXT["dead"], moving.NEXT_PARKED, moving.NEXT_DUE),
+    *(moving.MARKED, *moving.COUNT_STAYING),
     *(letter_groups.WITHOUT_ROW, letter_groups.EXAMPLES),
 )
 _SELECTING_BY_ID = (

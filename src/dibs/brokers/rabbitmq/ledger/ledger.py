@@ -7,7 +7,7 @@ import sqlite3
 import threading
 import time
 import weakref
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
@@ -22,7 +22,7 @@ from dibs.brokers.tables.ledger import TableLedger
 from dibs.brokers.tables.ready import ready_times
 from dibs.brokers.tables.states import DELAYED, PARKED, PENDING
 from dibs.errors import BrokerBusy
-from dibs.ledger.job_info import ENDED, Ending, JobInfo, JobSelection, Page, Status
+from dibs.ledger.job_info import ENDED, Calls, Ending, JobInfo, JobSelection, Page, Status
 from dibs.ledger.periods import HOUR
 from dibs.ledger.snapshot import Running, WorkerInfo
 from dibs.ledger.statistics import MINUTE
@@ -197,12 +197,7 @@ class RabbitLedger(TableLedger):
         roll_call = self._replies().call_roll(self._timeout)  # they answer while the index is updated
         self.refresh()
         running, no_workers = _running(roll_call)
-        wanted = selection
-        if statuses == _RUNNING:  # only the workers know their start, so the range is applied below
-            ids = frozenset(running)
-            wanted = msgspec.structs.replace(selection, statuses=_WAITING, ids=ids, since=None, until=None)
-        elif statuses is not None and "running" in statuses:  # the index lists them as waiting
-            wanted = msgspec.structs.replace(selection, statuses=statuses - _RUNNING | _WAITING)
+        wanted = _for_index(selection, running)
         page = ask(lambda connection: _page(connection, wanted, limit, after))
         shown = [_as_running(job, *running[job.id]) if job.id in running else job for job in page.jobs]
         kept = [job for job in shown if statuses is None or job.status in statuses]
@@ -210,6 +205,11 @@ class RabbitLedger(TableLedger):
             times = range(selection.since or 0, queries.LAST_MS if selection.until is None else selection.until)
             kept = [job for job in kept if (job.enqueued or 0) in times or (job.started or 0) in times]
         return msgspec.structs.replace(page, jobs=kept, no_workers=no_workers)
+
+    def calls(self, selection: JobSelection, before: int | None, skipped: Collection[str]) -> Iterator[Calls]:
+        """Yield the calls of the selected jobs. See `Ledger.calls`."""
+        running = _running(self.workers)[0] if selection.statuses == _RUNNING else {}
+        return super().calls(_for_index(selection, running), before, skipped)
 
     def ready_since(self, queues: Collection[str]) -> dict[str, int]:
         """Return when the oldest ready job of each queue became ready. See `Ledger.ready_since`."""
@@ -269,6 +269,9 @@ class RabbitLedger(TableLedger):
 
     def _read(self, query: Callable[[Connection], _T], *, needs_queue_list: bool = False) -> _T:  # noqa: ARG002
         self.refresh()
+        return self._read_more(query)
+
+    def _read_more(self, query: Callable[[Connection], _T]) -> _T:
         return self._follower().ask(lambda connection: query(_frozen(connection)))
 
     def _follower(self) -> Follower:
@@ -393,6 +396,17 @@ def _releases(connection: Connection) -> list[Release]:
     """If the ledger's beginning is deleted, a queue's first known worker may only have restarted an older release."""
     known = {started for (started,) in connection.execute(_KNOWN_CHANGES)}
     return [release for release in releases.read(connection) if release.at in known]
+
+
+def _for_index(selection: JobSelection, running: Collection[str]) -> JobSelection:
+    """Return a selection that includes these jobs in the index, which lists running jobs as waiting."""
+    statuses = selection.statuses
+    if statuses == _RUNNING:  # only the workers know their start, so the caller applies the range
+        ids = frozenset(running) if selection.ids is None else selection.ids.intersection(running)
+        return msgspec.structs.replace(selection, statuses=_WAITING, ids=ids, since=None, until=None)
+    if statuses is not None and "running" in statuses:
+        return msgspec.structs.replace(selection, statuses=statuses - _RUNNING | _WAITING)
+    return selection
 
 
 def _page(connection: sqlite3.Connection, selection: JobSelection, limit: int, after: str | None) -> Page:
