@@ -126,4 +126,4 @@ def test_a_cancel_by_tag_names_the_jobs_that_may_not_have_got_it_yet(shared_worl
 
         ran = shell.ok("cancel", "key=acme", "--yes")
 
-        assert "Not selected: 1 waiting job of sync without tag key." in ran.err
+        assert "Not selected: 1 queued job of sync without tag key." in ran.err

@@ -44,14 +44,18 @@ def shared_setup(monkeypatch, caches):
     monkeypatch.setattr("httpx._transports.default.create_ssl_context", _SSL_CONTEXT)
 
 
+def find_browser():
+    found = next(filter(None, map(shutil.which, _BROWSERS)), None)
+    assert found, "There is no Chromium. tools/setup system installs it."
+    return found
+
+
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
     """The system's own Chromium. Playwright runs an event loop on this thread, so it must end with the file."""
-    found = next(filter(None, map(shutil.which, _BROWSERS)), None)
-    assert found, "There is no Chromium. tools/setup system installs it."
     expect.set_options(timeout=TIMEOUT * 1000)
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=found, args=FLAGS)
+        browser = playwright.chromium.launch(executable_path=find_browser(), args=FLAGS)
         yield browser
         browser.close()
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import math
 import random
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -29,7 +28,7 @@ from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
 from dibs.model.error_groups import kind_of, message_of
 from dibs.model.message import now_ms
 from dibs.operations.status import StatusSnapshot
-from tests.dashboard.conftest import FLAGS
+from tests.dashboard.conftest import FLAGS, find_browser
 from tests.dashboard.looking import Mode, eye
 from tests.dashboard.serving import serving
 
@@ -346,7 +345,7 @@ def main() -> None:
         ("dashboard-phone", "phone", "/", 1180),
     )
     with sync_playwright() as playwright, serving(site.app) as url:
-        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=FLAGS)
+        browser = playwright.chromium.launch(executable_path=find_browser(), args=FLAGS)
         for name, mode, path, height in pictures:
             with eye(browser, mode) as tab:
                 tab.open(url + path)

@@ -152,7 +152,7 @@ def test_what_destroys_asks_first(scene: Scene) -> None:
         fields = dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', asked.text))
         done = client.post("/act", data={**fields, "sure": "1"})
 
-    assert "Delete all waiting jobs in queue reports permanently?" in asked.text
+    assert "Delete all queued jobs in queue reports permanently?" in asked.text
     assert before == 2
     assert done.headers["location"] == "/queues?did=purge&n=3"
     assert next(info.ready for info in scene.broker.queues() if info.name == "reports") == 0

@@ -28,6 +28,7 @@ def test_without_scripts_the_list_leads_to_a_box_and_to_the_replay_of_the_cause(
         page.get_by_role("link", name="number, step 1: 51 done, 1 dead").click()
         rows = page.get_by_role("region", name="Jobs of number").locator("tbody tr")
         expect(rows.first).to_contain_text("1 is broken")
+        expect(rows.first).to_contain_text("value=1")
         page.get_by_role("link", name="Next").click()
         expect(rows).to_have_count(2)
         expect(page.get_by_role("region", name="Why it is stalled")).to_contain_text("1 is broken")

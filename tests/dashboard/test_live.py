@@ -271,7 +271,7 @@ def test_the_focus_returns_to_a_button_or_goes_to_its_result(browser, scene):
         page.get_by_label("Purge mail").press("Enter")
         expect(page.get_by_text("No, go back")).to_be_focused()
         page.get_by_text("Delete jobs").press("Enter")
-        expect(page.get_by_text("1 waiting jobs deleted.")).to_be_focused()
+        expect(page.get_by_text("1 queued jobs deleted.")).to_be_focused()
 
 
 @pytest.mark.long

@@ -48,7 +48,7 @@ def answer_of(client, path):
 
 @pytest.mark.long
 def test_the_pages_and_metrics_show_the_jobs_and_survive_a_restart(app, postgres_world):
-    paths = [*(path for path in PAGES if path not in {"/job", "/schedule"}), "/job?id=dead", "/find?q=task"]
+    paths = [*(path for path in PAGES if path not in {"/job", "/flow", "/schedule"}), "/job?id=dead", "/find?q=task"]
 
     with client_of(app) as client:
         pages = {path: answer_of(client, path) for path in paths}

@@ -166,7 +166,7 @@ def _warn_of_untagged(app: Dibs, names: set[str], found: Cancellation) -> None:
         waiting = read_batches(app.broker.ledger, JobSelection(statuses=frozenset({"ready", "delayed"}), task=task))
         if untagged := sum(map(count_unknown, waiting)):
             text = (
-                f"Not selected: {count(untagged, 'waiting job', 'waiting jobs')} of {task} without tag "
+                f"Not selected: {count(untagged, 'queued job', 'queued jobs')} of {task} without tag "
                 f"{' or '.join(sorted(names))}. On RabbitMQ, a job gets a new tag only when a worker receives it."
             )
             print(f"dibs: {visible(text)}", file=sys.stderr)

@@ -146,7 +146,7 @@ def _find_rate(source: DataSource, name: str) -> tuple[float, int | None]:
 def _ask_purge(source: DataSource, form: Form) -> Confirmation:
     queue = form.one("queue")
     others = reach.as_sentence("purge", source.reach_of_purge(queue))
-    return Confirmation(f"Delete all waiting jobs in queue {queue} permanently?", others=others)
+    return Confirmation(f"Delete all queued jobs in queue {queue} permanently?", others=others)
 
 
 def _ask_cancel(source: DataSource, form: Form) -> Confirmation:
@@ -296,7 +296,7 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
         "resume": Action(_resume, "Resumed."),
         "purge": Action(
             lambda source, form: source.purge(form.one("queue")),
-            "{n} waiting jobs deleted.",
+            "{n} queued jobs deleted.",
             _ask_purge,
             "Delete jobs",
         ),

@@ -11,6 +11,7 @@ import time
 from collections.abc import Collection, Generator, Iterator
 
 from dibs.brokers.postgres import gate_table
+from dibs.brokers.postgres.editing import swap
 from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.job_table import COUNT_DUE
@@ -30,7 +31,7 @@ _FIRST = f"""
 SELECT (SELECT count(*) FROM (
             SELECT FROM dibs_states WHERE state = {READY} AND queue = :queue
             ORDER BY lane DESC, xid, seq LIMIT :limit) AS ready),
-       {COUNT_DUE.replace("dibs_jobs", "dibs_states")}
+       {swap(COUNT_DUE, "dibs_jobs", "dibs_states")}
 """
 _NEXT_LANE = f"SELECT max(lane) FROM dibs_states WHERE state = {READY} AND queue = ? AND lane < ?"
 _REST = f"FROM dibs_states WHERE state = {READY} AND queue = ? AND lane = ? AND (xid, seq) > (CAST(? AS xid8), ?)"

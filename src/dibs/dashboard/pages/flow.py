@@ -42,6 +42,7 @@ def look(source: DataSource, query: FlowQuery) -> Shown:
         (box for box in flow.boxes if query.box and any(query.box in ids for ids in box.ids.values())), None
     )
     rows = _list_jobs(chosen, query) if chosen else []
+    jobs = source.find([job_id for job_id, _ in rows[:_ROWS]])
     return {
         "board": board,
         "flow": flow,
@@ -52,7 +53,8 @@ def look(source: DataSource, query: FlowQuery) -> Shown:
         "longest": max((box.waited + box.ran for box in flow.boxes), default=0),
         "chosen": chosen,
         "rows": rows[:_ROWS],
-        "jobs": source.find([job_id for job_id, _ in rows[:_ROWS]]),
+        "jobs": jobs,
+        "arguments": source.arguments(list(jobs.values())),
         "next_skip": query.skip + _ROWS if len(rows) > _ROWS else None,
         "divide_bar": flow_layout.divide_bar,
         "name_box": name_box,
