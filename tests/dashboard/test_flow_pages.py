@@ -90,3 +90,13 @@ def test_a_forgotten_flow_leads_to_its_jobs(scene, monkeypatch):
 
     with client_of(scene.app) as client:
         assert f"/jobs?tags=dibs-flow%3D{job.id}" in client.get("/flow", params={"id": job.id}).text
+
+
+def test_stalled_jobs_are_not_listed_among_the_dead_letters(scene):
+    mill = Mill(scene.app)
+    mill.drain("dead", batch(mill, 2))
+
+    with client_of(scene.app) as client:
+        pages = [client.get(path).text for path in ("/dead", "/dead?tags=dibs-flow=*")]
+
+    assert [page.count('name="letter"') for page in pages] == [1, 1]

@@ -70,7 +70,8 @@ def test_every_figure_agrees_with_the_diary(hour):
     until(lambda: "A worker died" in hour.worker.log)
     hour.wait_for_sums()
 
-    figures = [each for compare in (queues, totals, tasks, errors, workers, lists) for each in compare(hour)]
+    parts = queues, totals, tasks, errors, workers, lists, details
+    figures = [each for compare in parts for each in compare(hour)]
 
     wrong = {name: (shown, true) for name, shown, true in figures if shown != true}
     assert not wrong, "\n".join(f"{name}: {shown}, not {true}" for name, (shown, true) in wrong.items())
@@ -212,6 +213,7 @@ def lists(hour):
             true += ROUNDS  # a cancelled job stays listed until it is due
         rows = page(hour, f"/jobs?status={state}").select("tbody tr[data-key]")
         yield f"jobs --json, {state}", len(data(hour, "jobs", "--state", state, "--limit", "100")["jobs"]), true
+        yield f"jobs, {state}", len(text(hour, "jobs", "--state", state, "--limit", "100").splitlines()) - 1, true
         yield f"page of jobs, {state}", len(rows), min(true, 50)
     (limit,) = (each for each in data(hour, "limits")["limits"] if each["name"] == "mail")
     yield "limits --json", [limit[name] for name in ("running", "waiting", "delayed")], [0, 7, 0]
@@ -223,3 +225,19 @@ def lists(hour):
     yield "schedules --json", [tick["status"] for tick in schedule["ticks"]], ["done"] * min(ROUNDS, 10)
     audit = Counter(each["action"] for each in data(hour, "audit")["records"])
     yield "audit --json", {action: audit[action] for action in hour.actions}, hour.actions
+    words = Counter(text(hour, "audit").split())
+    yield "audit", {action: words[action] for action in hour.actions}, hour.actions
+
+
+def details(hour):
+    letters = page(hour, "/dead").select("input[name=letter]")
+    yield "page of dead letters", len(letters), hour.left["default", "dead"]
+    (flow,) = data(hour, "flows", "--state", "stalled")
+    yield "flows", numbers(line(text(hour, "flows"), flow["id"])), [0, 2, 1, 1]
+    yield "flows ID", line(text(hour, "flows", flow["id"]), "jobs:").strip(), "1 dead, 1 stalled"
+    cells = page(hour, f"/flow?id={flow['id']}").select("[data-name=Jobs]")
+    yield "page of a flow", [cell.text for cell in cells], ["1 dead", "1 stalled"]
+    yield "page of a schedule", len(page(hour, "/schedule?name=yearly").select(".status.done")), min(ROUNDS, 10)
+    (letter,) = data(hour, "flows", flow["id"])["causes"]
+    shown = page(hour, f"/job?id={letter['id']}")
+    yield "page of a job", [fact(shown, name) for name in ("Attempt", "Crashes")], [[1], [0]]

@@ -36,7 +36,7 @@ from dibs.operations.flow_place import FlowPlace, read_place
 from dibs.operations.forecast import forecast_queues
 from dibs.operations.limits import find_fanned_out, read_limits
 from dibs.operations.schedules import Schedules
-from dibs.operations.search import DeadFilters, JobFilters, select_dead
+from dibs.operations.search import DeadFilters, JobFilters, select_dead, select_jobs
 from dibs.operations.status import StatusSnapshot, gather_app_status
 from dibs.operations.tag_hints import explain_no_match
 from dibs.operations.tag_search import parse_search
@@ -212,6 +212,16 @@ class DataSource:
             return Page([], None)
         self._catch_up()
         page = self._app._search(limit=limit, after=after, timeout=0, **filters)  # noqa: SLF001
+        return msgspec.structs.replace(page, jobs=[self._redact(job) for job in page.jobs])
+
+    def letters(self, *, limit: int, after: str | None, **filters: Unpack[JobFilters]) -> Page:
+        """Do as `jobs` for dead letters. Stalled jobs are listed only if their reason is asked for."""
+        if self.board().no_ledger:
+            return Page([], None)
+        dead = select_jobs({**filters, "status": "dead"})
+        page = self.ledger.jobs(
+            msgspec.structs.replace(dead, skips_stalled=not dead.reason), limit=limit, after=after
+        )
         return msgspec.structs.replace(page, jobs=[self._redact(job) for job in page.jobs])
 
     def search(self, key: Hashable, filters: JobFilters, *, limit: int, after: str | None) -> Found:

@@ -207,6 +207,8 @@ class JobSelection(msgspec.Struct, frozen=True, kw_only=True):
     task: str | None = None
     #: Matches dead jobs only.
     reason: str | None = None
+    #: Leaves out the jobs that are dead only because an input is. They are not dead letters.
+    skips_stalled: bool = False
     #: See `JobInfo.error_group`.
     error: str | None = None
     #: Enqueued, started or ended at this time or later.

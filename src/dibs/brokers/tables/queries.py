@@ -130,6 +130,7 @@ FITS = f"""
 AND {IN_SCOPE}
 AND (CAST(:task AS TEXT) IS NULL OR task = :task)
 AND (CAST(:reason AS TEXT) IS NULL OR reason = :reason)
+AND (:skips_stalled = 0 OR coalesce(reason, '') <> 'dependency')
 AND (CAST(:error AS TEXT) IS NULL
      OR CASE WHEN state = {DEAD} THEN coalesce({LETTER_GROUP}, :error) = :error ELSE attempt > 1 OR crashes > 0 END)
 AND (CAST(:since AS BIGINT) IS NULL OR {ENQUEUED_IN_RANGE} OR {RAN_IN_RANGE})
@@ -322,6 +323,7 @@ def _parameters(
         **scope(prefix, hidden),
         "task": selection.task,
         "reason": selection.reason,
+        "skips_stalled": int(selection.skips_stalled),
         "error": selection.error,
         "since": selection.since if selection.until is None else selection.since or 0,
         "last": _END if selection.until is None else selection.until - 1,
@@ -482,7 +484,8 @@ def _places(connection: Connection, wanted: dict[str, Any], selection: JobSelect
     searches = [(PLACES_IN_GROUP if is_of_group and state == DEAD else _PLACES[state], wanted) for state in states]
     if DELAYED not in states:
         marks = [mark for mark, status in _MARKS.items() if status in selection.statuses]
-        searches += [(_MARKED_PLACES, wanted | {"mark": mark}) for mark in marks]
+        skipped = STALLED if selection.skips_stalled else None
+        searches += [(_MARKED_PLACES, wanted | {"mark": mark}) for mark in marks if mark != skipped]
     places: list[int] = []
     for statement, parameters in searches:
         room = {**parameters, "few": most + 1 - len(places)}

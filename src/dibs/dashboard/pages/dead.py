@@ -32,8 +32,7 @@ def look(source: DataSource, query: DeadQuery) -> Shown:
     board = source.board()
     now = now_ms()
     filters = resolve(source, query.queue, query.task)
-    found = source.jobs(
-        status="dead",
+    found = source.letters(
         queue=filters.queue,
         task=filters.task,
         reason=query.reason,
