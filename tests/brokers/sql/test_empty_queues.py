@@ -63,7 +63,7 @@ def work_of(broker, act, monkeypatch):
 def count_depths(broker, session):
     begun = {Begun(now_ms() // 60_000 * 60_000 + next(MINUTES), "a")}
     if isinstance(session.connection, sqlite3.Connection):
-        assert sorted(Depths(None)._neglected(session.connection, begun).values()) == [1, 1]
+        assert sorted(Depths(None)._neglected(session.connection, begun).values()) == [1]
     else:
         assert list(depths.Depths(session)._count(begun)) == []
 

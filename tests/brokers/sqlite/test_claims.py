@@ -116,7 +116,7 @@ _NAMED = defaultdict(lambda: 1)
         (job_table._TAKEN, ("[]",), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (depths._NEXT_PRIORITY, _NAMED, "COVERING INDEX dibs_ready (state=? AND queue=? AND priority<?)"),
         (depths._COUNT_SLICE, _NAMED, "COVERING INDEX dibs_ready (state=? AND queue=? AND priority=? AND rowid>?)"),
-        (depths._COUNT_DELAYED, _NAMED, "COVERING INDEX dibs_delayed (state=? AND queue=?)"),
+        (depths._COUNT_DUE, _NAMED, "COVERING INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
         (counts._ALL, {"now": 1}, "COVERING INDEX dibs_ready (state=? AND queue=?)"),
         (counts._ALL, {"now": 1}, "COVERING INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
         (counts._RUNNING, (), "INDEX dibs_running (state=?)"),
@@ -129,7 +129,7 @@ _NAMED = defaultdict(lambda: 1)
         (
             job_table._PURGE["delayed"],
             {"queue": "a", "now": 1, "most": 1},
-            "COVERING INDEX dibs_delayed (state=? AND queue=? AND due<?)",
+            "COVERING INDEX dibs_delayed (state=? AND queue=? AND due>? AND due<?)",
         ),
     ],
 )
@@ -294,7 +294,9 @@ def test_jobs_that_are_due_together_are_made_ready_bit_by_bit(
     assert len(receive(consumer, 1)) == 1
 
     (info,) = broker.queues()
-    assert (info.ready, info.delayed) == (9, 90)
+    stored = broker._engine._open()._connection.execute("SELECT sum(state = 0), sum(state = 1) FROM dibs_jobs")
+    assert stored.fetchall() == [(9, 90)]
+    assert (info.ready, info.delayed) == (99, 0)
     # Whoever has room for more than that gets it at once all the same.
     assert len(broker.consume(["a"], limit=80).receive(80)) == 80
     assert len(receive(consumer, 19)) == 19
