@@ -5,11 +5,14 @@ import re
 from contextlib import closing
 
 import pytest
+from playwright.sync_api import expect
 
 from dibs import Cron, Dibs
 from dibs.model.message import now_ms
 from tests.cli.test_rates import hold_back
 from tests.conformance.gated import Shop
+from tests.dashboard.looking import eye
+from tests.dashboard.serving import served
 from tests.dashboard.test_schedules_and_limits import client_of
 from tests.operations.test_finding import add_tasks, send
 from tests.support.waiting import until
@@ -41,6 +44,7 @@ def test_all_matches_are_cancelled_but_no_later_job(scene):
         submit(client, question, sure=1)
 
     assert "Cancel 2 jobs (1 delayed, 1 ready)?" in question.text
+    assert "Jobs of the private task secret never match." in question.text
     assert ids(app, "cancelled") == meant
     (record,) = app.control.audit()
     assert (record.action, record.count, record.details.split(",")[0]) == ("cancel", 2, "tag customer_id")
@@ -132,3 +136,28 @@ def test_a_paused_key_has_its_own_button(scene):
         submit(client, page, do=html.unescape(button))
 
         assert shop.info("api").paused_keys == 0
+
+
+def test_an_action_says_so_if_no_job_matches_any_more(scene):
+    job_id = scene.send("mail")
+
+    with client_of(scene.app) as client:
+        question = submit(client, client.get("/jobs"), do="cancel-all matching")
+        scene.app.job(job_id).cancel()
+
+        assert "Nothing was cancelled" in submit(client, question, sure=1).text
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("path", "button"), [("/jobs", "Cancel all"), ("/dead", "Drop all")])
+def test_a_filter_that_was_only_typed_is_applied_before_an_action_on_all(browser, scene, path, button):
+    send(add_tasks(scene.app), "tagged", 7)
+
+    with served(scene.app) as dashboard, eye(browser) as tab:
+        page = tab.open(dashboard.url + path)
+        page.locator(".filters [name=tags]").fill("customer_id=70")
+        page.get_by_role("button", name=button).click()
+        expect(page).to_have_url(re.compile("tags=customer_id%3D70"))
+        page.get_by_role("button", name=button).click()
+
+        expect(page).to_have_url(f"{dashboard.url}/act")

@@ -6,6 +6,7 @@ import re
 import time
 from urllib.parse import quote
 
+import httpx
 import msgspec
 import pytest
 from playwright.sync_api import Browser
@@ -236,3 +237,12 @@ def test_the_accessibility_check_finds_faults(browser):
             tab.check_access()
         with pytest.raises(AssertionError, match="color-contrast"):
             tab.check_access(colours_only=True)
+
+
+def test_the_text_of_the_timeline_counts_runs_and_not_bars(scene):
+    task = scene.app.task(name="quick")(lambda: None)
+    scene.app.enqueue_many([task.prepare() for _ in range(30)])
+    scene.app.drain()
+
+    with served(scene.app) as dashboard:
+        assert "A chart of 30 runs" in httpx.get(dashboard.url, trust_env=False).text

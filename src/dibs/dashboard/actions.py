@@ -43,6 +43,8 @@ class Action(NamedTuple):
     verb: str = ""
     #: The field for the rest of the button's value.
     subject: str = "queue"
+    #: The message if nothing was changed, where it differs.
+    if_none: str = ""
 
 
 def _pause(source: DataSource, form: Form) -> int:
@@ -313,6 +315,7 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
             job_actions.ask_cancel,
             "Cancel jobs",
             subject="which",
+            if_none="Nothing was cancelled: the jobs no longer match.",
         ),
         "start-all": Action(
             job_actions.start,
@@ -320,6 +323,7 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
             job_actions.ask_start,
             "Start now",
             subject="which",
+            if_none="Nothing was started: the jobs are no longer delayed.",
         ),
         "replay": Action(_replay, "{n} replayed."),
         "drop": Action(_drop, "{n} dropped.", _ask_drop, "Drop permanently"),
@@ -345,7 +349,7 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
         "resume-limit": _by_name(
             lambda source, name: source.control.resume_limit(name), "No key of this limit is paused now."
         ),
-        "resume-key": Action(_resume_key, "This key is not paused now.", subject="key"),
+        "resume-key": Action(_resume_key, "Key resumed.", subject="key"),
         "pause-schedule": _by_name(lambda source, name: source.schedules.pause(name), "Schedule paused."),
         "resume-schedule": _by_name(lambda source, name: source.schedules.resume(name), "Schedule resumed."),
         "run-schedule": _by_name(
@@ -373,6 +377,8 @@ def message_for(did: str | None, count: str | None, others: str | None) -> str |
     if did is None or did not in ACTIONS:
         return None
     number = _read_count(count)
+    if number == 0 and ACTIONS[did].if_none:
+        return ACTIONS[did].if_none
     message = ACTIONS[did].message.replace("{n}", "?" if number is None else str(number))
     return f"{message} {reach.as_sentence(did.removesuffix('-all'), _read_count(others or '0'))}".rstrip()
 

@@ -116,6 +116,8 @@ class Timeline(NamedTuple):
     whole_since: int
     #: The left edge and the width, in percent, of each period with runs that have no record.
     gaps: list[tuple[float, float]]
+    #: One bar can stand for many.
+    runs: int
 
 
 class _Stretch(NamedTuple):
@@ -159,7 +161,7 @@ def lay_out(
         (round((start - since) / span * 100, 2), round((end - start) / span * 100, 2))
         for start, end in _find_gaps(past, minutes, since, now)
     ]
-    return Timeline(since, now, height, bands, bars, _link(bars), veil, past.whole_since, gaps)
+    return Timeline(since, now, height, bands, bars, _link(bars), veil, past.whole_since, gaps, len(stretches))
 
 
 def _find_gaps(past: PastRuns, minutes: Sequence[Minute], since: int, now: int) -> list[tuple[int, int]]:

@@ -96,6 +96,10 @@ class ArgumentNames:
         """Return the tasks whose jobs cannot be found by an argument with one of these names."""
         return [task for task in self.tasks if self._is_private(task) or not self._may_take(task, names)]
 
+    def private_with(self, names: Collection[str]) -> list[str]:
+        """Return the private tasks that may have an argument with one of these names."""
+        return [task for task in self.tasks if self._is_private(task) and self._may_take(task, names)]
+
     def _may_take(self, task: str, names: Collection[str]) -> bool:
         found = self.tasks[task].signature.shown.parameters.values()
         return any(each.name in names or each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) for each in found)

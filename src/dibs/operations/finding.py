@@ -88,6 +88,9 @@ class JobSearch:
             scan = ArgumentScan(self._names, self._selection, Place()).run(self._ledger)
             ids = scan.found
             self.note = scan.describe() + self._caveat if ids or not scan.is_complete else ""
+            private = self._names.private_with({term.name for term in narrow.tags})
+            for task in (task for task in private if narrow.task in (None, task)):
+                self.note = f"{self.note} Jobs of the private task {task} never match.".strip()
         tagged = (job for batch in read_batches(self._ledger, narrow) for job in batch if job.id not in ids)
         yield from _merge(tagged, self._read(narrow, ids))
 

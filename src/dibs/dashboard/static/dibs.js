@@ -237,7 +237,18 @@
   }
   document.addEventListener("focusout", updateSoon);
 
+  function isEdited(field) {
+    if (!field.options) return field.matches("input") && field.value !== field.defaultValue;
+    return field.selectedIndex !== Math.max([...field.options].findIndex((one) => one.defaultSelected), 0);
+  }
+
   main.addEventListener("submit", (event) => {
+    // A button for all jobs knows only the filter of the list. If the fields show another, that list comes first.
+    const filters = main.querySelector("form.filters");
+    if (event.submitter?.matches(".bulk :not([data-needs])") && [...(filters?.elements ?? [])].some(isEdited)) {
+      event.preventDefault();
+      filters.requestSubmit();
+    }
     if (event.submitter) sessionStorage.setItem(PRESSED, buttonKey(event.submitter));
   });
 
