@@ -208,7 +208,7 @@ def test_a_cancel_moves_to_the_new_primary(world):
 @postgres
 def test_the_command_that_lists_jobs_waits_for_a_slow_server(app, monkeypatch, capsys):
     monkeypatch.setattr(deadlines, "_ANSWER", 0)
-    monkeypatch.setattr("dibs.cli.jobs._TIMEOUT", 0)
+    monkeypatch.setattr("dibs.cli.jobs.TIMEOUT", 0)
 
     assert main(["jobs", "--task", "work", "--url", app.url]) == 0
     assert "waiting" in capsys.readouterr().out
