@@ -13,7 +13,7 @@ from pathlib import Path
 from types import FrameType
 from typing import TypeVar
 
-from bench.columns import FIGURES
+from bench.columns import FIGURES, SHOWN
 from bench.page import PAGE, around_section, write
 from bench.report import text
 from bench.results import Results, Unusable, load, place, put_aside, to_json
@@ -21,7 +21,6 @@ from bench.rig import ROOT
 from bench.runner import Runner
 from bench.scenario import FULL, QUICK, Scenario
 from bench.scenarios import SCENARIOS
-from bench.system import Kind
 from bench.systems import SYSTEMS
 
 _EPILOG = """\
@@ -30,8 +29,8 @@ What jobs write goes to shared memory. Let the machine do nothing else meanwhile
 """
 #: Who takes part in a quick run, if nobody is named.
 _SMOKE = "dibs,dibs-rabbitmq,sqlite3,pika-1"
-#: Who takes part otherwise: the queues of the page, and the release that a target compares with.
-_QUEUES = [system for system in SYSTEMS.values() if system.kind in {Kind.DIBS, Kind.PEER, Kind.RELEASE}]
+#: Who takes part otherwise: the queues of the page.
+_QUEUES = [system for system in SYSTEMS.values() if system.kind in SHOWN]
 _ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 T = TypeVar("T")

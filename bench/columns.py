@@ -6,19 +6,29 @@ from bench.results import Results
 from bench.system import Kind, Store, System
 from bench.systems import SYSTEMS
 
-DRAIN, CPU = "Drain (jobs/s)", "Worker CPU (ms/job)"
-#: The columns of the tables, with their metrics.
-COLUMNS = {
+DRAIN, CPU = "Drain (jobs/s)", "Worker CPU, lone job (ms)"
+#: The kinds of systems that have rows, in their order.
+SHOWN = (Kind.DIBS, Kind.WEAKER, Kind.PEER)
+#: The columns of each store's first table, with their metrics.
+SPEEDS = {
     "Enqueue (jobs/s)": ("enqueue.one",),
-    DRAIN: ("drain.slot", "drain.slots", "drain.executors"),
-    CPU: ("cpu.worker",),
-    "Server CPU (ms/job)": ("cpu.server",),
+    DRAIN: ("drain.executors",),
     "Latency (ms)": ("latency.p50",),
     "Memory (MB)": ("latency.memory",),
     "Async time (s)": ("waiting.seconds",),
     "Async memory (MB)": ("waiting.memory",),
     "Recovery (s)": ("redelivery.median",),
 }
+#: Those of its second table.
+COSTS = {
+    CPU: ("latency.worker",),
+    "Worker CPU, 10 ms job (ms)": ("cpu.worker",),
+    "Worker CPU, 100 ms job (ms)": ("cpu.worker-long",),
+    "Server CPU, lone job (ms)": ("latency.server",),
+    "Server CPU, 10 ms job (ms)": ("cpu.server",),
+    "Server CPU, 100 ms job (ms)": ("cpu.server-long",),
+}
+COLUMNS = SPEEDS | COSTS
 #: The columns, and the figures that are shown only where dibs loses.
 FIGURES = COLUMNS | {
     "Bulk enqueue (jobs/s)": ("enqueue.bulk",),
@@ -31,7 +41,7 @@ MISSING = "–"
 def queues(results: Results, store: Store) -> list[System]:
     """Return the work queues that were measured on a store, dibs first."""
     found = [system for system in SYSTEMS.values() if system.store is store and system.name in results.versions]
-    return [system for kind in (Kind.DIBS, Kind.PEER) for system in found if system.kind is kind]
+    return [system for kind in SHOWN for system in found if system.kind is kind]
 
 
 def ranking(results: Results, title: str, systems: list[System]) -> list[tuple[System, float]]:

@@ -43,6 +43,8 @@ async def arun(number: int, seconds: float = 0.0, padding: str = "") -> int:  # 
 #: Whether the scenario asks for async jobs, and the task of the systems that run both kinds.
 IS_ASYNC = "BENCH_ASYNC" in os.environ
 TASK = arun if IS_ASYNC else run
+#: Whether the scenario asks for the settings that suit many short jobs.
+IS_DRAIN = "BENCH_DRAIN" in os.environ
 
 
 def _write(number: int, start: int, end: int) -> None:

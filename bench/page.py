@@ -8,7 +8,7 @@ from itertools import takewhile
 from operator import is_not
 from pathlib import Path
 
-from bench.columns import COLUMNS, DRAIN, FIGURES, MISSING, cell, queues, ranking
+from bench.columns import COLUMNS, COSTS, DRAIN, FIGURES, MISSING, SHOWN, SPEEDS, cell, queues, ranking
 from bench.picture import svg
 from bench.results import Results, save
 from bench.rig import ROOT
@@ -59,13 +59,17 @@ def markdown(results: Results) -> str:
 
 
 def headline(results: Results) -> str:
-    """Return the README's table: the drain of dibs and of the fastest other Python queues."""
+    """Return the README's table: the drain of dibs and of the fastest other queues, down to one in Python."""
     rows = []
     for own in _measured(results, Kind.DIBS):
-        peers = [each for each in _measured(results, Kind.PEER) if each.store is own.store and each.is_python]
-        fastest = [f"{cell(results, DRAIN, peer)} ({peer.name})" for peer, _ in ranking(results, DRAIN, peers)]
-        rows.append([own.store.value, cell(results, DRAIN, own), fastest[0] if fastest else MISSING])
-    return "\n".join(_table(["", "dibs", "Fastest other Python queue measured"], rows, texts=1))
+        peers = [each for each in _measured(results, Kind.PEER) if each.store is own.store]
+        fastest = []
+        for peer, _ in ranking(results, DRAIN, peers):
+            fastest.append(f"{_label(peer)} {cell(results, DRAIN, peer)}")
+            if peer.is_python:
+                break
+        rows.append([own.store.value, cell(results, DRAIN, own), "; ".join(fastest) or MISSING])
+    return "\n".join(_table(["", "dibs", "Fastest others measured"], rows, texts=1))
 
 
 def _measured(results: Results, kind: Kind) -> list[System]:
@@ -73,22 +77,26 @@ def _measured(results: Results, kind: Kind) -> list[System]:
 
 
 def _store(results: Results, store: Store) -> Iterator[str]:
-    """Yield a store's table, without empty columns, and the reasons for its gaps."""
+    """Yield a store's tables, without empty columns, and the reasons for their gaps."""
     systems = queues(results, store)
-    titles = [title for title in COLUMNS if any(cell(results, title, system) != MISSING for system in systems)]
-    rows = [
-        [_label(system), "yes" if system.keeps_results else "no", *(cell(results, title, system) for title in titles)]
-        for system in systems
-    ]
-    if rows:
+    filled = [title for title in COLUMNS if any(cell(results, title, system) != MISSING for system in systems)]
+    if systems:
+        titles = [title for title in filled if title in SPEEDS]
+        rows = [
+            [_label(each), "yes" if each.keeps_results else "no", *(cell(results, title, each) for title in titles)]
+            for each in systems
+        ]
         yield from (f"## {store.value}", "", *_table(["Queue", "Keeps results", *titles], rows, texts=2), "")
+    if titles := [title for title in filled if title in COSTS]:
+        rows = [[_label(each), *(cell(results, title, each) for title in titles)] for each in systems]
+        yield from (*_table(["Queue", *titles], rows, texts=1), "")
     if gaps := [line for system in SYSTEMS.values() if system.store is store for line in _gaps(results, system)]:
         yield from (*gaps, "")
 
 
 def _gaps(results: Results, system: System) -> Iterator[str]:
     """Say why a queue's row lacks figures."""
-    if system.kind not in {Kind.DIBS, Kind.PEER}:
+    if system.kind not in SHOWN:
         return
     if reason := results.absent.get(system.name):
         yield f"- {system.name} ({system.store.value}) was not run: {reason}"

@@ -45,7 +45,7 @@ def _bars(results: Results, title: str, bars: list[tuple[System, float]], y: int
         width = max(round(value / longest * (_WIDTH - _LABELS - _VALUES)), 1)
         yield f'<text x="{_LABELS - 8}" y="{top}" text-anchor="end">{escape(system.name)}</text>'
         yield (
-            f'<rect class="{"dibs" if system.kind is Kind.DIBS else "bar"}" x="{_LABELS}" y="{top - _BAR + 3}" '
+            f'<rect class="{"bar" if system.kind is Kind.PEER else "dibs"}" x="{_LABELS}" y="{top - _BAR + 3}" '
             f'width="{width}" height="{_BAR}" rx="2"/>'
         )
         yield f'<text class="unit" x="{_LABELS + width + 6}" y="{top}">{cell(results, title, system)}</text>'

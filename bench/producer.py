@@ -19,6 +19,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
+from pydoc_data.topics import topics
 from typing import Any, TypeVar
 
 from bench.job import WARM_UP
@@ -54,9 +55,14 @@ def _options() -> argparse.Namespace:
 
 def _calls(options: argparse.Namespace) -> Sequence[Call]:
     """Return the jobs; `seconds` are used in turn."""
-    padding = "x" * options.padding
+    padding = prose(options.padding)
     lengths = itertools.cycle(options.seconds)
     return [(options.first + number, next(lengths), padding) for number in range(options.count)]
+
+
+def prose(size: int) -> str:
+    """Return so many bytes of Python's own manual. A repeated letter would need no escapes, and compress to nothing."""
+    return "".join(topics.values()).encode("ascii", "ignore")[:size].decode()
 
 
 def _produce(app: Any, mode: str, calls: Sequence[Call], limit: float) -> dict[str, Any]:
@@ -141,7 +147,8 @@ def _produce_async(app: Any, mode: str, calls: Sequence[Call], limit: float) -> 
         await app.astop()
         return {"count": sum(counts), "seconds": seconds, "sent": sent}
 
-    return asyncio.run(main())
+    with asyncio.Runner(loop_factory=getattr(app, "new_event_loop", None)) as runner:
+        return runner.run(main())
 
 
 def _warm_up(enqueue: Callable[[int, float, str], object], number: int) -> None:

@@ -57,14 +57,14 @@ class Records:
         """Return the records of jobs that were not to be counted."""
         return [record for record in self._all() if record.number >= WARM_UP]
 
-    def wait(self, condition: Callable[[], bool], limit: float) -> bool:
+    def wait(self, condition: Callable[[], bool], limit: float, *, every: float = _LOOK_EVERY) -> bool:
         """Look at each change of the file until the condition holds; return whether it came to that."""
         deadline = time.monotonic() + limit
         size = -1
         while time.monotonic() < deadline:
             if size != (size := self.path.stat().st_size) and condition():
                 return True
-            time.sleep(_LOOK_EVERY)
+            time.sleep(every)
         return condition()
 
     def drain(self, count: int, *, limit: float, quiet: float) -> Drain:
@@ -103,6 +103,12 @@ def summary(records: Sequence[Record], count: int, *, is_cut: bool) -> Drain:
     last = max(record.end for record in done.values())
     was_cut = is_cut and missing > 0
     return Drain(len(done), (last - first) / 1e9, 0 if was_cut else missing, was_cut)
+
+
+def after_warm_up(records: Sequence[Record], seconds: float) -> Drain:
+    """Count and time the jobs that began at least so many seconds after the first one."""
+    warm = min(record.start for record in records) + seconds * 1e9
+    return summary([record for record in records if record.start >= warm], 0, is_cut=False)
 
 
 def overlap(records: Sequence[Record]) -> bool:

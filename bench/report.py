@@ -12,7 +12,7 @@ from bench.system import Kind, Store, System
 from bench.systems import SYSTEMS
 from bench.targets import NOT_MEASURED, Target, targets
 
-_DIBS = (Kind.DIBS, Kind.WITHOUT, Kind.RELEASE)
+_DIBS = (Kind.DIBS, Kind.WEAKER, Kind.WITHOUT, Kind.RELEASE)
 _WARNING = "This was a quick run: it shows that all works. Its figures mean nothing."
 
 
@@ -121,7 +121,7 @@ def _notes(results: Results, metrics: dict[str, Metric]) -> Iterator[str]:
 
 def _taking_part(results: Results, store: Store) -> list[System]:
     """Return the systems of a store in the order of the tables: dibs, the peers, other forms of dibs, the floor."""
-    order = [Kind.DIBS, Kind.PEER, Kind.WITHOUT, Kind.RELEASE, Kind.FLOOR]
+    order = [Kind.DIBS, Kind.WEAKER, Kind.PEER, Kind.WITHOUT, Kind.RELEASE, Kind.FLOOR]
     found = [s for s in SYSTEMS.values() if s.store is store and s.name in results.versions]
     return sorted(found, key=lambda system: order.index(system.kind))
 

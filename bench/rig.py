@@ -28,6 +28,7 @@ ROOT = Path(__file__).resolve().parent.parent
 _READY_WITHIN = 30.0
 #: The jobs that show two slots to be ready: more than one worker prefetches.
 _TRIAL_JOBS, _TRIAL_SECONDS = 6, 0.1
+_WARM_UP_JOBS = 500
 
 
 class MeasurementFailed(Exception):
@@ -68,6 +69,10 @@ class Rig:
     def use_async_jobs(self) -> None:
         """Make the task an async function in all producers and workers that start from now on."""
         self._variables["BENCH_ASYNC"] = "1"
+
+    def use_drain_settings(self) -> None:
+        """Give the producers and workers that start from now on their settings for many short jobs."""
+        self._variables["BENCH_DRAIN"] = "1"
 
     def produce(
         self,
@@ -112,10 +117,10 @@ class Rig:
 
     def start(self, *, slots: int = 1, executors: int = 1) -> Tree:
         """Start a worker."""
-        load = Load(slots=slots, executors=executors, name=next(self._names), url=self.url)
+        load = Load(slots, executors, next(self._names), self.url, is_drain="BENCH_DRAIN" in self._variables)
         tree = Tree(
             [self.command(words) for words in self.system.worker(load)],
-            environment=self._environment("worker") | {"BENCH_SLOTS": str(slots), "BENCH_EXECUTORS": str(executors)},
+            environment=self._environment("worker") | {"BENCH_SLOTS": str(slots), **self.system.worker_environment},
             directory=self.directory,
             log=self.directory / f"{load.name}.log",
         )
@@ -132,6 +137,17 @@ class Rig:
             self.produce("one", 1, first=first)
             if self.records.wait(lambda: bool(self.records.warm_ups()), 2.0):
                 return
+
+    def warm_up(self, worker: Tree, seconds: float) -> None:
+        """Pass empty jobs through a worker, so that its code is compiled and its statements are prepared.
+
+        Raises:
+            MeasurementFailed: they were not done within half a minute.
+        """
+        count = self.produce("one", _WARM_UP_JOBS, limit=seconds, first=2 * WARM_UP).count
+        jobs = set(range(2 * WARM_UP, 2 * WARM_UP + count))
+        if not self.records.wait(lambda: len(self._done(jobs)) >= count, _READY_WITHIN):
+            raise MeasurementFailed(f"The warm-up took more than {_READY_WITHIN:.0f} s. It said: {worker.output}")
 
     def wait_two_slots(self, *trees: Tree) -> None:
         """Wait until two jobs are seen to run at the same time.

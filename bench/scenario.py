@@ -33,8 +33,10 @@ class Size:
     #: How often two systems take turns with handing over, and for how many seconds each time.
     turns: int
     turn_limit: float
-    #: Jobs that wait for a worker, the seconds after which draining is cut short, and those without any news after
-    #: which the rest is lost.
+    #: Seconds for which a new worker runs jobs that are not counted.
+    warm_up: float
+    #: Jobs that wait for a worker, the seconds for which draining is timed, and those without any news after which
+    #: the rest is lost.
     drain: int
     drain_limit: float
     quiet: float
@@ -52,9 +54,8 @@ class Size:
     redelivery_limit: float
     #: Seconds for filling a queue.
     fill_limit: float
-    #: How deep a queue is filled, and the seconds for that where there is a bulk hand-over.
+    #: How deep a queue is filled.
     depths: tuple[int, ...]
-    deep_fill_limit: float
     #: Seconds that the machine may take to come to rest after a queue was filled. RabbitMQ goes on with a million
     #: jobs for some 30.
     rest_limit: float
@@ -74,19 +75,19 @@ FULL = Size(
     enqueue_limit=1.0,
     turns=10,
     turn_limit=0.5,
-    drain=150_000,
-    drain_limit=1.2,
+    warm_up=1.0,
+    drain=250_000,
+    drain_limit=3.0,
     quiet=10.0,
-    cpu_window=1.2,
+    cpu_window=1.5,
     waiting=1_000,
     waiting_limit=6.0,
-    latency=30,
+    latency=40,
     idle=8.0,
     fairness=200,
     redelivery_limit=15.0,
-    fill_limit=1.2,
+    fill_limit=60.0,
     depths=(0, 100_000, 1_000_000),
-    deep_fill_limit=60.0,
     rest_limit=60.0,
     payload=((1024, 3_000), (102_400, 500)),
     starts=3,
@@ -100,6 +101,7 @@ QUICK = Size(
     enqueue_limit=2.0,
     turns=1,
     turn_limit=0.1,
+    warm_up=0.0,
     drain=200,
     drain_limit=10.0,
     quiet=5.0,
@@ -110,9 +112,8 @@ QUICK = Size(
     idle=1.0,
     fairness=12,
     redelivery_limit=3.0,
-    fill_limit=1.0,
+    fill_limit=2.0,
     depths=(0, 1_000, 2_000),
-    deep_fill_limit=2.0,
     rest_limit=0.0,
     payload=((1024, 50), (102_400, 10)),
     starts=1,

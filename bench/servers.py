@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Protocol
 
 import psycopg
+from psycopg.sql import SQL, Identifier
 
 from bench.processes import cpu_seconds
 from bench.system import Store
@@ -23,6 +24,7 @@ _ADD_VHOST = """
 rabbit_vhost:add(<<"{name}">>, <<"bench">>),
 rabbit_auth_backend_internal:set_permissions(<<"guest">>, <<"{name}">>, <<".*">>, <<".*">>, <<".*">>, <<"bench">>)."""
 _DELETE_VHOST = 'rabbit_vhost:delete(<<"{name}">>, <<"bench">>),'
+_FILLED_TABLES = "SELECT schemaname, relname FROM pg_stat_user_tables WHERE pg_relation_size(relid) > 0"
 _READY_WITHIN = 20.0
 
 
@@ -35,6 +37,9 @@ class Server(Protocol):
 
     def release(self, place: str) -> None:
         """Take back what `fresh` returned: what is there is needed no more."""
+
+    def analyze(self, place: str) -> None:
+        """Do now what the server would do within a minute after a table was filled."""
 
     def cpu_seconds(self) -> float:
         """Return the CPU time that its processes have used."""
@@ -85,7 +90,7 @@ def database_bytes(url: str) -> int:
     return int(size)
 
 
-class Files:
+class Files(Server):
     """No server at all: a file in the folder of the measurement."""
 
     def __init__(self, folder: Path) -> None:
@@ -110,7 +115,7 @@ class Files:
         """Do nothing: whoever made the folder removes it."""
 
 
-class PostgreSQL:
+class PostgreSQL(Server):
     """One server with the default durability and memory, and a database for each measurement."""
 
     def __init__(self) -> None:
@@ -132,6 +137,12 @@ class PostgreSQL:
         """Drop the database."""
         self._node.sql(f"DROP DATABASE {place.rpartition('/')[2]} WITH (FORCE)")
 
+    def analyze(self, place: str) -> None:
+        """Vacuum and analyse the tables that autovacuum would visit. Without statistics, the planner chooses badly."""
+        with psycopg.connect(place, autocommit=True) as connection:
+            for schema, table in connection.execute(_FILLED_TABLES).fetchall():
+                connection.execute(SQL("VACUUM ANALYZE {}").format(Identifier(schema, table)))
+
     def cpu_seconds(self) -> float:
         """Add up the server and its backends."""
         return cpu_seconds(int((self._node.directory / "data" / "postmaster.pid").read_text().split()[0]))
@@ -145,7 +156,7 @@ class PostgreSQL:
         self._stack.close()
 
 
-class RabbitMQ:
+class RabbitMQ(Server):
     """One node as it comes, but for its name, its ports and its folder; a virtual host for each measurement."""
 
     def __init__(self, folder: Path) -> None:
@@ -180,7 +191,7 @@ class RabbitMQ:
         self._node.kill()
 
 
-class Redis:
+class Redis(Server):
     """A redis-server that syncs each write before it answers."""
 
     _OPTIONS = ("--appendonly", "yes", "--appendfsync", "always", "--save", "", "--bind", "127.0.0.1")

@@ -12,12 +12,10 @@ from enum import Enum
 
 #: The scenarios of the benchmarks page.
 MAIN = frozenset({"enqueue", "drain", "cpu", "latency", "waiting", "redelivery"})
-#: Entries of `System.lacks` that several systems share.
-ONE_SLOT_IS_SLOWER = {"drain.slot": "drains faster with its other settings"}
-EIGHT_SLOTS_ARE_FASTEST: dict[str, str] = dict.fromkeys(
-    ("drain.slot", "drain.executors"), "drains faster with eight slots"
-)
+#: An entry of `System.lacks` that several systems share.
 NO_ASYNC = {"waiting": "has no async jobs"}
+#: For workers on PostgreSQL. Like those of dibs, they do not wait for the disk: a crash can only repeat a job.
+UNSYNCED_COMMITS = {"PGOPTIONS": "-c synchronous_commit=off"}
 
 
 class Kind(Enum):
@@ -25,6 +23,8 @@ class Kind(Enum):
 
     DIBS = "dibs"
     PEER = "peer"
+    #: dibs with the weaker guarantees of some peers. It has a row on the page.
+    WEAKER = "weaker"
     #: dibs without a part of it, to show what that part costs.
     WITHOUT = "without"
     #: An earlier release of dibs, for the targets.
@@ -54,10 +54,12 @@ class Load:
     name: str
     #: Where the jobs are kept: a file, or a server's URL.
     url: str
+    #: Whether it gets a backlog of empty jobs, and so should follow its manual's advice for many short jobs.
+    is_drain: bool = False
 
     def concurrency(self, fastest: int) -> int:
-        """Return the jobs per process for a system that needs `fastest` to drain well: 1 only for a single slot."""
-        return 1 if self.slots == self.executors == 1 else max(self.slots, fastest)
+        """Return the jobs per process for a system that needs `fastest` to drain well."""
+        return fastest if self.is_drain else self.slots
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,7 +89,7 @@ class System:
     keeps_results: bool = False
     #: Whether its worker runs Python.
     is_python: bool = True
-    #: The most jobs that wait for a drain, for a slow system. A longer queue only takes longer to fill, or slows it.
+    #: The jobs that wait for the drain of a slow system: enough to outlast it. More only take longer to enqueue.
     backlog: int | None = None
     #: Where it promises less than dibs, if it does; shown beside its figures.
     weaker: str = ""
@@ -95,6 +97,8 @@ class System:
     help_command: tuple[str, ...] = ()
     #: Further environment variables for its processes.
     environment: Mapping[str, str] = field(default_factory=dict)
+    #: Those for its workers alone.
+    worker_environment: Mapping[str, str] = field(default_factory=dict)
     #: What it can't do, by metric or scenario, and why; shown as a dash.
     lacks: Mapping[str, str] = field(default_factory=dict)
     #: The scenarios that it takes part in; empty: all.

@@ -93,6 +93,11 @@ def _against(other: str) -> Compare:
     return lambda results, own, metric: _ratio(results, (metric, own), (metric, other))
 
 
+def _against_release(results: Results, own: str, metric: str) -> float | None:
+    """Compare with the same figure of dibs 0.3.0 on the same store."""
+    return _ratio(results, (metric, own), (metric, f"{own}-0.3.0"))
+
+
 def _within(base: str) -> Compare:
     """Compare with another figure of dibs."""
     return lambda results, own, metric: _ratio(results, (metric, own), (base, own))
@@ -139,6 +144,7 @@ def _ratio(results: Results, one: tuple[str, str], other: tuple[str, str]) -> fl
 
 _AT_MOST = ", at most"
 _DRAINS = ("drain.slot", "drain.slots", "drain.executors")
+_RELEASED = "× dibs 0.3.0"
 _UNRECORDED = "× without the ledger"
 _CPU = ("processor time per job", 1, f"× the best Python queue{_AT_MOST}", "cpu.worker", _against_lowest)
 #: What, the goal, its unit, the metric, and how that is compared.
@@ -150,8 +156,10 @@ _GOALS: dict[Store, list[tuple[str, float, str, str, Compare]]] = {
         ("drain, `-p 1 -c 1`", 15_000, "jobs/s", "drain.slot", _median),
         ("drain, `-p 1 -c 8`", 40_000, "jobs/s", "drain.slots", _median),
         ("drain, `-p 1 -c 8`", 10, "× the best peer that lost nothing", "drain.slots", _against_best),
-        ("drain", 1.5, "× dibs 0.2.0", "drain.slot", _best_drain_against("dibs-0.2.0")),
-        ("drain", 1, "× graphile-worker", "drain.slot", _best_drain_against("graphile-worker")),
+        ("enqueue, compared", 1, "× Huey", "enqueue.one", _against("huey")),
+        ("processor time of a lone job", 0.6, _RELEASED + _AT_MOST, "latency.worker", _against_release),
+        ("processor time of a 10 ms job", 0.7, _RELEASED + _AT_MOST, "cpu.worker", _against_release),
+        ("drain", 1.5, "× graphile-worker", "drain.slot", _best_drain_against("graphile-worker")),
         _CPU,
         ("latency, p50", 1, f"ms{_AT_MOST}", "latency.p50", _median),
         ("latency, p99", 5, f"ms{_AT_MOST}", "latency.p99", _median),
@@ -170,8 +178,14 @@ _GOALS: dict[Store, list[tuple[str, float, str, str, Compare]]] = {
     ],
     Store.POSTGRESQL: [
         ("enqueue, one by one", 1, "× PgQueuer", "enqueue.one", _against("pgqueuer")),
-        ("drain, `-p 1 -c 8`", 1, "× graphile-worker", "drain.slots", _against("graphile-worker")),
-        ("drain, `-p 1 -c 8`", 2, "× PgQueuer", "drain.slots", _against("pgqueuer")),
+        ("enqueue, one by one", 1.18, _RELEASED, "enqueue.one", _against_release),
+        ("enqueue of 100 KiB", 3.33, _RELEASED, "enqueue.large", _against_release),
+        ("enqueue in bulk", 1.67, _RELEASED, "enqueue.bulk", _against_release),
+        ("drain", 1, "× graphile-worker", "drain.slot", _best_drain_against("graphile-worker")),
+        ("drain", 2, "× PgQueuer", "drain.slot", _best_drain_against("pgqueuer")),
+        ("processor time of a lone job", 0.7, _RELEASED + _AT_MOST, "latency.worker", _against_release),
+        ("server's time of a lone job", 0.7, _RELEASED + _AT_MOST, "latency.server", _against_release),
+        ("processor time of a 10 ms job", 0.85, _RELEASED + _AT_MOST, "cpu.worker", _against_release),
         _CPU,
         ("latency, p50", 1, f"× PgQueuer{_AT_MOST}", "latency.p50", _against("pgqueuer")),
         ("redelivery, worst", 0.5, f"s{_AT_MOST}", "redelivery.median", _worst),
@@ -187,6 +201,7 @@ _GOALS: dict[Store, list[tuple[str, float, str, str, Compare]]] = {
         ("drain, `-p 1 -c 1`", 0.85, _UNRECORDED, "drain.slot", _against("dibs-no-ledger")),
         ("drain, `-p 1 -c 8`", 0.85, _UNRECORDED, "drain.slots", _against("dibs-no-ledger")),
         _CPU,
+        ("processor time of a 10 ms job", 0.9, _RELEASED + _AT_MOST, "cpu.worker", _against_release),
         ("latency, p50, compared", 1, f"× Dramatiq{_AT_MOST}", "latency.p50", _against("dramatiq")),
         ("latency, p50", 2, f"ms{_AT_MOST}", "latency.p50", _median),
         ("latency, p99", 6, f"ms{_AT_MOST}", "latency.p99", _median),

@@ -10,14 +10,17 @@ import struct
 import subprocess
 import sys
 import sysconfig
+import zlib
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, cast
 from xml.etree import ElementTree
 
+import psycopg
 import pytest
 
 from bench import processes, rest, venvs
@@ -29,13 +32,16 @@ from bench.job import RECORD, WARM_UP
 from bench.page import BEGIN, END, headline, markdown, replace_section
 from bench.picture import svg
 from bench.processes import Tree
-from bench.records import Drain, Record, Records, overlap, summary
+from bench.producer import prose
+from bench.records import Drain, Record, Records, after_warm_up, overlap, summary
 from bench.report import cell, losses, text
 from bench.results import Results, load, save
-from bench.rig import Produced, Rig
+from bench.rig import Produced, Rig, open_rig
 from bench.runner import Runner, _commit, _first_words
 from bench.scenario import FULL, QUICK, is_asked, turns, why_not
 from bench.scenarios import SCENARIOS
+from bench.scenarios.drain import fill
+from bench.servers import Servers
 from bench.system import Load, Store
 from bench.systems import SYSTEMS
 from bench.targets import Target, targets
@@ -46,6 +52,7 @@ pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).parents[1]
 RATE = Metric("slots", "8 slots", "jobs/s")
+PUBLISHED_DRAIN = "drain.executors"
 WAIT = Metric("p50", "p50", "ms", more_is_better=False, digits=1)
 SECOND = 1_000_000_000
 
@@ -54,11 +61,11 @@ def figure(*values: float | None, lost: int = 0, note: str = "") -> Figure:
     return Figure([Reading(value, lost=lost, note=note) for value in values])
 
 
-def results(**medians: float) -> Results:
-    """Return results with one metric, the drain of eight slots, for these systems."""
-    found = Results(metrics={"drain.slots": RATE}, versions={name: {name: "1.0"} for name in medians})
+def results(key: str = "drain.slots", /, **medians: float) -> Results:
+    """Return results with one metric for these systems."""
+    found = Results(metrics={key: RATE}, versions={name: {name: "1.0"} for name in medians})
     for name, value in medians.items():
-        found.add("drain.slots", name, Reading(value))
+        found.add(key, name, Reading(value))
     return found
 
 
@@ -117,6 +124,19 @@ def test_a_drain_is_timed_from_the_first_start_to_the_last_end() -> None:
     assert found.lost == 0
 
 
+def test_the_jobs_of_the_warm_up_are_neither_counted_nor_timed() -> None:
+    records = [Record(0, 0, 3 * SECOND, 1), Record(1, 3 * SECOND, 4 * SECOND, 1)]
+
+    assert after_warm_up(records, 1.0).rate == 1.0
+
+
+def test_a_large_body_compresses_like_real_text() -> None:
+    body = prose(102_400).encode()
+
+    assert len(body) == 102_400
+    assert len(zlib.compress(body)) > 20_000
+
+
 def test_a_job_that_ran_twice_counts_once_and_one_that_never_ended_is_lost() -> None:
     records = [Record(0, 0, 1, 1), Record(0, 2, 3, 2), Record(1, 4, 0, 1)]
 
@@ -160,7 +180,7 @@ def test_jobs_overlap_if_one_begins_before_another_one_ends() -> None:
 # Systems and scenarios
 
 
-def test_the_published_run_measures_all_figures_of_the_page_and_fits_into_half_an_hour(tmp_path: Path) -> None:
+def test_the_published_run_measures_all_figures_of_the_page_and_fits_into_50_minutes(tmp_path: Path) -> None:
     published = [_published(scenario) for scenario in SCENARIOS.values()]
 
     measured = {
@@ -168,13 +188,15 @@ def test_the_published_run_measures_all_figures_of_the_page_and_fits_into_half_a
     }
 
     assert measured - {"latency.p99"} == {key for keys in FIGURES.values() for key in keys}
-    assert Runner(_QUEUES, published, FULL, tmp_path).expected_seconds() <= 30 * 60
+    assert Runner(_QUEUES, published, FULL, tmp_path).expected_seconds() <= 50 * 60
 
 
 class SlowRig:
     """Stands for a rig whose system takes a tenth of the jobs in time and does one of them."""
 
     system = SYSTEMS["huey"]
+    url = ""
+    server = SimpleNamespace(analyze=lambda _url: None)
 
     @property
     def records(self) -> SlowRig:
@@ -196,16 +218,14 @@ class SlowRig:
 
 def test_a_rate_says_that_fewer_jobs_waited_and_that_not_all_were_done(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rest, "wait", lambda _limit: None)
-    one_slot, *_ = SCENARIOS["drain"].parts(FULL)
     [deep] = SCENARIOS["depth"].parts(FULL)
 
-    for part, asked in ((one_slot, "150,000"), (deep, "1,000,000")):
-        *_, worked_off = part.measure(lambda *_: nullcontext(cast("Rig", SlowRig())), FULL)
+    *_, worked_off = deep.measure(lambda *_: nullcontext(cast("Rig", SlowRig())), FULL)
 
-        assert Figure([worked_off]).notes == [
-            f"fewer than {asked} waited: the time for filling was up",
-            "not all were done when the time was up",
-        ]
+    assert Figure([worked_off]).notes == [
+        "fewer than 1,000,000 waited: the time for filling was up",
+        "not all were done when the time was up",
+    ]
 
 
 def test_dibs_and_the_bare_driver_hand_over_in_turn_on_a_machine_whose_speed_changes() -> None:
@@ -338,11 +358,11 @@ def test_on_sqlite_the_best_peer_is_one_that_lost_nothing() -> None:
 
 
 def test_drains_are_compared_at_each_systems_fastest_setting() -> None:
-    found = results(dibs=100.0, **{"dibs-0.2.0": 100.0})
+    found = results(dibs=100.0, **{"graphile-worker": 100.0})
     found.add("drain.slot", "dibs", Reading(300.0))
-    found.add("drain.executors", "dibs-0.2.0", Reading(150.0))
+    found.add("drain.executors", "graphile-worker", Reading(150.0))
 
-    assert target(Store.SQLITE, "drain", "0.2.0").look(found) == 2.0
+    assert target(Store.SQLITE, "drain", "graphile-worker").look(found) == 2.0
 
 
 def test_processor_time_is_compared_with_the_lowest_python_queue_on_the_same_store() -> None:
@@ -461,10 +481,8 @@ def test_a_quick_run_says_that_its_figures_mean_nothing() -> None:
     assert "mean nothing" not in text(results(dibs=1000.0))
 
 
-def test_the_page_shows_each_queue_at_its_best_setting_with_dibs_first_and_where_it_loses() -> None:
-    found = results(sqlite3=9.0, huey=2.0, dibs=1.0)
-    found.metrics["drain.slot"] = RATE
-    found.add("drain.slot", "huey", Reading(3.0))
+def test_the_page_shows_each_queue_with_dibs_first_and_where_it_loses() -> None:
+    found = results(PUBLISHED_DRAIN, sqlite3=9.0, huey=3.0, dibs=1.0)
     found.add("redelivery.median", "huey", Reading(None, note="over 15 s"))
 
     lines = [line for line in markdown(found).splitlines() if line.startswith(("| ", "- "))]
@@ -480,25 +498,33 @@ def test_the_page_shows_each_queue_at_its_best_setting_with_dibs_first_and_where
 
 def test_the_page_names_every_better_queue_on_the_same_store_on_redis_and_on_node() -> None:
     found = results(
-        dibs=2.0, huey=3.0, potatoq=1.0, rq=4.0, pgqueuer=9.0, **{"graphile-worker": 5.0, "dibs-0.2.0": 9.0}
+        PUBLISHED_DRAIN,
+        dibs=2.0,
+        huey=3.0,
+        potatoq=1.0,
+        rq=4.0,
+        pgqueuer=9.0,
+        **{"graphile-worker": 5.0, "dibs-0.3.0": 9.0},
     )
 
     assert "| SQLite | Drain (jobs/s) | graphile-worker 5; rq 4; huey 3 | 2 |" in markdown(found).splitlines()
-    assert "0.2.0" not in markdown(found)
+    assert "0.3.0" not in markdown(found)
 
 
 def test_the_page_says_why_a_figure_is_missing() -> None:
     found = results(dibs=2.0, huey=1.0)
     found.excuse("waiting.seconds", "huey", "has no async jobs")
-    found.excuse("drain.slot", "huey", "drains faster with its other settings")
+    found.excuse("enqueue.bulk", "huey", "has no bulk hand-over")
 
     assert [line for line in markdown(found).splitlines() if line.startswith("- ")] == ["- huey has no async jobs."]
 
 
-def test_the_headline_compares_with_the_fastest_python_queue() -> None:
-    found = results(pgqueuer=3.0, procrastinate=1.0, **{"dibs-postgresql": 4.0, "graphile-worker": 5.0})
+def test_the_headline_compares_with_the_fastest_queue_and_the_fastest_in_python() -> None:
+    found = results(
+        PUBLISHED_DRAIN, pgqueuer=3.0, procrastinate=1.0, **{"dibs-postgresql": 4.0, "graphile-worker": 5.0}
+    )
 
-    assert headline(found).splitlines()[2:] == ["| PostgreSQL | 4 | 3 (pgqueuer) |"]
+    assert headline(found).splitlines()[2:] == ["| PostgreSQL | 4 | graphile-worker (Node.js) 5; pgqueuer 3 |"]
 
 
 def test_columns_line_up_on_a_terminal() -> None:
@@ -535,7 +561,7 @@ def test_the_readme_shows_the_same_results() -> None:
 
 
 def test_the_picture_is_well_formed_and_draws_the_best_first() -> None:
-    drawn = ElementTree.fromstring(svg(results(huey=2000.0, dibs=1000.0)))
+    drawn = ElementTree.fromstring(svg(results(PUBLISHED_DRAIN, huey=2000.0, dibs=1000.0)))
 
     bars = [part.get("class") for part in drawn.iter() if part.tag.endswith("rect")]
     assert bars == ["bar", "dibs"]
@@ -705,9 +731,7 @@ def test_queues_of_all_depths_stand_side_by_side_and_are_full_before_one_is_aske
     monkeypatch.setattr(Rig, "produce", produce_noted)
     monkeypatch.setattr(rest, "wait", lambda _limit: steps.append("rest"))
     monkeypatch.setattr("bench.servers.Node", lambda folder, **_: Node(folder))  # a smaller VM
-    size = replace(
-        QUICK, depths=(0, 100, 200), enqueue=10, drain=50, drain_limit=60.0, quiet=60.0, deep_fill_limit=60.0
-    )
+    size = replace(QUICK, depths=(0, 100, 200), enqueue=10, drain=50, drain_limit=60.0, quiet=60.0, fill_limit=60.0)
 
     runner = Runner([SYSTEMS["dibs-rabbitmq"]], [SCENARIOS["depth"]], size, tmp_path)
     found = runner.run()
@@ -715,6 +739,19 @@ def test_queues_of_all_depths_stand_side_by_side_and_are_full_before_one_is_aske
     assert steps == ["bulk"] * 3 + ["rest"] + ["one"] * 3 + ["bulk"] * 3
     assert found.reasons == {}
     assert all(found.median(key, "dibs-rabbitmq") for key in found.metrics)
+
+
+@pytest.mark.postgres
+def test_the_planner_knows_a_backlog_before_its_drain(tmp_path: Path) -> None:
+    with (
+        closing(Servers(tmp_path)) as servers,
+        open_rig(SYSTEMS["dibs-postgresql"], Path(sys.executable), servers, tmp_path) as rig,
+    ):
+        fill(rig, 500, 60.0)
+
+        with psycopg.connect(rig.url) as connection:
+            (rows,) = connection.execute("SELECT reltuples FROM pg_class WHERE relname = 'dibs_states'").fetchone()
+    assert rows == 501
 
 
 def test_what_failed_is_tried_again_when_a_run_goes_on(tmp_path: Path) -> None:

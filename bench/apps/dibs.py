@@ -12,6 +12,8 @@ from dibs.model.message import DEFAULT_KEEP
 _URL = os.environ["BENCH_URL"]
 _OPTIONS = os.environ.get("BENCH_URL_OPTIONS", "")
 app = Dibs(f"{_URL}{_OPTIONS}" if "://" in _URL else f"sqlite:///{_URL}")
+if os.environ.get("BENCH_QUEUE_TYPE") == "classic":
+    app.queue("default", type="classic")
 
 
 run = app.task(name="run", keep=float(os.environ.get("BENCH_KEEP", DEFAULT_KEEP)))(job.TASK)

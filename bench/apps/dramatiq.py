@@ -11,6 +11,8 @@ from dramatiq.middleware import AsyncIO
 from bench import job
 
 broker = RabbitmqBroker(url=os.environ["BENCH_URL"], confirm_delivery=True)
+if job.IS_DRAIN:
+    dramatiq.worker.QUEUE_PREFETCH = 128  # the variable `dramatiq_queue_prefetch` of its manual
 if job.IS_ASYNC:
     broker.add_middleware(AsyncIO())
 dramatiq.set_broker(broker)

@@ -9,8 +9,8 @@ import sys
 from collections.abc import Sequence
 
 import asyncpg
-import uvloop
 from pgqueuer import AsyncpgDriver, Job, Queries, QueueManager
+from uvloop import new_event_loop
 
 from bench import job
 
@@ -46,6 +46,7 @@ async def aenqueue_many(calls: Sequence[tuple[int, float, str]]) -> None:
 
 async def _work(concurrency: int) -> None:
     await astart()
+    await _connection.execute("SET synchronous_commit = off")  # as the other workers on PostgreSQL
     manager = QueueManager(_queries)
 
     async def run(each: Job) -> int:
@@ -53,7 +54,7 @@ async def _work(concurrency: int) -> None:
 
     if concurrency > 1:
         manager.entrypoint("run")(run)
-        await manager.run(batch_size=100)
+        await manager.run(batch_size=500)
         return
     turn = asyncio.Lock()  # its lowest limit for one worker is two jobs
 
@@ -66,4 +67,4 @@ async def _work(concurrency: int) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.Runner(loop_factory=uvloop.new_event_loop).run(_work(int(sys.argv[1])))
+    asyncio.Runner(loop_factory=new_event_loop).run(_work(int(sys.argv[1])))

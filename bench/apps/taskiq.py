@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import os
 
+import uvloop
 from taskiq_aio_pika import AioPikaBroker, Queue, QueueType
 
 from bench import job
 
+new_event_loop = uvloop.new_event_loop
 _TYPE = QueueType(os.environ["BENCH_QUEUE_TYPE"])
 broker = AioPikaBroker(
     os.environ["BENCH_URL"],
-    qos=max(int(os.environ.get("BENCH_SLOTS", "1")), 10),  # the default, unless the slots need more
+    qos=max(int(os.environ.get("BENCH_SLOTS", "1")), 128 if job.IS_DRAIN else 10),  # 10 is its default
     task_queues=[Queue(name="bench", type=_TYPE)],
     dead_letter_queue=Queue(name="bench.dead", type=_TYPE),
 )

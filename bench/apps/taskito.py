@@ -9,8 +9,9 @@ from taskito import Queue
 
 from bench import job
 
-_SLOTS = int(os.environ.get("BENCH_SLOTS", "1"))
-queue = Queue(db_path=os.environ["BENCH_URL"], workers=_SLOTS, async_concurrency=_SLOTS)
+_SLOTS = 100 if job.IS_DRAIN else int(os.environ.get("BENCH_SLOTS", "1"))
+_BATCHING = {"scheduler_batch_size": 100, "scheduler_poll_interval_ms": 1} if job.IS_DRAIN else {}
+queue = Queue(db_path=os.environ["BENCH_URL"], workers=_SLOTS, async_concurrency=_SLOTS, **_BATCHING)
 
 
 run = queue.task(name="run")(job.TASK)

@@ -19,14 +19,14 @@ def _measure(open_rig: Open, size: Size) -> Sequence[Reading]:
     """Fill a queue for each depth first: what is compared is then measured within seconds."""
     with ExitStack() as stack:
         rigs = {depth: stack.enter_context(open_rig()) for depth in size.depths}
-        notes = {depth: short(fill(rig, depth, size.deep_fill_limit), depth) for depth, rig in rigs.items()}
+        notes = {depth: short(fill(rig, depth, size.fill_limit), depth) for depth, rig in rigs.items()}
         rest.wait(size.rest_limit)
         rates = {
             depth: rig.produce("one", size.enqueue, limit=size.enqueue_limit, first=depth).rate
             for depth, rig in rigs.items()
         }
         for depth, rig in rigs.items():
-            fill(rig, size.drain, size.deep_fill_limit, first=depth + size.enqueue)
+            fill(rig, size.drain, size.fill_limit, first=depth + size.enqueue)
         return [
             each
             for depth, rig in rigs.items()
@@ -43,7 +43,7 @@ def _drain(rig: Rig, size: Size, note: str) -> Reading:
 
 def _seconds(size: Size) -> float:
     each = 4 + size.enqueue_limit + size.drain_limit
-    return len(size.depths) * each + sum(min(depth / 20_000, size.deep_fill_limit) for depth in size.depths)
+    return len(size.depths) * each + sum(min(depth / 20_000, size.fill_limit) for depth in size.depths)
 
 
 def _name(depth: int) -> str:
@@ -62,6 +62,6 @@ SCENARIO = Scenario(
     name="depth",
     title="Long queues",
     about="Three queues are filled. Once the machine is at rest, jobs are enqueued to each in turn, one by one; "
-    "then up to 150,000 are drained from each, with 8 slots where there are any. Filling takes a bulk hand-over.",
+    "then up to 250,000 are drained from each, with 8 slots where there are any. Filling takes a bulk hand-over.",
     parts=lambda size: (Part(metrics=_metrics(size), measure=_measure, needs_bulk=True, seconds=_seconds),),
 )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from bench.system import MAIN, ONE_SLOT_IS_SLOWER, Kind, Load, Store, System
+from bench.system import MAIN, Kind, Load, Store, System
 
 _WORKER = Path(__file__).parent.parent / "apps" / "bullmq.cjs"
 
@@ -25,11 +25,10 @@ SYSTEMS = (
         statement="from bullmq import Queue",
         worker=_worker,
         durability="Redis with `appendonly yes`, `appendfsync always`",
-        configuration="EXECUTORS processes with 100 jobs each, unless there is one slot in all; "
-        "jobs are added through its Python client",
+        configuration="in a drain, EXECUTORS processes with 100 jobs each; jobs are added through its Python client",
         keeps_results=True,
+        backlog=60_000,
         is_python=False,
-        lacks=ONE_SLOT_IS_SLOWER,
         scenarios=MAIN,
     ),
 )

@@ -5,19 +5,20 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Sequence
 
-from bench.system import EIGHT_SLOTS_ARE_FASTEST, MAIN, NO_ASYNC, ONE_SLOT_IS_SLOWER, Kind, Load, Store, System
+from bench.system import MAIN, NO_ASYNC, Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
-    # Several slots are threads, which are its fastest pool for such jobs, and as light as those of the others.
-    pool = ["--pool", "threads"] if load.slots > 1 else ["--pool", "prefork"]
-    concurrency = ["--concurrency", str(load.slots if load.slots > 1 else load.executors)]
-    command = ["celery", "-A", "bench.apps.celery:app", "worker", "-l", "warning", *pool, *concurrency]
-    return [[*command, "--without-mingle", "-n", f"{load.name}@localhost"]]
+    command = ["celery", "-A", "bench.apps.celery:app", "worker", "-l", "warning"]
+    command += ["--without-mingle", "--without-gossip", "--without-heartbeat"]
+    if load.is_drain:
+        command += ["--prefetch-multiplier", "128"]
+    # Threads and the solo pool cost least, because they need no second process.
+    command += ["--pool", "threads" if load.slots > 1 else "solo", "--concurrency", str(load.slots)]
+    return [[*command, "-n", f"{load.name}-{number}@localhost"] for number in range(load.executors)]
 
 
 def _system(queue_type: str, name: str) -> System:
-    slower = ONE_SLOT_IS_SLOWER if queue_type == "classic" else EIGHT_SLOTS_ARE_FASTEST
     return System(
         name=name,
         kind=Kind.PEER,
@@ -28,10 +29,12 @@ def _system(queue_type: str, name: str) -> System:
         statement="from celery import Celery",
         worker=_worker,
         durability=f"`task_acks_late`, `task_reject_on_worker_lost`, `confirm_publish`; {queue_type} queue, durable",
-        configuration="prefork, a process an executor; 8 slots: threads; `worker_prefetch_multiplier=1`, no mingle",
+        configuration="the solo pool, or threads for several slots; no mingle, gossip or heartbeat events; "
+        "a prefetch multiplier of 128 in a drain, else 1",
+        backlog=20_000,
         help_command=("celery", "--help"),
         environment={"BENCH_QUEUE_TYPE": queue_type},
-        lacks={"enqueue.bulk": "has no bulk hand-over", **NO_ASYNC, **slower},
+        lacks={"enqueue.bulk": "has no bulk hand-over", **NO_ASYNC},
         scenarios=MAIN if queue_type == "classic" else frozenset(),
     )
 
@@ -45,5 +48,6 @@ SYSTEMS = (
         packages=("celery", "kombu", "redis"),
         durability="`task_acks_late`, `task_reject_on_worker_lost`; Redis with `appendfsync always`",
         keeps_results=True,
+        backlog=6_000,
     ),
 )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Sequence
 
-from bench.system import Kind, Load, Store, System
+from bench.system import MAIN, Kind, Load, Store, System
 
 _APP = "bench.apps.dibs"
 
@@ -46,32 +46,46 @@ _SQLITE = System(
     help_command=("dibs", "--help"),
 )
 
-SYSTEMS = (
-    _SQLITE,
-    dataclasses.replace(
-        _SQLITE,
-        name="dibs-0.2.0",
+_POSTGRESQL = System(
+    name="dibs-postgresql",
+    kind=Kind.DIBS,
+    store=Store.POSTGRESQL,
+    app=_APP,
+    requirements=(),
+    packages=("dibs", "msgspec", "psycopg"),
+    statement="from dibs import Dibs",
+    worker=_worker,
+    durability="the only way: an enqueue waits for the disk, a worker's commits do not; settled after the run",
+    configuration=_CONFIGURATION,
+    keeps_results=True,
+    help_command=("dibs", "--help"),
+    lacks={"driver": "no bare driver is measured on PostgreSQL"},
+)
+
+
+def _released(system: System) -> System:
+    return dataclasses.replace(
+        system,
+        name=f"{system.name}-0.3.0",
         kind=Kind.RELEASE,
-        requirements=("release:dibs-0.2.0",),
+        requirements=("release:dibs-0.3.0",),
         worker=lambda load: [["python", "-m", *command] for command in _worker(load)],
-        scenarios=frozenset({"drain"}),
+        scenarios=MAIN,
+    )
+
+
+SYSTEMS = (
+    *(each for system in (_SQLITE, _POSTGRESQL, _RABBITMQ) for each in (system, _released(system))),
+    dataclasses.replace(
+        _RABBITMQ,
+        name="dibs-classic",
+        kind=Kind.WEAKER,
+        durability="classic queue, durable, confirmed, mandatory; acknowledged after the run",
+        configuration=f'{_CONFIGURATION}; `type="classic"` and `?ledger=off`',
+        keeps_results=False,
+        environment={"BENCH_URL_OPTIONS": "?ledger=off", "BENCH_QUEUE_TYPE": "classic"},
+        scenarios=MAIN,
     ),
-    System(
-        name="dibs-postgresql",
-        kind=Kind.DIBS,
-        store=Store.POSTGRESQL,
-        app=_APP,
-        requirements=(),
-        packages=("dibs", "msgspec", "psycopg"),
-        statement="from dibs import Dibs",
-        worker=_worker,
-        durability="the only way: an enqueue waits for the disk, a worker's commits do not; settled after the run",
-        configuration=_CONFIGURATION,
-        keeps_results=True,
-        help_command=("dibs", "--help"),
-        lacks={"driver": "no bare driver is measured on PostgreSQL"},
-    ),
-    _RABBITMQ,
     dataclasses.replace(
         _RABBITMQ,
         name="dibs-no-ledger",

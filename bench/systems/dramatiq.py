@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import ONE_SLOT_IS_SLOWER, Kind, Load, Store, System
+from bench.system import Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
@@ -22,8 +22,9 @@ SYSTEMS = (
         statement="import dramatiq",
         worker=_worker,
         durability="`confirm_delivery=True`; classic queue, durable; acknowledged after the run, as always",
-        configuration="`--processes EXECUTORS --threads SLOTS`",
+        configuration="`--processes EXECUTORS --threads SLOTS`; a prefetch of 128 in a drain",
+        backlog=35_000,
         help_command=("dramatiq", "--help"),
-        lacks={"enqueue.bulk": "has no bulk hand-over", **ONE_SLOT_IS_SLOWER},
+        lacks={"enqueue.bulk": "has no bulk hand-over"},
     ),
 )

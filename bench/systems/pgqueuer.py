@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import MAIN, ONE_SLOT_IS_SLOWER, Kind, Load, Store, System
+from bench.system import MAIN, Kind, Load, Store, System
 
 _APP = "bench.apps.pgqueuer"
 
@@ -23,10 +23,8 @@ SYSTEMS = (
         packages=("pgqueuer", "asyncpg"),
         statement="from pgqueuer import QueueManager",
         worker=_worker,
-        durability="as it comes: logged tables; a job is removed after its run",
-        configuration="EXECUTORS processes on uvloop; batches of 100, unless there is one slot in all; "
-        "16 coroutines, not threads",
-        lacks=ONE_SLOT_IS_SLOWER,
+        durability="logged tables; a job is removed after its run; `synchronous_commit=off` for the worker",
+        configuration="EXECUTORS processes on uvloop; batches of 500, unless there is one slot; 16 coroutines, not threads",
         scenarios=MAIN,
     ),
 )

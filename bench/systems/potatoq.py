@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import ONE_SLOT_IS_SLOWER, Kind, Load, Store, System
+from bench.system import Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
@@ -27,7 +27,7 @@ SYSTEMS = (
         durability="`durable=True` (FULL) to hand over, NORMAL for the worker; acknowledged after the run, as always",
         configuration=_CONFIGURATION,
         keeps_results=True,
-        backlog=5_000,
+        backlog=15_000,
         help_command=("potatoq", "--help"),
     ),
     System(
@@ -41,7 +41,8 @@ SYSTEMS = (
         worker=_worker,
         durability="the only way: quorum queue, confirmed, mandatory; acknowledged after the run",
         configuration=_CONFIGURATION,
+        backlog=10_000,
         help_command=("potatoq", "--help"),
-        lacks={"enqueue.bulk": "hands over one by one here", **ONE_SLOT_IS_SLOWER},
+        lacks={"enqueue.bulk": "hands over one by one here"},
     ),
 )

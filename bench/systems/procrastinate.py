@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import MAIN, ONE_SLOT_IS_SLOWER, Kind, Load, Store, System
+from bench.system import MAIN, UNSYNCED_COMMITS, Kind, Load, Store, System
 
 _APP = "bench.apps.procrastinate"
 
@@ -23,10 +23,11 @@ SYSTEMS = (
         packages=("procrastinate", "psycopg"),
         statement="from procrastinate import App",
         worker=_worker,
-        durability="as it comes: logged tables; a job's row is updated after its run",
-        configuration="EXECUTORS processes with 8 async jobs each, unless there is one slot in all",
-        backlog=1_000,
-        lacks={**ONE_SLOT_IS_SLOWER, "redelivery": "leaves a killed worker's jobs to a task that the user writes"},
+        durability="a job's row is updated after its run; `synchronous_commit=off` for the worker",
+        configuration="in a drain, EXECUTORS processes with 8 async jobs each",
+        worker_environment=UNSYNCED_COMMITS,
+        backlog=6_000,
+        lacks={"redelivery": "leaves a killed worker's jobs to a task that the user writes"},
         scenarios=MAIN,
     ),
 )

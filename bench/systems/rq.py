@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import EIGHT_SLOTS_ARE_FASTEST, Kind, Load, Store, System
+from bench.system import Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
-    return [["rq", "worker-pool", "bench", "--url", load.url, "-n", str(load.slots * load.executors), "-q"]]
+    command = ["rq", "worker", "bench", "--url", load.url, "--worker-class", "rq.worker.SimpleWorker", "-q"]
+    return [command] * (load.concurrency(4) * load.executors)
 
 
 SYSTEMS = (
@@ -22,13 +23,13 @@ SYSTEMS = (
         statement="from rq import Queue",
         worker=_worker,
         durability="Redis with `appendonly yes`, `appendfsync always`",
-        configuration="`rq worker-pool -n` SLOTS × EXECUTORS; a process forked for each job, as it comes",
+        configuration="SLOTS × EXECUTORS processes of `SimpleWorker`, which does not fork for each job; "
+        "4 slots in a drain",
         keeps_results=True,
-        backlog=1_000,
+        backlog=5_000,
         weaker="a killed worker's job is not run again",
         help_command=("rq", "--help"),
         lacks={
-            **EIGHT_SLOTS_ARE_FASTEST,
             "waiting": "needs a process for each running job",
             "redelivery": "does not restart a killed worker's job",
         },

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import EIGHT_SLOTS_ARE_FASTEST, Kind, Load, Store, System
+from bench.system import Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
-    size = ["--children", str(load.executors), "--slots", str(load.slots)]
+    size = ["--children", str(load.executors), "--slots", str(load.concurrency(8))]
     return [["tarsk", "worker", "--app", "bench.apps.tarsk:app", "--broker", load.url, *size]]
 
 
@@ -23,8 +23,10 @@ SYSTEMS = (
         statement="from tarsk import App",
         worker=_worker,
         durability="the only way: classic queue, durable, confirmed; acknowledged after the run",
-        configuration="`--children EXECUTORS --slots SLOTS`; no `result_ttl`, which makes it many times slower",
+        configuration="`--children EXECUTORS --slots SLOTS`, and 8 slots in a drain; "
+        "no `result_ttl`, which makes it many times slower",
+        backlog=20_000,
         help_command=("tarsk", "--help"),
-        lacks={"enqueue.bulk": "has no bulk hand-over", **EIGHT_SLOTS_ARE_FASTEST},
+        lacks={"enqueue.bulk": "has no bulk hand-over"},
     ),
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import MAIN, ONE_SLOT_IS_SLOWER, Kind, Load, Store, System
+from bench.system import MAIN, Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
@@ -17,7 +17,7 @@ def _worker(load: Load) -> Sequence[Sequence[str]]:
         "--ack-type",
         "when_executed",
     ]
-    return [[*command, "--workers", str(load.executors), "--max-async-tasks", str(load.slots)]]
+    return [[*command, "--workers", str(load.executors), "--max-async-tasks", str(load.concurrency(100))]]
 
 
 def _system(queue_type: str, name: str) -> System:
@@ -26,15 +26,17 @@ def _system(queue_type: str, name: str) -> System:
         kind=Kind.PEER,
         store=Store.RABBITMQ,
         app="bench.apps.taskiq",
-        requirements=("taskiq", "taskiq-aio-pika"),
+        requirements=("taskiq", "taskiq-aio-pika", "uvloop"),
         packages=("taskiq", "taskiq-aio-pika", "aio-pika"),
         statement="from taskiq_aio_pika import AioPikaBroker",
         worker=_worker,
         durability=f"`--ack-type when_executed`; confirms are always on; {queue_type} queue, durable",
-        configuration="`--workers EXECUTORS --max-async-tasks SLOTS`, else as it comes; 16 coroutines, not threads",
+        configuration="`--workers EXECUTORS --max-async-tasks SLOTS` on uvloop; 100 tasks and a prefetch of 128 in a "
+        "drain; 16 coroutines, not threads",
+        backlog=25_000,
         help_command=("taskiq", "--help"),
         environment={"BENCH_QUEUE_TYPE": queue_type},
-        lacks={"enqueue.bulk": "has no bulk hand-over", **ONE_SLOT_IS_SLOWER},
+        lacks={"enqueue.bulk": "has no bulk hand-over"},
         scenarios=MAIN if queue_type == "classic" else frozenset(),
     )
 

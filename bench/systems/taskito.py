@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.system import EIGHT_SLOTS_ARE_FASTEST, Kind, Load, Store, System
+from bench.system import Kind, Load, Store, System
 
 
 def _worker(load: Load) -> Sequence[Sequence[str]]:
@@ -22,11 +22,11 @@ SYSTEMS = (
         statement="from taskito import Queue",
         worker=_worker,
         durability="`synchronous=NORMAL`, and no option for more",
-        configuration="`workers=SLOTS` threads; a process for each executor",
+        configuration="`workers=SLOTS` threads; a process for each executor; in a drain, 100 threads, batches of "
+        "100 and a poll every millisecond",
         keeps_results=True,
-        backlog=1_000,
+        backlog=10_000,
         weaker="does not sync, so a power cut may lose jobs",
         help_command=("taskito", "--help"),
-        lacks=EIGHT_SLOTS_ARE_FASTEST,
     ),
 )
