@@ -61,7 +61,7 @@ def _calls(options: argparse.Namespace) -> Sequence[Call]:
 
 
 def prose(size: int) -> str:
-    """Return so many bytes of Python's own manual. A repeated letter would need no escapes, and compress to nothing."""
+    """Return so many bytes of Python's own manual. One repeated letter would compress to nothing."""
     return "".join(topics.values()).encode("ascii", "ignore")[:size].decode()
 
 

@@ -138,7 +138,7 @@ class PostgreSQL(Server):
         self._node.sql(f"DROP DATABASE {place.rpartition('/')[2]} WITH (FORCE)")
 
     def analyze(self, place: str) -> None:
-        """Vacuum and analyse the tables that autovacuum would visit. Without statistics, the planner chooses badly."""
+        """Vacuum and analyse the tables, as autovacuum would. Without statistics, the planner chooses badly."""
         with psycopg.connect(place, autocommit=True) as connection:
             for schema, table in connection.execute(_FILLED_TABLES).fetchall():
                 connection.execute(SQL("VACUUM ANALYZE {}").format(Identifier(schema, table)))

@@ -63,8 +63,8 @@ def _measure_cpu(open_rig: Open, size: Size) -> Sequence[Reading]:
 SCENARIO = Scenario(
     name="latency",
     title="When idle",
-    about="A worker with one slot starts and runs a job that waits for it. After a warm-up, 40 jobs arrive, one every "
-    "30 to 70 ms; each is timed from the enqueue call to its first line. Memory and CPU are those of all the "
+    about="A worker with one slot starts and runs a job that waits for it. After a warm-up, 40 jobs arrive, one "
+    "every 30 to 70 ms; each is timed from the enqueue call to its first line. Memory and CPU are those of all the "
     "worker's processes; the idle CPU is taken over 8 s without any job.",
     parts=lambda _size: (
         Part(metrics=_METRICS, measure=_measure, seconds=lambda size: 2.8 + size.latency * 0.052),
