@@ -33,7 +33,7 @@ RESULT_BYTES = 1024 * 1024
 LOG_LINES = 100
 
 
-class Run(msgspec.Struct, Value, frozen=True, array_like=True):
+class Run(msgspec.Struct, Value, frozen=True, array_like=True, gc=False):
     """The times and the log of one run."""
 
     #: In ms since 1970, by the executor's clock.
@@ -43,7 +43,7 @@ class Run(msgspec.Struct, Value, frozen=True, array_like=True):
     log: list[str] = []
 
 
-class Done(msgspec.Struct, Value, frozen=True, tag="done", array_like=True):
+class Done(msgspec.Struct, Value, frozen=True, tag="done", array_like=True, gc=False):
     """The task returned."""
 
     #: The result as JSON; None if it is not kept.

@@ -46,7 +46,7 @@ class Setup(msgspec.Struct, frozen=True, tag=0, array_like=True):
     max_memory: int | None = None
 
 
-class Start(msgspec.Struct, frozen=True, tag=1, array_like=True):
+class Start(msgspec.Struct, frozen=True, tag=1, array_like=True, gc=False):
     """To an executor: run this job."""
 
     #: The supervisor's number for this run, which the reply repeats.
@@ -102,7 +102,7 @@ class StartFailed(msgspec.Struct, frozen=True, tag=5, array_like=True):
     error: str
 
 
-class Finished(msgspec.Struct, frozen=True, tag=6, array_like=True):
+class Finished(msgspec.Struct, frozen=True, tag=6, array_like=True, gc=False):
     """From an executor: the outcome of a run."""
 
     number: int
@@ -325,20 +325,16 @@ class FrameReader:
         return frames
 
 
-def pack(frames: Iterable[Frame]) -> bytearray:
-    """Encode frames as bytes."""
-    packed = bytearray()
+def pack(frames: Iterable[Frame], packed: bytearray | None = None) -> bytearray:
+    """Encode frames, and append them to `packed` or to a new array. Return that array."""
+    if packed is None:
+        packed = bytearray()
     for frame in frames:
-        append(packed, frame)
+        start = len(packed)
+        packed += _NO_LENGTH
+        _ENCODER.encode_into(frame, packed, -1)
+        _LENGTH.pack_into(packed, start, len(packed) - start - 4)
     return packed
-
-
-def append(packed: bytearray, frame: Frame) -> None:
-    """Encode one frame and append it to `packed`."""
-    start = len(packed)
-    packed += _NO_LENGTH
-    _ENCODER.encode_into(frame, packed, -1)
-    _LENGTH.pack_into(packed, start, len(packed) - start - 4)
 
 
 _ENCODER = msgspec.msgpack.Encoder()

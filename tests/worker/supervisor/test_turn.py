@@ -70,7 +70,7 @@ def test_a_slow_broker_does_not_make_prefetched_jobs_stale(supervisor, child, mo
 
 
 def test_a_turn_does_not_search_the_time_limits_of_running_jobs(supervisor, child, monkeypatch):
-    monkeypatch.setattr(child.window, "_slots", 1000)
+    monkeypatch.setattr(child, "slots", 1000)
     assign(child, 1000)
     for number in child.running:
         supervisor._on_frame(child, TimerStarted(number, 3600.0, None, "failed"))

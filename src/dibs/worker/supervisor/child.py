@@ -56,7 +56,7 @@ class Child:
         self.since: dict[int, int] = {}
         #: How many jobs it may hold.
         self.window = PrefetchWindow(setup.slots)
-        self._slots = setup.slots
+        self.slots = setup.slots
         #: The total size of the bodies that it holds.
         self._body_bytes = 0
         #: The number of jobs that it has finished.
@@ -83,7 +83,7 @@ class Child:
     @property
     def room(self) -> int:
         """How many more jobs it may hold."""
-        most = self.window.size if self._body_bytes < _AHEAD_BYTES else self._slots
+        most = self.window.size if self._body_bytes < _AHEAD_BYTES else self.slots
         if self._max_jobs is not None:
             most = min(most, self._max_jobs - self.finished)
         return max(0, most - len(self.running))
@@ -91,7 +91,7 @@ class Child:
     def start(self, numbers: Iterator[int], *deliveries: Delivery) -> None:
         """Assign deliveries, which the executor runs when slots are free. Each takes the next of the numbers."""
         running, since, now = self.running, self.since, now_ms()
-        if len(running) < self._slots:
+        if len(running) < self.slots:
             self.window.begin(time.monotonic())
         messages: dict[int, Message] = {}
         for delivery in deliveries:
@@ -125,7 +125,7 @@ class Child:
 
         Not before a job has ended: with fewer jobs than slots, each successor would be replaced at once.
         """
-        if self.finished and self.finished + len(self.running) >= max_jobs and len(self.running) < self._slots:
+        if self.finished and self.finished + len(self.running) >= max_jobs and len(self.running) < self.slots:
             self.lifecycle.retire_at_limit(f"{max_jobs} jobs")
 
     def advance(self) -> bool:
@@ -143,7 +143,7 @@ class Child:
     @property
     def unstarted(self) -> set[int]:
         """The runs beyond its slots, which have not started and are not about to."""
-        return set(list(self.running)[self._slots :])
+        return set(list(self.running)[self.slots :])
 
     def mark_lingering(self, number: int, outcome: Outcome) -> None:
         """Record the outcome of a run whose threads or processes are still running."""

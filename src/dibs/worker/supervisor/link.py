@@ -7,12 +7,13 @@ a job, so taking the permits back recalls the jobs that it has not started.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import repeat
 
 from dibs.model.message import Message
 from dibs.system import permits
 from dibs.system.parent import receive_descriptors
 from dibs.system.sockets import connected_pair, open_sent
-from dibs.worker.frames import Frame, FrameReader, Start, append
+from dibs.worker.frames import Frame, FrameReader, Start, pack
 from dibs.worker.supervisor.logins import LoginLine
 
 #: The maximum bytes per read from the socket.
@@ -65,13 +66,11 @@ class Link:
 
     def post(self, *frames: Frame) -> None:
         """Put frames into the outbox; `flush` sends them."""
-        for frame in frames:
-            append(self._outbox, frame)
+        pack(frames, self._outbox)
 
     def post_starts(self, messages: Mapping[int, Message]) -> None:
         """Put jobs into the outbox, by run number. `flush` sends their permits too."""
-        for number, message in messages.items():
-            append(self._outbox, Start(number, self._epoch, message))
+        pack(map(Start, messages, repeat(self._epoch), messages.values()), self._outbox)
         self._unpermitted += len(messages)
 
     def flush(self) -> bool:

@@ -22,6 +22,10 @@ class NoteCollector:
         #: The final notes of runs that have ended and are not recorded yet.
         self._last: list[tuple[Delivery, Note]] = []
         self._due = self._last_due = 0.0
+        #: The running jobs that have sent a note. `end` ignores all others.
+        self.runs: set[int] = set()
+        #: Whether `tell` may have notes to store.
+        self.has_notes = False
         #: The latest progress of each running job.
         self.progress: dict[int, Progress] = {}
         #: When each running job last saved a checkpoint, in monotonic time.
@@ -31,6 +35,8 @@ class NoteCollector:
         """Accept a note from an executor."""
         if (delivery := child.running.get(number)) is None:
             return  # the note arrived late
+        self.runs.add(number)
+        self.has_notes = True
         if note.progress is not None:
             self.progress[number] = note.progress
         if note.checkpoint is not None:
@@ -44,18 +50,17 @@ class NoteCollector:
 
     def end(self, number: int) -> None:
         """Record that a run has ended. Its log and its checkpoints are stored with its outcome."""
-        if self.saved:
-            self.saved.pop(number, None)
-        if self.progress and self.progress.pop(number, None) is not None:
-            news = self._news.pop(number, None)
-            if news is not None and news[1].progress is not None:
-                self._last.append((news[0], Note(news[1].progress)))
-        elif self._news:
-            self._news.pop(number, None)
+        self.runs.discard(number)
+        self.saved.pop(number, None)
+        self.progress.pop(number, None)
+        news = self._news.pop(number, None)
+        if news is not None and news[1].progress is not None:
+            self._last.append((news[0], Note(news[1].progress)))
 
     def tell(self) -> None:
         """Store the notes that are due. Call it before storing outcomes, after which the ledger ignores them."""
-        if not self._news and not self._last:
+        self.has_notes = bool(self._news or self._last)
+        if not self.has_notes:
             return
         now = time.monotonic()
         told: list[tuple[Delivery, Note]] = []

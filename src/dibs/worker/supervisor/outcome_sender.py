@@ -49,7 +49,8 @@ class OutcomeSender:
         self._waiting: list[_Record] = []
         self._waiting_since = 0
         self._sent: dict[Child, dict[int, _Record]] = {}
-        self._count = 0
+        #: The number of unconfirmed records.
+        self.count = 0
         self._is_full = False
         self._deadline = 0.0
         self._has_asked_for_executor = False
@@ -58,8 +59,8 @@ class OutcomeSender:
         """Keep the record of an outcome, if it has one."""
         if not self.is_wanted or (entry := describe_failure(message, outcome)) is None:
             return
-        if self._count < _MOST:
-            self._count += 1
+        if self.count < _MOST:
+            self.count += 1
             if not self._waiting:
                 self._waiting_since = now_ms()
             self._waiting.append(_Record(LogOutcome(next(self._numbers), entry)))
@@ -69,7 +70,7 @@ class OutcomeSender:
 
     def send(self, children: Sequence[Child], slots: int) -> None:
         """Post the waiting records to an executor that will read them soon, if there is one."""
-        if not self._count:
+        if not self.count:
             return
         for dead in [child for child in self._sent if child not in children]:
             self._take_back(dead)
@@ -101,14 +102,14 @@ class OutcomeSender:
             self._waiting_since = now_ms()
         self._waiting[:0] = again
         if len(again) < len(records):
-            self._count -= len(records) - len(again)
+            self.count -= len(records) - len(again)
             log.warning(_DROPPED, f"{_MOST_SENDS} executors ended before they had logged them")
 
     def confirm(self, child: Child, number: int) -> None:
         """Forget a record that an executor has logged."""
         del self._sent[child][number]
-        self._count -= 1
-        self._is_full = self._is_full and self._count > 0
+        self.count -= 1
+        self._is_full = self._is_full and self.count > 0
         self._deadline = time.monotonic() + _TIMEOUT
 
     def asks_for_executor(self, children: Sequence[Child]) -> bool:
@@ -124,11 +125,11 @@ class OutcomeSender:
         """Return whether a stopping worker must wait for records."""
         if self._waiting and any(map(_may_log, children)):
             return True
-        return self._count > 0 and time.monotonic() < self._deadline
+        return self.count > 0 and time.monotonic() < self._deadline
 
     def timeout(self, now: float) -> float | None:
         """Return the seconds until `is_busy` changes without an event, or None."""
-        return self._deadline - now if self._count and now < self._deadline else None
+        return self._deadline - now if self.count and now < self._deadline else None
 
 
 def _may_log(child: Child) -> bool:

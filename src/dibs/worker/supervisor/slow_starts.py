@@ -26,24 +26,24 @@ class SlowStarts:
 
     def __init__(self) -> None:
         #: By pid: the role, the start of the wait, and the time of the next warning.
-        self._awaited: dict[int, tuple[Role, float, float]] = {}
+        self.awaited: dict[int, tuple[Role, float, float]] = {}
 
     def begin(self, role: Role, pid: int) -> None:
         """Start to wait for an executor to be ready, or for the template to fork one."""
         now = time.monotonic()
-        self._awaited[pid] = role, now, now + _PATIENCE
+        self.awaited[pid] = role, now, now + _PATIENCE
 
     def end(self, pid: int) -> None:
         """Stop waiting for a process that has answered or died."""
-        self._awaited.pop(pid, None)
+        self.awaited.pop(pid, None)
 
     def timeout(self, now: float) -> float | None:
         """Return the seconds until the next warning, or None if no process is starting."""
-        return min(due for _, _, due in self._awaited.values()) - now if self._awaited else None
+        return min(due for _, _, due in self.awaited.values()) - now if self.awaited else None
 
     def warn(self, now: float) -> None:
         """Log the warnings that are due."""
-        for pid, (role, began, due) in self._awaited.items():
+        for pid, (role, began, due) in self.awaited.items():
             if now >= due:
                 log.warning(_WARNINGS[role], pid, now - began)
-                self._awaited[pid] = role, began, now + (now - began)
+                self.awaited[pid] = role, began, now + (now - began)

@@ -49,7 +49,7 @@ class SnapshotPublisher:
         self._release = _read_release()
         self._shown = -math.inf
         #: When the next snapshot is due. None if no change has been noticed since the last one.
-        self._due: float | None = -math.inf
+        self.due: float | None = -math.inf
         #: The last snapshot.
         self.last: WorkerInfo | None = None
         #: Whether anything has changed since the last snapshot.
@@ -59,22 +59,22 @@ class SnapshotPublisher:
 
     def hurry(self) -> None:
         """Make the next snapshot due at once."""
-        self.is_stale, self._due = True, -math.inf
+        self.is_stale, self.due = True, -math.inf
 
     def timeout(self, now: float) -> float | None:
         """Return the seconds until a snapshot is due, or None if nothing has changed."""
         if not self.is_stale or not self._client.is_connected:
             return None
-        if self._due is None:
-            self._due = max(self._shown + _INTERVAL, now + _SETTLED)
-        return max(0.0, self._due - now)
+        if self.due is None:
+            self.due = max(self._shown + _INTERVAL, now + _SETTLED)
+        return max(0.0, self.due - now)
 
     def look(self, now: float, *, is_ending: bool) -> None:
         """Publish a snapshot if one is due."""
         if self.last is not None and self.last.errors != self._client.errors:
             self.is_stale = True
         if self.timeout(now) == 0.0:
-            self.is_stale, self._shown, self._due = False, now, None
+            self.is_stale, self._shown, self.due = False, now, None
             self.last = self._snapshot(is_ending=is_ending)
             self._client.show(self.last)
 

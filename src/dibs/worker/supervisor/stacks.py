@@ -58,21 +58,18 @@ class StackTaker:
         self._questions: dict[Child, _Question] = {}
         #: When the next run may be ignoring its time limit, and when the answers leave the status.
         self._next_overrun = self._shown_until = math.inf
-        self._due = math.inf
+        #: The monotonic time at which `look` has work to do.
+        self.due = math.inf
 
     def expect(self, child: Child, began: TimerStarted) -> None:
         """Plan to take the stack of a run whose time limit the watchdog has just recorded."""
         if began.number in child.time_limits.deadlines:
             self._next_overrun = min(self._next_overrun, _overrun_at(child, began.number))
-            self._due = min(self._due, self._next_overrun)
-
-    def timeout(self, now: float) -> float | None:
-        """Return the seconds until `look` has work to do, or None."""
-        return None if self._due == math.inf else self._due - now
+            self.due = min(self.due, self._next_overrun)
 
     def look(self, now: float) -> None:
         """Handle the operators' requests, and the steps that are due."""
-        if not (requested := self._client.take_stack_requests()) and now < self._due:
+        if not (requested := self._client.take_stack_requests()) and now < self.due:
             return
         for job_id in requested:
             self._request(job_id, now)
@@ -83,7 +80,7 @@ class StackTaker:
                 self._follow_up(child, question, now)
         if now >= self._shown_until:
             self._snapshots.stacks, self._snapshots.is_stale, self._shown_until = {}, True, math.inf
-        self._due = min(self._next_overrun, self._shown_until, *(each.due for each in self._questions.values()))
+        self.due = min(self._next_overrun, self._shown_until, *(each.due for each in self._questions.values()))
 
     def hear(self, child: Child, stacks: dict[int, list[StackFrame]], now: float) -> None:
         """Accept an executor's report. Even a late one serves the runs that ignore their time limit."""
@@ -167,7 +164,7 @@ class StackTaker:
         self._snapshots.stacks = dict([*others, (message.id, msgspec.json.encode(answer).decode())][-_MOST_SHOWN:])
         self._snapshots.hurry()
         self._shown_until = now + _SHOWN
-        self._due = min(self._due, self._shown_until)
+        self.due = min(self.due, self._shown_until)
 
 
 def _overrun_at(child: Child, number: int) -> float:

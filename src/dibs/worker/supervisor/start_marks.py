@@ -38,38 +38,36 @@ class StartMarker:
     def __init__(self, client: BrokerClient) -> None:
         self._client = client
         #: By run number.
-        self._requests: dict[int, _Request] = {}
+        self.requests: dict[int, _Request] = {}
         #: The jobs of dead executors whose marks are on their way.
         self.orphans: list[tuple[Delivery, Future[MarkAnswer]]] = []
 
     def hear(self, child: Child, number: int) -> None:
         """Accept a request. The broker is asked later, because this may be the last frame of a dead executor."""
-        self._requests[number] = _Request(child, child.running[number])
+        self.requests[number] = _Request(child, child.running[number])
 
     def confirm(self, child: Child, number: int) -> None:
         """Record that a run has started."""
-        del self._requests[number]
+        del self.requests[number]
         child.keep_start_mark(number)
 
     def adopt(self, child: Child) -> None:
         """Take from a dead executor the jobs that may have a mark, and have neither started nor been cancelled."""
-        for number in self._requests.keys() & child.running.keys():
-            answer = self._requests.pop(number).answer
+        for number in self.requests.keys() & child.running.keys():
+            answer = self.requests.pop(number).answer
             if answer is not None and number not in child.cancels.deadlines:
                 self.orphans.append((child.finish(number), answer))
 
     def serve(self) -> None:
         """Pass on the new requests and answers. Call it after `receive`, which consumes the wake-up of an answer."""
-        if self._requests:
-            for number, request in list(self._requests.items()):
-                if number not in request.child.running:
-                    del self._requests[number]
-                elif not request.is_passed_on:
-                    self._pursue(number, request)
-        if self.orphans:
-            for orphan in [orphan for orphan in self.orphans if orphan[1].done()]:
-                self.orphans.remove(orphan)
-                self._end_orphan(*orphan)
+        for number, request in list(self.requests.items()):
+            if number not in request.child.running:
+                del self.requests[number]
+            elif not request.is_passed_on:
+                self._pursue(number, request)
+        for orphan in [orphan for orphan in self.orphans if orphan[1].done()]:
+            self.orphans.remove(orphan)
+            self._end_orphan(*orphan)
 
     def _pursue(self, number: int, request: _Request) -> None:
         if request.answer is None:

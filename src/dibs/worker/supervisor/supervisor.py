@@ -124,6 +124,8 @@ class Supervisor:
         self._shutdown = Shutdown(self._signals, options.grace)
         self._failure: Exception | None = None
         self._quiet_since = time.monotonic()
+        #: Whether the last turn ended without upkeep.
+        self._is_routine = False
         #: The state that the metrics server reports. None without `--metrics`.
         self._health: Health | None = None
         self._serving: AbstractContextManager[None] = nullcontext()
@@ -178,8 +180,6 @@ class Supervisor:
         self._gather()
         news = self._selector.select(self._timeout())
         heard = time.monotonic()
-        if len(news) == 1 and news[0][0].data is self._client and self._slots.is_idle:
-            self._hand_out()  # an idle worker was woken for a job, so start it before anything else
         for key, events in news:
             if key.data is None:
                 has_signal = True
@@ -195,17 +195,49 @@ class Supervisor:
             self._reap()
         for child in self._slots.children:
             # Jobs may have ended since `heard`. Judged by a later time, a slow broker would look like a long job.
-            if child.window.is_stale(len(child.running), heard):
+            if len(child.running) > child.slots and child.window.is_stale(len(child.running), heard):
                 self._recall(child)
-        self._client.outcome_log.send(self._slots.children, self._options.slots)  # before an executor is stopped
-        self._replace()
-        self._collector.tell()
+        if self._has_upkeep():
+            self._client.outcome_log.send(self._slots.children, self._options.slots)  # before an executor is stopped
+            self._replace()
+            self._collector.tell()
         self._client.record()
         self._hand_out()
-        self._look_at_the_clock()
+        now = time.monotonic()
+        self._stacks.look(now)
+        if self._activity is not None:
+            self._activity.tick(now)
+        self._is_routine = not self._has_upkeep()
+        if not self._is_routine:
+            self._look_at_the_clock(now)
         self._client.record()  # store the jobs that were just recalled: the next turn may be far off
         if self._client.failure is not None:
             self._fail(self._client.failure)
+
+    def _has_upkeep(self) -> bool:
+        """Return whether anything needs attention, apart from jobs that begin and end.
+
+        Usually nothing does. Calling each part to find that out would be slow, because the processor's caches are
+        cold after a wait. So a part with a timer must be listed here, and in `_upkeep_timeouts`.
+        """
+        for child in self._slots.children:
+            if child.time_limits.deadlines or child.cancels.deadlines:
+                return True
+        snapshots = self._snapshots
+        return bool(
+            self._options.is_burst
+            or self._has_changed
+            or self._signals.stops
+            or self._shutdown.is_begun
+            or self._leaving
+            or self._starts.awaited
+            or self._collector.has_notes
+            or self._client.outcome_log.count
+            or self._client.faults.has_any
+            or (snapshots.last is not None and snapshots.last.errors)
+            or (snapshots.is_stale and (snapshots.due is None or time.monotonic() >= snapshots.due))
+            or not self._slots.is_steady
+        )
 
     def _gather(self) -> None:
         """Let outcomes accumulate for up to 2 ms while every executor has prefetched jobs.
@@ -215,6 +247,8 @@ class Supervisor:
         """
         now, slack = time.monotonic(), math.inf
         for child in self._slots.children:
+            if len(child.running) <= child.slots:
+                return
             slack = min(slack, child.window.slack(len(child.running), now))
             if slack <= 0 or child.link.is_clogged:
                 return
@@ -224,35 +258,37 @@ class Supervisor:
     def _timeout(self) -> float:
         """Return how long this turn may wait for events."""
         now = time.monotonic()
-        waits = [self._client.timeout(), self._spawn_pause.left, self._shutdown.left, self._starts.timeout(now)]
-        waits += [self._collector.timeout(now), self._snapshots.timeout(now), self._client.outcome_log.timeout(now)]
-        waits.append(self._stacks.timeout(now))
-        is_cancelling = False
+        waits = [self._client.timeout(), self._stacks.due - now]
+        if not self._is_routine:
+            waits += self._upkeep_timeouts(now)
+        elif self._snapshots.due is not None:
+            waits.append(self._snapshots.due - now)
         for child in self._slots.children:
-            waits.append(child.window.timeout(len(child.running), now))
-            if child.time_limits.deadlines:
-                waits.append(self._watchdog.timeout(child, now))
-            if child.cancels.deadlines:
-                is_cancelling = True
-        if is_cancelling:
-            waits.append(self._canceller.timeout(now))
+            if len(child.running) > child.slots:
+                waits.append(child.window.timeout(len(child.running), now))  # noqa: PERF401 -- this is faster
         if self._health is not None:
             self._health.turn()
             self._health.has_executor = self._slots.has_executor
             waits.append(self._health.timeout)
         if self._activity is not None:
             waits.append(self._activity.timeout(now))
+        shortest = _LONGEST_WAIT
+        for wait in waits:
+            if wait is not None and wait < shortest:
+                shortest = wait
+        return shortest if shortest > 0 else 0.0
+
+    def _upkeep_timeouts(self, now: float) -> list[float | None]:
+        waits = [self._spawn_pause.left, self._shutdown.left, self._starts.timeout(now), self._canceller.timeout(now)]
+        waits += [self._collector.timeout(now), self._snapshots.timeout(now), self._client.outcome_log.timeout(now)]
+        waits += [self._watchdog.timeout(child, now) for child in self._slots.children if child.time_limits.deadlines]
         if self._leaving:
             waits.append(min(self._leaving.values()) - now)
         if self._options.is_burst and self._client.is_connected:
             waits.append(_BURST_SILENCE)
         if self._has_changed is not None:
             waits.append(0.5)
-        shortest = _LONGEST_WAIT
-        for wait in waits:
-            if wait is not None and wait < shortest:
-                shortest = wait
-        return shortest if shortest > 0 else 0.0
+        return waits
 
     def _on_child(self, child: Child, events: int) -> None:
         if events & selectors.EVENT_WRITE:
@@ -275,8 +311,9 @@ class Supervisor:
         except msgspec.DecodeError as error:
             log.error("executor killed: invalid message pid=%d error=%s", child.process.pid, error)
             child.process.kill()
-        if child.advance() and child.process.started >= self._spawn_pause.began:  # older executors prove nothing
-            self._spawn_pause.reset()
+        pause = self._spawn_pause
+        if child.advance() and pause.seconds and child.process.started >= pause.began:  # older ones prove nothing
+            pause.reset()
 
     def _on_frame(self, child: Child, frame: Frame) -> None:
         match frame:
@@ -329,7 +366,8 @@ class Supervisor:
             log.info("job handed over at its checkpoint job=%s", ids([child.running[number]]))
         delivery = self._slots.finish(child, number)
         self._client.end(delivery, outcome)
-        self._collector.end(number)
+        if number in self._collector.runs:
+            self._collector.end(number)
         if self._activity is not None and isinstance(outcome, Done):
             self._activity.add(delivery.message, outcome, time.monotonic())
 
@@ -408,16 +446,17 @@ class Supervisor:
         """Receive jobs for the free slots, and start them."""
         free = 0 if self._shutdown.is_begun else self._slots.free
         deliveries = self._canceller.sift(self._client.receive(free, self._slots.children))
-        if ended := self._slots.assign(deliveries):
+        if deliveries and (ended := self._slots.assign(deliveries)):
             for delivery, outcome in ended:
                 self._client.end(delivery, outcome)
             self._client.record()  # before any assigned job starts, because it may kill this worker
             self._client.outcome_log.send(self._slots.children, self._options.slots)
         if deliveries:
             self._snapshots.is_stale = True
-        if deliveries or not self._slots.is_idle:
+        if self._options.is_burst and (deliveries or not self._slots.is_idle):
             self._quiet_since = time.monotonic()
-        self._marker.serve()
+        if self._marker.requests or self._marker.orphans:
+            self._marker.serve()
         known, self._lost = self._lost, self._client.lost()
         for child in self._slots.children:
             if self._lost != known:
@@ -588,15 +627,11 @@ class Supervisor:
 
     # Timers and shutdown
 
-    def _look_at_the_clock(self) -> None:
-        now = time.monotonic()
+    def _look_at_the_clock(self, now: float) -> None:
         for child in self._slots.children:
             self._watchdog.condemn(child, now)
         self._canceller.wake(now)
-        self._stacks.look(now)
         self._starts.warn(now)
-        if self._activity is not None:
-            self._activity.tick(now)
         for child, deadline in self._leaving.items():
             if now >= deadline:
                 child.process.kill()
