@@ -89,10 +89,13 @@ def test_with_notify_off_nothing_notifies_and_polling_finds_the_job(postgres_wor
     assert heard_before_a_last_word(postgres_world, listener) == []
 
 
-def test_polling_slows_down_to_once_a_second_and_news_speeds_it_up(monkeypatch):
+@pytest.mark.parametrize(
+    ("is_notified", "first"), [(True, [0.01, 0.05]), (False, [0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128])]
+)
+def test_polling_slows_down_to_once_a_second_and_news_speeds_it_up(monkeypatch, is_notified, first):
     now = 0.0
     monkeypatch.setattr(wakeups, "time", type("Clock", (), {"monotonic": lambda: now}))
-    polling, pauses = wakeups.Polling(), []
+    polling, pauses = wakeups.Polling(is_notified=is_notified), []
 
     while now < 65:
         polling.plan(3600.0)
@@ -101,6 +104,6 @@ def test_polling_slows_down_to_once_a_second_and_news_speeds_it_up(monkeypatch):
     polling.hurry()
     polling.plan(3600.0)
 
-    assert pauses[:9] == [0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.2, 0.2]
+    assert pauses[: len(first) + 2] == [*first, 0.2, 0.2]
     assert pauses[-2:] == [1.0, 1.0]
-    assert polling.due == now + 0.002
+    assert polling.due == now + first[0]

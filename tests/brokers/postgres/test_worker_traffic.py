@@ -10,6 +10,7 @@ from dibs import Dibs
 from dibs.brokers.postgres import consumer_thread, depths, liveness, pipelining, wakeups
 from dibs.brokers.sql import pruner, recorder
 from dibs.outcome import Done
+from dibs.process.readable import is_readable
 from tests.brokers.postgres.consumers import HOUR, long_lease_fixture, no_polling_fixture  # noqa: F401
 from tests.support.waiting import job, receive, until
 from tests.support.workers import Worker
@@ -64,7 +65,7 @@ def test_a_settle_and_the_next_claim_share_one_round_trip(postgres_world, queues
 def test_a_worker_without_room_sets_no_timer_for_a_poll(postgres_world, monkeypatch):
     waits = []
     wait = consumer_thread.ConsumerThread._wait
-    monkeypatch.setattr(wakeups, "_SHORTEST", HOUR)
+    monkeypatch.setattr(wakeups, "_SHORTEST_NOTIFIED", HOUR)
     monkeypatch.setattr(wakeups, "_USUAL", HOUR)
     broker = postgres_world.open()
     broker.send([job("a"), job("a")])
@@ -95,6 +96,25 @@ def test_an_idle_worker_gets_a_new_job_in_one_round_trip(postgres_world):
 
     assert len(receive(consumer, 1)) == 1
     assert connection.round_trips == before + 1
+
+
+@pytest.mark.usefixtures("no_upkeep", "no_polling")
+def test_a_claimed_job_does_not_wait_for_the_next_statement(postgres_world, monkeypatch):
+    consumer = postgres_world.open().consume(["a"], limit=1)
+    assert consumer.receive(1) == []
+    consumer.run_in_background()
+    assert consumer.receive(1) == []
+    was_woken = []
+
+    def look_around(shared):
+        shared._connection.execute("SELECT 1").fetchall()
+        was_woken.append(is_readable(consumer, 0.0))
+
+    monkeypatch.setattr(pipelining.PipeliningConsumer, "look_around", look_around)
+    postgres_world.open().send([job("a")])
+    until(lambda: was_woken)
+
+    assert was_woken == [True]
 
 
 @pytest.mark.usefixtures("no_upkeep", "no_polling")

@@ -9,7 +9,9 @@ have their schema, so no statement needs a `search_path`.
 
 from __future__ import annotations
 
+import functools
 import json
+import operator
 import re
 import struct
 from collections.abc import Mapping, Sequence
@@ -21,6 +23,7 @@ _TEXT, _BINARY = 0, 1
 #: The server's numbers of types.
 _INFERRED, _BYTEA, _BIGINT, _INTEGER = 0, 17, 20, 23
 _INTEGERS = range(-(2**31), 2**31)
+_is_given = functools.partial(operator.is_not, None)
 
 #: The values of a statement's parameters, their types and their formats.
 Values = tuple[list[bytes | None], list[int], list[int]]
@@ -142,7 +145,7 @@ def _json_array(text: str) -> bytes:
 
 
 def _array(values: Sequence[Any]) -> tuple[bytes, int]:
-    first = next((value for value in values if value is not None), None)
+    first = next(filter(_is_given, values), None)
     if isinstance(first, str):
         items = (
             b"NULL" if value is None else b'"%b"' % storable(value).replace(b"\\", b"\\\\").replace(b'"', b'\\"')

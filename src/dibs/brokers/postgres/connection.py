@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import islice
-from typing import Any, Literal
+from typing import Any, Generic, Literal, TypeVar
 
 import psycopg
 from psycopg import pq
@@ -45,6 +45,7 @@ _FAILED = int(pq.ExecStatus.FATAL_ERROR)
 #: A statement's text and parameters, and the cursor that gets its result.
 Queued = tuple[bytes, Values | tuple[None, None, None], "Cursor | None"]
 NO_VALUES = None, None, None
+_T = TypeVar("_T")
 
 
 class Cursor:
@@ -111,6 +112,8 @@ class PostgresConnection:
         self.login_seconds = 0.0
         #: Where the login came from: the URL, a framework's settings, or a function that may fetch it.
         self.login_source: Literal["url", "settings", "function"] = "url"
+        #: Called before each round trip.
+        self.before_waiting: Callable[[], None] | None = None
         self.round_trips = 0
         self.statements = 0
         self.is_closed = False
@@ -219,17 +222,18 @@ class PostgresConnection:
         finally:
             self._opening = ()
 
-    @contextmanager
-    def reading(self) -> Iterator[None]:
+    def reading(self) -> Reading[None]:
         """Leave no statement queued after the block, unless it is inside a transaction."""
-        try:
-            yield
-        except BaseException:
-            if not self._opening:
-                self._queued = []
-            raise
-        if not self._opening:
-            self.flush()
+        return Reading(self, None)
+
+    def end_reading(self, *, has_failed: bool) -> None:
+        """End a block of `reading`."""
+        if self._opening:
+            return
+        if has_failed:
+            self._queued = []
+        else:
+            self._finish(is_write=False)
 
     def load(self, result: PGresult) -> list[Any]:
         """Return the rows of a result."""
@@ -282,7 +286,8 @@ class PostgresConnection:
         if self._has_begun or (self._queued and self._settings):
             queued = [*self._take(self._opening or (_BEGIN, *self._settings)), (_COMMIT, NO_VALUES, None)]
         elif self._queued:
-            queued = self._take(())  # the server runs the statements of one round trip as one transaction
+            # The server runs the statements of one round trip as one transaction.
+            queued, self._queued, self._has_begun = self._queued, [], True
         else:
             return
         try:
@@ -302,6 +307,8 @@ class PostgresConnection:
     def _exchange(self, queued: list[Queued], *, is_committing: bool = False) -> None:
         """Make one round trip."""
         self._refuse_closed()
+        if self.before_waiting is not None:
+            self.before_waiting()
         self.round_trips += 1
         self.statements += len(queued)
         results: list[PGresult] = []
@@ -359,6 +366,20 @@ class PostgresConnection:
     def _refuse_closed(self) -> None:
         if self.is_closed:
             raise errors.lost(self._location, "it is closed")
+
+
+class Reading(Generic[_T]):
+    """See `PostgresConnection.reading`. The block gets `value`. Every job passes here, and a generator costs more."""
+
+    def __init__(self, connection: PostgresConnection, value: _T) -> None:
+        self._connection = connection
+        self._value = value
+
+    def __enter__(self) -> _T:
+        return self._value
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self._connection.end_reading(has_failed=kind is not None)
 
 
 class _NumberLoader(NumericBinaryLoader):

@@ -103,7 +103,8 @@ class PostgresConsumer:
         self._check_owner()
         mailbox = self._mailbox
         if mailbox.is_in_background:
-            self._report_refused()
+            if mailbox.refused:
+                self._report_refused()
             return mailbox.take(limit)
         is_answered = limit <= 0 or self._wait(mailbox.ask(limit))
         taken = mailbox.take(limit)

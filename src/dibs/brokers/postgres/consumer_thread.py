@@ -12,6 +12,7 @@ import math
 import threading
 import time
 from collections.abc import Mapping, Sequence
+from operator import attrgetter
 
 from dibs.brokers.faults import Rejected
 from dibs.brokers.postgres import liveness
@@ -43,6 +44,7 @@ _MANY_OUTCOMES = 32
 _MOST_LAST_ATTEMPTS = 3
 #: The SQLSTATE with which a claim refuses a worker that has no row.
 _TAKEN_FOR_DEAD = "P0002"
+_receipt = attrgetter("receipt")
 
 
 class ConsumerThread:
@@ -54,7 +56,6 @@ class ConsumerThread:
         self._queues = queues
         self._prefix = prefix
         self._requests = Requests()
-        self._polling = Polling()
         self._failures = 0
         #: When each cause of the present outage was last logged.
         self._warnings: dict[str, float] = {}
@@ -63,6 +64,8 @@ class ConsumerThread:
         self._next_comparison = math.inf
         self._next_clock_reading = time.monotonic() + _CLOCK_EVERY
         self._session = self._connect_first()
+        self._polling = Polling(is_notified=database.may_notify and not self._session.connection.is_pooled)
+        self._session.connection.before_waiting = mailbox.announce
         self._events = poll_for(mailbox.for_thread, self._session)
         self._consumer = PipeliningConsumer(self._session, queues, prefix=prefix)
         self.faults = self._consumer.faults
@@ -160,7 +163,8 @@ class ConsumerThread:
         if mailbox.reconciler is not None and mailbox.reconciler.run(self._consumer):
             mailbox.wake_owner()
             polling.hurry()
-        self._mark_starts()
+        if self._requests.starts:
+            self._mark_starts()
         self._exchange()
         self._run_schedules()
         room = mailbox.room
@@ -175,8 +179,9 @@ class ConsumerThread:
         self._keep_lease()
         self._read_news()
         may_have_work = time.monotonic() >= polling.due
-        mailbox.put_stack_requests(self._consumer.take_stack_requests())
-        cancelled = frozenset(each.receipt for each in self._consumer.cancelled())
+        if stack_requests := self._consumer.take_stack_requests():
+            mailbox.put_stack_requests(stack_requests)
+        cancelled = frozenset(map(_receipt, self._consumer.cancelled()))
         mailbox.answer(self._requests.number, cancelled, may_have_work=may_have_work)
         self._failures, self._warnings = 0, {}
         self.faults.succeed(self)
@@ -296,8 +301,12 @@ class ConsumerThread:
             timeout = min(timeout, mailbox.next_schedule_poll - now)
         if mailbox.reconciler is not None:
             timeout = min(timeout, mailbox.reconciler.timeout())
-        if session.fileno() in dict(self._events.poll(max(0.0, timeout) * 1000)):
-            self._read_news(is_readable=True)
+        mailbox.announce()
+        for descriptor, _ in self._events.poll(max(0.0, timeout) * 1000):
+            if descriptor == session.fileno():
+                self._read_news(is_readable=True)
+            else:
+                mailbox.for_thread.clear()
 
     def _read_news(self, *, is_readable: bool = False) -> None:
         if queues := self._session.read_news(is_readable=is_readable):
@@ -307,6 +316,7 @@ class ConsumerThread:
     def _reconnect(self) -> None:
         earlier = self._session.membership.identity
         self._session = session = PostgresWorkerSession(self._database, self._queues, earlier)
+        session.connection.before_waiting = self._mailbox.announce
         self._events = poll_for(self._mailbox.for_thread, session)
         is_same = session.membership.identity == earlier
         try:

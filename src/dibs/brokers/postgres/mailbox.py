@@ -73,13 +73,16 @@ class Mailbox:
         #: Why there is no connection.
         self.outage: BrokerError | None = None
 
+        #: See `take_refused`.
+        self.refused: Sequence[Delivery] = ()
         self.for_owner, self.for_thread = Waker(), Waker()
         self._lock = threading.Lock()
         self._changed = threading.Condition(self._lock)
-        self._is_owner_woken = self._is_thread_woken = False
+        self._is_unannounced = self._is_thread_woken = False
         self._users = 2
         self._requests = Requests()
-        self._answered = 0
+        #: The numbers of the last post that the thread has handled, and of the last that the owner has waited for.
+        self._answered = self._awaited = 0
         self._room = 0
         #: The owner's last `take` left room, or there was none.
         self._is_hungry = True
@@ -90,7 +93,6 @@ class Mailbox:
         self._lost: set[Receipt] = set()
         self._cancelled: frozenset[Receipt] = frozenset()
         self._stack_requests: list[str] = []
-        self._refused: list[Delivery] = []
         self._error: Exception | None = None
         self._has_stopped = False
         #: The owner's last `take` raised an error, so it is pausing.
@@ -141,6 +143,7 @@ class Mailbox:
         with self._lock:
             if self._requests.outcomes:
                 self._wake_thread()
+            self._awaited = number
             return self._changed.wait_for(lambda: self._answered >= number or self._error is not None, timeout)
 
     def check_running(self) -> None:
@@ -151,10 +154,8 @@ class Mailbox:
 
     def take(self, limit: int) -> list[Delivery]:
         """Give the owner at most `limit` deliveries, and requeue the others. Raises the thread's error."""
+        self.for_owner.clear()
         with self._lock:
-            if self._is_owner_woken:
-                self._is_owner_woken = False
-                self.for_owner.clear()
             self._has_raised = self._error is not None
             if (error := self._error) is not None:
                 self._room = 0
@@ -163,20 +164,23 @@ class Mailbox:
             taken: list[Delivery] = []
             if self._arrived and time.monotonic() < self.lease_end:  # otherwise another worker may have them
                 taken, surplus, self._arrived = self._arrived[:limit], self._arrived[limit:], []
-                self._taken |= {each.receipt: each for each in taken}
+                for delivery in taken:
+                    self._taken[delivery.receipt] = delivery
                 if surplus:
                     self._requeue(surplus)
             self._is_hungry = len(taken) < limit
             had_room = self._room > 0
             self._room = max(0, limit - len(taken) - len(self._arrived)) if self.is_in_background else 0
-            if self._requests.outcomes or (self._room and not had_room):
-                self._wake_thread()
-            return taken
+            must_wake = not self._is_thread_woken and bool(self._requests.outcomes or (self._room and not had_room))
+            self._is_thread_woken |= must_wake
+        if must_wake:  # outside the lock, which the thread needs first
+            self.for_thread.wake()
+        return taken
 
-    def take_refused(self) -> list[Delivery]:
+    def take_refused(self) -> Sequence[Delivery]:
         """Return the deliveries whose outcomes were refused since the last call."""
         with self._lock:
-            refused, self._refused = self._refused, []
+            refused, self.refused = self.refused, ()
         return refused
 
     def begin_closing(self) -> None:
@@ -188,12 +192,12 @@ class Mailbox:
 
     def lost(self) -> Sequence[Delivery]:
         """Return the taken deliveries that the server has requeued, or all of them once the lease has run out."""
-        is_cut_off = time.monotonic() >= self.lease_end
-        return self._among_taken(self._taken if is_cut_off else self._lost)
+        receipts = self._taken if time.monotonic() >= self.lease_end else self._lost
+        return self._among_taken(receipts) if receipts else ()
 
     def cancelled(self) -> Sequence[Delivery]:
         """Return the taken deliveries that have a cancel request."""
-        return self._among_taken(self._cancelled)
+        return self._among_taken(self._cancelled) if self._cancelled else ()
 
     def take_stack_requests(self) -> Sequence[str]:
         if not self._stack_requests:
@@ -206,10 +210,9 @@ class Mailbox:
 
     def put_stack_requests(self, ids: Sequence[str]) -> None:
         """Pass on the ids of jobs whose stacks are requested."""
-        if ids:
-            with self._lock:
-                self._stack_requests += ids
-                self._wake_owner()
+        with self._lock:
+            self._stack_requests += ids
+            self.for_owner.wake()
 
     @property
     def room(self) -> int:
@@ -221,9 +224,7 @@ class Mailbox:
     def collect(self, unfinished: Requests) -> Requests:
         """Return the new requests, after those that a failed turn has left."""
         with self._lock:
-            if self._is_thread_woken:
-                self._is_thread_woken = False
-                self.for_thread.clear()
+            self._is_thread_woken = False
             new, self._requests = self._requests, Requests(number=self._requests.number)
             new.is_closing = self.is_closing
             self._is_requeueing = False
@@ -235,7 +236,7 @@ class Mailbox:
         return new
 
     def put(self, deliveries: Sequence[Delivery]) -> None:
-        """Pass on the result of a claim."""
+        """Pass on the result of a claim. `announce` must follow before the thread waits for anything."""
         with self._lock:
             if self._is_requeueing:
                 self._requeue(deliveries)
@@ -243,14 +244,21 @@ class Mailbox:
                 return
             self._arrived += deliveries
             self._room = max(0, self._room - len(deliveries)) if self.is_in_background else 0
-            if deliveries:
-                self._wake_owner()
+        self._is_unannounced |= bool(deliveries)
+        if not self.is_in_background:
+            self.announce()
+
+    def announce(self) -> None:
+        """Wake the owner for new deliveries. If it were woken before the thread waits, both would need the GIL."""
+        if self._is_unannounced:
+            self._is_unannounced = False
+            self.for_owner.wake()
 
     def refuse(self, deliveries: Sequence[Delivery]) -> None:
         """Report outcomes that were not recorded."""
         with self._lock:
-            self._refused += deliveries
-            self._wake_owner()
+            self.refused = [*self.refused, *deliveries]
+            self.for_owner.wake()
 
     def answer(self, number: int, cancelled: frozenset[Receipt], *, may_have_work: bool) -> None:
         """End a turn. If a claim may find work, an owner that must ask for claims is woken."""
@@ -258,17 +266,17 @@ class Mailbox:
             if self._has_raised:  # an error that has ended would cause a second pause
                 self._error = None
             if cancelled - self._cancelled or (may_have_work and self._is_hungry and not self.is_in_background):
-                self._wake_owner()
+                self.for_owner.wake()
             self._cancelled = cancelled
-            if number > self._answered:
-                self._answered = number
+            if self._answered < self._awaited <= number:
                 self._changed.notify_all()
+            self._answered = number
 
     def renew(self, lease_end: float) -> None:
         """Record a heartbeat. After a lease that had run out, the owner has its deliveries again."""
         with self._lock:
             if time.monotonic() >= self.lease_end:
-                self._wake_owner()
+                self.for_owner.wake()
             self.lease_end = lease_end
 
     def keep_only(self, held: Collection[Receipt]) -> None:
@@ -276,13 +284,12 @@ class Mailbox:
         with self._lock:
             self._arrived = [each for each in self._arrived if each.receipt in held]
             if lost := self._taken.keys() - held:
-                self._wake_owner()
+                self.for_owner.wake()
             self._lost = lost
 
     def wake_owner(self) -> None:
         """Make the owner look at the consumer's faults, its start marks and its reconciler."""
-        with self._lock:
-            self._wake_owner()
+        self.for_owner.wake()
 
     def sleep(self, seconds: float) -> None:
         """Pause after a failure. The start of closing ends the pause."""
@@ -293,7 +300,7 @@ class Mailbox:
         """Make the owner's next `take` raise an error, or every one if the thread has stopped."""
         with self._lock:
             self._error, self._has_stopped, self._room = error, has_stopped, 0
-            self._wake_owner()
+            self.for_owner.wake()
             self._changed.notify_all()
 
     # For both
@@ -311,15 +318,8 @@ class Mailbox:
         self._is_requeueing = self.is_strict
 
     def _among_taken(self, receipts: Collection[Receipt]) -> Sequence[Delivery]:
-        if not receipts:
-            return ()
         with self._lock:
             return tuple(self._taken[receipt] for receipt in receipts if receipt in self._taken)
-
-    def _wake_owner(self) -> None:
-        if not self._is_owner_woken:
-            self._is_owner_woken = True
-            self.for_owner.wake()
 
     def _wake_thread(self) -> None:
         if not self._is_thread_woken:

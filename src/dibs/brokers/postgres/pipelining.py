@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 
 from dibs.brokers.postgres import timeouts
+from dibs.brokers.postgres.connection import Reading
 from dibs.brokers.postgres.worker_session import PostgresWorkerSession
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.settlement import Settled, is_plain
@@ -59,13 +60,16 @@ class PipeliningConsumer(SqlConsumer):
             return
         queues, receipt = self._promising[:limit], self._new_receipt()
         share, rest = divmod(limit, len(queues))
-        self._sent = [(queue, receipt, share + (place < rest)) for place, queue in enumerate(queues)]
-        for claim in self._sent:
+        for place, queue in enumerate(queues):
+            claim = queue, receipt, share + (place < rest)
+            self._sent.append(claim)
             self._session.jobs.claim_next(self._connection, *claim)
 
     def collect_claims(self) -> list[Delivery]:
         """Return the jobs that `send_claims` has asked for."""
         sent, self._sent = self._sent, []
+        if not sent:
+            return []
         claiming = Transaction(self._connection, self._session.jobs, self._prefix)
         got: list[Delivery] = []
         for queue, receipt, share in sent:
@@ -77,9 +81,9 @@ class PipeliningConsumer(SqlConsumer):
             got += taken
         if len(sent) == len(self._promising) > 1:  # each had its turn, so the largest share goes to the next
             self._promising.append(self._promising.pop(0))
-        if sent:
-            self._outlook.has_room = not self._promising
-        self._held |= {each.receipt: each for each in got}
+        self._outlook.has_room = not self._promising
+        for delivery in got:
+            self._held[delivery.receipt] = delivery
         return got
 
     def look_around(self) -> None:
@@ -107,15 +111,14 @@ class PipeliningConsumer(SqlConsumer):
                 raise
         return got
 
-    @contextmanager
-    def _saving(self, size: int) -> Iterator[Transaction]:
+    def _saving(self, size: int) -> AbstractContextManager[Transaction]:
         del size
-        with self._session.read():
-            yield Transaction(self._connection, self._session.jobs, self._prefix)
+        return self._without_transaction()
 
     def _settling(self, outcomes: Settled) -> AbstractContextManager[Transaction]:
         if self.settles_at_once and is_plain(outcomes):
-            return self._settling_at_once()
+            self._session.announce_ends()
+            return self._without_transaction()
         return self._settling_in_transaction(outcomes)
 
     @contextmanager
@@ -129,8 +132,5 @@ class PipeliningConsumer(SqlConsumer):
             if has_flows:
                 self._session.membership.renew_if_late()
 
-    @contextmanager
-    def _settling_at_once(self) -> Iterator[Transaction]:
-        with self._session.read():
-            self._session.announce_ends()
-            yield Transaction(self._connection, self._session.jobs, self._prefix)
+    def _without_transaction(self) -> AbstractContextManager[Transaction]:
+        return Reading(self._session.connection, Transaction(self._connection, self._session.jobs, self._prefix))

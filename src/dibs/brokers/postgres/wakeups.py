@@ -20,6 +20,8 @@ WORK, CANCEL, JOINED = "q", "c", "w"
 #: Seconds between two polls: at first, while there was work within `_LONG_IDLE` seconds, and after that.
 _SHORTEST, _USUAL, _LONGEST = 0.002, 0.2, 1.0
 _LONG_IDLE = 60.0
+#: The first pause of a worker that gets notifications. One is left out only if another began within this period.
+_SHORTEST_NOTIFIED = 0.01
 
 _WAKE = "SELECT dibs_wake_2(queue) FROM unnest(CAST(? AS text[])) AS queue"
 WAKE_WAITERS = "SELECT dibs_wake_waiters_1()"
@@ -39,18 +41,19 @@ def notify(connection: Connection, changes: Changes) -> None:
 class Polling:
     """When an idle worker looks for jobs again: soon after work or news, then less and less often."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_notified: bool) -> None:
+        self._shortest, self._growth = (_SHORTEST_NOTIFIED, 5) if is_notified else (_SHORTEST, 2)
         #: The monotonic time of the next poll.
         self.due = 0.0
-        self._pause = _SHORTEST
+        self._pause = self._shortest
         self._active = time.monotonic()
 
     def hurry(self) -> None:
         """Poll at once, and begin with short pauses again."""
-        self._pause, self._active, self.due = _SHORTEST, time.monotonic(), 0.0
+        self._pause, self._active, self.due = self._shortest, time.monotonic(), 0.0
 
     def plan(self, at_most: float) -> None:
         """Set `due` after a poll."""
         now = time.monotonic()
         self.due = now + min(self._pause, at_most)
-        self._pause = min(2 * self._pause, _LONGEST if now - self._active > _LONG_IDLE else _USUAL)
+        self._pause = min(self._growth * self._pause, _LONGEST if now - self._active > _LONG_IDLE else _USUAL)
