@@ -53,9 +53,9 @@ def markdown(results: Results) -> str:
     lines = [f"![Medians by system]({PICTURE})", ""]
     for store in Store:
         lines += _store(results, store)
-    lines += ["## Where dibs loses", "", *_losses(results), "", "## Hardware", ""]
+    lines += ["## Hardware", ""]
     lines += (f"- {name}: {results.conditions[name]}" for name in _CONDITIONS if name in results.conditions)
-    return "\n".join(lines)
+    return "\n".join([*lines, "", "## Where dibs loses", "", *_losses(results)])
 
 
 def headline(results: Results) -> str:

@@ -115,9 +115,9 @@ class Rig:
             raise MeasurementFailed(f"The producer failed: {' / '.join(ran.stderr.strip().splitlines()[-3:])[-400:]}")
         return Produced(**json.loads(ran.stdout.splitlines()[-1]))
 
-    def start(self, *, slots: int = 1, executors: int = 1) -> Tree:
-        """Start a worker."""
-        load = Load(slots, executors, next(self._names), self.url, is_drain="BENCH_DRAIN" in self._variables)
+    def start(self, *, slots: int = 1, executors: int = 1, has_rival: bool = False) -> Tree:
+        """Start a worker. See `Load`."""
+        load = Load(slots, executors, next(self._names), self.url, "BENCH_DRAIN" in self._variables, has_rival)
         tree = Tree(
             [self.command(words) for words in self.system.worker(load)],
             environment=self._environment("worker") | {"BENCH_SLOTS": str(slots), **self.system.worker_environment},

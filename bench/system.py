@@ -56,6 +56,8 @@ class Load:
     url: str
     #: Whether it gets a backlog of empty jobs, and so should follow its manual's advice for many short jobs.
     is_drain: bool = False
+    #: Whether it is measured in how it shares jobs with another process.
+    has_rival: bool = False
 
     def concurrency(self, fastest: int) -> int:
         """Return the jobs per process for a system that needs `fastest` to drain well."""

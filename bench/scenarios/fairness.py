@@ -14,7 +14,7 @@ _SLOTS = 2
 
 def _measure(open_rig: Open, size: Size) -> Sequence[Reading]:
     with open_rig() as rig:
-        workers = rig.start(executors=_SLOTS)
+        workers = rig.start(executors=_SLOTS, has_rival=True)
         rig.wait_two_slots(workers)
         count = rig.produce("one", size.fairness, seconds=(_LONG, _SHORT)).count
         ideal = count * (_LONG + _SHORT) / 2 / _SLOTS

@@ -17,7 +17,7 @@ _JOB_SECONDS = 10.0
 def _measure(open_rig: Open, size: Size) -> Sequence[Reading]:
     with open_rig() as rig:
         rig.produce("one", 0)  # creates the queues, which not every system can do twice at once
-        workers = [rig.start(), rig.start()]
+        workers = [rig.start(has_rival=True), rig.start(has_rival=True)]
         rig.wait_two_slots(*workers)
         killed = _kill_in_the_middle(rig, workers, size)
         rig.records.wait(lambda: _began_after(rig, killed) is not None, size.redelivery_limit)

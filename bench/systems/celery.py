@@ -13,8 +13,9 @@ def _worker(load: Load) -> Sequence[Sequence[str]]:
     command += ["--without-mingle", "--without-gossip", "--without-heartbeat"]
     if load.is_drain:
         command += ["--prefetch-multiplier", "128"]
-    # Threads and the solo pool cost least, because they need no second process.
-    command += ["--pool", "threads" if load.slots > 1 else "solo", "--concurrency", str(load.slots)]
+    # Threads and the solo pool cost least. But beside a rival, the solo pool sometimes pauses for seconds.
+    pool = "prefork" if load.has_rival else "threads" if load.slots > 1 else "solo"
+    command += ["--pool", pool, "--concurrency", str(load.slots)]
     return [[*command, "-n", f"{load.name}-{number}@localhost"] for number in range(load.executors)]
 
 
@@ -29,8 +30,8 @@ def _system(queue_type: str, name: str) -> System:
         statement="from celery import Celery",
         worker=_worker,
         durability=f"`task_acks_late`, `task_reject_on_worker_lost`, `confirm_publish`; {queue_type} queue, durable",
-        configuration="the solo pool, or threads for several slots; no mingle, gossip or heartbeat events; "
-        "a prefetch multiplier of 128 in a drain, else 1",
+        configuration="the solo pool, threads for several slots, prefork beside a rival; no mingle, gossip or "
+        "heartbeat events; a prefetch multiplier of 128 in a drain, else 1",
         backlog=20_000,
         help_command=("celery", "--help"),
         environment={"BENCH_QUEUE_TYPE": queue_type},

@@ -24,7 +24,7 @@ SYSTEMS = (
         statement="from pgqueuer import QueueManager",
         worker=_worker,
         durability="logged tables; a job is removed after its run; `synchronous_commit=off` for the worker",
-        configuration="EXECUTORS processes on uvloop; batches of 500, or of 1 with one slot; 16 coroutines, not threads",
+        configuration="EXECUTORS processes on uvloop; batches of 500, 1 with one slot; 16 coroutines, not threads",
         scenarios=MAIN,
     ),
 )
