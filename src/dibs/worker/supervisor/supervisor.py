@@ -265,7 +265,7 @@ class Supervisor:
             waits.append(self._snapshots.due - now)
         for child in self._slots.children:
             if len(child.running) > child.slots:
-                waits.append(child.window.timeout(len(child.running), now))  # noqa: PERF401 -- this is faster
+                waits.append(child.window.timeout(len(child.running), now))
         if self._health is not None:
             self._health.turn()
             self._health.has_executor = self._slots.has_executor
