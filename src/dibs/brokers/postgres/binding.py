@@ -15,6 +15,7 @@ import operator
 import re
 import struct
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgspec
@@ -147,6 +148,10 @@ def _json_array(text: str) -> bytes:
 def _array(values: Sequence[Any]) -> tuple[bytes, int]:
     first = next(filter(_is_given, values), None)
     if isinstance(first, str):
+        with suppress(UnicodeEncodeError):
+            text = msgspec.json.encode(values)
+            if b"\\" not in text:  # without escapes, JSON differs only in its brackets
+                return b"{%b}" % text[1:-1], _TEXT
         items = (
             b"NULL" if value is None else b'"%b"' % storable(value).replace(b"\\", b"\\\\").replace(b'"', b'\\"')
             for value in values
