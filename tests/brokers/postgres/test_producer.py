@@ -77,9 +77,9 @@ def stored(world):
     return [job_id for (job_id,) in world.sql("SELECT id FROM dibs.dibs_jobs ORDER BY seq")]
 
 
-def lose_the_answer(broker, proxy, message, before_the_cut=lambda: None):
+def lose_the_answer(broker, proxy, *messages, before_the_cut=lambda: None):
     with ThreadPoolExecutor(1) as pool, proxy.silence("to the client"):
-        sending = pool.submit(broker.send, [message])
+        sending = pool.submit(broker.send, messages)
         until(lambda: proxy.held["to the client"] > 0)
         before_the_cut()
         proxy.cut()
@@ -182,6 +182,15 @@ def test_a_job_whose_answer_was_lost_is_stored_once(postgres_world, broker, prox
     assert stored(postgres_world) == ["first", "second"]
 
 
+def test_a_batch_whose_answer_was_lost_is_stored_once(postgres_world, broker, proxy):
+    names = [f"{number:03}" for number in range(100)]
+
+    sending = lose_the_answer(broker, proxy, *(job("mail", id=name) for name in names))
+
+    assert sending.result() is None
+    assert stored(postgres_world) == ["first", *names]
+
+
 def test_a_lost_answer_does_not_hide_that_another_job_has_the_id(broker, proxy):
     sending = lose_the_answer(broker, proxy, job("mail", id="first", enqueued=1))
 
@@ -192,7 +201,7 @@ def test_a_lost_answer_is_uncertain_if_the_server_cannot_be_asked_again(postgres
     def lock_out():
         postgres_world.sql(f"REVOKE CONNECT ON DATABASE {postgres_world.database} FROM app, PUBLIC")
 
-    error = lose_the_answer(broker, proxy, job("mail", id="second"), lock_out).exception()
+    error = lose_the_answer(broker, proxy, job("mail", id="second"), before_the_cut=lock_out).exception()
 
     assert isinstance(error, HandoverUncertain)
     assert isinstance(error.__cause__, AccessRefused)

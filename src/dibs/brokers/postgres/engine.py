@@ -13,7 +13,7 @@ from dibs.brokers.contract import READ_ON, Capabilities, Consumer
 from dibs.brokers.postgres import diagnostics, installer, trial
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.database import Database
-from dibs.brokers.postgres.producer import BODY_BYTES, Producer
+from dibs.brokers.postgres.producer import BODY_BYTES, FREQUENT, Producer
 from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.postgres.shared_session import SharedSession
 from dibs.brokers.sql.engine import CAPABILITIES, Engine
@@ -50,7 +50,7 @@ class PostgresEngine(Engine):
     def __init__(self, address: Address, *, handover_timeout: float, may_create: bool) -> None:
         self._database = Database(address, timeout=handover_timeout, may_create=may_create)
         self.location = self._database.location
-        self._shared = SharedSession(self._database)
+        self._shared = SharedSession(self._database, FREQUENT)
         self._producer = Producer(self._database, self._shared)
         self._consumers: list[PostgresConsumer] = []
 

@@ -1,6 +1,6 @@
 """New jobs as the one JSON parameter of the server's functions, and the answer of `FUNCTION`. No I/O.
 
-    check(connection.execute(ENQUEUE, (encode(jobs, skew=0),)).fetchone()[0], jobs, location)
+    check(connection.execute(ENQUEUE, (encode(jobs, skew=0), "30s", "1s")).fetchone()[0], jobs, location)
 
 A job is an array of the values `_COLUMNS`. A plain job omits those that have their defaults.
 """
@@ -26,7 +26,10 @@ from dibs.model.message import Message, new_id, now_ms
 from dibs.model.selection import visible_tags
 
 FUNCTION = "dibs_enqueue_2"
-ENQUEUE = f"SELECT {FUNCTION}(?)"
+#: Follows a call, and takes the lock timeouts of the commit and of the call. They differ because a commit that
+#: notifies waits for all other such commits of the server.
+WITH_TIMEOUTS = "set_config('lock_timeout', ?, true) FROM set_config('lock_timeout', ?, true)"
+ENQUEUE = f"SELECT {FUNCTION}(?), {WITH_TIMEOUTS}"
 
 #: The server refuses a `jsonb` value of 256 MiB.
 _MOST_BYTES = 200 * 1024 * 1024
@@ -153,6 +156,21 @@ def batches(jobs: Sequence[_Job]) -> Iterator[str]:
     yield from batches(jobs[len(jobs) // 2 :])
 
 
+def ids_to_reserve(ids: Sequence[str], times: Sequence[int | None]) -> list[str]:
+    """Return the sorted ids that a caller chose, or none if inserting the jobs in their order cannot deadlock."""
+    # An id that dibs made begins with the job's time. No other transaction can have it.
+    made = {time: new_id(time)[:15] if time and time > 0 else None for time in set(times)}
+    chosen = [job_id for job_id, time in zip(ids, times, strict=True) if job_id[:15] != made[time]]
+    ordered = sorted(chosen)
+    return [] if chosen == ordered else ordered
+
+
+def encode_tags(messages: Iterable[Message]) -> str | None:
+    """Return the rows of `dibs_tags` as JSON, or None if there are none."""
+    values = _tag_values(messages)
+    return _to_text(values) if values else None
+
+
 def _tag_values(messages: Iterable[Message]) -> list[tuple[str, str, bytes]]:
     values = []
     for _, alike in groupby(messages, attrgetter("headers", "is_private")):  # as the members of a flow are
@@ -169,14 +187,10 @@ def _parked(row: rows.JobRow) -> rows.JobRow:
 def _to_batch(jobs: Sequence[_Job]) -> _Batch:
     if len(jobs) == 1:
         return _Batch(jobs)
-    # An id that dibs made begins with the job's time. No other transaction can have it.
-    made = {time: new_id(time)[:15] for time in {job[1] for job in jobs} if time and time > 0}
-    chosen = [job[0] for job in jobs if job[0][:15] != made.get(job[1])]
-    ordered = sorted(chosen)
-    return _Batch(jobs, reserved=[] if chosen == ordered else ordered)
+    return _Batch(jobs, reserved=ids_to_reserve([job[0] for job in jobs], [job[1] for job in jobs]))
 
 
-def _to_text(batch: _Batch) -> str:
+def _to_text(batch: object) -> str:
     try:
         data = msgspec.json.encode(batch)
     except UnicodeEncodeError:

@@ -14,11 +14,10 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 
-from dibs.brokers.postgres import enqueueing, errors, timeouts
-from dibs.brokers.postgres.connection import PostgresConnection
+from dibs.brokers.postgres import enqueueing, errors, timeouts, typed_enqueue
+from dibs.brokers.postgres.connection import Cursor, PostgresConnection
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.shared_session import SharedSession
 from dibs.brokers.sql.rows import NewJobs
@@ -29,7 +28,7 @@ from dibs.process.interruptions import ensuring
 from dibs.system.forks import PerProcess
 from dibs.system.thread_locks import is_held, release_if_held
 
-#: A job is sent in one JSON value, which the server limits to 256 MiB.
+#: A job may be sent in one JSON value, which the server limits to 256 MiB.
 BODY_BYTES = 128 * 1024 * 1024
 
 #: Seconds before each attempt after the second. They double up to the limit while a lock is taken.
@@ -42,8 +41,12 @@ _MANY_MEMBERS = 15_000
 #: slowly, and after such a wait has failed.
 _LOCK_TIMEOUT, _REPEATED_LOCK_TIMEOUT = 1.0, 0.05
 _LIMIT_WAITS = "SELECT set_config('lock_timeout', ?, true)"
-# The limit ends with the function: a commit that notifies waits for all other such commits of the server.
-_ENQUEUE = f"{enqueueing.ENQUEUE}, set_config('lock_timeout', ?, true) FROM set_config('lock_timeout', ?, true)"
+#: Parsing and planning it would take a tenth of the time of an enqueue.
+FREQUENT = (typed_enqueue.ONE,)
+# The default method, pglz, would take most of the time of a large job. Readers get plain bytes either way.
+_PREFER_LZ4 = "SELECT dibs_prefer_compression_1('lz4')"
+#: The server compresses rows from about this size.
+_COMPRESSED_BYTES = 2000
 # Served by the index of the ids.
 _ENQUEUED = "SELECT id, enqueued FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"
 
@@ -68,8 +71,10 @@ class _Call:
 
     def wake(self) -> None:
         """End the current or the next `wait`."""
-        with suppress(RuntimeError):  # it was already woken
+        try:
             self._signal.release()
+        except RuntimeError:
+            return  # it was already woken
 
 
 class _Line:
@@ -151,15 +156,20 @@ class Producer:
 
     def _store_together(self, call: _Call, timeout: float) -> None:
         deadline, line = time.monotonic() + timeout, self._line.get()
-        with ensuring(partial(line.leave, call)):
-            line.wait(call, deadline)
+        try:
             try:
+                line.wait(call, deadline)
                 if call.answer is None:
                     with self._shared.lend(max(0, deadline - time.monotonic())) as session:
                         self._send_all(session.connection, line.waiting)
             except BrokerError:
                 if line.withdraw(call):  # otherwise another thread has taken it, and that thread's answer counts
                     raise
+            finally:
+                line.leave(call)
+        except BaseException:
+            line.leave(call)  # the first call may have been interrupted
+            raise
         if call.answer is None:  # the thread that took it is still waiting, or was interrupted
             raise errors.lost(self._database.location, "the server has not answered in time", is_uncertain=True)
         if isinstance(call.answer, Exception):
@@ -168,23 +178,22 @@ class Producer:
 
     def _send_all(self, connection: PostgresConnection, waiting: deque[_Call]) -> None:
         """Give each waiting call its answer. A taken id refuses only its own call."""
-        skew, may_notify, sent = self._database.clock.skew, self._database.may_notify, []
+        sent = []
         known = self._queues.setdefault(connection.installation, set())
         if len(known) > REMEMBERED_QUEUES:
             known.clear()
         try:
-            with connection.transaction(), suppress(IndexError):
-                while call := waiting.popleft():
-                    call.skew, new = skew, call.jobs.queues - known
-                    try:
-                        text = enqueueing.encode(call.jobs, skew=skew, queues=new, notify=may_notify)
-                    except Exception as error:  # noqa: BLE001 -- the call's own thread raises it
-                        call.answer = error
-                        call.wake()
-                    else:
-                        connection.timeout += timeouts.seconds_for(len(call.jobs.members))
-                        cursor = connection.execute(_ENQUEUE, (text, self._commit_timeout, call.lock_timeout))
-                        sent.append((call, cursor))
+            while waiting:
+                try:
+                    call = waiting.popleft()
+                except IndexError:  # the last one has just left
+                    break
+                try:
+                    sent.append((call, self._queue(connection, call, call.jobs.queues - known)))
+                except Exception as error:  # noqa: BLE001 -- the call's own thread raises it
+                    call.answer = error
+                    call.wake()
+            connection.commit()
         except BrokerError as error:
             for call, _ in sent:
                 call.answer = error if len(sent) == 1 else copy.copy(error)
@@ -197,6 +206,19 @@ class Producer:
             for call, _ in sent:
                 call.wake()
 
+    def _queue(self, connection: PostgresConnection, call: _Call, new_queues: set[str]) -> Cursor:
+        """Queue the statement that stores a call's jobs."""
+        jobs, notify = call.jobs, self._database.may_notify
+        skew = call.skew = self._database.clock.skew
+        encoded = typed_enqueue.to_call(jobs, skew=skew, is_new_queue=bool(new_queues), notify=notify)
+        if encoded is None:
+            encoded = enqueueing.ENQUEUE, (enqueueing.encode(jobs, skew=skew, queues=new_queues, notify=notify),)
+            connection.timeout += timeouts.seconds_for(len(jobs.members))
+        if jobs.size > _COMPRESSED_BYTES:
+            connection.execute(_PREFER_LZ4)
+        statement, arguments = encoded
+        return connection.execute(statement, (*arguments, self._commit_timeout, call.lock_timeout))
+
     def _store_alone(self, call: _Call, timeout: float, *, is_separate: bool = False) -> None:
         jobs = call.jobs
         with self._shared.lend(timeout, is_separate=is_separate) as session:
@@ -206,6 +228,8 @@ class Producer:
                     if not is_separate:
                         session.connection.execute(_LIMIT_WAITS, (call.lock_timeout,))
                     session.connection.timeout += timeouts.extend(session.connection, len(jobs.messages))
+                    if jobs.size > _COMPRESSED_BYTES:
+                        session.connection.execute(_PREFER_LZ4)
                     changing.add_queues(jobs.queues)
                     changing.enqueue([jobs])
             except session.jobs.faults as fault:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 
 from dibs.brokers.postgres.database import Database
@@ -33,11 +33,11 @@ _log = logging.getLogger("dibs.postgres")
 
 
 class SharedSession:
-    """Thread-safe. A forked child opens its own connection."""
+    """Thread-safe. A forked child opens its own connection. A direct one prepares the `frequent` statements."""
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, frequent: Sequence[str]) -> None:
         self._database = database
-        self._lender = PerProcess(lambda: _Lender(database))
+        self._lender = PerProcess(lambda: _Lender(database, frequent))
 
     @contextmanager
     def lend(self, timeout: float | None = None, *, is_separate: bool = False) -> Iterator[PostgresSession]:
@@ -54,14 +54,20 @@ class SharedSession:
         if is_separate or is_held(lender.lock):
             with closing(self._database.connect(timeout=timeout, lock_timeout=timeout)) as connection:
                 yield PostgresSession(self._database, connection)
-        else:
-            with ensuring(lender.release):
+            return
+        try:
+            try:
                 session = lender.acquire(timeout)
                 try:
                     yield session
                 except ConnectionLost as error:
                     error.patience = timeout if self._database.is_outage(error) else 0.0
                     raise
+            finally:
+                lender.release()
+        except BaseException:
+            lender.release()  # the first call may have been interrupted
+            raise
 
     def is_lent_here(self) -> bool:
         """Tell whether the calling thread has the session."""
@@ -79,8 +85,9 @@ class SharedSession:
 class _Lender:
     """The session of one process. Only the thread that holds `lock` uses it."""
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, frequent: Sequence[str]) -> None:
         self.lock = threading.RLock()
+        self._frequent = frequent
         self._database = database
         self._session: PostgresSession | None = None
         self._tried = 0.0
@@ -135,6 +142,7 @@ class _Lender:
             if not connection.is_pooled:  # a pooler's sessions serve other clients too
                 connection.execute_verbatim(f"SET idle_session_timeout = {round(_IDLE * 1000)}")
                 connection.flush()
+                connection.prepare(self._frequent)
             session = self._session = PostgresSession(self._database, connection)
             self._tried, self._has_warned = time.monotonic(), False
         session.connection.timeout = self._database.patience(timeout)
