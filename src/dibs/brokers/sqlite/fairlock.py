@@ -14,7 +14,7 @@ import os
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 from dibs.brokers.sqlite.deadlocks import TIMEOUT, refuse_deadlock, refuse_reentry
@@ -53,12 +53,36 @@ class FairLock:
             Deadlock: they wait for the calling thread's own lock on `database`, if that is given.
         """
         refuse_reentry(self.mutex)
-        with ensuring(self._leave):
-            if not self.mutex.acquire(blocking=False):
-                self._wait_for_mutex(deadline, database)
-            if not self._try_lock():
-                self._wait(deadline)
+        with ensuring(self.leave):
+            self.enter(deadline, database)
             yield
+
+    def enter(self, deadline: float, database: Path | None) -> None:
+        """Begin a `turn` in a thread that has none. `leave` must follow, even if this raises."""
+        if not self.mutex.acquire(blocking=False):
+            self._wait_for_mutex(deadline, database)
+        self._is_at_door = True
+        is_locked = try_lock(self._door) and try_lock(self._line)
+        unlock(self._door)
+        self._is_at_door = False
+        if is_locked:
+            self._timeout = _TIMEOUT
+        else:
+            self._wait(deadline)
+
+    def leave(self) -> None:
+        """Release whatever the calling thread holds. Safe to call twice."""
+        if not is_held(self.mutex):
+            return
+        try:
+            if self._is_at_door:
+                unlock(self._door)
+            unlock(self._line)
+        except (OSError, ValueError):
+            pass  # the files are closed
+        if self._waiting is not None:
+            self._waiting.leave()
+        self.mutex.release()
 
     def forget(self) -> None:
         """Close the files, which keep the parent's turn alive in a forked child. Safe to call twice."""
@@ -80,16 +104,6 @@ class FairLock:
         if not self.mutex.acquire(timeout=max(0.0, deadline - time.monotonic())):
             raise Busy
 
-    def _try_lock(self) -> bool:
-        """Take the lock if no other process holds it or waits for it."""
-        self._is_at_door = True
-        is_locked = try_lock(self._door) and try_lock(self._line)
-        unlock(self._door)
-        self._is_at_door = False
-        if is_locked:
-            self._timeout = _TIMEOUT
-        return is_locked
-
     def _wait(self, deadline: float) -> None:
         """Get the lock through a waiter, or bypass it."""
         waiter = self._waiting
@@ -107,18 +121,6 @@ class FairLock:
                 return
         is_reached = waiter.wait(min(self._timeout, max(0.0, deadline - time.monotonic())))
         self._timeout = _TIMEOUT if is_reached else _SHORT_TIMEOUT
-
-    def _leave(self) -> None:
-        """Release whatever the calling thread holds."""
-        if not is_held(self.mutex):
-            return
-        with suppress(OSError, ValueError):  # the files are closed
-            if self._is_at_door:
-                unlock(self._door)
-            unlock(self._line)
-        if self._waiting is not None:
-            self._waiting.leave()
-        self.mutex.release()
 
 
 class _Waiter(threading.Thread):
