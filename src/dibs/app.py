@@ -724,7 +724,10 @@ class Dibs:
             messages = [self._hooks.add_headers(each, tasks.get(each.task or ""), inherited) for each in messages]
         elif inherited:
             messages = [msgspec.structs.replace(each, headers={**inherited, **each.headers}) for each in messages]
-        return [without_draft(message) if message.headers else message for message in messages]
+        for message in messages:
+            if message.headers:
+                return list(map(without_draft, messages))
+        return messages
 
     @guarded
     def _send(self, messages: Sequence[Message]) -> Sequence[Message]:
@@ -792,7 +795,10 @@ class Dibs:
         for integration in self._hooks.integrations.values():
             if integration.around_send is not None:
                 send = functools.partial(integration.around_send, send)
-        messages = [start_debounce(message) if message.headers else message for message in messages]
+        for message in messages:
+            if message.headers:
+                messages = list(map(start_debounce, messages))
+                break
         if (job := RUNNING.get(None)) is not None:
             messages = [mark_follow_up(message, message_of(job)) for message in messages]
         if not (merged := send(messages)):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -41,6 +40,7 @@ from dibs.model.sizes import check_batch
 from dibs.model.values import Value
 from dibs.process.deadlines import within
 from dibs.process.threads import in_thread, in_timed_thread
+from dibs.system.forks import PID
 from dibs.text import migration_hints
 
 if TYPE_CHECKING:
@@ -99,7 +99,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
     @classmethod
     def of(cls, messages: Sequence[Message], source: Source, *, is_ours: bool) -> list[Job[Any]]:
         """Return the jobs of these messages. `is_ours` means that this process has just enqueued them."""
-        handed_over = (os.getpid(), time.monotonic()) if is_ours else None
+        handed_over = (PID.get(), time.monotonic()) if is_ours else None
         return [cls(each.id, source, each.task or "", each.queue, handed_over) for each in messages]
 
     def __repr__(self) -> str:
@@ -300,7 +300,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
     @property
     def _is_ours(self) -> bool:
         """Whether this process handed it over: a forked child is told of nothing that its parent did."""
-        return self._handed_over is not None and self._handed_over[0] == os.getpid()
+        return self._handed_over is not None and self._handed_over[0] == PID.get()
 
     @property
     def _is_fresh(self) -> bool:

@@ -4,6 +4,7 @@
         acquire()
 
 `with lock:` on a lock of `threading` needs none of this. It is assumed that a call is interrupted only once.
+The paths of every job save its five calls: they clean up in `finally`, and again in an outer `except BaseException`.
 """
 
 from __future__ import annotations

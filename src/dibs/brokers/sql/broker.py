@@ -58,6 +58,7 @@ class SqlBroker:
 
     def __init__(self, engine: Engine, *, namespace: str = "", own_queues: Collection[str] | None = None) -> None:
         self._engine = engine
+        self._body_bytes = engine.capabilities.body_bytes
         self._prefix = f"{namespace}." if namespace else ""
         self._ownership = Ownership(self._prefix, own_queues)
         self._ledger = SqlLedger(engine, self._ownership)
@@ -103,12 +104,12 @@ class SqlBroker:
         """Store all messages or none. See `Broker.send`."""
         if not messages:
             return None
-        jobs = NewJobs(messages, self._prefix, self._engine.capabilities.body_bytes)
+        jobs = NewJobs(messages, self._prefix, self._body_bytes)
         self._engine.send(jobs)
         return jobs.merged or None
 
     def send_in(self, connection: object, messages: Sequence[Message]) -> Merged:
-        jobs = NewJobs(messages, self._prefix, self._engine.capabilities.body_bytes)
+        jobs = NewJobs(messages, self._prefix, self._body_bytes)
         self._engine.send_in(connection, jobs)
         return jobs.merged or None
 

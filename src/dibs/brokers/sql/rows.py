@@ -82,17 +82,8 @@ class MovingRow(JobRow):
     receipt: int = 0
 
 
-class _Shared(msgspec.Struct, gc=False):
-    """The columns that the plain jobs of one task have in common."""
-
-    queue: str
-    priority: int
-    keep: int
-    task: str | None
-    content_type: str | None
-
-
-SHARED = _Shared.__struct_fields__
+#: The columns that the plain jobs of one task have in common.
+SHARED = ("queue", "priority", "keep", "task", "content_type")
 _FIELDS = Message.__struct_fields__
 #: The fields and columns in which such jobs differ.
 OWN = ("id", "enqueued", "body")
@@ -139,15 +130,19 @@ class NewJobs:
         self.members: Sequence[Message] = ()
         self.prefix = prefix
         #: An estimate of the bytes to write.
-        self.size = sum([256 + len(message.body) for message in messages])
+        self.size = 0
+        #: With the namespace.
+        self.queues: set[str] = set()
+        for message in messages:
+            self.size += 256 + len(message.body)
         #: Set by the insertion. See `Merged`.
         self.merged: dict[str, str] = {}
         #: All messages are in `plain` if they use no optional feature, and otherwise all are in `rows`.
         self.plain = _to_plain(messages, prefix)
         self.rows: Sequence[JobRow] = ()
         if self.plain:
-            #: With the namespace.
-            self.queues: set[str] = {queue for (queue, *_), _ in self.plain}
+            for shared, _ in self.plain:
+                self.queues.add(shared[0])
             return
         for message in messages:
             if len(message.body) > body_bytes:
@@ -202,21 +197,14 @@ def _to_plain(messages: Sequence[Message], prefix: str) -> list[Alike]:
 
 
 def _to_shared(message: Message, prefix: str) -> tuple[Any, ...] | None:
-    """Return the values of `_Shared`, or None if this is not a plain job."""
+    """Return the values of `SHARED`, or None if this is not a plain job."""
     if message.due is not None or message.expires is not None or message.unknown_since is not None:
         return None
     if message.attempt != 1 or message.crashes or message.is_suspect or message.error is not None:
         return None
     if message.headers or message.properties or message.is_private:
         return None
-    shared = _Shared(
-        queue=prefix + message.queue,
-        priority=message.priority,
-        keep=round(message.keep * 1000),
-        task=message.task,
-        content_type=message.content_type,
-    )
-    return astuple(shared)
+    return prefix + message.queue, message.priority, round(message.keep * 1000), message.task, message.content_type
 
 
 def to_row(message: Message, prefix: str) -> JobRow:

@@ -20,6 +20,7 @@ from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable
 from dibs.process.closing import close_with
 from dibs.process.deadlines import limited
 from dibs.process.interruptions import ensuring
+from dibs.system.forks import PID
 from dibs.system.thread_locks import is_held, release_if_held
 
 
@@ -49,7 +50,7 @@ class OpenDatabase:
 
     def is_usable(self) -> bool:
         """Tell whether this process opened the file, and the file is still at its path."""
-        return self.store.pid == os.getpid() and not self.store.is_replaced
+        return self.store.pid == PID.get() and not self.store.is_replaced
 
     def is_held(self) -> bool:
         """Tell whether the calling thread holds a lock that a send may need."""

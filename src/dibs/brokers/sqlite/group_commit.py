@@ -15,7 +15,6 @@ import time
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
@@ -28,7 +27,6 @@ from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.tables.job_table import FAULTS, INSERT_ONE, JOBS
 from dibs.errors import BrokerBusy, BrokerError, DibsError, HandoverUncertain
 from dibs.model.names import REMEMBERED_QUEUES
-from dibs.process.interruptions import ensuring
 from dibs.system.thread_locks import is_held
 
 #: Seconds that the storing thread waits for each thread of the last commit. Each needs a third of that to return, one
@@ -76,12 +74,18 @@ class GroupCommit:
 
     def send(self, handover: PendingWrite) -> None:
         """Return when the jobs are on disk, or raise the send's error."""
-        with ensuring(partial(self._leave, handover)):
-            if self.turn.acquire(blocking=False) or self._wait(handover):
-                if handover.is_inserted and not handover.is_over and self._has_committed(handover):
-                    self._finish([handover])
-                elif not (handover.is_over or self._store_alone(handover)):
-                    self._store_all(handover)
+        try:
+            try:
+                if self.turn.acquire(blocking=False) or self._wait(handover):
+                    if handover.is_inserted and not handover.is_over and self._has_committed(handover):
+                        self._finish([handover])
+                    elif not (handover.is_over or self._store_alone(handover)):
+                        self._store_all(handover)
+            finally:
+                self._leave(handover)
+        except BaseException:
+            self._leave(handover)  # the first call may have been interrupted
+            raise
         if handover.follower is not None:
             _wake(handover.follower)
         if handover.error is not None:

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, Literal, NoReturn
 
 from dibs.brokers.sqlite import forking, migration
-from dibs.brokers.sqlite.deadlocks import OwnConnection, refuse_deadlock
+from dibs.brokers.sqlite.deadlocks import OwnConnection, refuse_deadlock, refuse_reentry
 from dibs.brokers.sqlite.errors import Busy, DiskFull, is_busy, replaced, torn, translate, translated
 from dibs.brokers.sqlite.fairlock import FairLock
 from dibs.brokers.sqlite.files import Files, has_removed_index
@@ -193,8 +193,10 @@ class Store:
         timeout = self._timeout_of(connection)
         if connection.in_transaction or self.space.is_due(size):
             return None
+        refuse_reentry(self.fair_lock.mutex)
         try:
-            with self.fair_lock.turn(time.monotonic() + timeout, self.path if connection in self._hasty else None):
+            try:
+                self.fair_lock.enter(time.monotonic() + timeout, self.path if connection in self._hasty else None)
                 self._check_files()
                 cursor = connection.execute(statement, values)
                 returned = cursor.fetchall()
@@ -203,9 +205,12 @@ class Store:
                 if cursor.rowcount < 1:
                     self.check_version(connection)
                 self._checkpoints.count(connection, size)
-        except FAULTS:
-            raise
-        except (Busy, StoreGone, sqlite3.Error, OSError) as error:
+            finally:
+                self.fair_lock.leave()
+        except BaseException as error:
+            self.fair_lock.leave()  # the first call may have been interrupted
+            if isinstance(error, FAULTS) or not isinstance(error, Busy | StoreGone | sqlite3.Error | OSError):
+                raise
             is_locked = isinstance(error, sqlite3.Error) and is_busy(error)
             if is_locked and connection in self._hasty:
                 return None
