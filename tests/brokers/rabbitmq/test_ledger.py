@@ -583,6 +583,31 @@ def test_what_is_not_confirmed_in_time_is_let_go_of_and_told_once(
     assert len(of_kind(world, Ended, 3)) == 3  # it was stored; nobody heard
 
 
+def test_records_share_a_timer_and_each_has_its_whole_timeout(world, monkeypatch):
+    delays = []
+    monkeypatch.setattr(outcomes, "_TIMEOUT", 3600.0)
+    watch = outcomes.OutcomeWriter._watch
+    monkeypatch.setattr(
+        outcomes.OutcomeWriter, "_watch", lambda own, delay: delays.append(delay) or watch(own, delay)
+    )
+    consumer, by_id = held(world.open(), job("a"), job("a"))
+    confirmed, unconfirmed = by_id.values()
+    link, writer = consumer._receiver.link, consumer._receiver.settlement.outcomes
+    consumer.settle([(confirmed, Done())])
+    until(lambda: confirmed.receipt.entry is None)
+    monkeypatch.setattr(Journal, "write", lambda *_: None)
+    consumer.settle([(unconfirmed, Done())])
+    until(lambda: writer._underway)
+
+    link.post(writer._check_timeout)  # the first record's time is up
+    until(lambda: delays[-1] < 3600)
+
+    assert (len(delays), unconfirmed.receipt.entry is None) == (2, False)
+    writer._sent -= 3600
+    link.post(writer._check_timeout)
+    until(lambda: unconfirmed.receipt.entry is None)
+
+
 def test_a_record_that_a_lost_connection_left_open_is_sent_again(world: RabbitWorld, rabbit_node: Node) -> None:
     with Proxy(rabbit_node.port) as proxy:
         broker = connect(proxy.url(), namespace=world.namespace)

@@ -26,8 +26,10 @@ def threadsafe_callback(function: Callable[..., None], *arguments: Any) -> Calla
     loop = asyncio.get_running_loop()
 
     def call() -> None:
-        with contextlib.suppress(RuntimeError):  # closed meanwhile: the server has taken the deliveries back
+        try:
             loop.call_soon_threadsafe(function, *arguments)
+        except RuntimeError:
+            return  # closed meanwhile: the server has taken the deliveries back
 
     return call
 

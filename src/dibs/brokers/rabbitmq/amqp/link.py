@@ -22,7 +22,7 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import errors, login
 from dibs.brokers.rabbitmq.amqp.background import wait_at_most
 from dibs.brokers.rabbitmq.amqp.connection import Connection, connect
-from dibs.brokers.rabbitmq.amqp.loop import Loop
+from dibs.brokers.rabbitmq.amqp.loop import WAKES, Loop
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, UsageError
 from dibs.model.backoff import Backoff
 from dibs.model.url import Address
@@ -39,8 +39,6 @@ _BACKOFF = Backoff(first=0.1, limit=3.0)
 _STEADY = 3.0
 #: Seconds before a fixed password that has never worked is retried unasked. The server may have had a fault.
 _REFUSED_PAUSE = 30.0
-#: How many wake-ups are merged into one.
-_WAKES = 4096
 #: Seconds to wait for the closing handshake, and for the I/O thread to end.
 _CLOSE_TIMEOUT, _JOIN_TIMEOUT = 2.0, 3.0
 _THREAD_PREFIX = "dibs-rabbitmq-"
@@ -127,7 +125,7 @@ class Link:
         sender.setblocking(False)
 
         def on_readable() -> None:
-            receiver.recv(_WAKES)  # first, so that a later call wakes the thread again
+            receiver.recv(WAKES)  # first, so that a later call wakes the thread again
             on_wake()
 
         def wake() -> None:

@@ -23,10 +23,14 @@ from dibs.system.forks import PID
 
 #: Seconds that a caller runs the loop before it checks again whether its wait is over.
 _TURN = 0.002
+#: How many wake-ups are merged into one.
+WAKES = 4096
 
 
 class Loop(asyncio.SelectorEventLoop):
     """Runs one coroutine to its end, then closes."""
+
+    _ssock: socket.socket
 
     def __init__(self, name: str) -> None:
         super().__init__()
@@ -110,6 +114,13 @@ class Loop(asyncio.SelectorEventLoop):
         """Look up a host without the default executor, which refuses work once the main thread has ended."""
         look_up = functools.partial(socket.getaddrinfo, *args, **kwargs)
         return look_up() if is_uwsgi_master() else await self._lookups.run(look_up)
+
+    def _read_from_self(self) -> None:
+        """Consume wake-ups with one read. asyncio reads until that fails, and each read gives the GIL away."""
+        try:
+            self._ssock.recv(WAKES)
+        except BlockingIOError:
+            return
 
     def _abort(self) -> None:
         with self._on_this_thread():

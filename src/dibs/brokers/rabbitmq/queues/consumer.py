@@ -6,7 +6,6 @@ import concurrent.futures
 import contextlib
 import logging
 import math
-import os
 import time
 from collections.abc import Callable, Container, Coroutine, Sequence
 from typing import Any
@@ -31,6 +30,7 @@ from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.starts import MarkAnswer
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, Released, RetryIn
 from dibs.schedules.members import Member
+from dibs.system.forks import PID
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -62,7 +62,7 @@ class RabbitConsumer:
         self._timeout = handover_timeout
         self._has_ledger = receiver.has_ledger
         self._names = names
-        self._pid = os.getpid()
+        self._pid = PID.get()
         self._worker = receiver.worker
         self._mailbox = receiver.mailbox
         self._checkpoints = HeldCheckpoints(receiver)
@@ -265,7 +265,7 @@ class RabbitConsumer:
 
     def close(self, timeout: Callable[[], float] | None = None) -> None:
         """Store pending outcomes, requeue the other deliveries, and disconnect. See `Consumer.close`."""
-        if self.is_closed or os.getpid() != self._pid:
+        if self.is_closed or PID.get() != self._pid:
             return
         try:
             if self._receiver.link.is_alive:
@@ -310,7 +310,7 @@ class RabbitConsumer:
             pass  # closing the connection requeues the deliveries
 
     def _check_process(self) -> None:
-        if os.getpid() != self._pid:
+        if PID.get() != self._pid:
             raise DibsError("This consumer belongs to the parent process. Call consume() again after a fork.")
         if self.is_closed:
             raise DibsError("This consumer is closed.")

@@ -46,7 +46,8 @@ class Mailbox:
         """Add deliveries and wake the worker."""
         now = time.monotonic()
         with self._lock:
-            self._arrived.extend([(now, delivery) for delivery in deliveries])
+            for delivery in deliveries:
+                self._arrived.append((now, delivery))
             self._wake()
 
     def take(self, limit: int) -> list[Delivery]:
@@ -59,10 +60,13 @@ class Mailbox:
                 raise self._error
             if self.ranks:
                 self._arrived = deque(sorted(self._arrived, key=lambda each: self.ranks[each[1].message.queue]))
-            deliveries = [self._arrived.popleft()[1] for _ in range(min(limit, len(self._arrived)))]
+            deliveries: list[Delivery] = []
+            while self._arrived and len(deliveries) < limit:
+                _, delivery = self._arrived.popleft()
+                self._taken[delivery.receipt] = delivery
+                deliveries.append(delivery)
             if self.ranks:  # `check_overdue` needs the oldest first
                 self._arrived = deque(sorted(self._arrived, key=lambda each: each[0]))
-            self._taken.update((delivery.receipt, delivery) for delivery in deliveries)
             self._cancelled |= self._find_cancelled(deliveries)
             self._room = limit - len(deliveries)
         return deliveries

@@ -35,6 +35,9 @@ _LOGIN_TIMEOUT = 60.0
 class OutcomeWriter:
     """Batches the outcomes of one consumer."""
 
+    #: The producer that has the records in flight.
+    _writer: Producer
+
     def __init__(
         self,
         producer: Callable[[], Producer],
@@ -51,9 +54,11 @@ class OutcomeWriter:
         self._is_finishing = False
         #: Unsent outcomes, in order.
         self._pending: dict[HeldMessage, None] = {}
-        self._underway: set[HeldMessage] = set()
-        #: The number of records in flight.
-        self._count = 0
+        #: The outcomes of the records in flight, and when those were sent.
+        self._underway: dict[HeldMessage, None] = {}
+        self._sent = 0.0
+        #: It outlives a confirm, because a timer for each record would add ten calls to a job.
+        self._watchdog: asyncio.TimerHandle | None = None
         #: The last record timed out. No confirm is awaited until one arrives.
         self._is_stuck = False
         self._is_idle = asyncio.Event()
@@ -80,15 +85,14 @@ class OutcomeWriter:
 
     def _look(self) -> None:
         """Send the pending outcomes if they are due."""
-        if self._count:
+        if self._underway:
             return
         if not self._pending:
             self._is_idle.set()
             return
         now = asyncio.get_running_loop().time()
-        is_urgent = self._is_finishing or len(self._pending) >= _URGENT * self._count_held()
-        if is_urgent or now >= self._next:
-            self._next = now + _SPACING
+        if now >= self._next or self._is_finishing or len(self._pending) >= _URGENT * self._count_held():
+            self._sent, self._next = now, now + _SPACING
             self._flush()
         elif self._timer is None:
             self._timer = asyncio.get_running_loop().call_at(self._next, self._look_now)
@@ -98,47 +102,46 @@ class OutcomeWriter:
         self._look()
 
     def _flush(self) -> None:
-        holds = list(self._pending)
-        self._pending.clear()
-        producer = self._producer()
-        for part, body in _split(holds):
-            self._send(producer, part, body)
+        producer = self._writer = self._producer()
+        self._underway, self._pending = self._pending, {}
+        if self._watchdog is None:  # always while it is stuck
+            self._watch(0.0 if self._is_stuck else _TIMEOUT)
+        for holds, body in _split(list(self._underway)):
+            producer.write_record(JournalMessage(body, threadsafe_callback(self._on_over, holds), _answers_of(holds)))
 
-    def _send(self, producer: Producer, holds: Sequence[HeldMessage], body: bytes) -> None:
-        self._count += 1
-        self._underway.update(holds)
-        loop = asyncio.get_running_loop()
-        timer = loop.call_later(0.0 if self._is_stuck else _TIMEOUT, self._time_out, producer, holds)
-        record = JournalMessage(body, threadsafe_callback(self._on_over, holds, timer), _answers_of(holds))
-        producer.write_record(record)
-
-    def _on_over(self, holds: Sequence[HeldMessage], timer: asyncio.TimerHandle) -> None:
-        timer.cancel()
+    def _on_over(self, holds: Sequence[HeldMessage]) -> None:
         self._is_stuck = False
         if holds[0] in self._underway:
             self._let_go(holds)
 
-    def _time_out(self, producer: Producer, holds: Sequence[HeldMessage], waited: float = 0.0) -> None:
-        if holds[0] not in self._underway:
+    def _watch(self, delay: float) -> None:
+        self._watchdog = asyncio.get_running_loop().call_later(delay, self._check_timeout)
+
+    def _check_timeout(self) -> None:
+        self._watchdog = None
+        if not self._underway:
             return
         if not self._is_stuck:
-            link, waited = producer.link, waited + _TIMEOUT
+            waited = asyncio.get_running_loop().time() - self._sent
+            if waited < _TIMEOUT:
+                self._watch(_TIMEOUT - waited)
+                return
+            link = self._writer.link
             if link.trouble is not None and waited < _LOGIN_TIMEOUT:
                 with contextlib.suppress(DibsError):  # a closed link is not worth waiting for
                     link.post(link.ask)
-                    asyncio.get_running_loop().call_later(_TIMEOUT, self._time_out, producer, holds, waited)
+                    self._watch(_TIMEOUT)
                     return
             self._is_stuck = True
             _log.warning(
                 "The ledger has not confirmed outcomes for %.0f s; jobs are acknowledged without it.",
                 waited,
             )
-        self._let_go(holds)
+        self._let_go(list(self._underway))
 
     def _let_go(self, holds: Sequence[HeldMessage]) -> None:
-        self._count -= 1
-        self._underway.difference_update(holds)
         for hold in holds:
+            self._underway.pop(hold, None)
             hold.entry = None
         self._on_recorded(holds)
         self._look()
