@@ -12,7 +12,7 @@ from tests.support.tracing import tracing
 pytestmark = pytest.mark.everyday
 
 #: With the two that end the tracing, and with comprehensions, which are functions in Python 3.11.
-FUNCTIONS = {"sqlite": 57, "postgres": 79}
+FUNCTIONS = {"sqlite": 58, "postgres": 79}
 JOBS = 20
 
 

@@ -266,13 +266,12 @@ def test_a_single_send_stands_in_line_and_looks_for_other_files_once(
     os.utime(world.path.parent, (hour_ago, hour_ago))
     broker.send([job("a")])
     with monkeypatch.context() as patch:
-        for name in ("getpid", "stat"):
-            count(os, name)
+        count(os, "stat")
         count(fcntl, "flock")
 
         broker.send([job("a")])
 
-    assert calls == ["getpid", *["flock"] * 3, "stat", "flock"]
+    assert calls == [*["flock"] * 3, "stat", "flock"]
 
 
 def test_only_what_a_job_says_is_bound_to_its_insert(world: SqliteWorld) -> None:

@@ -61,13 +61,7 @@ class FairLock:
         """Begin a `turn` in a thread that has none. `leave` must follow, even if this raises."""
         if not self.mutex.acquire(blocking=False):
             self._wait_for_mutex(deadline, database)
-        self._is_at_door = True
-        is_locked = try_lock(self._door) and try_lock(self._line)
-        unlock(self._door)
-        self._is_at_door = False
-        if is_locked:
-            self._timeout = _TIMEOUT
-        else:
+        if not self._try_lock():
             self._wait(deadline)
 
     def leave(self) -> None:
@@ -103,6 +97,16 @@ class FairLock:
             refuse_deadlock(database)
         if not self.mutex.acquire(timeout=max(0.0, deadline - time.monotonic())):
             raise Busy
+
+    def _try_lock(self) -> bool:
+        """Take the lock if no other process holds it or waits for it."""
+        self._is_at_door = True
+        is_locked = try_lock(self._door) and try_lock(self._line)
+        unlock(self._door)
+        self._is_at_door = False
+        if is_locked:
+            self._timeout = _TIMEOUT
+        return is_locked
 
     def _wait(self, deadline: float) -> None:
         """Get the lock through a waiter, or bypass it."""
