@@ -1,4 +1,4 @@
-"""What it costs to wake an I/O thread of RabbitMQ, which each job does three times in a worker."""
+"""What it costs to wake an I/O thread of RabbitMQ, as each outcome does."""
 
 import asyncio
 from contextlib import closing

@@ -161,7 +161,9 @@ class RabbitBroker:
 
         streams = self._streams if self._has_ledger else None
         topology = Topology(self._names, self._types, may_declare=self._may_declare, streams=streams)
-        receiver = Receiver(self._address, topology, queues, limit, self._producer, streams)
+        # Each outcome passes to the publisher and back, but only with a ledger.
+        host = producer.link if self._has_ledger and (producer := self._open_producer) is not None else None
+        receiver = Receiver(self._address, topology, queues, limit, self._producer, streams, host)
         context = self._gate_context(receiver.control or self._control)
         consumer = GatedConsumer(receiver, context, partial(RabbitScheduler, receiver))
         self._known.update(queues)

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import threading
 from collections.abc import Callable, Coroutine
+from contextvars import copy_context
 from typing import Any
+
+from dibs.brokers.rabbitmq.amqp.guest import GUEST
 
 
 class BackgroundTasks:
@@ -23,11 +27,16 @@ class BackgroundTasks:
 
 def threadsafe_callback(function: Callable[..., None], *arguments: Any) -> Callable[[], None]:
     """Return a thread-safe callback that runs `function` on the current event loop."""
-    loop = asyncio.get_running_loop()
+    loop, thread, context = asyncio.get_running_loop(), threading.get_ident(), copy_context()
+    guest = GUEST.get()
 
     def call() -> None:
         try:
-            loop.call_soon_threadsafe(function, *arguments)
+            if guest is None:
+                loop.call_soon_threadsafe(function, *arguments, context=context)
+            else:
+                call_soon = loop.call_soon if threading.get_ident() == thread else loop.call_soon_threadsafe
+                call_soon(guest.call, function, *arguments, context=context)
         except RuntimeError:
             return  # closed meanwhile: the server has taken the deliveries back
 

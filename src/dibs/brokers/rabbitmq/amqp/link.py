@@ -15,6 +15,7 @@ import random
 import socket
 import threading
 from collections.abc import Callable, Coroutine
+from contextvars import copy_context
 from typing import Any, TypeVar
 
 from pika import exceptions
@@ -22,6 +23,7 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import errors, login
 from dibs.brokers.rabbitmq.amqp.background import wait_at_most
 from dibs.brokers.rabbitmq.amqp.connection import Connection, connect
+from dibs.brokers.rabbitmq.amqp.guest import GUEST, Guest
 from dibs.brokers.rabbitmq.amqp.loop import WAKES, Loop
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, UsageError
 from dibs.model.backoff import Backoff
@@ -52,6 +54,7 @@ class Link:
         address: Address,
         role: str,
         *,
+        host: Link | None = None,
         on_open: Callable[[Connection], None] = lambda _: None,
         on_lost: Callable[[BaseException], None] = lambda _: None,
         on_refused: Callable[[AccessRefused], None] = lambda _: None,
@@ -59,6 +62,7 @@ class Link:
         """Start connecting in the background. The callbacks run on the I/O thread, possibly before this returns.
 
         `on_open` and `on_lost` are called for each connection, and `on_refused` for each refused login.
+        If `host` has a thread, this link shares it, so that calls between the two wake no other thread.
 
         Raises:
             UsageError: gevent has patched threads, and an event loop is already running.
@@ -79,18 +83,30 @@ class Link:
         self._is_closing = False
         self._task: asyncio.Task[Any] | None = None
         _quieten_pika()
-        self._loop = Loop(_THREAD_PREFIX + role)
+        shared = None if host is None else host.loop_for_guest()
+        self._loop: Loop = shared or Loop(_THREAD_PREFIX + role)
+        self._guest = None if shared is None else Guest()
+        #: All its work begins in this context. Only the I/O thread enters it; others use a copy.
+        self._context = copy_context()
+        self._context.run(GUEST.set, self._guest)
         #: Other threads must wait for the I/O thread through this: see `Loop.block`.
         self.block = self._loop.block
         self._news = asyncio.Event()
         self._asked = asyncio.Event()
-        self._loop.start(self._serve())
+        if self._guest is None:
+            self._context.copy().run(self._loop.start, self._serve())
+        else:
+            self.post(self._loop.admit, self._guest, self._serve)
         close_at_exit(self)
 
     @property
     def is_alive(self) -> bool:
-        """Whether its thread runs. In a forked child it does not."""
-        return self._loop.is_alive
+        """Whether it takes work. In a forked child it does not."""
+        return self._loop.is_alive and not self._has_ended()
+
+    def loop_for_guest(self) -> Loop | None:
+        """Return its loop if that runs by itself."""
+        return self._loop if self._loop.has_thread and self.is_alive and not self._is_closing else None
 
     def start_thread(self) -> bool:
         """Make it work between calls of `block` and `wait` too. Return False if Python is exiting."""
@@ -110,8 +126,12 @@ class Link:
         Raises:
             DibsError: the link is closed.
         """
+        if self._has_ended():
+            raise self._closed()
+        is_awake = GUEST.get() is not None and self._loop.is_current
+        call_soon = self._loop.call_soon if is_awake else self._loop.call_soon_threadsafe
         try:
-            self._loop.call_soon_threadsafe(function, *arguments)
+            call_soon(function, *arguments, context=self._context)
         except RuntimeError as error:
             raise self._closed() from error
 
@@ -161,15 +181,15 @@ class Link:
 
         self.check_thread()
         self.post(self.ask)
-        return asyncio.run_coroutine_threadsafe(with_connection(), self._loop)
+        return self.spawn(with_connection())
 
     def spawn(self, work: Coroutine[Any, Any, _T]) -> concurrent.futures.Future[_T]:
         """Start a coroutine on the I/O thread, with or without a connection. Raises as `post` does."""
-        try:
-            return asyncio.run_coroutine_threadsafe(work, self._loop)
-        except RuntimeError as error:
-            work.close()
-            raise self._closed() from error
+        if not self._has_ended():
+            with contextlib.suppress(RuntimeError):  # the loop has just closed
+                return self._context.copy().run(asyncio.run_coroutine_threadsafe, work, self._loop)
+        work.close()
+        raise self._closed()
 
     def wait(self, future: concurrent.futures.Future[_T], timeout: float, doing: str) -> _T:
         """Return the result of a future from `begin`. Raises as `run` does."""
@@ -192,15 +212,21 @@ class Link:
             raise errors.from_channel(error, self.location, doing) from error
 
     def close(self, *, is_heard: bool = True) -> None:
-        """Close the connection and end the thread. Safe to call twice.
+        """Close the connection and end its tasks and its own thread. Safe to call twice.
 
         Args:
             is_heard: False if the server is not reading, as in an alarm. Its answer is then not awaited.
         """
-        if self.is_alive:
+        if self._loop.is_alive:
             with contextlib.suppress(DibsError):  # another thread has just closed it
                 self.post(self._begin_close, _CLOSE_TIMEOUT if is_heard else 0.0)
-            self._loop.join(_JOIN_TIMEOUT)
+            if self._guest is None:
+                self._loop.join(_JOIN_TIMEOUT)
+            else:
+                self._guest.has_left.wait(_JOIN_TIMEOUT)
+
+    def _has_ended(self) -> bool:
+        return not self._loop.has_owner if self._guest is None else self._guest.has_left.is_set()
 
     def _count_received(self) -> int:
         connection = self._connection

@@ -14,9 +14,11 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any
+from contextvars import Context
+from typing import Any, TypeVarTuple
 
 from dibs.brokers.rabbitmq.amqp.green_threads import hidden_from_other_greenlets
+from dibs.brokers.rabbitmq.amqp.guest import GUEST, Guest
 from dibs.process.threads import Pool
 from dibs.process.uwsgi import is_uwsgi_master
 from dibs.system.forks import PID
@@ -26,9 +28,11 @@ _TURN = 0.002
 #: How many wake-ups are merged into one.
 WAKES = 4096
 
+_Ts = TypeVarTuple("_Ts")
+
 
 class Loop(asyncio.SelectorEventLoop):
-    """Runs one coroutine to its end, then closes."""
+    """Runs one coroutine and those of its guests to their ends, then closes."""
 
     _ssock: socket.socket
 
@@ -42,6 +46,7 @@ class Loop(asyncio.SelectorEventLoop):
         self._pid = PID.get()
         self._turn = threading.Lock()
         self._lookups = Pool("dibs-lookup", is_daemon=True)
+        self._stays: set[asyncio.Task[None]] = set()
 
     def start(self, main: Coroutine[Any, Any, None]) -> None:
         """Run `main` in the background.
@@ -56,6 +61,27 @@ class Loop(asyncio.SelectorEventLoop):
         except RuntimeError:
             self._abort()
             raise
+
+    def admit(self, guest: Guest, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Start a guest. Call this on the loop, in the guest's context."""
+        stay = self.create_task(guest.stay(main()))
+        self._stays.add(stay)
+        stay.add_done_callback(self._stays.discard)
+
+    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
+        """Start a task. That of a guest is cancelled when the guest leaves."""
+        task = super().create_task(coro, **options)
+        if (guest := GUEST.get()) is not None:
+            guest.adopt(task)
+        return task
+
+    def call_at(
+        self, when: float, callback: Callable[[*_Ts], object], *args: *_Ts, context: Context | None = None
+    ) -> asyncio.TimerHandle:
+        """Start a timer. That of a guest does nothing after the guest has left."""
+        if (guest := GUEST.get()) is not None:
+            return super().call_at(when, functools.partial(guest.call, callback, *args), context=context)
+        return super().call_at(when, callback, *args, context=context)
 
     def start_thread(self) -> bool:
         """Give the loop its thread, unless Python is exiting. Return whether it has one. Raises as `start` does."""
@@ -76,6 +102,11 @@ class Loop(asyncio.SelectorEventLoop):
         if self._pid != PID.get():  # after a fork from C, Python takes the parent's threads for alive
             return False
         return self._io_thread.is_alive() if self.has_thread else not self.is_closed()
+
+    @property
+    def has_owner(self) -> bool:
+        """False once the coroutine of `start` has ended. The thread stays for the guests."""
+        return not self._main.done()
 
     @property
     def is_current(self) -> bool:
@@ -135,7 +166,11 @@ class Loop(asyncio.SelectorEventLoop):
             asyncio.Runner(loop_factory=lambda: self),
             contextlib.suppress(asyncio.CancelledError),
         ):
-            self.run_until_complete(self._main)
+            try:
+                self.run_until_complete(self._main)
+            finally:
+                while self._stays:
+                    self.run_until_complete(asyncio.wait(self._stays))
 
     @contextlib.contextmanager
     def _on_this_thread(self) -> Iterator[None]:

@@ -61,9 +61,10 @@ class Receiver:
         limit: int,
         producer: Callable[[], Producer],
         streams: Streams | None,
+        host: Link | None,
     ) -> None:
         """Connect in the background. The worker holds at most `limit` deliveries. Without `streams`, no ledger is
-        used.
+        used. For `host`, see `Link`.
         """
         self.queues = tuple(queues)
         self.limit = min(limit, MAX_PREFETCH)
@@ -105,7 +106,9 @@ class Receiver:
         #: The prefetch of each queue. Only the I/O thread writes it, and wakes the worker after lowering it.
         self.capacity: int = 0
         self._is_established = threading.Event()
-        self.link = Link(address, "consumer", on_open=self.on_open, on_lost=self.on_lost, on_refused=self._tell)
+        self.link = Link(
+            address, "consumer", host=host, on_open=self.on_open, on_lost=self.on_lost, on_refused=self._tell
+        )
 
     def wait_established(self, timeout: float) -> bool:
         """Wait until every queue is ready or has failed. Progress in the control stream extends the timeout."""
