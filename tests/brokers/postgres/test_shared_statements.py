@@ -7,8 +7,8 @@ from dibs.brokers.postgres.statements import REPLACED
 from dibs.brokers.sql import counts, dead, ledger, moving, ownership, runs
 from dibs.brokers.tables import history, letter_groups, queries, ready, tags
 
-#: Only engines with one row per minute and queue run the first, and only RabbitMQ's index runs the second.
-_NEVER_SENT = {history._ADD, queries._FITTING_OF_TASK}
+#: Only engines with one row per minute and queue run the first two, and only RabbitMQ's index runs the third.
+_NEVER_SENT = {history._ADD, history._ADD_TO_COUNTED, queries._FITTING_OF_TASK}
 
 
 def statements_of(module):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Mapping
+from operator import itemgetter
 
 from dibs.brokers.contract import CancelAnswer
 from dibs.brokers.sql.settlement import Receipt
@@ -29,6 +30,7 @@ HELD = f"""
 SELECT seq, receipt FROM dibs_jobs
 WHERE id IN (SELECT job FROM dibs_cancels) AND +state = {RUNNING} AND +receipt BETWEEN ? AND ?
 """
+_first = itemgetter(0)
 
 
 def request(
@@ -68,7 +70,7 @@ def find_pending(connection: Connection, ids: Collection[str]) -> set[str]:
 
 def requested(connection: Connection) -> set[str]:
     """Return the ids of the jobs that have a request."""
-    return {job_id for (job_id,) in connection.execute(_REQUESTED)}
+    return set(map(_first, connection.execute(_REQUESTED)))
 
 
 def held_by(connection: Connection, worker: int) -> list[Receipt]:

@@ -22,8 +22,11 @@ _OpenTable = Callable[[str], ScheduleTable]
 
 def lock_names(events: Sequence[JobEnded]) -> set[str]:
     """Return the keys for `JobTable.lock` that `handle` needs for these ends."""
-    ticks = [event for event in events if event.headers and SCHEDULE in event.headers]
-    return {lock_name(prefix) for event in ticks for prefix in _possible_prefixes(event)}
+    names: set[str] = set()
+    for event in events:
+        if SCHEDULE in event.headers:
+            names.update(map(lock_name, _possible_prefixes(event)))
+    return names
 
 
 def handle(connection: Connection, events: Sequence[JobEnded], prefix: str) -> None:
@@ -34,10 +37,10 @@ def handle(connection: Connection, events: Sequence[JobEnded], prefix: str) -> N
         events: at least one.
         prefix: the caller's namespace with its dot, or "". A worker also recovers the jobs of other namespaces.
     """
-    ticks = [(each, name) for each in events if each.headers and isinstance(name := each.headers.get(SCHEDULE), str)]
-    if ticks:
-        tables = functools.cache(functools.partial(ScheduleTable, connection))
-        for event, name in ticks:
+    tables: _OpenTable | None = None
+    for event in events:
+        if event.headers and isinstance(name := event.headers.get(SCHEDULE), str):
+            tables = tables or functools.cache(functools.partial(ScheduleTable, connection))
             _record_tick(tables, event, name, prefix)
 
 

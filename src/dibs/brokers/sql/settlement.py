@@ -93,6 +93,8 @@ class Settlement:
         self.has_private = False
         #: `JobTable.settle` clears this if it has resolved the cancel requests for these jobs.
         self.may_have_cancels = True
+        #: All jobs are done and kept, and have no headers and no log. Only their ends and their sums follow.
+        self.is_simple = True
         self.sums = MinuteSums()
         self.sums.add_all(outcomes, prefix=prefix, now=self._now)
         if skew:
@@ -103,11 +105,13 @@ class Settlement:
             if isinstance(outcome, Done) and (run := outcome.run) is not None and not run.log:
                 message = delivery.message
                 if message.keep > 0 and not message.is_private and len(message.body) <= BODY_BYTES:
-                    finish(
-                        FinishedRow(run.started, run.ended, worker, outcome.note, outcome.result, *delivery.receipt)
-                    )
+                    seq, receipt = delivery.receipt
+                    finish(FinishedRow(run.started, run.ended, worker, outcome.note, outcome.result, seq, receipt))
                     end(JobEnded(message.id, prefix + message.queue, "done", message.headers, False))
+                    if message.headers:
+                        self.is_simple = False
                     continue
+            self.is_simple = False
             self._add(delivery, outcome)
 
     def _add(self, delivery: Delivery, outcome: Outcome) -> None:

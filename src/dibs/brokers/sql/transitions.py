@@ -17,6 +17,7 @@ from contextlib import contextmanager
 from itertools import groupby
 from typing import TYPE_CHECKING, NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from dibs.brokers import pacing
@@ -47,7 +48,7 @@ if TYPE_CHECKING:
 _ADD_QUEUE = "INSERT INTO dibs_queues (name) VALUES (?) ON CONFLICT DO NOTHING"
 
 
-class Recorded(NamedTuple):
+class Recorded(msgspec.Struct, frozen=True):
     """The result of `Transaction.settle`."""
 
     #: Deliveries that are no longer held. Their outcomes were ignored.
@@ -218,7 +219,7 @@ class Transaction:
         connection = self._connection
         lost: list[Delivery] = []
         settlement = Settlement(outcomes, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
-        if settlement.fan_outs or any(FLOW in delivery.message.headers for delivery, _ in outcomes):
+        if not settlement.is_simple and (settlement.fan_outs or _has_members(outcomes)):
             self._jobs.lock_flows(connection, self.flows().records.named_by(outcomes))
         if settlement.fan_outs and (refused := self._refuse_taken_ids(outcomes, settlement.fan_outs)):
             outcomes = refused
@@ -227,6 +228,14 @@ class Transaction:
             outcomes, lost = self._split_lost(outcomes)
             settlement = Settlement(outcomes, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
             self._jobs.settle(connection, settlement)
+        if not settlement.is_simple:
+            return Recorded(lost, self._follow(settlement, outcomes, ordered))
+        self._conclude(settlement, outcomes)
+        return Recorded(lost, [])
+
+    def _follow(self, settlement: Settlement, outcomes: Settled, ordered: Container[str]) -> list[str]:
+        """Store all consequences of settled outcomes, and return `Recorded.blocked`."""
+        connection = self._connection
         if settlement.saved:
             self._jobs.set_headers(connection, settlement.saved)
         if gated := [each for each in outcomes if KEYS in each[0].message.headers]:
@@ -249,17 +258,20 @@ class Transaction:
             self._insert(settlement.follow_ups, new, may_merge=False)
         if settlement.fan_outs:
             self._fan_out(settlement.fan_outs)
-        self.changes.uncounted += self._jobs.tally(connection, settlement.sums)
+        self._conclude(settlement, outcomes)
+        if members := _members(settlement.ended):
+            self.flows().settle(members, outcomes)
+        self.changes.has_private_end |= settlement.has_private
+        # A job has up to two keys, and this worker may be idle too.
+        return self.wake_blocked(2 * len(gated) + 1) if gated else []
+
+    def _conclude(self, settlement: Settlement, outcomes: Settled) -> None:
+        """Store the consequences that every settle has: statistics, history, ends and resolved cancel requests."""
+        self.changes.uncounted += self._jobs.tally(self._connection, settlement.sums)
         self._store_history(settlement)
         self._end(settlement.ended, deleted=settlement.forgotten)
         if settlement.may_have_cancels:
             self._apply_cancels(delivery.message.id for delivery, _ in outcomes)
-        if members := _members(settlement.ended):
-            self.flows().settle(members, outcomes)
-        # A job has up to two keys, and this worker may be idle too.
-        blocked = self.wake_blocked(2 * len(gated) + 1) if gated else []
-        self.changes.has_private_end |= settlement.has_private
-        return Recorded(lost, blocked)
 
     def catch_up(self, ids: Collection[str]) -> None:
         """Tell their flows what an older version has done to these members."""
@@ -594,7 +606,8 @@ class Transaction:
     def announce(self, events: list[JobEnded]) -> None:
         """Tell the schedules about ends, and the waiting callers after the commit."""
         if events:
-            self._jobs.lock(self._connection, end_events.lock_names(events))
+            if names := end_events.lock_names(events):
+                self._jobs.lock(self._connection, names)
             end_events.handle(self._connection, events, self._prefix)
             self.changes.ended += events
 
@@ -603,6 +616,10 @@ class Transaction:
         from dibs.brokers.sql.flow_transitions import FlowTransitions  # noqa: PLC0415 -- most programs have no flows
 
         return FlowTransitions(self, self._connection, self._jobs, self._prefix if prefix is None else prefix)
+
+
+def _has_members(outcomes: Settled) -> bool:
+    return any(FLOW in delivery.message.headers for delivery, _ in outcomes)
 
 
 def _members(events: Iterable[JobEnded]) -> list[JobEnded]:

@@ -46,12 +46,6 @@ class Shortage:
         #: The receipts that a failed `settle` did record. The worker passes them again.
         self._recorded: set[Receipt] = set()
 
-    @property
-    def is_on(self) -> bool:
-        """Whether the last measurement found little space."""
-        room = self._store.space.room
-        return room is not None and room.is_low
-
     def claim(self, write: Callable[[int, bool], list[Delivery]], limit: int) -> list[Delivery]:
         try:
             return write(limit, False)
@@ -60,7 +54,7 @@ class Shortage:
             return shrinking(lambda most: write(most, True), limit)
 
     def settle(self, write: Callable[[Settled], list[Delivery]], outcomes: Settled) -> list[Delivery]:
-        if self.is_on or self._recorded:
+        if self._store.space.is_low or self._recorded:
             return self._settle_sparingly(write, outcomes)
         try:
             return write(outcomes)

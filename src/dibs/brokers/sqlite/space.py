@@ -38,8 +38,8 @@ class Space:
         self._path = path
         self._ballast = Path(f"{path}-run", "ballast")
         self._allowance = 0
-        #: The last measurement.
-        self.room: Room | None = None
+        #: The last measurement found little space.
+        self.is_low = False
 
     def is_due(self, size: int) -> bool:
         """Count a write of this size, and tell whether to measure first. Makes no system call."""
@@ -61,7 +61,7 @@ class Space:
         if not disk.total_bytes:  # it has no limit, as ramfs
             self._allowance = size
             return None
-        self.room = room = Room(
+        room = Room(
             total=disk.total_bytes,
             free=disk.free_bytes,
             size=size,
@@ -70,7 +70,7 @@ class Space:
             wal=wal_bytes(self._path),
             ballast=self._ballast_bytes(),
         )
-        self._allowance = room.allowance
+        self._allowance, self.is_low = room.allowance, room.is_low
         return room
 
     def admit(self, room: Room, size: int) -> None:

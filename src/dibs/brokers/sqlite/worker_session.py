@@ -113,7 +113,7 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
         return self._shortage.settle(write, outcomes)
 
     def free_space(self, *, is_idle: bool) -> bool:
-        return self._shortage.is_on and self._shortage.relieve(is_idle=is_idle)
+        return self._store.space.is_low and self._shortage.relieve(is_idle=is_idle)
 
     def erase_deleted(self) -> None:
         """Leave the erasure to `repair`, which limits its frequency."""

@@ -28,14 +28,15 @@ _KEEPS = 8
 #: The runs that are read per wanted failure, because one job may have failed several times recently.
 _MOST = 4
 
-# Served by the primary key. SQLite 3.40 returns 0 for `RETURNING depth IS NULL` even if it is NULL.
+_PLUS = """
+done = done + ?3, retried = retried + ?4, dead = dead + ?5, cancelled = cancelled + ?6, runs = runs + ?7,
+ran = ran + ?8, waits = waits + ?9, waited = waited + ?10, longest = max(longest, ?11)
+"""
+# Both are served by the primary key. One statement with RETURNING would open a temporary table for each batch.
+_ADD_TO_COUNTED = f"UPDATE dibs_minutes SET {_PLUS} WHERE minute = ?1 AND queue = ?2 AND depth IS NOT NULL"
 _ADD = f"""
 {insert_into("dibs_minutes", ("minute", "queue", *Sums.__struct_fields__))}
-ON CONFLICT (minute, queue) DO UPDATE SET
-    done = done + excluded.done, retried = retried + excluded.retried, dead = dead + excluded.dead,
-    cancelled = cancelled + excluded.cancelled, runs = runs + excluded.runs, ran = ran + excluded.ran,
-    waits = waits + excluded.waits, waited = waited + excluded.waited, longest = max(longest, excluded.longest)
-RETURNING depth
+ON CONFLICT (minute, queue) DO UPDATE SET {_PLUS}
 """
 # A queue in which nothing has ended in that minute has no row yet.
 SET_DEPTH = """
@@ -123,8 +124,9 @@ def add(connection: Connection, tally: MinuteSums) -> list[Begun]:
     """Add a batch's sums, and return the minutes whose waiting jobs must still be counted."""
     begun = []
     for minute, queue, sums in tally.rows():
-        ((depth,),) = connection.execute(_ADD, (minute, queue, *msgspec.structs.astuple(sums))).fetchall()
-        if depth is None:
+        values = minute, queue, *msgspec.structs.astuple(sums)
+        if not connection.execute(_ADD_TO_COUNTED, values).rowcount:
+            connection.execute(_ADD, values)
             begun.append(Begun(minute, queue))
     return begun
 
