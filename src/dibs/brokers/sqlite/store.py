@@ -15,7 +15,6 @@ import time
 import weakref
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
-from functools import partial
 from pathlib import Path
 from typing import Any, Literal, NoReturn
 
@@ -37,8 +36,9 @@ from dibs.brokers.tables import schema
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, StoreGone, StoreUnusable
 from dibs.process.deadlines import limited
-from dibs.process.interruptions import ensuring, release_frames
+from dibs.process.interruptions import release_frames
 from dibs.system.files import HAS_WEAK_FSYNC, file_uri
+from dibs.system.thread_locks import is_held
 from dibs.text.commands import url_setting
 
 _TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite^_%' ESCAPE '^'"
@@ -146,25 +146,42 @@ class Store:
         timeout = self._timeout_of(connection)
         patience = limited(timeout)
         deadline = time.monotonic() + patience
+        is_hasty = connection in self._hasty
+        refuse_reentry(self.fair_lock.mutex)
         try:
-            with self.fair_lock.turn(deadline, self.path if connection in self._hasty else None):
-                with ensuring(partial(self.end_transaction, connection)):
-                    begin(connection, deadline, timeout, is_hasty=connection in self._hasty)
-                    self.in_transaction.add(connection)
-                    self._check_files()
-                    self.check_version(connection)
-                    try:
-                        yield
-                    except BaseException as error:
-                        release_frames(error)  # a cursor with unread rows of a write would fail the next COMMIT
-                        raise
-                    if room is None:
-                        connection.execute("COMMIT")
-                    elif self.space.commit(connection, room):
-                        size = WAL_BYTES  # makes a checkpoint due
+            try:
+                self.fair_lock.enter(deadline, self.path if is_hasty else None)
+                begin(connection, deadline, timeout, is_hasty=is_hasty)
+                self.in_transaction.add(connection)
+                self._check_files()
+                self.check_version(connection)
+                try:
+                    yield
+                except BaseException as error:
+                    release_frames(error)  # a cursor with unread rows of a write would fail the next COMMIT
+                    raise
+                if room is None:
+                    connection.execute("COMMIT")
+                elif self.space.commit(connection, room):
+                    size = WAL_BYTES  # makes a checkpoint due
+                self.in_transaction.discard(connection)
                 self._checkpoints.count(connection, size)
-        except (Busy, StoreGone, sqlite3.Error, OSError) as error:
-            self._refuse(error, connection, patience)
+                self.fair_lock.leave()
+            except BaseException:
+                self._abort(connection)
+                raise
+        except BaseException as error:
+            self._abort(connection)  # the first call may have been interrupted
+            if isinstance(error, Busy | StoreGone | sqlite3.Error | OSError):
+                self._refuse(error, connection, patience)
+            raise
+
+    def _abort(self, connection: sqlite3.Connection) -> None:
+        """End a write that failed, in whatever state it is."""
+        if is_held(self.fair_lock.mutex):
+            with suppress(sqlite3.ProgrammingError):  # another thread has closed the connection
+                self.end_transaction(connection)
+            self.fair_lock.leave()
 
     def end_transaction(self, connection: sqlite3.Connection) -> None:
         """Roll back the connection's transaction, if it has one."""
@@ -247,11 +264,9 @@ class Store:
             page_bytes: int = connection.execute("PRAGMA page_size").fetchone()[0]
             return wal_bytes(self.path) < 3 * page_bytes
 
-    @contextmanager
-    def read(self) -> Iterator[None]:
+    def read(self) -> AbstractContextManager[None]:
         """Translate the errors of reads inside the block."""
-        with translated(self.path):
-            yield
+        return translated(self.path)
 
     def check(self, connection: sqlite3.Connection) -> None:
         """Raise if the files or the schema are not those that were opened. Writes check this by themselves."""
