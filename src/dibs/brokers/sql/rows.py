@@ -314,8 +314,11 @@ def to_messages(taken: Sequence[MessageRow], queue: str) -> list[Message]:
     return messages
 
 
-def to_deliveries(claimed: Iterable[ClaimedRow], queue: str, receipt: int) -> list[Delivery]:
+def to_deliveries(claimed: Sequence[ClaimedRow], queue: str, receipt: int) -> list[Delivery]:
     """Return the deliveries of a claim, in order. `queue` is the name without the namespace."""
+    if len(claimed) == 1:  # sorting and grouping save time only with many
+        row = claimed[0]
+        return [Delivery(message=to_message(row, queue), receipt=(row.seq, receipt), returns=row.returns)]
     # RETURNING promises no order, so sort by priority and then by `seq`.
     taken = sorted(claimed, key=attrgetter("seq"))
     taken.sort(key=attrgetter("priority"), reverse=True)
