@@ -132,6 +132,9 @@ class PostgresConsumer:
         elif mailbox.outage is None and any(delivery.returns for delivery, _ in outcomes):
             mailbox.wait(number, _SUSPECT_TIMEOUT)  # the job that starts next may kill this worker too
 
+    def exchange(self, outcomes: Settled, limit: int) -> None:
+        """Decline: the thread combines settles and claims by itself."""
+
     def lost(self) -> Sequence[Delivery]:
         return self._mailbox.lost()
 

@@ -225,6 +225,9 @@ class RabbitConsumer:
     ) -> None:
         self._receiver.settle(done, records, released)
 
+    def exchange(self, outcomes: Sequence[tuple[Delivery, Outcome]], limit: int) -> None:
+        """Decline: the server pushes deliveries, so `receive` has no request to save."""
+
     def lost(self) -> Sequence[Delivery]:
         """Return the worker's deliveries that the server has requeued. See `Consumer.lost`."""
         return self._without_loading(self._mailbox.lost())
