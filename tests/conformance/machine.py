@@ -36,6 +36,7 @@ _WEIGHTS = {
     "consume": 8,
     "receive": 24,
     "settle": 30,
+    "exchange": 12,
     "settle_after_the_end": 2,
     "lose": 10,
     "open": 2,
@@ -178,7 +179,33 @@ class Machine(RuleBasedStateMachine):
             assert sorted(map(_key, caught.value.deliveries)) == sorted(map(_key, lost))
         else:
             holder.consumer.settle(batch)
+        self._note_settled(holder, batch, began)
 
+    def _exchange(self, random: Random) -> None:
+        """Finish jobs and receive in one step. If the consumer declines, nothing has changed."""
+        busy = [holder for holder in self.holders if holder.held and holder.process is None]
+        if not busy:
+            self._receive(random)
+            return
+        holder = random.choice(busy)
+        batch = [(delivery, Done()) for delivery in random.sample(holder.held, random.randint(1, len(holder.held)))]
+        wanted = random.randint(1, _LIMIT - len(holder.held) + len(batch))
+        sure = [job for job in self.model.select(holder.queues, Place.WAITING) if job.is_due and not job.is_returning]
+        began = now_ms()
+
+        got = holder.consumer.exchange(batch, wanted)
+
+        self._log.append(f"exchange {batch} for {got} by {holder.consumer}")
+        if got is None:
+            return
+        assert min(wanted, len(sure)) <= len(got) <= wanted
+        self._note_settled(holder, batch, began)
+        for delivery in got:
+            self.model.receive(delivery)
+        holder.held += got
+        self._check_priorities(got[: len(sure)], sure)
+
+    def _note_settled(self, holder: Holder, batch: Sequence[tuple[Delivery, Outcome]], began: int) -> None:
         for delivery, outcome in batch:
             if any(delivery is one for one in holder.held):
                 holder.held = [one for one in holder.held if one is not delivery]

@@ -514,6 +514,19 @@ class Consumer(Protocol):
         """
         ...
 
+    def exchange(self, outcomes: Sequence[tuple[Delivery, Outcome]], limit: int) -> list[Delivery] | None:
+        """Do as `settle` and then `receive`, if one step for both is cheaper. None: neither was done, so call them.
+
+        It returns None for a lost delivery and for outcomes that have failed before. So the error of a claim never
+        counts against an outcome.
+
+        Held by `tests/conformance/test_exchange.py`.
+
+        Raises:
+            BrokerError: neither was done. The owner passes the outcomes again.
+        """
+        ...
+
     def lost(self) -> Sequence[Delivery]:
         """Return the owner's deliveries that the broker has taken back. Other consumers may have them by now.
 

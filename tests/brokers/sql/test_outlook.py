@@ -22,14 +22,14 @@ def test_a_look_finds_the_ready_queues_and_the_next_time():
     assert outlook.due == NOW + 1
 
 
-@pytest.mark.parametrize("other", [{}, {"due": NOW}, {"has_parked": 1}, {"has_pauses": 1}], ids=str)
-def test_only_a_backlog_of_plain_jobs_flows(other):
+@pytest.mark.parametrize("other", [{}, {"due": NOW}, {"has_parked": 1}, {"has_pauses": 1}, {"has_ready": 1}], ids=str)
+def test_only_plain_jobs_of_one_queue_allow_an_exchange(other):
     outlook = Outlook()
 
-    outlook.on_look([head("a", **other), head("b")], [], NOW)
+    outlook.on_look([head("a", **{"has_ready": 0, **other}), head("b")], [], NOW)
     outlook.on_claim(has_room=False, is_idle=True, has_more=True)
 
-    assert outlook.is_flowing == (not other)
+    assert outlook.is_plain == (not other)
     assert outlook.has_pauses == ("has_pauses" in other)
     assert (outlook.is_unsure, outlook.was_idle) == (False, False)
 
@@ -42,16 +42,16 @@ def test_a_worker_with_room_waits_only_if_it_will_be_woken_and_nothing_is_left(i
     outlook.on_claim(has_room=True, is_idle=is_idle, has_more=has_more)
 
     assert outlook.is_unsure == ((is_idle, has_more) != (True, False))
-    assert (outlook.was_idle, outlook.is_flowing) == (is_idle, False)
+    assert outlook.was_idle == is_idle
 
 
-def test_an_ordinary_claim_follows_a_shortcut_that_leaves_room():
+def test_a_worker_waits_after_an_exchange_that_leaves_room():
     outlook = Outlook()
-    outlook.on_claim(has_room=True, is_idle=True, has_more=False)
+    outlook.on_claim(has_room=True, is_idle=False, has_more=False)
 
-    outlook.on_shortcut(has_room=True)
+    outlook.on_exchange(has_room=True, due=NOW)
 
-    assert (outlook.is_unsure, outlook.was_idle, outlook.is_flowing) == (True, False, False)
+    assert (outlook.is_unsure, outlook.was_idle, outlook.is_plain, outlook.due) == (False, True, True, NOW)
 
 
 @pytest.mark.parametrize("has_room", [True, False])

@@ -7,6 +7,7 @@ import select
 import time
 from collections import defaultdict
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -17,9 +18,9 @@ from dibs.brokers.sql import consumer as consumers
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sqlite import depths
 from dibs.brokers.sqlite.tables import job_table
-from dibs.brokers.sqlite.tables.job_table import _FINISH_TOGETHER, _READY_PLAIN, CLAIM_ALONE, JOBS
+from dibs.brokers.sqlite.tables.job_table import _FINISH_TOGETHER, _READY_PLAIN, JOBS
 from dibs.brokers.tables import pruning, queries, tags
-from dibs.errors import ReceiptLost
+from dibs.errors import BrokerError, ReceiptLost
 from dibs.model.keys import KEYS
 from dibs.model.message import now_ms
 from dibs.model.selection import Selection
@@ -60,11 +61,12 @@ _NAMED = defaultdict(lambda: 1)
         (job_table._HOLD, (1, 1, "[]"), "INTEGER PRIMARY KEY (rowid=?)"),
         (job_table._HOLD_RANGE, (1, 1, 1, 2), "INTEGER PRIMARY KEY (rowid>? AND rowid<?)"),
         (_FINISH_TOGETHER, (1, 1, "w", None, 1, "[]"), "INTEGER PRIMARY KEY (rowid=?)"),
-        (CLAIM_ALONE, (1, "a", 1, 1), "COVERING INDEX dibs_ready (state=? AND queue=?)"),
-        (CLAIM_ALONE, (1, "a", 1, 1), "INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
+        (job_table._HOLD_ONE, (1, 1, 1), "INTEGER PRIMARY KEY (rowid=?)"),
         (job_table._PROMOTE, ("a", 1, 1), "INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
         (job_table._PEEK, ("[]",), "COVERING INDEX dibs_ready (state=? AND queue=?)"),
         (job_table._PEEK, ("[]",), "COVERING INDEX dibs_delayed (state=? AND queue=?)"),
+        (job_table._PEEK_ONE, ("a",), "COVERING INDEX dibs_ready (state=? AND queue=?)"),
+        (job_table._PEEK_ONE, ("a",), "COVERING INDEX dibs_delayed (state=? AND queue=?)"),
         (job_table._REMOVE, (1, 1), "INTEGER PRIMARY KEY (rowid=?)"),
         (job_table._REQUEUE_WORKER, (1, 1, 1, 1), "INDEX dibs_running (state=? AND receipt>? AND receipt<?)"),
         (
@@ -257,17 +259,78 @@ def test_a_claim_takes_no_job_between_those_that_it_chose(broker: SqlBroker) -> 
 
 
 @pytest.mark.usefixtures("stopped_clock")
-def test_a_job_of_a_backlog_takes_one_statement_to_claim_and_no_savepoint_to_settle(broker: SqlBroker) -> None:
+@pytest.mark.parametrize("queues", [["a"], ["a", "b"]], ids=len)
+def test_a_job_takes_one_transaction_in_a_backlog_and_two_at_an_idle_worker(broker: SqlBroker, queues) -> None:
     broker.send([job("a") for _ in range(3)])
-    consumer = broker.consume(["a"], limit=1)
-    consumer.settle([(consumer.receive(1)[0], Done(run=Run(1, 2)))])
+    consumer = broker.consume(queues, limit=1)
+    consumer.settle([(consumer.receive(1)[0], Done())])
+    consumer._session._depths._thread.join()
+    (first,) = consumer.receive(1)
     seen: list[str] = []
     consumer._connection.set_trace_callback(seen.append)
 
-    consumer.settle([(consumer.receive(1)[0], Done(run=Run(1, 2)))])
+    (last,) = consumer.exchange([(first, Done())], 1)
+    assert consumer.exchange([(last, Done())], 1) == []
+    broker.send([job("a")])
+    assert len(consumer.receive(2)) == 1
 
+    look, record, claim = ["BEGIN", "SELECT", "SELECT"], ["SELECT", "UPDATE", "UPDATE"], ["SELECT", "UPDATE"]
     verbs = [statement.split()[0] for statement in seen if not statement.startswith("--")]
-    assert verbs == ["UPDATE", "BEGIN", "SELECT", "UPDATE", "INSERT", "SELECT", "COMMIT"]
+    assert verbs == [*look, *record, *claim, "COMMIT", *look, *record, "COMMIT", *look, *claim, "COMMIT"]
+    assert consumer.timeout() > 0
+
+
+@pytest.mark.usefixtures("stopped_clock")
+def test_an_exchange_sets_the_timer_for_a_delayed_job_and_declines_when_it_is_due(broker, monkeypatch) -> None:
+    broker.send([job("a"), job("a")])
+    consumer = broker.consume(["a"], limit=2)
+    first, second = consumer.receive(2)
+    due = now_ms() + 100
+    broker.send([job("a", due=due)])
+
+    assert consumer.exchange([(first, Done())], 1) == []
+    assert 0 < consumer.timeout() <= 0.1
+    monkeypatch.setattr(time, "time_ns", lambda: due * 10**6)
+    assert consumer.exchange([(second, Done())], 2) is None
+
+
+def test_an_exchange_wakes_the_callers_that_wait_for_its_jobs(broker: SqlBroker, monkeypatch) -> None:
+    broker.send([sent := job("a")])
+    consumer = broker.consume(["a"], limit=1)
+    woken: list[str] = []
+    monkeypatch.setattr(consumer._session._waiters, "wake", woken.extend)
+
+    assert consumer.exchange([(consumer.receive(1)[0], Done())], 1) == []
+
+    assert woken == [sent.id]
+
+
+def test_an_exchange_leaves_a_ready_job_with_keys_to_the_gate(broker: SqlBroker) -> None:
+    broker.send([job("a"), job("a")])
+    consumer = broker.consume(["a"], limit=1)
+    (held,) = consumer.receive(1)
+    consumer._connection.execute("UPDATE dibs_jobs SET headers = json_object(?, json('{}')) WHERE seq = 2", (KEYS,))
+
+    assert consumer.exchange([(held, Done())], 1) is None
+
+    assert consumer._connection.execute("SELECT state FROM dibs_jobs ORDER BY seq").fetchall() == [(2,), (0,)]
+
+
+@pytest.mark.parametrize("failure", ["RAISE(ABORT, 'no')", "json('{')"])
+def test_a_failing_claim_neither_buries_nor_repeats_a_finished_job(broker: SqlBroker, failure: str) -> None:
+    broker.send([job("a"), job("a")])
+    consumer = broker.consume(["a"], limit=1)
+    done = [(consumer.receive(1)[0], Done())]
+    consumer._connection.execute(
+        f"CREATE TRIGGER refuse BEFORE UPDATE ON dibs_jobs WHEN new.state = 2 BEGIN SELECT {failure}; END"
+    )
+
+    with suppress(BrokerError):
+        assert consumer.exchange(done, 1) is None
+    assert consumer.exchange(done, 1) is None
+    consumer.settle(done)
+
+    assert consumer._connection.execute("SELECT state FROM dibs_jobs ORDER BY seq").fetchall() == [(4,), (0,)]
 
 
 def test_a_backlog_does_not_starve_a_unique_job_that_becomes_due(broker: SqlBroker, monkeypatch) -> None:
@@ -340,9 +403,8 @@ def test_a_settle_is_one_transaction(broker: SqlBroker) -> None:
     ]
 
 
-def test_what_is_got_is_handed_on_before_more_is_looked_for(
-    broker: SqlBroker, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.usefixtures("stopped_clock")
+def test_a_woken_consumer_needs_no_separate_look(broker: SqlBroker, monkeypatch: pytest.MonkeyPatch) -> None:
     consumer = broker.consume(["a"], limit=3)
     peek, looks = JOBS.peek, []
 
@@ -361,25 +423,10 @@ def test_what_is_got_is_handed_on_before_more_is_looked_for(
     assert look() == (0, 1)  # it is still
     broker.send([job("a")])
     assert look() == (1, 0)  # it was told, and does not look first
-    assert consumer.timeout() == 0  # nobody tells of what came behind that
-    broker.send([job("a")])
-    assert look() == (1, 1)
     assert consumer.timeout() > 0
     broker.send([job("a")])
     assert select.select([consumer], [], [], 10)[0]
     assert look() == (1, 0)
-
-
-def test_one_who_is_woken_takes_the_job_by_one_call_into_sqlite(broker: SqlBroker) -> None:
-    consumer = broker.consume(["a"], limit=1)
-    assert consumer.receive(1) == []
-    broker.send([job("a", b"new")])
-    seen: list[str] = []
-    consumer._connection.set_trace_callback(seen.append)
-
-    assert [delivery.message.body for delivery in consumer.receive(1)] == [b"new"]
-
-    assert [statement.split()[0] for statement in seen if not statement.startswith("--")] == ["UPDATE"]
 
 
 @pytest.mark.usefixtures("stopped_clock")

@@ -397,7 +397,7 @@ def test_a_worker_that_was_killed_while_it_waited_does_not_wait_any_more(world: 
 
     assert receive_nothing(consumer)
 
-    assert board.is_woken(0)
+    assert not board.is_waiting(0)
 
 
 def test_who_joins_does_not_wait_because_one_before_him_did(world: SqliteWorld) -> None:

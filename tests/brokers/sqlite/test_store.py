@@ -328,7 +328,7 @@ def test_a_consumer_that_is_woken_waits_once_for_another_program(world: SqliteWo
     with pytest.raises(BrokerBusy, match=r"for 0\.2 s"):
         consumer.receive(1)
 
-    assert [statement.split()[0] for statement in seen] == ["UPDATE"]
+    assert [statement.split()[0] for statement in seen] == ["BEGIN"]
     foreign.execute("ROLLBACK")
     foreign.close()
     assert len(receive(consumer, 1)) == 1

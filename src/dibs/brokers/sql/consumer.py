@@ -14,6 +14,7 @@ from dibs.brokers.sql import cancels
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.gate import numbers
 from dibs.brokers.sql.gate.claimer import Claimer
+from dibs.brokers.sql.job_table import Exchange
 from dibs.brokers.sql.outlook import Outlook
 from dibs.brokers.sql.paused_jobs import Holder
 from dibs.brokers.sql.pruner import Pruner
@@ -21,7 +22,7 @@ from dibs.brokers.sql.reconciling.reconciler import SqlReconciler
 from dibs.brokers.sql.recorder import Recorder
 from dibs.brokers.sql.rejections import Rejections
 from dibs.brokers.sql.scheduler import SqlScheduler
-from dibs.brokers.sql.settlement import Receipt, Settled
+from dibs.brokers.sql.settlement import Receipt, Settled, is_plain
 from dibs.brokers.sql.stack_requests import StackRequests
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, first_claim, own_name
@@ -41,8 +42,6 @@ _POLL = 1.0
 #: The due jobs that one claim makes ready, which takes 1 ms. The next claim continues. Promoting a million at once
 #: would block every writer for more than a second.
 _PROMOTED_AT_ONCE = 1000
-#: The most jobs for which a busy worker tries the engine's shortcut. It is slower for many.
-_FEW = 8
 #: The outcomes that store an error.
 _FAILED = (RetryIn, Dead)
 
@@ -81,6 +80,8 @@ class SqlConsumer:
         #: See `Consumer.faults`.
         self.faults = Faults()
         self._rejections = Rejections(self.faults, self._rehearse)
+        #: The last settle failed. It may have stored a part of its outcomes, so only `settle` can continue.
+        self._is_settling = False
 
     @property
     def held(self) -> KeysView[Receipt]:
@@ -143,11 +144,15 @@ class SqlConsumer:
 
     def _receive(self, limit: int) -> list[Delivery]:
         session, outlook = self._session, self._outlook
-        if limit > 0 and outlook.was_idle and (got := self._claim_at_once(limit)):
-            return got  # these jobs start before any upkeep, for which `fileno` stays readable
+        expects_jobs = limit > 0 and outlook.is_plain and not session.is_idle()
+        if expects_jobs and outlook.was_idle:
+            self._read_wakeups()
+            if woken_for := self._exchange((), limit):
+                return woken_for  # these jobs start before any other upkeep
+            expects_jobs = False
         self.keep_house()
-        if 0 < limit <= _FEW and outlook.is_flowing and (got := self._claim_at_once(limit)):
-            return got
+        if expects_jobs and (backlog := self._exchange((), limit)) is not None:
+            return backlog
         if outlook.is_unsure and limit > 0:
             session.set_idle(is_idle=True)
         is_idle = session.is_idle()  # then it is woken for every job that this claim misses
@@ -165,8 +170,7 @@ class SqlConsumer:
 
     def keep_house(self) -> None:
         """Do the upkeep that is due. `receive` includes it."""
-        if self._session.tend():
-            self._look_for_cancels()
+        self._read_wakeups()
         self._pruner.prune(is_idle=self._outlook.has_room)  # first: a repair may keep failing on a full disk
         self._recorder.tend()
         self._session.repair(self._held)
@@ -198,8 +202,25 @@ class SqlConsumer:
         """Record outcomes in one transaction, or in several if space is short. See `Consumer.settle`."""
         self._check_owner()
         write = functools.partial(self._session.settle, self._settle)
-        if lost := self._rejections.settle(write, outcomes):
+        self._is_settling = True
+        lost = self._rejections.settle(write, outcomes)
+        self._is_settling = False
+        if lost:
             raise ReceiptLost(lost)
+
+    def exchange(self, outcomes: Settled, limit: int) -> list[Delivery] | None:
+        check_owner(self._pid, is_open=self._session.is_open)
+        if limit <= 0 or self._is_settling or not (self._outlook.is_plain and is_plain(outcomes)):
+            return None
+        for delivery, _ in outcomes:
+            if delivery.receipt not in self._held:
+                return None
+        self._outlook.is_plain = False  # so that upkeep which keeps failing cannot hold back the outcomes
+        if self._reconciler is not None:
+            self._reconciler.join()
+        self.keep_house()
+        got = self._exchange(outcomes, limit)
+        return got and self.inspect(got)
 
     @property
     def is_connected(self) -> bool:
@@ -250,23 +271,31 @@ class SqlConsumer:
             changing.apply_terms()
         self._undeclared = {}
 
-    def _look_for_cancels(self) -> None:
+    def _read_wakeups(self) -> None:
+        """Make `fileno` unreadable, and look for the cancel requests that it has announced."""
+        if not self._session.tend():
+            return
         with self._session.read():
             found = cancels.held_by(self._connection, self._session.id)
             if self._held:
                 self._stack_requests.read(self._connection, self._session.id)
         self._cancelled = {receipt: self._held[receipt] for receipt in found if receipt in self._held}
 
-    def _claim_at_once(self, limit: int) -> list[Delivery] | None:
-        """Try the engine's shortcut, when jobs are expected: after a wake-up, or in a backlog."""
-        if len(self._queues) != 1 or self._undeclared:
+    def _exchange(self, outcomes: Settled, limit: int) -> list[Delivery] | None:
+        """Try the engine's shortcut. The outcomes are plain, and their deliveries are held."""
+        self._outlook.is_plain = False
+        if self._undeclared:
             return None
-        queue = self._queues[0]
-        name = queue.removeprefix(self._prefix)
-        got = self._session.claim_at_once(queue, name=name, receipt=self._new_receipt(), limit=limit)
-        if got is not None:
-            self._held |= {each.receipt: each for each in got}
-            self._outlook.on_shortcut(has_room=len(got) < limit)
+        size = _size(outcomes) + limit * 256
+        request = Exchange(outcomes, self._name, self._queues, self._prefix, self._new_receipt(), limit, size)
+        got = self._session.exchange(request)
+        if got is None:
+            return None
+        if outcomes:
+            self._let_go(outcomes, ())
+        for delivery in got:
+            self._held[delivery.receipt] = delivery
+        self._outlook.on_exchange(has_room=len(got) < limit, due=request.due)
         return got
 
     def _claim(self, limit: int) -> list[Delivery]:
@@ -335,13 +364,17 @@ class SqlConsumer:
             session.count_depths(changing.changes.uncounted)
         if changing.changes.cancel_backlogs:
             self._pruner.hurry()
-        for delivery, _ in mine:
+        self._let_go(mine, recorded.lost)
+        return lost + recorded.lost
+
+    def _let_go(self, outcomes: Settled, lost: Sequence[Delivery]) -> None:
+        """Stop holding the deliveries of a committed settle, and count their runs."""
+        for delivery, _ in outcomes:
             self._held.pop(delivery.receipt, None)
         if self._cancelled:
             self._cancelled = {receipt: each for receipt, each in self._cancelled.items() if receipt in self._held}
-        self._pruner.settled += len(mine)
-        self._recorder.count(mine, recorded.lost)
-        return lost + recorded.lost
+        self._pruner.settled += len(outcomes)
+        self._recorder.count(outcomes, lost)
 
     def _rehearse(self, outcomes: Settled) -> None:
         with suppress(_RollBack), self._settling(outcomes) as changing:

@@ -15,7 +15,7 @@ from typing import Protocol, TypeVar
 
 from dibs.brokers.contract import Capabilities, Consumer
 from dibs.brokers.sql.changes import Changes
-from dibs.brokers.sql.job_table import JobTable
+from dibs.brokers.sql.job_table import Exchange, JobTable
 from dibs.brokers.sql.rows import MAX_BODY_BYTES, NewJobs
 from dibs.brokers.sql.settlement import Receipt, Settled
 from dibs.brokers.sql.workers import Worker
@@ -223,8 +223,11 @@ class WorkerSession(Session, Protocol):
         """Tell whether any worker is idle and consumes this queue."""
         return False
 
-    def claim_at_once(self, queue: str, *, name: str, receipt: int, limit: int) -> list[Delivery] | None:  # noqa: ARG002
-        """Claim plain jobs by a shortcut unless this worker is idle. None: it is, or there is no shortcut."""
+    def exchange(self, request: Exchange) -> list[Delivery] | None:  # noqa: ARG002
+        """Record, look and claim in one transaction, and become idle if room is left. None: nothing was done.
+
+        It declines if anything but the claim of one queue's ready jobs without keys would have to follow.
+        """
         return None
 
     def claim(self, write: Callable[[int, bool], list[Delivery]], limit: int) -> list[Delivery]:

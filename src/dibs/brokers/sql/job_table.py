@@ -11,10 +11,12 @@ from abc import abstractmethod
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Literal, NamedTuple, Protocol
 
+import msgspec
+
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.gate.table import GateTable
-from dibs.brokers.sql.settlement import Receipt, Settlement
+from dibs.brokers.sql.settlement import Receipt, Settled, Settlement
 from dibs.brokers.tables import history
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import DELAYED, DUE, PARKED, READY, RUNNING, STALLED
@@ -65,6 +67,25 @@ class QueueHead(NamedTuple):
     has_parked: int
     #: Some task in the database is paused.
     has_pauses: int
+
+
+class Exchange(msgspec.Struct):
+    """A request for `WorkerSession.exchange`."""
+
+    #: `is_plain` holds for them. There may be none.
+    outcomes: Settled
+    #: The worker's name, its queues, and their namespace with its dot, or "".
+    worker: str
+    queues: Sequence[str]
+    prefix: str
+    #: For the claim.
+    receipt: int
+    limit: int
+    #: An estimate of the bytes to write.
+    size: int
+    #: Set by the engine: the earliest `QueueHead.due`, and the result of `JobTable.tally`.
+    due: int | None = None
+    uncounted: Sequence[history.Begun] = ()
 
 
 class Removed(NamedTuple):

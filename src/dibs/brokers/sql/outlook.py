@@ -4,8 +4,8 @@
 |---|---|
 | `has_room` is false | waits for a free slot, and for no job |
 | `is_unsure` | claims again before it waits |
-| `was_idle` | waits, and tries the engine's shortcut as soon as it is woken |
-| `is_flowing` | tries the shortcut after its upkeep |
+| `is_plain` | tries the engine's exchange after a wake-up, in a backlog, and with its next outcomes |
+| `was_idle` | postpones its upkeep if it is woken for a job |
 
 It uses no database and no clock.
 """
@@ -21,6 +21,7 @@ class Outlook:
     """The consumer reports each look and each claim.
 
     A pipelined claim has no look before it, so `PipeliningConsumer` sets `has_room` and `has_pauses` from its answer.
+    The consumer clears `is_plain` before an exchange, so a look follows one that fails.
     """
 
     def __init__(self) -> None:
@@ -30,8 +31,8 @@ class Outlook:
         self.is_unsure = False
         #: The worker was idle during its last claim, so a producer has woken it for any newer job.
         self.was_idle = False
-        #: The last claim was full, and its queues had only plain jobs that were ready.
-        self.is_flowing = False
+        #: At most one queue had ready jobs, no job was due or parked, and no task was paused.
+        self.is_plain = False
         #: See `QueueHead.has_pauses`.
         self.has_pauses = False
         #: When the next job may start without a wake-up, in ms since 1970.
@@ -45,17 +46,21 @@ class Outlook:
             gate_times: the future times at which a parked job may start.
             now: the database's time, in ms since 1970.
         """
-        due = [head.queue for head in heads if head.due is not None and head.due <= now]
-        ready = [head.queue for head in heads if head.has_ready or head.queue in due]
-        times, has_pauses, has_parked = list(gate_times), False, False
+        ready, due, times = [], [], list(gate_times)
+        has_pauses = has_parked = False
         for head in heads:
             has_pauses |= bool(head.has_pauses)
             has_parked |= bool(head.has_parked)
-            if head.due is not None and head.due > now:
+            is_due = head.due is not None and head.due <= now
+            if is_due or head.has_ready:
+                ready.append(head.queue)
+            if is_due:
+                due.append(head.queue)
+            elif head.due is not None:
                 times.append(head.due)
-        self.due = min(times, default=None)
+        self.due = min(times) if times else None
         self.has_pauses = has_pauses
-        self.is_flowing = not (due or has_pauses or has_parked)
+        self.is_plain = len(ready) <= 1 and not (due or has_pauses or has_parked)
         return ready, due
 
     def on_claim(self, *, has_room: bool, is_idle: bool, has_more: bool) -> None:
@@ -67,15 +72,13 @@ class Outlook:
             has_more: it left work undone.
         """
         self.has_room = has_room
-        self.is_flowing &= not has_room
         self.is_unsure = has_room and (not is_idle or has_more)
         self.was_idle = has_room and is_idle
 
-    def on_shortcut(self, *, has_room: bool) -> None:
-        """Record a claim by the engine's shortcut. If room is left, an ordinary claim must follow."""
-        self.was_idle = False
-        self.has_room = self.is_unsure = has_room
-        self.is_flowing &= not has_room
+    def on_exchange(self, *, has_room: bool, due: int | None) -> None:
+        """Record an exchange that the engine has accepted. It includes a look, and misses no wake-up."""
+        self.has_room = self.was_idle = has_room
+        self.is_plain, self.is_unsure, self.due = True, False, due
 
     def on_more_upkeep(self) -> None:
         """Record that history is left to delete. A worker with room continues at once."""

@@ -51,6 +51,17 @@ def is_plain(outcomes: Settled) -> bool:
     return True
 
 
+def to_finished(plain: Settled, worker: str, now: int) -> list[FinishedRow]:
+    """Return `Settlement.finished` for plain outcomes on this machine's clock, without the rest of a settlement."""
+    finished = []
+    for delivery, outcome in plain:
+        assert isinstance(outcome, Done)
+        run, (seq, receipt) = outcome.run, delivery.receipt
+        started, ended = (None, now) if run is None else (run.started, run.ended)
+        finished.append(FinishedRow(started, ended, worker, outcome.note, outcome.result, seq, receipt))
+    return finished
+
+
 class Settlement:
     """One batch of outcomes, sorted by what must be written. See `JobTable.skew` for `skew`."""
 

@@ -7,7 +7,7 @@ The methods of `Transaction` follow a job's life. The consequences are written o
 `_insert` for a new job, `line_up` for a job that waits, `_requeue` for a job that lost its holder, and `_end` for
 every way in which a job ends. `flow_transitions.py` has those for the other jobs of a flow, and
 `reconciling/revisions.py` those of new keys. Only two shortcuts of an engine bypass this module: the insert and the
-claim of plain jobs, which have no consequence but a wake-up.
+exchange of plain jobs, which have no consequences but wake-ups and statistics.
 """
 
 from __future__ import annotations

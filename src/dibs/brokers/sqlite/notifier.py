@@ -94,10 +94,6 @@ class IdleWorkers:
         mask, workers = queue_mask([queue]), self._words[:SLOTS].tolist()
         return any(worker and self._words[SLOTS + slot] & mask == mask for slot, worker in enumerate(workers))
 
-    def is_woken(self, slot: int) -> bool:
-        """Tell whether the worker in this slot has been woken since it called `wait`."""
-        return slot < SLOTS and self._words[slot] == 0
-
     def clear(self, slot: int) -> None:
         """Mark the worker in this slot as not idle."""
         if slot < SLOTS:

@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+
+import msgspec
 
 from dibs.brokers.sqlite.notifier import CANCELS, MEMBERS, fifo_path
 from dibs.system.fifos import FifoWatch
 
 
-class News(NamedTuple):
+class News(msgspec.Struct, frozen=True):
     """The notifications that a worker has received."""
 
     #: A worker has joined or left.

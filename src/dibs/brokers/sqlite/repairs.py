@@ -57,21 +57,20 @@ class TagSweeper:
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._next_sweep = 0.0
+        #: The monotonic time of the next step.
+        self.due = 0.0
         #: The last row of `dibs_tags` that was checked.
         self._swept = 0
 
     def sweep(self) -> None:
-        """Take a step if it is time. While steps find such tags, each call takes one."""
-        if time.monotonic() < self._next_sweep:
-            return
+        """Take a step. While steps find such tags, the next one is due at once."""
         with self._session.read():
             orphans, following = tags.find_orphans(self._session.connection, self._swept, _SWEPT_AT_ONCE)
         if orphans:
             with self._session.write(size=len(orphans) * 256):
                 tags.remove_orphans(self._session.connection, orphans)
         else:
-            self._next_sweep = time.monotonic() + _SWEEP_EVERY
+            self.due = time.monotonic() + _SWEEP_EVERY
         self._swept = following
 
 
@@ -80,14 +79,13 @@ class OrderSweeper:
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._next_sweep = 0.0
+        #: The monotonic time of the next step.
+        self.due = 0.0
         #: The last id in `dibs_order` that was checked.
         self._swept = ""
 
     def sweep(self) -> None:
-        """Take a step if it is time. While steps find such jobs, each call takes one."""
-        if time.monotonic() < self._next_sweep:
-            return
+        """Take a step. While steps find such jobs, the next one is due at once."""
         connection = self._session.connection
         with self._session.read():
             ended, following = order_table.find_ended(connection, self._swept, _SWEPT_AT_ONCE)
@@ -96,7 +94,7 @@ class OrderSweeper:
                 ended, following = order_table.find_ended(connection, self._swept, _SWEPT_AT_ONCE)  # after a replay
                 changing.leave_orders(ended)
         else:
-            self._next_sweep = time.monotonic() + _SWEEP_EVERY
+            self.due = time.monotonic() + _SWEEP_EVERY
         self._swept = following
 
 
@@ -105,14 +103,13 @@ class FlowSweeper:
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._next_sweep = 0.0
+        #: The monotonic time of the next step.
+        self.due = 0.0
         #: The flow and the row of the last member that was compared.
         self._swept = "", 0
 
     def sweep(self) -> None:
-        """Take a step if it is time. While steps find differences, each call takes one."""
-        if time.monotonic() < self._next_sweep:
-            return
+        """Take a step. While steps find differences, the next one is due at once."""
         flow, step = self._swept
         with self._session.read():
             found = self._session.connection.execute(
@@ -122,5 +119,5 @@ class FlowSweeper:
             with transaction(self._session, size=len(outdated) * 512) as changing:
                 changing.catch_up(outdated)
         else:
-            self._next_sweep = time.monotonic() + _COMPARE_EVERY
+            self.due = time.monotonic() + _COMPARE_EVERY
         self._swept = found[-1][:2] if len(found) == _SWEPT_AT_ONCE else ("", 0)

@@ -9,12 +9,12 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from itertools import starmap
 
 import msgspec
 
-from dibs.brokers.sql import rows
+from dibs.brokers.faults import Rejected
 from dibs.brokers.sql.engine import WorkerSession
+from dibs.brokers.sql.job_table import Exchange
 from dibs.brokers.sql.settlement import Receipt, Settled
 from dibs.brokers.sqlite.depths import Depths
 from dibs.brokers.sqlite.errors import DiskFull
@@ -25,11 +25,11 @@ from dibs.brokers.sqlite.results import Waiters
 from dibs.brokers.sqlite.session import SqliteSession
 from dibs.brokers.sqlite.shortage import Shortage
 from dibs.brokers.sqlite.store import Store
-from dibs.brokers.sqlite.tables.job_table import CLAIM_ALONE, FAULTS
+from dibs.brokers.sqlite.tables.job_table import JOBS, Declined
 from dibs.brokers.tables.history import Begun
 from dibs.errors import BrokerError
 from dibs.ledger.snapshot import WorkerInfo
-from dibs.model.message import Delivery, now_ms
+from dibs.model.message import Delivery
 
 #: Seconds that a claim or a settle waits for other writers. The supervisor tries again and loses nothing, but the
 #: wait delays its signals, executors and timers. It is longer than the wait for a fair lock that is stuck.
@@ -48,9 +48,7 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
         self._mask = queue_mask(queues)
         self._depths = Depths(store)
         self._shortage = Shortage(store, connection)
-        self._sweeper = TagSweeper(self)
-        self._flow_sweeper = FlowSweeper(self)
-        self._order_sweeper = OrderSweeper(self)
+        self._sweepers = TagSweeper(self), FlowSweeper(self), OrderSweeper(self)
         self._may_have_strays = False
         self._has_private_remains = False
         self._next_erasure = 0.0
@@ -79,8 +77,9 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
         return self._membership.timeout()
 
     def tend(self) -> bool:
-        self._may_have_strays = self._membership.tend()
-        return self._may_have_strays
+        has_news = self._membership.tend()
+        self._may_have_strays |= has_news
+        return has_news
 
     def set_idle(self, *, is_idle: bool) -> None:
         """Write on the board of idle workers."""
@@ -95,16 +94,22 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
     def has_idle_worker(self, queue: str) -> bool:
         return self._board.has_idle_worker(queue)
 
-    def claim_at_once(self, queue: str, *, name: str, receipt: int, limit: int) -> list[Delivery] | None:
-        """Claim with one call into SQLite. The list is empty if the ordinary claim is needed."""
-        if not self._board.is_woken(self._slot):
+    def exchange(self, request: Exchange) -> list[Delivery] | None:
+        """See `WorkerSession.exchange`. A lack of space and a rejected write are left to the ordinary calls."""
+        if self._store.space.is_low:
             return None
-        values = receipt, queue, limit, now_ms()
         try:
-            claimed = self._store.run_alone(self._connection, CLAIM_ALONE, values, size=limit * 256)
-        except (DiskFull, *FAULTS):
-            return []
-        return rows.to_deliveries(starmap(rows.ClaimedRow, claimed or ()), name, receipt)
+            with self._store.write(self._connection, size=request.size):
+                got = JOBS.exchange(self._connection, request)
+                # Under the write lock, so the producer of any newer job finds this on the board.
+                self.set_idle(is_idle=len(got) < request.limit)
+        except (Declined, DiskFull, Rejected):
+            return None
+        if request.outcomes:
+            self._waiters.wake(delivery.message.id for delivery, _ in request.outcomes)
+        if request.uncounted:
+            self.count_depths(request.uncounted)
+        return got
 
     def claim(self, write: Callable[[int, bool], list[Delivery]], limit: int) -> list[Delivery]:
         return self._shortage.claim(write, limit)
@@ -122,12 +127,14 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
     def repair(self, held: Collection[Receipt]) -> None:
         """Catch up with restores and with older versions, and erase finished private jobs from the WAL."""
         if self._may_have_strays:
+            self._may_have_strays = False
             self._membership.requeue_strays(held)
-        self._sweeper.sweep()
-        self._flow_sweeper.sweep()
-        self._order_sweeper.sweep()
-        if self._has_private_remains and time.monotonic() >= self._next_erasure:
-            self._next_erasure = time.monotonic() + _ERASE_EVERY
+        now = time.monotonic()
+        for sweeper in self._sweepers:
+            if now >= sweeper.due:
+                sweeper.sweep()
+        if self._has_private_remains and now >= self._next_erasure:
+            self._next_erasure = now + _ERASE_EVERY
             self._has_private_remains = not self._store.erase_log(self._connection)
 
     def count_depths(self, minutes: Collection[Begun]) -> None:

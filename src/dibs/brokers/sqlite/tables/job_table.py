@@ -7,7 +7,6 @@ import functools
 import json
 import sqlite3
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import closing
 from itertools import chain, groupby, starmap
 from operator import attrgetter, itemgetter
 from typing import Any, TypeVar, cast
@@ -22,13 +21,14 @@ from dibs.brokers.sql.job_table import (
     MOVING,
     RESCHEDULABLE,
     WAITING,
+    Exchange,
     JobTable,
     Place,
     QueueHead,
     Removed,
     Rescheduling,
 )
-from dibs.brokers.sql.settlement import FinishedRow, Receipt, Settlement
+from dibs.brokers.sql.settlement import FinishedRow, Receipt, Settlement, to_finished
 from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
 from dibs.brokers.sqlite.tables.gate_table import SqliteGateTable
 from dibs.brokers.tables import history, pruning
@@ -60,12 +60,14 @@ _INSERT_BODY = "INSERT OR REPLACE INTO dibs_bodies (job, body) VALUES (?, ?)"
 _TAKEN = "SELECT +id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"
 
 # Served by dibs_ready, dibs_delayed and the primary key of the queues, with one lookup in each per queue.
-_PEEK = f"""
+_HEADS = f"""
 SELECT value, EXISTS (SELECT 1 FROM dibs_jobs WHERE state = {READY} AND queue = value),
        (SELECT min(due) FROM dibs_jobs WHERE state = {DELAYED} AND queue = value),
        EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = value), {pauses.ANY}
-FROM json_each(?) WHERE NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = value AND paused = 1)
+FROM {{queues}} WHERE NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = value AND paused = 1)
 """
+_PEEK = _HEADS.format(queues="json_each(?)")
+_PEEK_ONE = _HEADS.format(queues="(SELECT ? AS value)")
 # Served by dibs_delayed, the earliest first.
 _PROMOTE = f"""
 UPDATE dibs_jobs SET state = {READY} WHERE seq IN (
@@ -83,6 +85,7 @@ _READY = f"SELECT {CLAIMED} {_FROM_READY}"
 _HOLD = (
     f"UPDATE dibs_jobs SET state = {RUNNING}, receipt = ?, started = ? WHERE seq IN (SELECT value FROM json_each(?))"
 )
+_HOLD_ONE = f"UPDATE dibs_jobs SET state = {RUNNING}, receipt = ?, started = ? WHERE seq = ?"
 _HOLD_RANGE = f"UPDATE dibs_jobs SET state = {RUNNING}, receipt = ?, started = ? WHERE seq BETWEEN ? AND ?"
 _RESTART = "UPDATE dibs_jobs SET started = ? WHERE seq = ? AND receipt = ?"
 _SET_HELD_HEADERS = "UPDATE dibs_jobs SET headers = ? WHERE seq = ? AND receipt = ?"
@@ -184,21 +187,7 @@ _IS_MOVING = f"seq IN (SELECT value FROM json_each(?)) AND +state = {RUNNING} AN
 _RETURN_FROM_MOVE = f"UPDATE dibs_jobs SET state = receipt & 3, receipt = NULL WHERE {_IS_MOVING} RETURNING id, queue"
 _DELETE_MOVED = f"DELETE FROM dibs_jobs WHERE {_IS_MOVING} RETURNING {_REMOVED}"
 
-#: A claim in one statement, which is faster for one job and slower for a hundred. It takes no job with keys. It takes
-#: nothing if the schema has changed, a task is paused, or a due or parked job may have to go first. Newer SQLite
-#: would turn an EXISTS for the version into a join, and then sort all ready jobs.
-CLAIM_ALONE = f"""
-UPDATE dibs_jobs SET state = {RUNNING}, receipt = ?1, started = ?4 WHERE seq IN (
-    SELECT seq FROM dibs_jobs WHERE state = {READY} AND queue = ?2
-        AND NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = ?2 AND paused = 1)
-        AND (SELECT version FROM dibs_meta) = {SCHEMA_VERSION}
-        AND NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE state = {DELAYED} AND queue = ?2 AND due <= ?4)
-        AND NOT EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = ?2)
-        AND NOT {pauses.ANY}
-    ORDER BY priority DESC, seq LIMIT ?3)
-AND (headers ISNULL OR NOT instr(headers, '{KEYS}'))
-RETURNING {CLAIMED}
-"""
+_ANY_CANCEL = "SELECT 1 FROM dibs_cancels LIMIT 1"
 _READY_PLAIN = f"SELECT {rows.PLAIN} {_FROM_READY}"
 # Served by the primary key. A list of results in the statement, or a join with one, is as slow as single updates.
 _FINISH_TOGETHER = (
@@ -206,7 +195,12 @@ _FINISH_TOGETHER = (
 )
 #: The number of jobs from which it is faster than single updates.
 _TOGETHER = 4
+_seq = itemgetter(0)
 _shared_values = attrgetter("started", "ended", "worker", "note", "receipt")
+
+
+class Declined(Exception):
+    """An exchange needs the ordinary settle and claim. Its transaction must be rolled back."""
 
 
 class JobConnection(sqlite3.Connection):
@@ -289,7 +283,7 @@ class SqliteJobTable(JobTable):
         found = _read(connection, _read_plain, queue, limit)
         if found is None:
             return None
-        _hold(connection, [row[0] for row in found], receipt)
+        _hold(connection, list(map(_seq, found)), receipt)
         return rows.to_plain_deliveries(found, name, receipt)
 
     def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> list[rows.ClaimedRow]:
@@ -339,6 +333,8 @@ class SqliteJobTable(JobTable):
         Neighbours with the same times share one statement, which takes less than half of the time. This cost matters
         only for jobs that take less than a millisecond, and most of those have such neighbours.
         """
+        if len(finished) == 1:
+            return connection.execute(_FINISH, astuple(finished[0])).rowcount
         results = cast("JobConnection", connection).results
         found = 0
         single: list[FinishedRow] = []
@@ -355,6 +351,43 @@ class SqliteJobTable(JobTable):
             finally:
                 results.clear()
         return found + (connection.executemany(_FINISH, map(astuple, single)).rowcount if single else 0)
+
+    def exchange(self, connection: Connection, request: Exchange) -> list[Delivery]:
+        """Run the statements of `WorkerSession.exchange`, or raise `Declined`."""
+        if len(request.queues) == 1:
+            heads = connection.execute(_PEEK_ONE, request.queues)
+        else:
+            heads = connection.execute(_PEEK, (msgspec.json.encode(request.queues).decode(),))
+        ready, now = None, now_ms()
+        for queue, has_ready, due, has_parked, has_pauses in heads.fetchall():
+            if has_parked or has_pauses or (has_ready and ready is not None):
+                raise Declined
+            if has_ready:
+                ready = queue
+            if due is not None and (request.due is None or due < request.due):
+                request.due = due
+        if request.due is not None and request.due <= now:
+            raise Declined
+        if request.outcomes:
+            self._record(connection, request, now)
+        if ready is None:
+            return []
+        name, receipt = ready.removeprefix(request.prefix), request.receipt
+        got = self.claim_plain(connection, ready, receipt, request.limit, name=name)
+        if got is None:
+            got = rows.to_deliveries(self.claim(connection, ready, receipt, request.limit), name, receipt)
+            if any(KEYS in each.message.headers for each in got):  # an older version has made it ready
+                raise Declined
+        return got
+
+    def _record(self, connection: Connection, request: Exchange, now: int) -> None:
+        """Finish and count the jobs of an exchange. Cancel requests and lost jobs need `Transaction.settle`."""
+        finished = to_finished(request.outcomes, request.worker, now)
+        if connection.execute(_ANY_CANCEL).fetchall() or self.finish(connection, finished) < len(finished):
+            raise Declined
+        sums = MinuteSums()
+        sums.add_all(request.outcomes, prefix=request.prefix, now=now)
+        request.uncounted = history.add(connection, sums)
 
     def tally(self, connection: Connection, sums: MinuteSums) -> list[history.Begun]:
         return history.add(connection, sums)
@@ -456,7 +489,9 @@ def _hold(connection: Connection, seqs: Sequence[int], receipt: int) -> None:
     if not seqs:
         return
     first, last = min(seqs), max(seqs)
-    if last - first < len(seqs):  # a range needs no lookup per job
+    if first == last:
+        connection.execute(_HOLD_ONE, (receipt, now_ms(), first))
+    elif last - first < len(seqs):  # a range needs no lookup per job
         connection.execute(_HOLD_RANGE, (receipt, now_ms(), first, last))
     else:
         connection.execute(_HOLD, (receipt, now_ms(), msgspec.json.encode(seqs).decode()))
@@ -464,7 +499,7 @@ def _hold(connection: Connection, seqs: Sequence[int], receipt: int) -> None:
 
 def _read(connection: Connection, read: Callable[[Connection, str, int], _T], queue: str, limit: int) -> _T:
     """Read with the driver's fast decoding, and with the connection's lenient one only for invalid UTF-8."""
-    driver = cast("sqlite3.Connection", connection)
+    driver: Any = connection
     lenient, driver.text_factory = driver.text_factory, str
     try:
         return read(connection, queue, limit)
@@ -483,9 +518,12 @@ def _read_ready(connection: Connection, queue: str, limit: int) -> list[Any]:
 def _read_plain(connection: Connection, queue: str, limit: int) -> list[Any] | None:
     """Return the next ready jobs, or None at the first that is not plain."""
     found = []
-    with closing(cast("sqlite3.Cursor", connection.execute(_READY_PLAIN, (queue, limit)))) as cursor:
+    cursor: Any = connection.execute(_READY_PLAIN, (queue, limit))
+    try:
         for row in cursor:
             if row[0] is None:
                 return None
             found.append(row)
+    finally:
+        cursor.close()
     return found
