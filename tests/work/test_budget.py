@@ -1,7 +1,7 @@
 """The budget of a job that uses no optional feature: statements, system calls and round trips.
 
 Real programs handle one job at a time. Each kind of call is counted between two jobs, and the median is taken, so
-that timers and a busy machine do not count. All features together may add 5 % to a broker's first figures.
+that timers and a busy machine do not count. All features together may add 5 % to these figures.
 """
 
 import re
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.programs
 BUDGET = {
     "sqlite": {
         "producer": {"statements": 1, "system calls": 20, "round trips": 0},
-        "worker": {"statements": 14, "system calls": 50, "round trips": 0},
+        "worker": {"statements": 9, "system calls": 32, "round trips": 0},
     },
     # A worker's calls depend on the timing of its two threads. tests/brokers/postgres counts its round trips.
     "postgres": {"producer": {"statements": 0, "system calls": 7, "round trips": 1}},

@@ -239,7 +239,10 @@ class BrokerClient:
                 self.tally.count([(delivery, dead)])
 
     def receive(self, limit: int, children: Sequence[Child] = ()) -> list[Delivery]:
-        """Return at most `limit` deliveries. One of the executors may get a batch of waiting jobs to revise."""
+        """Do as `record`, and return at most `limit` deliveries. An executor may get waiting jobs to revise."""
+        deliveries = self._exchange(limit) if self._outcomes else None
+        if deliveries is None:
+            self.record()
         if self._consumer is None or self.pause.is_on:
             return []
         if not self._is_heard:
@@ -251,13 +254,35 @@ class BrokerClient:
                 self.scheduling.poll()
             if self.reconciling is not None:
                 self.reconciling.poll(children)
-            deliveries = self._consumer.receive(limit)
+            if deliveries is None:
+                deliveries = self._consumer.receive(limit)
         except BrokerError as error:
             self._begin_pause("receive", error)
-            return []
-        self.faults.succeed("receive")
+            if not deliveries:  # those of an exchange are claimed, so they must run
+                return []
+        else:
+            self.faults.succeed("receive")
         if self.reconciling is not None:
             self.reconciling.follow_standing(children)
+        return deliveries
+
+    def _exchange(self, limit: int) -> list[Delivery] | None:
+        """Store the outcomes and receive in one step. None: neither was done."""
+        if self._consumer is None or self.pause.is_on or self._interrupted or self._passing.pause_end:
+            return None
+        try:
+            deliveries = self._consumer.exchange(self._outcomes, limit)
+        except BrokerError as error:
+            self._begin_pause("receive", error)
+            return None
+        if deliveries is not None:
+            self.pause.reset()
+            self.faults.succeed("settle")
+            if self._drain_check is not None:
+                self._drain_check.reset()
+            if self.tally is not None:
+                self.tally.count(self._outcomes)
+            self._outcomes = []
         return deliveries
 
     def mark_start(self, delivery: Delivery) -> Future[MarkAnswer]:

@@ -201,7 +201,6 @@ class Supervisor:
             self._client.outcome_log.send(self._slots.children, self._options.slots)  # before an executor is stopped
             self._replace()
             self._collector.tell()
-        self._client.record()
         self._hand_out()
         now = time.monotonic()
         self._stacks.look(now)
@@ -443,7 +442,7 @@ class Supervisor:
         return [link.login_line for link in links if link.login_line is not None]
 
     def _hand_out(self) -> None:
-        """Receive jobs for the free slots, and start them."""
+        """Store the outcomes, receive jobs for the free slots, and start them."""
         free = 0 if self._shutdown.is_begun else self._slots.free
         deliveries = self._canceller.sift(self._client.receive(free, self._slots.children))
         if deliveries and (ended := self._slots.assign(deliveries)):
