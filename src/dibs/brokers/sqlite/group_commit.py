@@ -157,7 +157,7 @@ class GroupCommit:
             return False
         ((shared, own),) = handover.jobs.plain
         try:
-            if self._store.run_alone(self._connection, INSERT_ONE, (*shared, *own), size=handover.jobs.size) is None:
+            if not self._store.run_alone(self._connection, INSERT_ONE, (*shared, *own), size=handover.jobs.size):
                 return False
             self._finish([handover])
         except FAULTS as error:

@@ -16,7 +16,7 @@ import weakref
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
-from typing import Any, Literal, NoReturn
+from typing import Literal, NoReturn
 
 from dibs.brokers.sqlite import forking, migration
 from dibs.brokers.sqlite.deadlocks import OwnConnection, refuse_deadlock, refuse_reentry
@@ -190,16 +190,15 @@ class Store:
 
     def run_alone(
         self, connection: sqlite3.Connection, statement: str, values: Sequence[object], *, size: int
-    ) -> list[Any] | None:
+    ) -> bool:
         """Run one statement in a write transaction of its own: one call into SQLite, where `write` makes four.
 
-        Returns the statement's rows. Does nothing and returns None if `write` is needed: another program has the
-        write lock and the connection is hasty, an earlier transaction is still open, or the disk's space must be
-        measured.
+        Does nothing and returns False if `write` is needed: another program has the write lock, an earlier
+        transaction is still open, or the disk's space must be measured.
 
         Args:
-            connection: one of this store's that no other thread uses.
-            statement: must do and return nothing if `dibs_meta` has another schema version.
+            connection: a hasty one of this store's, which no other thread uses.
+            statement: returns no rows, and must do nothing if `dibs_meta` has another schema version.
             values: its parameters.
             size: about how many bytes are written.
 
@@ -209,17 +208,13 @@ class Store:
         """
         timeout = self._timeout_of(connection)
         if connection.in_transaction or self.space.is_due(size):
-            return None
+            return False
         refuse_reentry(self.fair_lock.mutex)
         try:
             try:
-                self.fair_lock.enter(time.monotonic() + timeout, self.path if connection in self._hasty else None)
+                self.fair_lock.enter(time.monotonic() + timeout, self.path)
                 self._check_files()
-                cursor = connection.execute(statement, values)
-                returned = cursor.fetchall()
-                if connection not in self._hasty:
-                    self._check_files()  # the previous writer may have replaced them
-                if cursor.rowcount < 1:
+                if connection.execute(statement, values).rowcount < 1:
                     self.check_version(connection)
                 self._checkpoints.count(connection, size)
             finally:
@@ -228,11 +223,10 @@ class Store:
             self.fair_lock.leave()  # the first call may have been interrupted
             if isinstance(error, FAULTS) or not isinstance(error, Busy | StoreGone | sqlite3.Error | OSError):
                 raise
-            is_locked = isinstance(error, sqlite3.Error) and is_busy(error)
-            if is_locked and connection in self._hasty:
-                return None
-            self._refuse(Busy() if is_locked else error, connection, timeout)
-        return returned
+            if isinstance(error, sqlite3.Error) and is_busy(error):
+                return False
+            self._refuse(error, connection, timeout)
+        return True
 
     def sync(self, connection: sqlite3.Connection) -> None:
         """Return when all commits of connections with `synchronous = NORMAL` are on the disk.
