@@ -19,14 +19,14 @@ pytestmark = pytest.mark.programs
 
 BUDGET = {
     "sqlite": {
-        "producer": {"statements": 1, "system calls": 20, "round trips": 0},
+        "producer": {"statements": 1, "system calls": 18, "round trips": 0},
         "worker": {"statements": 9, "system calls": 32, "round trips": 0},
     },
     # A worker's calls depend on the timing of its two threads. tests/brokers/postgres counts its round trips.
-    "postgres": {"producer": {"statements": 0, "system calls": 7, "round trips": 1}},
+    "postgres": {"producer": {"statements": 0, "system calls": 5, "round trips": 1}},
     "rabbitmq": {
         "producer": {"statements": 0, "system calls": 9, "round trips": 1},
-        "worker": {"statements": 0, "system calls": 39, "round trips": 2},
+        "worker": {"statements": 0, "system calls": 30, "round trips": 2},
     },
 }
 JOBS = 200

@@ -1,0 +1,26 @@
+"""How many different functions a job passes in the supervisor. After a wait, each one costs misses of the caches."""
+
+import subprocess
+import sys
+
+import pytest
+
+from dibs.model.message import new_id
+from tests.support.workers import ROOT
+from tests.work.counted import JOBS
+from tests.work.programs import PRODUCER, environment
+
+pytestmark = pytest.mark.programs
+
+BUDGET = {"sqlite": 122, "postgres": 177, "rabbitmq": 143}
+
+
+def test_a_plain_job_passes_few_functions(shared_world):
+    variables = environment(shared_world, new_id())
+    subprocess.run([*PRODUCER, "many", str(JOBS)], env=variables, cwd=ROOT, check=True)
+
+    listed = subprocess.check_output([sys.executable, "-m", "tests.work.counted"], env=variables, cwd=ROOT, text=True)
+
+    functions = listed.split()
+    assert any(name.endswith("Supervisor._turn") for name in functions)
+    assert len(functions) <= BUDGET[shared_world.name], listed
