@@ -1,6 +1,5 @@
 """The advice of the page on PostgreSQL, followed with the real tools."""
 
-import base64
 import subprocess
 from contextlib import closing
 
@@ -73,7 +72,7 @@ def test_the_setting_keeps_private_arguments_out_of_the_servers_log(postgres_wor
             call = app.task(name="pay", private=True)(lambda card: None).prepare(card)
             app.enqueue_many([call])
             app.drain()
-        return base64.b64encode(call.message.body).decode() in node.log()
+        return call.message.body.hex() in node.log()
 
     assert is_logged("4111-1111")
     postgres_world.sql(example("log_parameter_max_length").replace("shop", role))
