@@ -104,9 +104,9 @@ def _gaps(results: Results, system: System) -> Iterator[str]:
     empty = [keys[0] for title, keys in COLUMNS.items() if cell(results, title, system) == MISSING]
     if lacks := dict.fromkeys(reasons[key] for key in empty if key in reasons and not _is_failure(reasons[key])):
         yield f"- {system.name} {', and '.join(lacks)}."
-    for key, reason in reasons.items():
-        if _is_failure(reason):
-            yield f"- {system.name} ({results.metrics[key].title}): {reason}"
+    for failure in dict.fromkeys(filter(_is_failure, reasons.values())):
+        titles = "; ".join(results.metrics[key].title for key, reason in reasons.items() if reason == failure)
+        yield f"- {system.name} ({titles}): {failure}"
 
 
 def _is_failure(reason: str) -> bool:

@@ -442,6 +442,16 @@ def test_dibs_does_not_lose_to_itself() -> None:
     assert "dibs-no-ledger (RabbitMQ)" in text(found)
 
 
+def test_the_page_names_a_failure_once_for_all_its_figures():
+    found = load(ROOT / "docs" / "background" / "benchmarks.json")
+    for key in ("cpu.worker", "cpu.server"):
+        found.excuse(key, "huey", "failed: It did not start.")
+
+    assert [line for line in markdown(found).splitlines() if "It did not start" in line] == [
+        "- huey (worker, job of 10 ms; server, job of 10 ms): failed: It did not start."
+    ]
+
+
 def test_a_peer_that_failed_is_shown_with_the_reason() -> None:
     found = results(dibs=1000.0)
     found.absent["taskito"] = "pip install taskito failed"

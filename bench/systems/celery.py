@@ -11,9 +11,9 @@ from bench.system import MAIN, NO_ASYNC, Kind, Load, Store, System
 def _worker(load: Load) -> Sequence[Sequence[str]]:
     command = ["celery", "-A", "bench.apps.celery:app", "worker", "-l", "warning"]
     command += ["--without-mingle", "--without-gossip", "--without-heartbeat"]
-    if load.is_drain:
+    if not load.has_rival:
         command += ["--prefetch-multiplier", "128"]
-    # Threads and the solo pool cost least. But beside a rival, the solo pool sometimes pauses for seconds.
+    # Threads and the solo pool cost least. But with a prefetch of 1, the solo pool sometimes pauses for seconds.
     pool = "prefork" if load.has_rival else "threads" if load.slots > 1 else "solo"
     command += ["--pool", pool, "--concurrency", str(load.slots)]
     return [[*command, "-n", f"{load.name}-{number}@localhost"] for number in range(load.executors)]
@@ -31,7 +31,7 @@ def _system(queue_type: str, name: str) -> System:
         worker=_worker,
         durability=f"`task_acks_late`, `task_reject_on_worker_lost`, `confirm_publish`; {queue_type} queue, durable",
         configuration="the solo pool, threads for several slots, prefork beside a rival; no mingle, gossip or "
-        "heartbeat events; a prefetch multiplier of 128 in a drain, else 1",
+        "heartbeat events; a prefetch multiplier of 128, or 1 beside a rival",
         backlog=20_000,
         help_command=("celery", "--help"),
         environment={"BENCH_QUEUE_TYPE": queue_type},
