@@ -301,7 +301,7 @@ def test_the_name_of_a_file_says_what_is_inside() -> None:
 
 
 def test_the_architecture_page_names_every_package_and_only_existing_files() -> None:
-    named = set(re.findall(r"`([\w/]+(?:/|\.py))`", (SOURCE.parent / "docs/architecture.md").read_text()))
+    named = set(re.findall(r"`([\w/]+(?:/|\.py))`", (SOURCE.parent / "ARCHITECTURE.md").read_text()))
     brokers = ("", "postgres", "rabbitmq", "sql", "sqlite")
     roots = [SOURCE / "dibs", *(SOURCE / "dibs/brokers" / name for name in brokers)]
     packages = {f"{path.parent.name}/" for root in roots for path in root.glob("*/__init__.py")}
