@@ -13,6 +13,7 @@ import itertools
 import os
 import re
 import textwrap
+from collections import Counter
 from importlib import import_module
 from pathlib import Path
 from unittest import mock
@@ -28,25 +29,76 @@ from dibs.metrics.tally import OutcomeCounters
 
 FOLDER = Path(__file__).parent.parent / "docs" / "reference"
 NOTICE = "<!-- Generated from the source by `make reference`. Do not edit. -->"
-#: These come first; the rest of `dibs.__all__` follows by name.
-_MAIN = ("Dibs", "TaskOptions", "Task", "Job", "current_job", "CurrentJob")
-#: Public, but not imported from `dibs` itself.
-_ELSEWHERE = (
-    "dibs.dashboard.dashboard",
-    "dibs.django.database_url",
-    "dibs.django.get_app",
-    "dibs.django.task_options",
-    "dibs.otel.instrument",
-    "dibs.sentry.instrument",
-    "dibs.testing.Sandbox",
-    "dibs.testing.EnqueuedJob",
-)
-#: Members that exist for the worker.
-_INTERNAL = {
-    "Dibs": {"broker", "declared", "hooks", "listeners", "read_result"},
-    "Job": {"of"},
-    "Message": {"after_crash", "after_failure"},
+#: The names that most programs need, with their purposes. They come first.
+_MAIN = {
+    "Dibs": "create the app, register tasks and hooks, and find jobs",
+    "TaskOptions": "set a task's queue, retries and time limit",
+    "Task": "enqueue a call with `enqueue`, and give it a delay or other options with `using`",
+    "Job": "get a job's status or result, or cancel it",
+    "JobInfo": "read a job's progress, times, error and log",
+    "current_job": "get the running job inside a task",
+    "CurrentJob": "read that job's id and attempt, and report its progress",
+    "Checkpoint": "continue a long job where it stopped",
+    "Retry": "retry a job after a delay that the task chooses",
+    "Snooze": "run a job again later, without a failure",
+    "Bury": "fail a job without a retry",
+    "Backoff": "set the delays between retries",
+    "Cron": "run a task at certain times",
+    "Every": "run a task at an interval",
+    "Unique": "merge or debounce duplicate calls",
+    "Limit": "limit how many jobs run and how often they start, or keep them in order",
+    "Prepared": "enqueue a call in a transaction, a batch or a flow",
+    "DeadJob": "react to a job that has failed for good",
+    "Control": "count, pause, cancel and replay jobs, as `app.control`",
+    "testing.Sandbox": "test without a broker or a worker",
 }
+#: The other names, except errors.
+_TOPICS = {
+    "Raised in a task": "JobTimeout JobCancelled JobInterrupted",
+    "Hooks and consumers": "JobCall Header Message",
+    "Records of jobs": "Page Progress RunInfo DeadLetter testing.EnqueuedJob",
+    "Schedules": "Schedules ScheduleInfo TickInfo",
+    "Flows": "Ended FlowInfo FlowBox",
+    "Queues and workers": "QueueInfo Forecast PausedTask WorkerInfo",
+    "Reports": "ErrorReport ErrorGroup TaskReport TaskStats Release JobStack StackFrame AuditRecord",
+    "Django": "django.get_app django.task_options django.database_url",
+    "Monitoring": "dashboard.dashboard otel.instrument sentry.instrument",
+}
+#: Members that exist for workers and brokers. Only the page's last list names them.
+_INTERNAL = {
+    "Dibs": ("broker", "declared", "hooks", "listeners", "read_result"),
+    "Job": ("of",),
+    "Prepared": ("message", "options"),
+    "Message": (
+        "crashes",
+        "is_suspect",
+        "returns",
+        "due",
+        "expires",
+        "unknown_since",
+        "error",
+        "keep",
+        "is_private",
+        "after_crash",
+        "after_failure",
+    ),
+}
+_RULES = """\
+The [errors](errors.md) have a page of their own. `dibs.django.DibsBackend` is the `BACKEND` for
+[Django's settings](django.md#settings), and `dibs.__version__` is the installed version.
+
+## Async methods
+
+Most methods that wait for the broker have an async twin, whose name begins with "a": `await task.aenqueue(7)`,
+`await job.aresult()`. It has the same arguments, result and errors, and does not block the event loop. `aresult` does
+not occupy a thread either. Each class below lists its twins.
+
+## Times and durations
+
+Durations are seconds. A time that is an `int` counts milliseconds since 1970. Most such times have a twin that ends
+in `_at` and is an aware datetime, or None if the time is None: `info.started` and `info.started_at`."""
+#: The options that `cli.md` describes once. A command that has its own help text for one keeps its row.
+_COMMON_FLAGS = ("--url", "--app", "--json", "--yes")
 #: Classes with an `__init__` that only dibs calls.
 _RETURNED = {"Task", "Job", "CurrentJob", "JobCall", "Control", "Schedules"}
 _FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
@@ -59,13 +111,37 @@ def pages():
 
 
 def _api():
-    names = sorted(dibs.__all__, key=lambda name: _MAIN.index(name) if name in _MAIN else len(_MAIN))
-    paths = [*(f"dibs.{name}" for name in names if not _is_error(getattr(dibs, name))), *_ELSEWHERE]
     yield "# Python API"
-    yield "Durations are seconds. `dibs.__version__` is the installed version. See also [Errors](errors.md)."
-    yield _contents(paths)
-    for path in paths:
-        yield from _entry(path)
+    yield "Most programs need only these names:"
+    yield _table(["Name", "Use it to"], [_row(_name_link(name), purpose) for name, purpose in _MAIN.items()])
+    yield "The others follow by topic, and [a few are public only for compatibility](#public-only-for-compatibility)."
+    rows = [_row(topic, ", ".join(map(_name_link, names.split()))) for topic, names in _TOPICS.items()]
+    yield _table(["Topic", "Names"], rows)
+    yield _RULES
+    for name in [*_MAIN, *" ".join(_TOPICS.values()).split()]:
+        yield from _entry(f"dibs.{name}")
+    yield "## Public only for compatibility"
+    yield (
+        "Workers and brokers use these names. They keep working, but new code rarely needs them. To learn how a job "
+        "has ended, call [`job.status()`](#jobstatus) or [`job.info()`](#jobinfo). The [wire format](wire.md) "
+        "describes what a message stores."
+    )
+    yield "\n".join(_compatible_names())
+
+
+def _name_link(name):
+    return _link(f"`{name}`", f"dibs.{name}")
+
+
+def _compatible_names():
+    outcomes = dibs.Outcome.__args__
+    choices = _names(kind.__name__ for kind in outcomes)
+    yield f"- `dibs.Outcome`: What `drain` and `advance` return for each run: one of {choices}."
+    for kind in [*outcomes, dibs.Run]:
+        fields = f" Fields: {_names(kind.__struct_fields__)}." if kind.__struct_fields__ else ""
+        yield f"- `dibs.{kind.__name__}`: {inspect.getdoc(kind)}{fields}"
+    for name, members in _INTERNAL.items():
+        yield f"- Members of `dibs.{name}`: {_names(members)}."
 
 
 def _errors():
@@ -86,10 +162,8 @@ def _entry(path):
     yield f"## {path}"
     if inspect.isfunction(value):
         yield from _function(_definition(value))
-    elif inspect.isclass(value):
-        yield from _class(value)
     else:
-        yield f"One of {', '.join(f'`{member.__name__}`' for member in value.__args__)}."
+        yield from _class(value)
 
 
 def _class(kind):
@@ -106,12 +180,48 @@ def _class(kind):
     yield _prose(ast.get_docstring(_definition(kind)))
     if is_raised:
         yield f"Subclass of {' and '.join(f'`{base.__name__}`' for base in kind.__bases__)}."
-    if fields := [line for base in owners for line in _fields(base)]:
-        yield "**Attributes:**\n\n" + "\n".join(fields)
-    for member, node in methods.items():
-        if _is_public(kind, member):
-            yield f"### {name}.{member}"
-            yield from _function(node)
+    fields = [line for base in owners for line in _fields(base)]
+    public = {member: node for member, node in methods.items() if _is_public(kind, member)}
+    # The heading "Dibs.task" would have the same anchor as "dibs.Task".
+    yield from _members("app" if kind is dibs.Dibs else name, fields, public)
+
+
+def _members(owner, fields, methods):
+    """Yield the attributes, the names of the twins, and a section for each member that needs one."""
+    attributes, times, twins, sections = list(fields), [], [], []
+    for name, node in methods.items():
+        text = ast.get_docstring(node)
+        is_short = "\n" not in text
+        time = re.fullmatch(r"`(\w+)` as an aware datetime\.", text)
+        if time:
+            times.append(f"`{name}`" if name == f"{time[1]}_at" else f"`{name}` (for `{time[1]}`)")
+        elif is_short and _is_property(node):
+            attributes.append(f"- `{name}: {ast.unparse(node.returns)}`: {_escape(text)}")
+        elif _is_async_twin(node, methods):
+            twins.append(f"`{name}`" if is_short else _link(f"`{name}`", f"{owner}.{name}"))
+            if not is_short:
+                sections.append(node)
+        else:
+            sections.append(node)
+    if attributes:
+        yield "**Attributes:**\n\n" + "\n".join(attributes)
+    if times:
+        yield f"**[As datetimes](#times-and-durations):** {', '.join(times)}"
+    if twins:
+        yield f"**[Async twins](#async-methods):** {', '.join(twins)}"
+    for node in sections:
+        yield f"### {owner}.{node.name}"
+        yield from _function(node)
+
+
+def _is_async_twin(node, methods):
+    plain = methods.get(node.name.removeprefix("a"))
+    is_pair = isinstance(node, ast.AsyncFunctionDef) and isinstance(plain, ast.FunctionDef)
+    return is_pair and ast.unparse(node.args) == ast.unparse(plain.args)
+
+
+def _is_property(node):
+    return any(ast.unparse(decorator).endswith("property") for decorator in node.decorator_list)
 
 
 def _is_public(kind, member):
@@ -135,7 +245,7 @@ def _fields(kind):
 
 
 def _function(node):
-    if any(ast.unparse(decorator).endswith("property") for decorator in node.decorator_list):
+    if _is_property(node):
         yield _code(f"{node.name}: {ast.unparse(node.returns)}", "py")
     else:
         keyword = "async def" if isinstance(node, ast.AsyncFunctionDef) else "def"
@@ -170,18 +280,39 @@ def _source(module):
 def _cli():
     with mock.patch.dict(os.environ, clear=True):  # DIBS_APP changes which arguments are required
         commands = dict(_commands("dibs", _parser()))
+    common = {flag: _usual_row(flag, commands.values()) for flag in _COMMON_FLAGS}
     yield "# Command line"
-    yield "`dibs COMMAND --help` prints the same text."
-    yield _contents(commands)
+    yield "`dibs COMMAND --help` prints the same text, including the [common options](#common-options)."
+    yield from _command("dibs", commands.pop("dibs"), common)
+    yield "## Common options"
+    yield "Each command below says which of these it takes."
+    yield _table(["Option", "Meaning"], common.values())
     for name, parser in commands.items():
-        actions = [action for action in parser._actions if _is_listed(action)]
-        positional = [_argument(action) for action in actions if not action.option_strings]
-        yield f"## {name}"
-        yield _code(" ".join([name, *positional, "[options]"]))
-        yield _prose(parser.description)
-        rows = _arguments(actions, GROUPS if name == "dibs" else {})
-        yield "\n".join(["| Argument | Meaning |", "|---|---|", *rows])
-        yield _prose(parser.epilog)
+        yield from _command(name, parser, common)
+
+
+def _usual_row(flag, parsers):
+    actions = [action for parser in parsers for action in parser._actions if flag in action.option_strings]
+    [(row, _)] = Counter(map(_argument_row, actions)).most_common(1)
+    return row
+
+
+def _command(name, parser, common):
+    actions = [action for action in parser._actions if _is_listed(action)]
+    positional = [action for action in actions if not action.option_strings]
+    options = [action for action in actions if action.option_strings]
+    # The main command's options come first, or they would seem to belong to its last group.
+    rows = list(_arguments(name, actions if name == "dibs" else [*positional, *options]))
+    own = [row for row in rows if row not in common.values()]
+    shared = [flag for flag, row in common.items() if row in rows]
+    yield f"## {name}"
+    yield _code(" ".join([name, *map(_argument, positional), "[options]"]))
+    yield _prose(parser.description)
+    if own:
+        yield _table(["Argument", "Meaning"], own)
+    if shared:
+        yield f"[Common options](#common-options): {_names(shared)}"
+    yield _prose(parser.epilog)
 
 
 def _is_listed(action):
@@ -196,13 +327,21 @@ def _commands(name, parser):
                 yield from _commands(f"{name} {verb}", inner)
 
 
-def _arguments(actions, groups):
-    titles = {next(iter(group)): title for title, group in groups.items()}
+def _arguments(command, actions):
+    titles = {f"dibs {next(iter(group))}": title for title, group in GROUPS.items()}
     for action in actions:
-        for each in getattr(action, "_choices_actions", [action]):
-            if each.dest in titles:
-                yield f"| **{titles[each.dest]}** | |"
-            yield _row(f"`{_argument(each)}`", (each.help or "") % vars(each))
+        if not isinstance(action, argparse._SubParsersAction):
+            yield _argument_row(action)
+            continue
+        for choice in action._choices_actions:
+            name = f"{command} {choice.dest}"
+            if name in titles:
+                yield f"| **{titles[name]}** | |"
+            yield _row(_link(f"`{choice.dest}`", name), choice.help)
+
+
+def _argument_row(action):
+    return _row(f"`{_argument(action)}`", (action.help or "") % vars(action))
 
 
 def _argument(action):
@@ -236,7 +375,7 @@ def _metrics():
     for introduction, families in groups.items():
         rows = [_row(f"`{family.name}`", family.kind, family.help) for family in families]
         yield introduction
-        yield "\n".join(["| Name | Type | Meaning |", "|---|---|---|", *rows])
+        yield _table(["Name", "Type", "Meaning"], rows)
 
 
 def _prose(text):
@@ -264,8 +403,16 @@ def _escape(text):
     return re.sub(r"(`[^`]*`)|[<*]|__", lambda found: found[1] or f"\\{found[0]}", text)
 
 
-def _contents(headings):
-    return " ·\n".join(f"[{name}](#{name.lower().replace('.', '').replace(' ', '-')})" for name in headings)
+def _link(text, heading):
+    return f"[{text}](#{heading.lower().replace('.', '').replace(' ', '-')})"
+
+
+def _names(names):
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def _table(titles, rows):
+    return "\n".join([_row(*titles), "|---" * len(titles) + "|", *rows])
 
 
 def _row(*cells):

@@ -71,7 +71,7 @@ class _App(Protocol):
 class Control:
     """Inspects and changes queues, workers and dead letters. Use it as `app.control`.
 
-    Every method can raise `BrokerError`. Each has an async form whose name begins with "a".
+    Every method can raise `BrokerError`.
     """
 
     def __init__(self, app: _App) -> None:

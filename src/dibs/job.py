@@ -82,8 +82,7 @@ class Source(Protocol):
 class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
     """One enqueued call of a task. `R_co` is the task's return type.
 
-    Every method asks the broker; nothing is cached. In a coroutine, use the forms that begin with "a", which do not
-    block the event loop.
+    Every method asks the broker; nothing is cached.
     """
 
     #: UUIDv7, or the caller's own.

@@ -42,10 +42,7 @@ class Backoff(msgspec.Struct, Value, frozen=True, kw_only=True):
             )
 
     def delay_after(self, attempt: int) -> float:
-        """Return how long to wait after the failure of `attempt`, in seconds.
-
-        Source: "equal jitter", Brooker, AWS Architecture Blog, 2015.
-        """
+        """Return how long to wait after the failure of `attempt`, in seconds."""
         try:
             delay = float(min(self.limit, self.first * float(self.factor) ** (attempt - 1)))
         except OverflowError:
@@ -54,4 +51,4 @@ class Backoff(msgspec.Struct, Value, frozen=True, kw_only=True):
             return delay
         from random import uniform  # noqa: PLC0415 -- keeps `import dibs` light
 
-        return delay * uniform(0.5, 1.0)
+        return delay * uniform(0.5, 1.0)  # "equal jitter": Brooker, AWS Architecture Blog, 2015

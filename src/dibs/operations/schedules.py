@@ -44,7 +44,7 @@ class _App(Source, Protocol):
 class Schedules:
     """The schedules of an app's namespace. Use it as `app.schedules`; iterating yields each `ScheduleInfo`.
 
-    Every method except `declare` can raise `BrokerError`, and has an async form whose name begins with "a".
+    Every method except `declare` can raise `BrokerError`. In a coroutine, iterate with `async for`.
     """
 
     def __init__(self, app: _App, declared: dict[str, Callable[[], Definition]]) -> None:
