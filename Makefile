@@ -21,6 +21,7 @@ MANY := --durations=10 -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
 QUICK := -q -n 3 --dist worksteal --quick
 NEWEST_PYTHON := python-3.14
 NEWEST_PYTEST := tools/in_memory .releases/$(NEWEST_PYTHON)/bin/python -m pytest --randomly-seed $(SEED)
+RELEASED := dibs-0.1.0 dibs-0.2.0 dibs-0.3.0 dibs-847c5f5d
 OLDER_SENTRY := sentry-2.78.0
 TWINE := twine-7.0.0
 UV := uv-0.13.15
@@ -90,9 +91,7 @@ docs: $(VENV)/.installed-dev ## Build the site into docs/_build/html; a warning 
 	$(BIN)/python -m sphinx -W -n --keep-going -q -b html docs docs/_build/html
 
 test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with each released version
-	@tools/releases dibs-0.1.0
-	@tools/releases dibs-0.2.0
-	@tools/releases dibs-0.3.0
+	@for name in $(RELEASED); do tools/releases $$name || exit; done
 	$(PYTEST) -n 3 tests/compat $(ARGS)
 
 ##
@@ -183,7 +182,7 @@ wine: $(VENV)/.installed-dev ## Install Wine and Python for Windows (needs micro
 	@tools/releases windows-3.11
 
 releases: system wine $(VENV)/.installed-newest ## Install all other versions in advance; each step also installs its own
-	@for name in dibs-0.1.0 dibs-0.2.0 dibs-0.3.0 $(OLDER_SENTRY) $(TWINE) $(UV) postgresql-$(NEWEST_POSTGRES); do \
+	@for name in $(RELEASED) $(OLDER_SENTRY) $(TWINE) $(UV) postgresql-$(NEWEST_POSTGRES); do \
 		tools/releases $$name || exit; done
 	@for name in 4.2 newest; do tools/releases rabbitmq-$$name || true; done  # their steps name the missing ones
 

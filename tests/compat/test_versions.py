@@ -20,14 +20,27 @@ from tests.support.waiting import until
 from tests.support.workers import ROOT, Worker
 
 APP = "tests.compat.program:app"
-PYTHONS = {release: str(ROOT / f".releases/dibs-{release}/bin/python") for release in ("0.1.0", "0.2.0", "0.3.0")}
+#: The brokers on which each release has stored something new.
+BROKERS = {
+    "0.1.0": ("sqlite", "rabbitmq"),
+    "0.2.0": ("sqlite", "rabbitmq"),
+    "0.3.0": ("sqlite", "postgres", "rabbitmq"),
+    "847c5f5d": ("postgres",),
+}
+PYTHONS = {release: str(ROOT / f".releases/dibs-{release}/bin/python") for release in BROKERS}
 RESULTS = [2026] * 80 + [None] * 10
+on_each_broker = pytest.mark.parametrize(
+    ("release", "shared_world"),
+    [(release, broker) for release, brokers in BROKERS.items() for broker in brokers],
+    indirect=["shared_world"],
+)
 
 
 class Version:
     """The programs of one version of dibs."""
 
-    def __init__(self, name, folder, variables, release="0.1.0"):
+    def __init__(self, name, folder, variables, release="0.1.0", program="tests.compat.program"):
+        self._program = program
         self._python = sys.executable if name == "new" else PYTHONS[release]
         self._folder = folder
         self._env = os.environ | variables | {"DIBS_TEST_VERSION": name, "DIBS_TEST_FOLDER": str(folder)}
@@ -40,7 +53,7 @@ class Version:
         return self.python("-m", "dibs", *arguments)
 
     def step(self, *arguments):
-        return json.loads(self.python("-m", "tests.compat.program", *arguments))
+        return json.loads(self.python("-m", self._program, *arguments))
 
     @contextmanager
     def worker(self, app=APP, *options):
@@ -62,6 +75,7 @@ def finished(folder, version=None):
     return sorted(event.key for event in events(folder / "evidence.tsv", version))
 
 
+@pytest.mark.parametrize("release", PYTHONS)
 def test_the_list_of_the_interface_has_all_of_the_released_version(tmp_path, release):
     old = Version("old", tmp_path, {}, release)
 
@@ -73,6 +87,7 @@ def test_the_list_of_the_interface_has_all_of_the_released_version(tmp_path, rel
     assert set(released) - {*listed, *now_optional} == set()
 
 
+@on_each_broker
 @pytest.mark.parametrize(("first", "second"), [("old", "new"), ("new", "old")], ids=["upgrade", "rollback"])
 def test_one_version_reads_and_finishes_what_the_other_stored(versions, tmp_path, first, second):
     writer, reader = versions[first], versions[second]
@@ -100,6 +115,7 @@ def test_one_version_reads_and_finishes_what_the_other_stored(versions, tmp_path
         assert "done" in version.dibs("job", "dead")
 
 
+@on_each_broker
 def test_both_versions_work_side_by_side_and_then_the_old_one_alone(versions, tmp_path):
     old, new = versions["old"], versions["new"]
 
