@@ -1,7 +1,8 @@
 """Runs the examples of a page as its reader would: in order, in an empty directory with its own SQLite queue.
 
 - A `python` block that starts with a file name (`# shop/tasks.py`) is saved and imported. A `test_….py` is run with
-  pytest instead. Any other `python` block runs as a program. Warnings are errors.
+  pytest instead. `# shop/tasks.py, continued` adds to the file. Any other `python` block runs as a program.
+  Warnings are errors.
 - `<!-- not run: why -->` above a `python` block only checks its syntax.
 - `<!-- run -->` above a `console` block runs its commands; `<!-- run: exit 9 -->` expects that exit code.
   A `dibs worker` without `--burst` keeps running until the end of the page.
@@ -120,10 +121,10 @@ class Reader:
         if block.mark.startswith("not run:"):
             compile(block.code, f"block {number}", "exec")
             return
-        named = re.match(r"# ([\w/]+)\.py\n", block.code)
+        named = re.match(r"# ([\w/]+)\.py(, continued)?\n", block.code)
         file = self.directory / (f"{named[1]}.py" if named else f"block_{number}.py")
         file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_text(block.code)
+        file.write_text(file.read_text() + block.code if named and named[2] else block.code)
         if not named:
             self.run(self.python, file.name)
         elif file.name.startswith("test_"):

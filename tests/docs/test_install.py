@@ -5,11 +5,12 @@ import shlex
 import shutil
 import sys
 import tomllib
+from pathlib import Path
 
 import pytest
 
 from dibs.text.extras import REQUIREMENTS, install_command
-from tests.docs.reader import DOCS, PAGES, ROOT, blocks, name_of
+from tests.docs.reader import DOCS, PAGES, ROOT, Reader, blocks, name_of
 from tests.support.environments import create_environment, lend, shell
 
 
@@ -20,7 +21,7 @@ def environment(tmp_path):
 
 @pytest.fixture
 def clone(tmp_path, environment):
-    reader = shell(tmp_path / "clone", environment)
+    reader = shell(tmp_path / "dibs", environment)
     shutil.copytree(ROOT / "src", reader.directory / "src", ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("pyproject.toml", "README.md", "LICENSE", ".gitignore"):
         shutil.copy(ROOT / name, reader.directory)
@@ -46,6 +47,31 @@ def test_the_first_example_of_the_readme_runs_after_installing(way, clone, envir
     for name in ("jinja2", "starlette", "uvicorn"):
         lend(name, environment)
     assert "already satisfied: starlette" in user.run("sh", "-c", suggested)
+
+
+@pytest.mark.slow
+def test_every_example_of_the_readme_runs_where_its_first_commands_leave_the_reader(clone):
+    readme = (ROOT / "README.md").read_text()
+    install, test, *_ = [block.code for block in blocks(readme) if block.language == "sh"]
+    # The environment is made in advance, with what pip would fetch from an index.
+    made = create_environment((clone.directory / re.search(r"python3 -m venv (\S+)", install)[1]).resolve())
+    lend("pytest", made)
+
+    *_, folder, path = clone.run("bash", "-ec", f"python3() {{ :; }}\n{install}pwd; echo $PATH").splitlines()
+    user = Reader(Path(folder), made / "bin" / "python")
+    user.environment = clone.environment | {"PATH": path, "PYTHONPATH": ""}
+
+    assert user.follow(readme) == []
+    assert "1 passed" in user.run("bash", "-ec", test)
+    assert clone.run("git", "status", "--porcelain") == ""
+
+
+def test_the_readme_installs_what_the_extras_require():
+    readme = (ROOT / "README.md").read_text()
+    words = {word for line in re.findall(r"(?m)^pip install .*", readme) for word in shlex.split(line)}
+    required = [each for extra in ("dashboard", "postgres", "rabbitmq") for each in REQUIREMENTS[extra]]
+
+    assert {each if "<" in each else each.partition(">")[0] for each in required} <= words
 
 
 def test_errors_suggest_the_requirements_of_the_extras():

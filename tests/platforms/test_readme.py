@@ -1,7 +1,6 @@
 """The README from top to bottom. Its code and commands are read from the file."""
 
 import re
-import shutil
 from itertools import pairwise
 
 from tests.platforms.project import ROOT, SERVERS, has_ended
@@ -11,7 +10,7 @@ README = (ROOT / "README.md").read_text(encoding="utf-8")
 CODE = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
 #: The examples that are named files.
 FILES = {found[1]: code for code in CODE if (found := re.match(r"# (\w+\.py)\n", code))}
-RECIPES = [code for code in CODE if code not in FILES.values()]
+ALL_TASKS = "".join(code for code in CODE if code.startswith("# tasks.py"))
 
 MANAGE = """
 import os, sys
@@ -39,21 +38,36 @@ def test_the_first_job_runs_with_the_defaults(project):
     project.write("tasks.py", FILES["tasks.py"])
     worker = project.start(*command("dibs worker tasks").split())
 
-    assert project.paste(command("python -c")) == "Hello, Ada!\n"
+    assert project.paste(command('python -c "from tasks import greet')) == "Hello, Ada!\n"
     assert project.run("dibs", "doctor").endswith("nothing wrong\n")
     worker.press_ctrl_c()
     assert worker.wait() == 0
     assert not re.search("WARNING|ERROR|Traceback", worker.output)
 
 
+def test_the_export_continues_with_the_next_page_after_ctrl_c(project):
+    project.write("tasks.py", ALL_TASKS)
+    start = command("dibs worker tasks").split()
+    project.paste(command('python -c "from tasks import export'))
+    first = project.start(*start)
+    first.wait_for("exporting page 1")
+
+    first.press_ctrl_c()
+    assert first.wait() == 0
+    second = project.start(*start)
+
+    second.wait_for(f"exporting page {first.output.count('exporting page')}")
+    pages = re.findall(r"exporting page (\d+)", first.output + second.output)
+    assert pages == [str(page) for page in range(len(pages))]
+
+
 def test_the_recipes_run(project):
-    project.write("tasks.py", FILES["tasks.py"])
-    project.write("recipes.py", "\n".join(RECIPES))
+    project.write("tasks.py", ALL_TASKS)
     script = """
-from recipes import *
+from tasks import *
 print(fetch.enqueue("page").result(), sync.enqueue(7).result())
 """
-    project.start("dibs", "worker", "recipes:app", "-p", "1")
+    project.start("dibs", "worker", "tasks:app", "-p", "1")
 
     assert project.run("python", "-c", script) == "None None\n"
     assert "Europe/Berlin" in project.run("dibs", "schedules")
@@ -84,9 +98,8 @@ def test_manage_py_runs_a_worker_until_ctrl_c(project):
 
 
 def test_another_worker_starts_the_message_of_a_killed_one(project):
-    (project.folder / "examples").mkdir()
-    shutil.copy(ROOT / "examples" / "tutorial.py", project.folder / "examples")
-    start = command("dibs worker examples").split()
+    project.write("dots.py", FILES["dots.py"])
+    start = command("dibs worker dots").split()
     workers = [project.start(*start), project.start(*start)]
 
     assert len(project.paste(command("dibs send").replace("Pune", "Pune" + "." * 100)).split()) == 2
