@@ -40,7 +40,7 @@ LAZY = {
 def documented() -> set[str]:
     """Return the names that the pages of the reference describe."""
     text = "".join(page.read_text() for page in DOCS.glob("*.md"))
-    return set(re.findall(r"^## dibs\.(\w+)$", text, re.MULTILINE))
+    return set(re.findall(r"^(?:## |- `)dibs\.(\w+)(?:$|`:)", text, re.MULTILINE))
 
 
 def test_the_reference_lists_exactly_the_public_names() -> None:

@@ -1,4 +1,4 @@
-"""The cells of "Tags" in docs/tasks/combining-options.md. The ledger keeps headers with the tags."""
+"""Tags together with the other options. The ledger keeps headers with the tags."""
 
 import datetime as dt
 import sqlite3

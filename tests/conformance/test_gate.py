@@ -1,4 +1,4 @@
-"""Unique jobs and limits on every broker, including their cells in docs/tasks/combining-options.md."""
+"""Unique jobs and limits on every broker, also together with the other options."""
 
 import datetime as dt
 import sqlite3

@@ -8,6 +8,8 @@ from dibs.model import headers
 from tests.docs.reader import DOCS, MANUAL, PAGES, ROOT, name_of
 from tools import reference
 
+OUTSIDE = [*ROOT.glob("*.md"), *ROOT.glob("tests/*.md"), *ROOT.glob("examples/*/*.md")]
+
 
 def links(page):
     return {(page.parent / target).resolve() for target in re.findall(r"\]\(([\w./-]+)[#)]", page.read_text())}
@@ -31,9 +33,22 @@ def test_the_index_links_to_every_page():
 
 
 def test_every_link_leads_to_a_file():
-    pages = [*MANUAL, *ROOT.glob("*.md"), *ROOT.glob("tests/*.md"), *ROOT.glob("examples/*/*.md")]
+    pages = [*MANUAL, *OUTSIDE]
 
     assert [(name_of(page), target) for page in pages for target in links(page) if not target.exists()] == []
+
+
+def test_links_from_outside_the_manual_lead_to_headings():
+    def anchors(page):
+        headings = re.findall(r"(?m)^#+ (.*)", page.read_text())
+        return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+    assert [
+        (name_of(page), target, anchor)
+        for page in OUTSIDE
+        for target, anchor in re.findall(r"\]\(([\w./-]*)#([\w-]+)\)", page.read_text())
+        if anchor not in anchors(page.parent / (target or page.name))
+    ] == []
 
 
 def test_the_source_names_pages_that_exist():
