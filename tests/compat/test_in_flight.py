@@ -60,7 +60,7 @@ def test_the_owner_upgrades_the_schema_under_busy_workers_of_another_role(postgr
         url = postgres_world.url_for(user=user)
         old, new = versions(url, tmp_path, release)
         install(old)
-        with old.worker(APP) as old_worker:
+        with old.worker(APP) as old_worker, ExitStack() as later:
             busy = pool.submit(old.step, "produce_until", "upgraded")
             try:
                 until(lambda: finished(tmp_path))
@@ -69,12 +69,12 @@ def test_the_owner_upgrades_the_schema_under_busy_workers_of_another_role(postgr
 
                 install(new)
 
-                with new.worker(APP) as new_worker:
-                    expected = new.step("produce", "new")
-                    until(lambda: finished(tmp_path, "new"))
+                new_worker = later.enter_context(new.worker(APP))
+                expected = new.step("produce", "new")
+                until(lambda: finished(tmp_path, "new"))
             finally:
                 (tmp_path / "upgraded").touch()
-            expected += busy.result()
+            expected += busy.result()  # first, because a stopping worker can use up an hourly start
         install(old)  # as the migration of a rollback would
         with old.worker(APP):
             expected += old.step("produce", "rolled-back")
