@@ -30,7 +30,7 @@ def total(a: int, b: int) -> int:
 
 
 def command(start):
-    [line] = re.findall(rf"^\$ ({re.escape(start)}.*?)(?: +#.*)?$", README, re.MULTILINE)
+    line, *_ = re.findall(rf"^\$ ({re.escape(start)}.*?)(?: +#.*)?$", README, re.MULTILINE)
     return line
 
 
@@ -98,8 +98,8 @@ def test_manage_py_runs_a_worker_until_ctrl_c(project):
 
 
 def test_another_worker_starts_the_message_of_a_killed_one(project):
-    project.write("dots.py", FILES["dots.py"])
-    start = command("dibs worker dots").split()
+    project.write("tasks.py", ALL_TASKS)
+    start = command("dibs worker tasks:app -p").split()
     workers = [project.start(*start), project.start(*start)]
 
     assert len(project.paste(command("dibs send").replace("Pune", "Pune" + "." * 100)).split()) == 2
