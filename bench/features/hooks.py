@@ -28,7 +28,7 @@ def work(order: int, tenant: str) -> int:  # noqa: ARG001
 
 def make_app(variant: str, url: str | None = None) -> Dibs:
     made = Dibs(url)
-    made.task(name="work", tags=("order", "tenant") if variant == "tags" else ())(work)
+    made.task(name="work", tags=("order", "tenant") if variant.endswith("tags") else ())(work)
     if variant == "around":
         made.around(empty)
     return made
@@ -41,10 +41,12 @@ def measure(variant: str, url: str, count: int) -> float:
     """Return jobs per second, from the start of the first job to the end of the last."""
     with closing(make_app(variant, url)) as producer:
         task = producer.tasks["work"]
-        jobs = producer.enqueue_many(task.prepare(number, f"t{number % 100}") for number in range(count))
         command = [sys.executable, "-m", "dibs", "worker", "bench.features.hooks:app", "-p", "1", "--burst"]
         environment = os.environ | {"DIBS_URL": url, "BENCH_VARIANT": variant}
-        subprocess.run(command, env=environment, check=True, capture_output=True, timeout=300)
+        # The first worker that has a task's tags also checks each waiting job. A small backlog lets it finish that.
+        for size in (count,) if variant == "new tags" else (count // 10, count):
+            jobs = producer.enqueue_many(task.prepare(number, f"t{number % 100}") for number in range(size))
+            subprocess.run(command, env=environment, check=True, capture_output=True, timeout=300)
         first, last = jobs[0].info(), jobs[-1].info()
     assert first.started is not None
     assert last.ended is not None
@@ -60,7 +62,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder, closing(Servers(Path(folder))) as servers:
         os.environ["XDG_CACHE_HOME"] = folder
         for store, count in JOBS.items():
-            rates: dict[str, list[float]] = {variant: [] for variant in ("plain", *TARGETS)}
+            rates: dict[str, list[float]] = {variant: [] for variant in ("plain", *TARGETS, "new tags")}
             for variant in [*rates] * (1 if is_quick else 3):
                 url = servers.fresh_url(store, Path(tempfile.mkdtemp(dir=folder)))
                 rates[variant].append(measure(variant, url, count // 10 if is_quick else count))
@@ -70,6 +72,7 @@ def main() -> None:
             for variant, target in TARGETS.items():
                 ratio = statistics.median(rates[variant]) / plain
                 print(f"{store.value}, {variant}: {ratio:.2f} of plain (target {target})")
+            print(f"{store.value}, new tags: {statistics.median(rates['new tags']) / plain:.2f} of plain")
 
 
 if __name__ == "__main__":
