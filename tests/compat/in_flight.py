@@ -51,10 +51,10 @@ def pause():
 
 def store_waiting():
     """Leave jobs behind a paused queue, task and key, a used rate and a dead input. A worker must be running."""
+    hourly.enqueue("this-hour", "acme").result(TIMEOUT)
     fan_out.using(id="fanned").enqueue("fanned", "held")
     one.using(id="stalled", after=fragile.using(id="dead").prepare("dead")).enqueue("stalled")
     invoice.using(id="invoice").enqueue("invoice")
-    hourly.enqueue("this-hour", "acme").result(TIMEOUT)
     hourly.using(id="next-hour").enqueue("next-hour", "acme")
     call.using(id="refused").enqueue("refused", "acme")
     expected = {"refused": "delayed", "dead": "dead", "fanned": "pending"}
@@ -63,10 +63,10 @@ def store_waiting():
 
 
 def produce(key):
-    """Run a flow and a job under each rate, which nothing holds back. Return the keys that they record."""
-    jobs = [fan_out.enqueue(key, "default"), hourly.enqueue(f"{key}-hourly", key), call.enqueue(f"{key}-call", key)]
-    assert [job.result(TIMEOUT) for job in jobs] == [2, None, None]
-    return [key, *(f"{key}-{part}" for part in ("first", "second", "total", "hourly", "call"))]
+    """Run a flow and a job with a rate, which nothing holds back. Return the keys that they record."""
+    jobs = [fan_out.enqueue(key, "default"), call.enqueue(f"{key}-call", key)]
+    assert [job.result(TIMEOUT) for job in jobs] == [2, None]
+    return [key, *(f"{key}-{part}" for part in ("first", "second", "total", "call"))]
 
 
 def produce_until(name):

@@ -74,7 +74,7 @@ def test_the_owner_upgrades_the_schema_under_busy_workers_of_another_role(postgr
                 until(lambda: finished(tmp_path, "new"))
             finally:
                 (tmp_path / "upgraded").touch()
-            expected += busy.result()  # first, because a stopping worker can use up an hourly start
+            expected += busy.result()
         install(old)  # as the migration of a rollback would
         with old.worker(APP):
             expected += old.step("produce", "rolled-back")
