@@ -1,5 +1,7 @@
 """The rules of rates, pauses and turns."""
 
+import random
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -160,3 +162,21 @@ def test_a_pace_is_void_only_if_a_job_leaves_a_limit_that_no_worker_declares():
 
 def test_a_new_value_gets_the_next_turn_and_a_busy_one_goes_behind_its_own_jobs():
     assert [pacing.next_turn(50, last) for last in (None, 7, 9000)] == [51, 51, 9001]
+
+
+@pytest.mark.parametrize("burst", [1, 2, 5])
+def test_starts_that_are_given_back_at_any_time_never_let_the_others_exceed_the_rate(burst):
+    terms, draw = Terms(rate=3, per=9000, burst=burst), random.Random(burst)
+    pace, now, starts = None, NOW, []
+
+    for _ in range(5000):
+        now += draw.choice([0, 0, 1, 30, 900, 3000])
+        if starts and draw.random() < 0.1:
+            pace = pacing.after_return(pace, terms, starts.pop(-draw.randint(1, min(4, len(starts)))))
+        elif pacing.opens_at(pace, terms, now) <= now:
+            pace = pacing.after_start(pace, terms, now)
+            starts.append(now)
+
+    most = 3 + burst - 1
+    assert len(starts) > 100
+    assert min(later - first for first, later in zip(starts, starts[most:], strict=False)) >= 9000

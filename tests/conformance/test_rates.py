@@ -4,7 +4,8 @@ from contextlib import closing
 
 import pytest
 
-from dibs import Dead, Limit, Retry
+from dibs import Dead, Limit, Released, Retry
+from dibs.brokers.pacing import as_unstarted
 from dibs.model.message import now_ms
 from tests.conformance.asking import drain_until
 from tests.conformance.gated import Shop
@@ -30,6 +31,34 @@ def start_times(shop, count, since):
         times.append(now_ms() - since + ROUNDING)
         shop.end(message)
     return times
+
+
+@pytest.mark.everyday
+def test_a_job_that_is_released_before_its_run_keeps_its_start(shop):
+    call = shop.task("call", limit=HOURLY)
+    first, _ = shop.app.enqueue_many(call.prepare(key) for key in range(2))
+    prefetched = shop.start(first)
+    assert shop.starts_nothing()
+
+    shop.consumer.settle([(as_unstarted(prefetched), Released())])
+
+    shop.start(first)
+    shop.end(first, Released())  # an interrupted run has used its start
+    shop.has("web", waiting=2)
+    assert shop.starts_nothing()
+
+
+def test_a_start_that_is_given_back_does_not_end_a_pause(shop):
+    call = shop.task("call", limit=Limit("web", rate=2, per=HOUR, burst=2))
+    shop.start(refused := call.enqueue(1))
+    prefetched = shop.start(call.enqueue(2))
+    shop.fail(refused, HOUR, pauses_limit=True)
+
+    shop.consumer.settle([(as_unstarted(prefetched), Released())])
+
+    shop.has("web", waiting=1, delayed=1)
+    assert shop.starts_nothing()
+    assert shop.app.control.resume_limit("web") == 1
 
 
 def test_a_rate_holds_over_all_workers_and_a_waiting_job_takes_no_slot(shop):

@@ -12,7 +12,7 @@ def work(path: str, key: str, action: str = "") -> str:
     record(path, "start", key)
     if action == "crash":
         os.kill(os.getpid(), signal.SIGKILL)
-    time.sleep(3600 if action == "hang" else 0.001)
+    time.sleep({"hang": 3600, "linger": 0.2}.get(action, 0.001))
     record(path, "end", key)
     return key
 
@@ -22,6 +22,7 @@ def make_app(url=None, namespace=""):
     made.queue("other")
     made.task(name="one", limit=Limit("one", running=1).by("key"))(work)
     made.task(name="two", limit=Limit("two", running=2).by("key"))(work)
+    made.task(name="hourly", limit=Limit("hourly", rate=1, per=3600).by("key"))(work)
     made.task(name="plain")(work)
     return made
 

@@ -63,6 +63,17 @@ def test_a_cancel_a_time_limit_and_crashes_free_the_key(app, start, path):
 
 
 @pytest.mark.long
+def test_jobs_that_were_prefetched_behind_a_long_one_do_not_wait_for_their_rate_again(app, start, path):
+    task = app.tasks["hourly"]
+    app.enqueue_many(task.prepare(str(path), str(key), "linger" if key % 100 == 70 else "") for key in range(300))
+
+    with start("-c", "1"):
+        until(lambda: len(events(path, "end")) >= 300)
+
+    assert sorted(int(event.key) for event in events(path, "start")) == list(range(300))
+
+
+@pytest.mark.long
 def test_a_job_that_was_prefetched_behind_a_long_one_gives_its_key_back(app, start, path):
     task = app.tasks["one"]
     short = [task.prepare(str(path), str(number)) for number in range(100)]

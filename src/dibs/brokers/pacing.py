@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.model.keys import LONGEST, Terms, read_keys
-from dibs.model.message import Message
+from dibs.model.message import Delivery, Message
 from dibs.outcome import Dead, Outcome, RetryIn
 
 #: In ms. If the clock goes back by more than this, the paces noted before count as idle. Otherwise keys wait it out.
@@ -26,6 +26,8 @@ _MAX_AHEAD = 10**17
 _LOSS = 0.022
 #: In µs. A key that was open for longer had no job or no worker, and has nothing to catch up on.
 _MAX_LATENESS = 50_000
+#: In µs. With shorter intervals, an unused start costs less than the lock that giving it back needs.
+_WORTH_RETURNING = 1_000_000
 
 
 class Pace(msgspec.Struct, frozen=True, gc=False):
@@ -84,6 +86,19 @@ def after_start(pace: Pace | None, terms: Terms, now: int) -> Pace | None:
         counted_us = max(due_us, now * 1000 - tolerance_us)
         return Pace(now, counted_us + interval_us(terms, is_catching_up=True), is_catching_up=True)
     return Pace(now, max(due_us, now * 1000) + interval_us(terms))
+
+
+def as_unstarted(delivery: Delivery) -> Delivery:
+    """Mark a delivery that will be released before its run, so that it need not wait for its rate again."""
+    keys = read_keys(delivery.message.headers)
+    is_slow = keys is not None and interval_us(keys.own_terms) > _WORTH_RETURNING
+    return replace(delivery, is_unstarted=True) if is_slow else delivery
+
+
+def after_return(pace: Pace, terms: Terms, granted: int) -> Pace:
+    """Return the pace without an unused start from the time `granted`. Later starts keep their full intervals."""
+    passed_us = abs(pace.noted_at - granted) * 1000
+    return replace(pace, free_at_us=pace.free_at_us - max(0, interval_us(terms) - passed_us))
 
 
 def used_up(terms: Terms, now: int) -> Pace:

@@ -130,6 +130,10 @@ class Delivery(msgspec.Struct, frozen=True, kw_only=True):
     #: The number of redeliveries; None if there were some, but the broker does not count them. With
     #: `Capabilities.counts_deaths` each one means that a worker died; otherwise requeues count too.
     returns: int | None = 0
+    #: When the gate of an SQL broker let the job pass, in ms on its clock. 0 for any other delivery.
+    granted: int = 0
+    #: Its release gives the start back to its rate. See `pacing.as_unstarted`.
+    is_unstarted: bool = False
 
 
 def without_headers(message: Message, *names: str) -> Message:

@@ -14,6 +14,7 @@ from concurrent.futures import Future
 
 import msgspec
 
+from dibs.brokers.pacing import as_unstarted
 from dibs.brokers.postgres.reconciler import PostgresReconciler
 from dibs.brokers.sql.settlement import Receipt, Settled
 from dibs.errors import BrokerError
@@ -314,7 +315,7 @@ class Mailbox:
                 self.for_thread.close()
 
     def _requeue(self, deliveries: Sequence[Delivery]) -> None:
-        self._requests.outcomes += [(each, Released()) for each in deliveries]
+        self._requests.outcomes += [(as_unstarted(each), Released()) for each in deliveries]
         self._is_requeueing = self.is_strict
 
     def _among_taken(self, receipts: Collection[Receipt]) -> Sequence[Delivery]:

@@ -5,7 +5,7 @@ Only the holder of a key's lock changes its pace. A statement on timers skips th
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 
 from dibs.brokers.pacing import Pace
 from dibs.brokers.postgres.gate_look import Looks
@@ -51,6 +51,12 @@ class PostgresPaceTable(PaceTable):
     def store(self, connection: Connection, paces: Mapping[str, Pace]) -> None:
         rows = [(key, each.noted_at, each.free_at_us, each.paused_until, each.idle_at) for key, each in paces.items()]
         connection.execute(_STORE, list(zip(*sorted(rows), strict=True)))
+
+    def give_back(self, connection: Connection, starts: Sequence[pace_table.UnusedStart], now: int) -> None:
+        connection.execute(_AWAIT_KEYS, ([start.key for start in starts],))
+        self._looks.discard_keys()
+        pace_table.undo_starts(self, connection, starts, now)
+        self._looks.discard_keys()
 
     def pause(self, connection: Connection, durations: Mapping[str, int], now: int, prefix: str) -> None:
         """See `PaceTable.pause`. It waits for the claims that have locked these keys."""

@@ -26,6 +26,7 @@ from dibs.brokers.sql import cancels, end_events, pauses, rows, runs, set_aside,
 from dibs.brokers.sql.changes import ALL, Changes, EndStatus, JobEnded
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.gate import covers, merges, ordering, parking
+from dibs.brokers.sql.gate.pace_table import UnusedStart
 from dibs.brokers.sql.gate.table import unindex
 from dibs.brokers.sql.job_table import JobTable, Place, Removed, Rescheduling
 from dibs.brokers.sql.settlement import Receipt, Settled, Settlement
@@ -181,7 +182,8 @@ class Transaction:
     def claim_parked(self, seqs: Sequence[int], queue: str, receipt: int, now: int) -> list[Delivery]:
         """Claim the parked jobs that the gate chose for this queue at `now`."""
         claimed = self._jobs.gate.hold(self._connection, seqs, queue, receipt, now)
-        return rows.to_deliveries(claimed, queue.removeprefix(self._prefix), receipt)
+        deliveries = rows.to_deliveries(claimed, queue.removeprefix(self._prefix), receipt)
+        return [replace(delivery, granted=now) for delivery in deliveries]
 
     def park_strays(self, claimed: list[Delivery]) -> list[Delivery]:
         """Park the claimed jobs with keys, which an older version made ready. Return the others."""
@@ -460,12 +462,21 @@ class Transaction:
                 continue
             if not isinstance(outcome, RetryIn) or key != ordering.listed_key(outcome.message.headers, None):
                 leaving.append(delivery.message.id)
+        if unstarted := [delivery for delivery, _ in outcomes if delivery.is_unstarted]:
+            self._give_back_starts(unstarted)
         if dropped:
             self._jobs.gate.paces.forget(self._connection, dropped)
         if pauses:
             self._jobs.gate.paces.pause(self._connection, pauses, self._jobs.now(), self._prefix)
         if leaving:
             self.leave_orders(leaving)
+
+    def _give_back_starts(self, unstarted: Sequence[Delivery]) -> None:
+        gate = self._jobs.gate
+        numbers = gate.numbers(self._connection, self._prefix)
+        jobs = [(read_keys(delivery.message.headers), delivery.granted) for delivery in unstarted]
+        starts = [UnusedStart(keys.limit_key, numbers.terms(keys), granted) for keys, granted in jobs if keys]
+        gate.paces.give_back(self._connection, starts, self._jobs.now())
 
     def _store_history(self, settlement: Settlement) -> None:
         """Store the earlier runs, the logs and the failures of a batch."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 
+from dibs.brokers.pacing import as_unstarted
 from dibs.model.message import Delivery
 from dibs.outcome import Cancelled, FannedOut, Outcome, Released, RetryIn
 from dibs.worker.options import INTERRUPT_TIMEOUT
@@ -53,7 +54,7 @@ class Canceller:
                 if delivery.receipt in self._asked:
                     self._client.end(delivery, Cancelled())
                 else:
-                    self._client.release([delivery])
+                    self._client.release([as_unstarted(delivery)])
         if begun := [number for number in numbers if number in child.running]:
             child.cancels.request(begun, time.monotonic() + INTERRUPT_TIMEOUT)
 

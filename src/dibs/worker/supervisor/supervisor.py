@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from dibs.brokers.pacing import as_unstarted
 from dibs.brokers.url import read, scheme_of
 from dibs.errors import AppNotFound, DibsError
 from dibs.model.headers import CHECKPOINT
@@ -466,7 +467,7 @@ class Supervisor:
 
     def _recall(self, child: Child) -> None:
         """Requeue the jobs that an executor has not started."""
-        self._client.release(child.recall())
+        self._client.release(map(as_unstarted, child.recall()))
 
     # Executors
 

@@ -224,7 +224,10 @@ class Participant:
                 self.reporter.report_soon()
         self._advance_all(receipt for receipt in over if _token(receipt) not in self._withheld)
         for receipt in released:
-            self._worker_state.give_back(self._forget(receipt))
+            if self._receipts[_token(receipt)].is_unstarted:
+                self._worker_state.decline(self._forget(receipt))
+            else:
+                self._worker_state.give_back(self._forget(receipt))
 
     async def leave(self, connection: Connection) -> None:
         """Release the unsettled jobs, store the pending outcomes, and send the last report."""

@@ -92,7 +92,7 @@ class WorkerState:
         self._lost.discard(token)
 
     def decline(self, token: str) -> None:
-        """Release a job that the worker never saw."""
+        """Release a job that the worker has not started."""
         self.give_back(token)
         self._declined.append(token)
 

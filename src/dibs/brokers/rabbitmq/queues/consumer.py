@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from dibs.brokers.pacing import as_unstarted
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.ledger import entries
@@ -129,7 +130,7 @@ class RabbitConsumer:
             if len(loaded) + len(received) < limit and not self._mailbox.is_lost(delivery.receipt):
                 loaded.append(delivery)
             else:
-                self._release([delivery])
+                self._release([as_unstarted(delivery)])
                 self._mailbox.wake()  # the worker must report its room again
         return loaded + received
 
@@ -158,6 +159,8 @@ class RabbitConsumer:
             if is_lost and not isinstance(outcome, Released) and outcome.run is not None:
                 lost_runs.append((delivery, Note(interrupted=outcome.run)))
             hold, message, handover = delivery.receipt, delivery.message, None
+            if delivery.is_unstarted and hold.is_gated:
+                hold.is_unstarted = True
             if self._marks.asked or STARTED in message.headers:
                 message = self._marks.settle(hold, message, outcome, is_lost=is_lost)
             if self._checkpoints.jobs and (

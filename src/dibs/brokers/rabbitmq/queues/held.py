@@ -138,7 +138,7 @@ class HeldMessage:
 class GatedReceipt(HeldMessage):
     """The receipt of a gated job. It has no session, because the owner holds the message."""
 
-    __slots__ = ("drops_limit", "is_forgotten", "is_retried", "keeps_keys", "pause", "position")
+    __slots__ = ("drops_limit", "is_forgotten", "is_retried", "is_unstarted", "keeps_keys", "pause", "position")
     is_gated = True
 
     def __init__(self, key: Key | None, position: int = 0) -> None:
@@ -147,6 +147,8 @@ class GatedReceipt(HeldMessage):
         self.position = position
         #: Whether its outcome is a retry. The other two are `pacing.drops_limit` and `pause_of` of the outcome.
         self.is_retried, self.drops_limit, self.pause = False, False, 0
+        #: See `Delivery.is_unstarted`.
+        self.is_unstarted = False
         #: Its outcome is a fan-out that covers its children.
         self.keeps_keys = False
         #: The worker's reports no longer hold it.

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import json
 from abc import abstractmethod
-from collections.abc import Collection, Mapping
-from typing import Protocol
+from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 
@@ -16,6 +16,7 @@ from dibs.brokers import pacing
 from dibs.brokers.pacing import Pace
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.occupied import queues_in
+from dibs.model.keys import Terms
 
 COLUMNS = "limit_key, idle_at, noted_at, free_at_us, paused_until"
 # Served by the primary key.
@@ -30,6 +31,14 @@ UNUSED_TIMERS = f"""dibs_timers WHERE of_queue IN (
 """  # noqa: S608
 
 
+class UnusedStart(NamedTuple):
+    """The start of a job that was released before its run."""
+
+    key: str
+    terms: Terms
+    granted: int
+
+
 class PaceTable(Protocol):
     """As `GateTable`. A resting line that has jobs always has a timer, which is never later than its key opens."""
 
@@ -40,6 +49,10 @@ class PaceTable(Protocol):
     @abstractmethod
     def store(self, connection: Connection, paces: Mapping[str, Pace]) -> None:
         """Store the paces of keys that the transaction has locked, after their starts."""
+
+    @abstractmethod
+    def give_back(self, connection: Connection, starts: Sequence[UnusedStart], now: int) -> None:
+        """Undo these starts, unless their keys are paused. The keys are not locked. Their timers run out."""
 
     @abstractmethod
     def pause(self, connection: Connection, durations: Mapping[str, int], now: int, prefix: str) -> None:
@@ -81,6 +94,19 @@ def read(connection: Connection, keys: Collection[str]) -> dict[str, Pace]:
         pace = Pace(*times)
         paces[key] = replace(pace, is_catching_up=idle_at > pace.idle_at)
     return paces
+
+
+def undo_starts(table: PaceTable, connection: Connection, starts: Sequence[UnusedStart], now: int) -> None:
+    """Do the work of `PaceTable.give_back`. No other transaction may change the paces of these keys."""
+    stored = table.read(connection, {start.key for start in starts})
+    # `forget` would remove a paused key from its namespace's list.
+    paces = {key: pace for key, pace in stored.items() if not pacing.paused_until(pace, now)}
+    for key, terms, granted in starts:
+        if key in paces:
+            paces[key] = pacing.after_return(paces[key], terms, granted)
+    if paces:
+        table.forget(connection, paces)
+        table.store(connection, paces)
 
 
 def store_pauses(

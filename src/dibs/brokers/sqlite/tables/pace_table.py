@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 
 from dibs.brokers import pacing
 from dibs.brokers.pacing import Pace
@@ -10,9 +10,11 @@ from dibs.brokers.sql.gate import lines
 from dibs.brokers.sql.gate.pace_table import (
     UNUSED_TIMERS,
     PaceTable,
+    UnusedStart,
     end_pauses,
     read,
     store_pauses,
+    undo_starts,
 )
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.occupied import queues_in
@@ -54,6 +56,9 @@ class SqlitePaceTable(PaceTable):
             _STORE,
             [(key, each.noted_at, each.free_at_us, each.paused_until, each.idle_at) for key, each in paces.items()],
         )
+
+    def give_back(self, connection: Connection, starts: Sequence[UnusedStart], now: int) -> None:
+        undo_starts(self, connection, starts, now)
 
     def pause(self, connection: Connection, durations: Mapping[str, int], now: int, prefix: str) -> None:
         store_pauses(self, connection, durations, now, prefix)
