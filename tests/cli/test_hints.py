@@ -51,7 +51,7 @@ def test_a_mistyped_task_gets_the_nearest_name_and_no_error(shell):
         (
             "dibs: No task 'fial'. Did you mean 'tasks.fail'?\n"
             f"dibs: The broker is {shell.directory / 'queue.db'}. "
-            "If your app uses another one, pass --app or --url.\n"
+            "If your app uses another broker, pass --app or --url.\n"
         ),
     )
 

@@ -38,6 +38,14 @@ def test_who_only_looks_makes_no_database(shell: Shell, command: str) -> None:
     assert set(shell.directory.iterdir()) == before
 
 
+@pytest.mark.parametrize("command", ["queues", "status", "workers", "jobs", "job x", "dead list"])
+def test_a_missing_default_file_suggests_naming_the_app(shell, command):
+    advice = "If your app uses another broker, pass --app or --url."
+
+    assert advice in shell.refused(*command.split(), DIBS_URL="", code=1)
+    assert advice not in shell.refused(*command.split(), "--app", "tasks:app", DIBS_URL="", code=1)
+
+
 def test_queues_says_when_there_are_none(shell: Shell) -> None:
     shell.make_empty()
 

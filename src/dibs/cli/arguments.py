@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any
 from dibs.app import Dibs
 from dibs.brokers.contract import Broker, known_queues
 from dibs.brokers.url import scheme_of
-from dibs.cli.location import with_broker
+from dibs.cli.location import broker_advice, with_broker
 from dibs.cli.padding import has_padding, remove_padding
-from dibs.errors import LedgerUnavailable, UnknownJob, UnknownQueue, UnknownSchedule, UsageError
+from dibs.errors import LedgerUnavailable, StoreUnusable, UnknownJob, UnknownQueue, UnknownSchedule, UsageError
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import now_ms
 from dibs.operations.audit import acting
@@ -134,6 +134,10 @@ def open_app(options: argparse.Namespace, *, timeout: float = _TIMEOUT, enqueues
             yield app
     except (UnknownJob, UnknownQueue, UnknownSchedule) as error:
         error.args = (with_broker(str(error), app), *error.args[1:])
+        raise
+    except StoreUnusable as error:
+        if not enqueues and not os.environ.get("DIBS_URL"):  # the default file is only a guess
+            error.args = (str(error) + broker_advice(options), *error.args[1:])
         raise
     finally:
         logging.getLogger("dibs.producer").removeHandler(warnings)

@@ -20,9 +20,13 @@ def with_broker(text: str, app: Dibs) -> str:
     return text.replace(location, described, 1) if location in text else f"{text} The broker is {described}."
 
 
+def broker_advice(options: argparse.Namespace) -> str:
+    """Return a sentence to append that says how to choose the broker, unless the options have chosen it."""
+    return "" if options.app or options.url else " If your app uses another broker, pass --app or --url."
+
+
 def print_broker(app: Dibs, options: argparse.Namespace) -> None:
     """Name the broker after an empty answer. This goes to stderr, because scripts read the answer."""
     if not getattr(options, "json", False):
-        advice = "" if options.app or options.url else " If your app uses another one, pass --app or --url."
         sys.stdout.flush()
-        print(visible(f"dibs: The broker is {describe_broker(app)}.{advice}"), file=sys.stderr)
+        print(visible(f"dibs: The broker is {describe_broker(app)}.{broker_advice(options)}"), file=sys.stderr)
