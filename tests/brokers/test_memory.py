@@ -14,6 +14,7 @@ from dibs.brokers import connect
 from dibs.errors import JobExists
 from tests.conformance.test_nested_sends import interrupt_every_line
 from tests.support.waiting import job
+from tests.sweeps.forking import fork_in_c
 
 
 @pytest.fixture
@@ -135,3 +136,31 @@ def test_a_fork_waits_for_a_transaction_and_the_child_has_its_own_copy(broker):
 
     assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 2
     assert ready(broker) == {"a": 1}
+
+
+@pytest.mark.core
+def test_the_child_of_a_fork_from_c_ends_a_write_whose_rows_were_not_read(broker):
+    database, begun, is_forked = broker._engine.database, threading.Event(), threading.Event()
+    broker.send([job("a"), job("a")])
+
+    def delete_slowly():
+        with database.write():
+            cursor = database.connection.execute("DELETE FROM dibs_jobs RETURNING seq")
+            begun.set()
+            is_forked.wait(30)
+            cursor.fetchall()
+
+    thread = threading.Thread(target=delete_slowly)
+    thread.start()
+    assert begun.wait(30)
+    if (pid := fork_in_c()) == 0:
+        try:
+            signal.alarm(30)
+            broker.send([job("a")])
+            os._exit(ready(broker)["a"])
+        finally:
+            os._exit(99)
+    is_forked.set()
+    thread.join()
+
+    assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 3

@@ -8,6 +8,7 @@ A transaction that a fork from C or an interruption has left open is rolled back
 from __future__ import annotations
 
 import functools
+import gc
 import sqlite3
 import threading
 import weakref
@@ -138,6 +139,10 @@ class Database:
 
     def _catch_up(self, use: _Use) -> None:
         if self.connection.in_transaction:
+            # A thread that a fork has ended may have unread rows of a write, which would fail every savepoint.
+            for referrer in gc.get_referrers(self.connection):
+                if isinstance(referrer, sqlite3.Cursor):
+                    referrer.close()
             self.connection.execute("ROLLBACK")
         while use.deferred:
             try:
