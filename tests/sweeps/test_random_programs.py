@@ -65,6 +65,14 @@ KNOWN = {
         End("input"),
         Replay("dead"),
     ],
+    "a flow's job keeps a new tag through a takeover": [
+        Deploy("single"),
+        Enqueue([Call("a", "changing"), Call("b", "changing"), Call("c", inputs={"b": "after"})]),
+        Deploy("renamed"),
+        KillWorker(),
+        End("a"),
+        End("b"),
+    ],
     "an operator ends each wait of jobs that have got an order": [
         Deploy("long debounced"),
         Enqueue([Call("a", "changing", 0), Call("b", "changing", 1, using={"priority": 9})]),

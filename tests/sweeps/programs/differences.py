@@ -26,6 +26,8 @@ def is_comparable(step, view, capabilities):  # noqa: PLR0911 -- one for each di
             return capabilities.counts_held  # otherwise it is refused, or the next owner forgets it
         case Deploy() if not has_keys(_options(CHANGING, view)) and _jobs(CHANGING, view, "ready", "delayed"):
             return capabilities.counts_held  # otherwise such a job is changed only when a worker receives it
+        case Deploy(version) if _removes_a_tag_in_a_flow(version, view):
+            return capabilities.counts_held  # otherwise the job may lose it, if it was added by a deployment
         case Deploy(version) if _is_contested(version, view) or _is_contested(view["code"]["version"], view):
             return not capabilities.pushes_deliveries  # as for any stopped worker
         case CancelAll(task, "ready" | "delayed" as status) if any(
@@ -64,6 +66,12 @@ def _is_contested(version, view):
         if rivals and has_keys(options) and not (version if task == CHANGING else task).endswith("ordered"):
             return True
     return False
+
+
+def _removes_a_tag_in_a_flow(version, view):
+    kept = {"dibs-flow", tasks_of(version)[CHANGING].get("tags")}
+    tags = [view[job]["tags"] for job in _jobs(CHANGING, view, "ready", "delayed", "running")]
+    return any("dibs-flow" in each and each.keys() - kept for each in tags)
 
 
 def _is_plain(job, view):
