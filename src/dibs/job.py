@@ -39,7 +39,7 @@ from dibs.model.options import Options
 from dibs.model.sizes import check_batch
 from dibs.model.values import Value
 from dibs.process.deadlines import within
-from dibs.process.threads import in_thread, in_timed_thread
+from dibs.process.threads import in_thread, in_timed_thread, wrap_future
 from dibs.system.forks import PID
 from dibs.text import migration_hints
 
@@ -235,7 +235,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         try:
             async with limit:
                 begun = await in_thread(within, timeout, waiting.begin)
-                return await asyncio.wrap_future(begun)
+                return await wrap_future(begun)
         except TimeoutError:
             if not limit.expired():
                 raise

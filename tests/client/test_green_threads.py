@@ -64,8 +64,32 @@ fcntl.flock(turn := open(path), fcntl.LOCK_EX)  # as a worker that waits for a g
 threading.Timer(0.1, turn.close).start()
 work.enqueue()
 """
+COROUTINES = """
+async def main():
+    waiting = await work.aenqueue()
+    threading.Timer(0.1, waiting.cancel).start()
+    assert [info.status async for info in waiting.watch()][-1] == "cancelled"
+    threading.Timer(0.1, job.cancel).start()
+    (error,) = await asyncio.gather(job.aresult(), return_exceptions=True)
+    assert type(error).__name__ == "ResultCancelled", error
+
+asyncio.run(main())
+"""
+PAGE = """
+import time
+from dibs.dashboard import dashboard, site, view
+site._TIMEOUT, sent, render = 3600, [], view.Renderer.page  # its timer must not wake the loop
+view.Renderer.page = lambda *args, **kwargs: time.sleep(0.1) or render(*args, **kwargs)  # as if it read from a server
+
+async def send(message):
+    sent.append(message)
+
+scope = {"type": "http", "method": "GET", "scheme": "http", "path": "/jobs", "query_string": b"", "headers": []}
+asyncio.run(dashboard(app, is_guarded=True, polling=True)(scope, asyncio.Queue().get, send))
+assert sent[0]["status"] == 200, sent
+"""
 SHOP = """
-import os, time
+import asyncio, os, time
 
 @app.task
 def count(left):
@@ -76,6 +100,10 @@ def main():
         count.enqueue(2)
         while not os.path.exists("done"):
             time.sleep(0.02)
+
+async def amain():
+    async with app.worker():
+        assert await (await count.aenqueue(0)).aresult() is None
 """
 
 
@@ -97,6 +125,22 @@ def test_each_call_works_or_names_the_library(shared_world, library):
 @pytest.mark.parametrize("library", PATCHES)
 def test_a_call_that_waits_for_sqlite_lets_the_holder_of_the_lock_run(tmp_path, library):
     run(library, LOCKS, f"sqlite:///{tmp_path}/jobs.db")
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("code", [COROUTINES, PAGE], ids=["calls", "dashboard"])
+@pytest.mark.parametrize("library", PATCHES)
+def test_a_greenlet_wakes_the_coroutine_that_waits_for_it(tmp_path, library, code):
+    run(library, code, f"sqlite:///{tmp_path}/jobs.db")
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("library", PATCHES)
+def test_a_patched_coroutine_embeds_a_worker(library, tmp_path, monkeypatch):
+    (tmp_path / "shop.py").write_text(f"{PATCHES[library]}\nimport dibs\napp = dibs.Dibs('sqlite:///jobs.db'){SHOP}")
+    monkeypatch.chdir(tmp_path)
+
+    run_python("import shop; shop.asyncio.run(shop.amain())")
 
 
 @pytest.mark.parametrize("library", PATCHES)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Protocol, Self
 from dibs.brokers.contract import Broker
 from dibs.client.guard import guarded, wait_until_done
 from dibs.ledger.job_info import ENDED, JobInfo
+from dibs.process.threads import wrap_future
 from dibs.system.forks import PerProcess
 
 if TYPE_CHECKING:
@@ -55,11 +56,9 @@ class Watcher:
             future.cancel()  # after Ctrl-C or a time limit
 
     async def __anext__(self) -> JobInfo:
-        import asyncio  # noqa: PLC0415 -- keeps `import dibs` light
-
         if (future := self._ask()) is None:
             raise StopAsyncIteration
-        return self._take(await asyncio.wrap_future(future))
+        return self._take(await wrap_future(future))
 
     @guarded
     def _ask(self) -> Future[JobInfo | None] | None:

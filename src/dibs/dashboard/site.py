@@ -36,6 +36,7 @@ from dibs.metrics.limits import of_limits
 from dibs.model.message import now_ms
 from dibs.operations.audit import acting
 from dibs.operations.tag_search import is_term
+from dibs.process.threads import wrap_future
 from dibs.text.spelling import full_task_name
 
 #: The largest form in bytes: enough for some hundred selected dead letters.
@@ -309,7 +310,7 @@ class Site:
         return HTMLResponse(html, status, headers)
 
     async def _in_thread(self, call: Callable[[], Any]) -> Any:
-        return await asyncio.get_running_loop().run_in_executor(self._threads, call)
+        return await wrap_future(self._threads.submit(call))
 
 
 def _root(request: Request) -> str:

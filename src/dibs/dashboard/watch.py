@@ -17,6 +17,7 @@ import msgspec
 from dibs.dashboard.view import PageView
 from dibs.errors import BrokerUnavailable, DibsError
 from dibs.model.backoff import Backoff
+from dibs.process.threads import wrap_future
 
 #: Seconds between updates, and the longest interval while the broker is unavailable.
 _PERIOD, _TIMEOUT = 1.0, 5.0
@@ -117,7 +118,7 @@ class Broadcaster:
 
     async def poll_once(self, view: PageView) -> bytes:
         """Return a whole update, and the event that tells the page to ask again. Works in any event loop."""
-        asked = asyncio.get_running_loop().run_in_executor(self._threads, self._ask, view)
+        asked = wrap_future(self._threads.submit(self._ask, view))
         try:
             update = PageUpdate(*await asyncio.wait_for(asked, _SILENCE))
         except BrokerUnavailable as error:
@@ -147,7 +148,7 @@ class Broadcaster:
             began = loop.time()
             is_gone = False
             for view, screen in tuple(self._screens.items()):
-                asked = loop.run_in_executor(self._threads, self._ask, view)
+                asked = wrap_future(self._threads.submit(self._ask, view))
                 try:
                     while not (await asyncio.wait([asked], timeout=_SILENCE))[0]:
                         screen.take({}, self._why_late(loop.time() - began))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
@@ -15,6 +14,7 @@ from dibs.embedded.protocol import Launch
 from dibs.errors import BadOption, UsageError
 from dibs.functions.origins import Origins
 from dibs.model.numpy_scalars import from_numpy
+from dibs.process.threads import Pool
 
 
 class EmbeddedWorker:
@@ -38,6 +38,8 @@ class EmbeddedWorker:
         self._hook_names = hook_names
         self._options = {name: from_numpy(value) for name, value in options.items()}
         self._monitor: Monitor | None = None
+        # In an outage, calls may occupy all shared threads, and the worker must still stop.
+        self._threads = Pool("dibs-embedded-wait", is_daemon=False)
         for name, value in self._options.items():
             try:
                 msgspec.json.encode(value)
@@ -58,13 +60,13 @@ class EmbeddedWorker:
     async def __aenter__(self) -> None:
         if monitor := self._start():
             with self._abort_on_error(monitor):
-                await asyncio.to_thread(monitor.wait_until_ready)
+                await self._threads.run(monitor.wait_until_ready)
 
     async def __aexit__(self, *raised: object) -> None:
         if monitor := self._monitor:
             self._monitor = None
             with self._abort_on_error(monitor):
-                await asyncio.to_thread(monitor.stop)
+                await self._threads.run(monitor.stop)
 
     def _start(self) -> Monitor | None:
         if self._monitor is not None:

@@ -16,8 +16,10 @@ from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
 from dibs.process.deadlines import within
 from dibs.system.forks import PerProcess
+from dibs.system.green import has_green_threads
 
 if TYPE_CHECKING:
+    import asyncio
     from concurrent.futures import Future
 
 P = ParamSpec("P")
@@ -41,6 +43,24 @@ async def in_timed_thread(timeout: float | None, call: Callable[[], T]) -> T:
     return await pool.get().run(lambda: context.run(within, timeout, call))
 
 
+def wrap_future(future: Future[T]) -> asyncio.Future[T]:
+    """Do as `asyncio.wrap_future`, also under gevent and eventlet.
+
+    Python 3.14 does not wake the loop for a future that another greenlet of its own thread completes.
+    """
+    import asyncio  # noqa: PLC0415 -- a third of the time of `import dibs`, and a running loop has it already
+
+    wrapped = asyncio.wrap_future(future)
+    if has_green_threads():
+        future.add_done_callback(lambda _: _wake(wrapped.get_loop()))
+    return wrapped
+
+
+def _wake(loop: asyncio.AbstractEventLoop) -> None:
+    with contextlib.suppress(RuntimeError):  # it is closed
+        loop.call_soon_threadsafe(lambda: None)
+
+
 class Pool:
     """Threads that exist only while there is work.
 
@@ -58,13 +78,12 @@ class Pool:
 
     async def run(self, function: Callable[[], T]) -> T:
         """Call `function` on one of the threads, or on the caller's if Python cannot start any."""
-        import asyncio  # noqa: PLC0415 -- a third of the time of `import dibs`, and a running loop has it already
-        from concurrent.futures import Future  # noqa: PLC0415
+        from concurrent.futures import Future  # noqa: PLC0415 -- keeps `import dibs` light
 
         future: Future[T] = Future()
         if sys.is_finalizing() or not self._submit(functools.partial(resolve, future, function)):
             return function()
-        return await asyncio.wrap_future(future)
+        return await wrap_future(future)
 
     def _submit(self, call: Callable[[], None]) -> bool:
         with self._lock:
