@@ -24,6 +24,8 @@ def is_comparable(step, view, capabilities):  # noqa: PLR0911 -- one for each di
             return capabilities.counts_held
         case StartNow(job) if _is_plain(job, view) or "dibs-flow" in view[job]["tags"]:
             return capabilities.counts_held  # otherwise it is refused, or the next owner forgets it
+        case KillWorker() | StopWorker() | Deploy() if _is_stopping_in_a_pause(view):
+            return capabilities.is_ledger_exact  # otherwise it is cancelled only when a worker receives it again
         case Deploy() if not has_keys(_options(CHANGING, view)) and _jobs(CHANGING, view, "ready", "delayed"):
             return capabilities.counts_held  # otherwise such a job is changed only when a worker receives it
         case Deploy(version) if _removes_a_tag_in_a_flow(version, view):
@@ -66,6 +68,11 @@ def _is_contested(version, view):
         if rivals and has_keys(options) and not (version if task == CHANGING else task).endswith("ordered"):
             return True
     return False
+
+
+def _is_stopping_in_a_pause(view):
+    stopping = [job for job, facts in view["worker"].items() if facts["is_stopping"]]
+    return any(_is_plain(job, view) and view[job]["queue"] in view["paused queues"] for job in stopping)
 
 
 def _removes_a_tag_in_a_flow(version, view):

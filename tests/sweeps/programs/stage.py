@@ -81,6 +81,7 @@ class Stage:
         broker = self.app.broker
         yield "step", {"answer": self._answer}
         yield "code", {"version": self.version}
+        yield "paused queues", dict.fromkeys(self.paused_queues, True)
         yield "worker", self.worker.ask("look")
         infos, endings = broker.ledger.find([*self.calls]), broker.ledger.endings([*self.calls])
         for job in self.advanced & infos.keys():
