@@ -73,6 +73,23 @@ KNOWN = {
         End("a"),
         End("b"),
     ],
+    "a flow's retry keeps its age in a new order": [
+        Enqueue([Call("a", "changing"), Call("next", inputs={"a": "after"})]),
+        Enqueue([Call("b", "changing", 1)]),
+        End("a", "fail"),
+        Deploy("all ordered"),
+        KillWorker(),
+        End("a"),
+    ],
+    "a snoozed job keeps its age in a new order": [
+        Deploy("double"),
+        Enqueue([Call("a", "changing")]),
+        Enqueue([Call("b", "changing", 1)]),
+        End("a", "snooze at once"),
+        Deploy("all ordered"),
+        KillWorker(),
+        End("a"),
+    ],
     "an operator ends each wait of jobs that have got an order": [
         Deploy("long debounced"),
         Enqueue([Call("a", "changing", 0), Call("b", "changing", 1, using={"priority": 9})]),

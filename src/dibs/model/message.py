@@ -10,7 +10,7 @@ from typing import Any, Protocol, overload
 
 import msgspec
 
-from dibs.model.headers import read_tags
+from dibs.model.headers import SNOOZES, read_tags
 from dibs.model.values import Value
 from dibs.system.forks import PerProcess
 
@@ -212,6 +212,12 @@ def is_its_own(id: str, enqueued: int) -> bool:  # noqa: A002 -- the word of the
         return False
     since = enqueued - made
     return -_AT_ONCE - 1000 * (enqueued % 1000 == 0) < since < _AT_ONCE
+
+
+def was_sent_again(message: Message) -> bool:
+    """Tell whether a job has lost its first place in its queue: by a retry, a crash, a snooze or an unknown task."""
+    is_retry = message.attempt > 1 or message.crashes > 0
+    return is_retry or SNOOZES in message.headers or message.unknown_since is not None
 
 
 def enqueue_time(message: Message) -> dt.datetime | None:

@@ -7,9 +7,8 @@ from typing import Any
 
 from dibs.brokers.sql.gate.table import GateTable
 from dibs.brokers.tables.connection import Connection
-from dibs.model.headers import SNOOZES
 from dibs.model.keys import KEYS, read_keys
-from dibs.model.message import Message
+from dibs.model.message import Message, was_sent_again
 
 #: The keys of a queue that one check reads, which takes 1 ms, and the ms between two checks.
 _CHECKED_AT_ONCE, _CHECK_EVERY = 200, 1000
@@ -39,9 +38,7 @@ def place_newcomers(connection: Connection, gate: GateTable, jobs: Iterable[tupl
     positions = {}
     for seq, before, after in jobs:
         if listed_key(after.headers, ()) not in ("", listed_key(before.headers, ())):
-            has_first_seq = before.attempt == 1 and not before.crashes and before.unknown_since is None
-            has_first_seq &= SNOOZES not in before.headers
-            positions[after.id] = seq if has_first_seq else _BEFORE_ALL + (before.enqueued or 0)
+            positions[after.id] = _BEFORE_ALL + (before.enqueued or 0) if was_sent_again(before) else seq
     if positions:
         gate.order.place(connection, positions)
 

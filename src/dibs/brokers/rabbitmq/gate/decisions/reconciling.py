@@ -40,6 +40,8 @@ class _Pass:
     #: The jobs to send. A new pass leaves those that arrived after its start for later, so that it ends.
     unsent: deque[GatedJob] = field(default_factory=deque)
     later: list[GatedJob] = field(default_factory=list)
+    #: The members of flows that may still lack their place in an order. Each owner reads them with their first keys.
+    unplaced: list[GatedJob] = field(default_factory=list)
     #: The batch that is under way: its jobs by token, its worker and its tick.
     sent: dict[str, GatedJob] = field(default_factory=dict)
     peer: Peer | None = None
@@ -48,6 +50,10 @@ class _Pass:
     @property
     def holds_debounced(self) -> bool:
         return self.is_new and bool(self.entry.debounce)
+
+    @property
+    def held_limit(self) -> str:
+        return self.entry.limit_name if self.entry.is_ordered and (self.is_new or self.unplaced) else ""
 
 
 class Passes:
@@ -98,6 +104,8 @@ class Passes:
             self._lineup.step.next_at = now
         for task, each in list(self._active.items()):
             self._send(task, each)
+            while each.unplaced and (each.unplaced[-1].is_checked or not self._lineup.is_waiting(each.unplaced[-1])):
+                each.unplaced.pop()
             if each.is_new and not (each.unsent or each.sent or task in self._plain.queues):
                 self._complete(task, each)
                 self._send(task, each)
@@ -129,8 +137,10 @@ class Passes:
         self._active = {task: each for task, each in self._active.items() if task in self._passes} | begun
         jobs = [job for job in self._backlog.jobs.values() if job.message.task in begun] if begun else []
         for job in sorted(jobs, key=attrgetter("place")):
-            job.is_checked = False
-            begun[job.message.task or ""].unsent.append(job)
+            job.is_checked, each = False, begun[job.message.task or ""]
+            each.unsent.append(job)
+            if job.is_member and each.entry.is_ordered and not each.entry.fits(job.keys):
+                each.unplaced.append(job)
 
     def _begin(self, task: str, entry: TaskEntry, now: int, *, has_changed: bool) -> _Pass:
         last = self._recorded.get(task) or self._lineup.control.reconciled.get(task)
@@ -183,7 +193,7 @@ class Passes:
 
     def _summarize(self) -> None:
         self.unreconciled = [
-            Unreconciled(task=task, held_limit=each.entry.limit_name if each.is_new and each.entry.is_ordered else "")
+            Unreconciled(task=task, held_limit=each.held_limit)
             for task, each in self._active.items()
             if each.unsent or each.sent or task not in self._plain.unserved
         ]

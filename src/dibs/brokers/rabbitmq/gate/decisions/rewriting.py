@@ -17,6 +17,7 @@ from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Enqueued, Merged
 from dibs.brokers.rabbitmq.queues.stamp import enqueue_position
 from dibs.model.merging import is_debounced_late
+from dibs.model.message import was_sent_again
 
 
 class Rewriter:
@@ -36,7 +37,9 @@ class Rewriter:
         self._backlog.remove_sharing(job)
         self._backlog.rewrite(job, message)
         job.is_checked = True
-        if not job.position and job.is_retry:
+        # Outside an order, a member's position is only the time of its last release.
+        has_position = job.token in self._lineup.waitlist.orders if job.is_member else bool(job.position)
+        if was_sent_again(message) and not has_position:
             job.position = enqueue_position(message)
         if job.keys.debounce and not job.called and not job.is_retry:
             job.called = job.position or job.place
