@@ -17,7 +17,7 @@ from dibs.brokers.rabbitmq.amqp import connection as amqp
 from dibs.brokers.rabbitmq.amqp import login
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.url import parse
-from dibs.errors import BrokerBusy, LedgerUnavailable
+from dibs.errors import BrokerBusy, BrokerUnavailable, LedgerUnavailable
 from tests.support.proxy import Proxy
 from tests.support.waiting import TIMEOUT, until
 from tests.support.workers import Worker
@@ -92,6 +92,19 @@ def test_a_connection_ends_if_the_server_does_not_answer_its_close(rabbit_node):
 
     with Proxy(rabbit_node.port) as proxy:
         assert asyncio.run(close(proxy)) == -1
+
+
+def test_a_request_on_a_closed_connection_says_why_it_closed(rabbit_node):
+    async def open_late(connection):
+        connection.abort("for a reason")
+        await connection.ended.wait()
+        await Channel.open(connection)
+
+    with (
+        contextlib.closing(connect(rabbit_node.url)) as broker,
+        pytest.raises(BrokerUnavailable, match="for a reason"),
+    ):
+        broker._producer().link.run(open_late, TIMEOUT, "testing")
 
 
 def test_late_frames_of_a_closed_channel_are_dropped_in_silence(rabbit_node, caplog):

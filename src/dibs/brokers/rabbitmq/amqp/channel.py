@@ -52,6 +52,8 @@ class Channel:
     @classmethod
     async def open(cls, connection: Connection) -> Channel:
         """Open a channel on `connection`."""
+        if connection.reason is not None:  # pika's error would not name the cause
+            raise exceptions.ConnectionWrongStateError(errors.text_of(connection.reason))
         opened: asyncio.Future[PikaChannel] = asyncio.get_running_loop().create_future()
         raw = connection.channel(on_open_callback=lambda raw: resolve(opened, raw))
         channel = cls(connection, raw)
