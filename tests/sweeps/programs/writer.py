@@ -181,6 +181,8 @@ class Writer:
         using = {name: dice.choice(_USING[name]) for name in self._options if dice.random() < 0.2}
         if task == "private":
             using.pop("tags", None)
+        if isinstance(key, str):  # a timer decides whether a batch gives a delayed job the key from an output
+            using.pop("delay", None)
         is_debounced = "debounced" in (self._stage.version if task == CHANGING else task)
         if is_debounced and dice.random() < 0.25:
             using["debounce"] = 0
