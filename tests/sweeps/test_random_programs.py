@@ -18,13 +18,15 @@ from tests.sweeps.programs.steps import (
     End,
     Enqueue,
     KillWorker,
+    Pause,
     Replay,
+    Resume,
     ResumeLimit,
     Save,
     StartNow,
     StopWorker,
 )
-from tests.sweeps.programs.tasks import Call
+from tests.sweeps.programs.tasks import AT_ONCE, Call
 from tests.sweeps.programs.writer import Writer
 
 pytestmark = [
@@ -89,6 +91,16 @@ KNOWN = {
         Deploy("all ordered"),
         KillWorker(),
         End("a"),
+    ],
+    "a new unique key merges an expired job, but not into one": [
+        Deploy("single"),
+        Pause("default"),
+        Enqueue([Call("a", "changing", using={"expires": AT_ONCE})]),
+        Enqueue([Call("b", "changing")]),
+        Enqueue([Call("c", "changing", using={"expires": AT_ONCE})]),
+        Deploy("unique"),
+        Resume("default"),
+        End("b"),
     ],
     "an operator ends each wait of jobs that have got an order": [
         Deploy("long debounced"),

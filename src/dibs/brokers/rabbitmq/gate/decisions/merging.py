@@ -155,23 +155,21 @@ class Merger:
 
     def merge_duplicate(self, job: GatedJob, now: int) -> None:
         """Merge a waiting job that has got a new unique key with another one of that key. The older one stays."""
-        if not self._may_merge(job, now) or (other := self._find_duplicate(job, now)) is None:
+        if not self._may_merge(job) or (other := self._find_duplicate(job, now)) is None:
             return
         target, call = sorted((job, other), key=lambda each: (not each.is_retry, each.place))
-        if not call.is_retry:
+        if not call.is_retry and not target.ticket.is_expired(now):
             self._merge(call, target, now)
             self._kept.clear()
             self._lineup.replace(target, [call.token])
 
-    def _may_merge(self, job: GatedJob, now: int) -> bool:
-        if job.is_member or is_debounced_late(job.keys):
-            return False
-        return self._lineup.is_waiting(job) and not job.ticket.is_expired(now)
+    def _may_merge(self, job: GatedJob) -> bool:
+        return not (job.is_member or is_debounced_late(job.keys)) and self._lineup.is_waiting(job)
 
     def _find_duplicate(self, job: GatedJob, now: int) -> GatedJob | None:
         if job.keys.debounce:  # the waitlist would search all its late jobs
-            alike = self._backlog.find_sharing(job.keys.unique)
-            return next((each for each in alike if each is not job and self._may_merge(each, now)), None)
+            alike = (each for each in self._backlog.find_sharing(job.keys.unique) if not each.ticket.is_expired(now))
+            return next((each for each in alike if each is not job and self._may_merge(each)), None)
         self._waitlist.remove(job.token)
         ticket = self._waitlist.find_waiting(job.keys.unique, now)
         self._lineup.line_up(job.token)
