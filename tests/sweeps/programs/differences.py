@@ -17,7 +17,7 @@ from tests.sweeps.programs.steps import (
 from tests.sweeps.programs.tasks import CHANGING, QUEUES, has_keys, tasks_of
 
 
-def is_comparable(step, view, capabilities):  # noqa: PLR0911 -- one for each difference
+def is_comparable(step, view, capabilities):  # noqa: C901, PLR0911 -- one for each difference
     """Tell whether a broker with these capabilities carries out this step as SQLite does."""
     match step:
         case Purge(state="delayed") | RetryNow():
@@ -26,6 +26,8 @@ def is_comparable(step, view, capabilities):  # noqa: PLR0911 -- one for each di
             return capabilities.counts_held  # otherwise it is refused, or the next owner forgets it
         case KillWorker() | StopWorker() | Deploy() if _is_stopping_in_a_pause(view):
             return capabilities.is_ledger_exact  # otherwise it is cancelled only when a worker receives it again
+        case KillWorker() if any(_is_plain(job, view) for job in _jobs("pausable", view, "paused")):
+            return capabilities.counts_held  # otherwise a kill between its copy and its acknowledgement doubles it
         case Deploy() if not has_keys(_options(CHANGING, view)) and _jobs(CHANGING, view, "ready", "delayed"):
             return capabilities.counts_held  # otherwise such a job is changed only when a worker receives it
         case Deploy(version) if _removes_a_tag_in_a_flow(version, view):
