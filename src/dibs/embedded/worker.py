@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Callable, Collection, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager
 
 import msgspec
@@ -14,7 +16,7 @@ from dibs.embedded.protocol import Launch
 from dibs.errors import BadOption, UsageError
 from dibs.functions.origins import Origins
 from dibs.model.numpy_scalars import from_numpy
-from dibs.process.threads import Pool
+from dibs.process.threads import resolve, wrap_future
 
 
 class EmbeddedWorker:
@@ -38,8 +40,6 @@ class EmbeddedWorker:
         self._hook_names = hook_names
         self._options = {name: from_numpy(value) for name, value in options.items()}
         self._monitor: Monitor | None = None
-        # In an outage, calls may occupy all shared threads, and the worker must still stop.
-        self._threads = Pool("dibs-embedded-wait", is_daemon=False)
         for name, value in self._options.items():
             try:
                 msgspec.json.encode(value)
@@ -60,13 +60,13 @@ class EmbeddedWorker:
     async def __aenter__(self) -> None:
         if monitor := self._start():
             with self._abort_on_error(monitor):
-                await self._threads.run(monitor.wait_until_ready)
+                await _in_default_executor(monitor.wait_until_ready)
 
     async def __aexit__(self, *raised: object) -> None:
         if monitor := self._monitor:
             self._monitor = None
             with self._abort_on_error(monitor):
-                await self._threads.run(monitor.stop)
+                await _in_default_executor(monitor.stop)
 
     def _start(self) -> Monitor | None:
         if self._monitor is not None:
@@ -85,3 +85,10 @@ class EmbeddedWorker:
             self._monitor = None
             monitor.abort()
             raise
+
+
+async def _in_default_executor(wait: Callable[[], None]) -> None:
+    """Do as `asyncio.to_thread`, also under gevent. `asyncio.run` waits for that thread, and so for the worker."""
+    future: Future[None] = Future()
+    asyncio.get_running_loop().run_in_executor(None, resolve, future, wait)
+    await wrap_future(future)
