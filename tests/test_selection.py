@@ -193,3 +193,7 @@ def test_only_the_long_runs_draw_their_seed_and_a_given_seed_wins():
     for target in ("test-nightly", "test-thorough"):
         assert "randrange" in planned(target)
         assert "--seed 7 " in planned(target, "SEED=7")
+
+
+def test_make_bench_installs_the_environment_in_which_the_bench_is_tested():
+    assert "tools/setup venv dev" in planned("--always-make", "bench")
