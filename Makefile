@@ -21,7 +21,7 @@ MANY := --durations=10 -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
 QUICK := -q -n 3 --dist worksteal --quick
 NEWEST_PYTHON := python-3.14
 NEWEST_PYTEST := tools/in_memory .releases/$(NEWEST_PYTHON)/bin/python -m pytest --randomly-seed $(SEED)
-RELEASED := dibs-0.1.0 dibs-0.2.0 dibs-0.3.0 dibs-847c5f5d
+RELEASED := dibs-0.1.0 dibs-0.2.0 dibs-0.3.0 dibs-847c5f5d dibs-0.4.0
 OLDER_SENTRY := sentry-2.78.0
 TWINE := twine-7.0.0
 UV := uv-0.13.15
@@ -29,8 +29,8 @@ AMQPLIB := amqplib@0.10.9
 NEWEST_POSTGRES := 18
 NEWEST_POSTGRES_PYTEST := DIBS_TEST_POSTGRES=$(NEWEST_POSTGRES) $(PYTEST)
 # Each runs pytest once, so that a failure hides no other test, and ARGS can select the failed one.
-NIGHTLY := test-rest test-sweeps test-chaos test-failover test-cluster test-python test-django test-sentry \
-	test-postgres test-rabbitmq-4.2 test-rabbitmq-newest test-macos test-wine test-package
+NIGHTLY := test-rest test-older test-sweeps test-chaos test-failover test-cluster test-python test-django \
+	test-sentry test-postgres test-rabbitmq-4.2 test-rabbitmq-newest test-macos test-wine test-package
 THOROUGH := thorough-rest thorough-python thorough-postgres thorough-rabbitmq thorough-chaos thorough-sweeps
 WITH_SERVERS := $(BIN)/python -m tests.platforms.servers
 # tests/conftest.py and its servers need Linux.
@@ -90,15 +90,19 @@ types: $(VENV)/.installed-dev ## Check types with mypy (strict; for Linux, macOS
 docs: $(VENV)/.installed-dev ## Build the site into docs/_build/html; a warning is an error
 	$(BIN)/python -m sphinx -W -n --keep-going -q -b html docs docs/_build/html
 
-test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with each released version
+test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with the newest release, and open the data of all
 	@for name in $(RELEASED); do tools/releases $$name || exit; done
-	$(PYTEST) -n 3 tests/compat $(ARGS)
+	$(PYTEST) -n 3 --suite compat $(ARGS)
 
 ##
 ## The steps of `make test-nightly`:
 
 test-rest: system $(VENV)/.installed-amqplib ## Run more server tests, long ones, and those with other programs
 	$(PYTEST) $(MANY) --suite rest $(ARGS)
+
+test-older: system $(VENV)/.installed-dev ## Test rollback to the older releases, and work beside them
+	@for name in $(RELEASED); do tools/releases $$name || exit; done
+	$(PYTEST) -n 3 --suite older $(ARGS)
 
 test-sweeps: system $(VENV)/.installed-dev ## Run a sample of each sweep, and a few random programs
 	$(PYTEST) $(MANY) --suite sweep $(ARGS)

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.compat.releases import BROKERS, NEWEST
+
 ROOT = Path(__file__).parents[1]
 MARKED = """
 import pytest
@@ -159,8 +161,19 @@ def test_each_test_belongs_to_a_target(tests):
         return {name for name, suite, _ in tests if suite not in suites and not name.startswith(folders)}
 
     assert left_out(all_steps()) == set()
-    for target in ("test-rest", "test-cluster", "test-django", "thorough-rest"):
+    for target in ("test-compat", "test-older", "test-rest", "test-cluster", "test-django", "thorough-rest"):
         assert left_out(set(all_steps()) - {target}), f"the proof does not notice that {target} is missing"
+
+
+@pytest.mark.slow
+def test_the_gate_has_the_newest_release_and_only_the_stored_data_of_older_ones(tests):
+    gate = [name for name, suite, _ in tests if suite == "compat"]
+
+    older = {name.partition("[")[2] for name in gate if NEWEST not in name}
+    assert older == {f"{each}-{broker}]" for each in BROKERS.keys() - {NEWEST} for broker in BROKERS[each]}
+    assert not [name for name, suite, _ in tests if suite == "older" and NEWEST in name]
+    for target in ("test-compat", "test-older"):
+        assert re.findall(r"dibs-([\w.]+)", planned(target).rpartition("for name in")[2]) == list(BROKERS)
 
 
 @pytest.mark.slow

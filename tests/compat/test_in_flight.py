@@ -1,4 +1,4 @@
-"""Rolling deployments to and from version 0.3.0, while flows, rates and pauses are in flight."""
+"""Rolling deployments to and from 0.3.0 and later releases, while flows, rates and pauses are in flight."""
 
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -8,6 +8,7 @@ import pytest
 
 from dibs import BrokerError, Dibs
 from dibs.model.message import new_id
+from tests.compat.releases import NEWEST
 from tests.compat.test_versions import Version, finished
 from tests.support.postgres_node import programs
 from tests.support.waiting import until
@@ -16,15 +17,16 @@ PROGRAM = "tests.compat.in_flight"
 APP = f"{PROGRAM}:app"
 
 
-def versions(url, folder, release="0.3.0"):
+def versions(url, folder, release):
     variables = {"DIBS_URL": url, "DIBS_APP": APP, "DIBS_TEST_NAMESPACE": f"t{new_id()[-12:]}"}
     return [Version(name, folder, variables, release, PROGRAM) for name in ("old", "new")]
 
 
+@pytest.mark.parametrize("release", ["0.3.0", NEWEST])
 @pytest.mark.parametrize("order", [1, -1], ids=["upgrade", "rollback"])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
-def test_waiting_jobs_wait_through_a_deployment_and_then_run_once(shared_world, tmp_path, order):
-    first, second = versions(shared_world.url, tmp_path)[::order]
+def test_waiting_jobs_wait_through_a_deployment_and_then_run_once(shared_world, tmp_path, release, order):
+    first, second = versions(shared_world.url, tmp_path, release)[::order]
     expected = ["fanned", "fanned-first", "this-hour"]
     first.step("pause")
 
@@ -50,7 +52,7 @@ def test_waiting_jobs_wait_through_a_deployment_and_then_run_once(shared_world, 
     assert first.step("results", "fanned", "stalled") == [2, 1]
 
 
-@pytest.mark.parametrize("release", ["0.3.0", "847c5f5d"])
+@pytest.mark.parametrize("release", ["0.3.0", "847c5f5d", NEWEST])
 def test_the_owner_upgrades_the_schema_under_busy_workers_of_another_role(postgres_world, tmp_path, release):
     def install(version):
         psql = [programs() / "psql", "-qX", "-v", "ON_ERROR_STOP=1", postgres_world.url]
@@ -64,8 +66,9 @@ def test_the_owner_upgrades_the_schema_under_busy_workers_of_another_role(postgr
             busy = pool.submit(old.step, "produce_until", "upgraded")
             try:
                 until(lambda: finished(tmp_path))
-                with pytest.raises(BrokerError, match="dibs schema"), closing(Dibs(url)) as too_early:
-                    too_early.task(name="one")(lambda key: 1).enqueue("too early")
+                if release != NEWEST:  # its schema may still be complete
+                    with pytest.raises(BrokerError, match="dibs schema"), closing(Dibs(url)) as too_early:
+                        too_early.task(name="one")(lambda key: 1).enqueue("too early")
 
                 install(new)
 

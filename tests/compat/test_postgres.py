@@ -6,7 +6,7 @@ import psycopg
 import pytest
 
 from dibs import Dibs
-from tests.compat.test_versions import PYTHONS
+from tests.compat.releases import PYTHONS
 from tests.support.waiting import TIMEOUT, until
 from tests.support.workers import Worker
 

@@ -5,8 +5,8 @@ from contextlib import closing
 
 from dibs.model.message import now_ms
 from dibs.schedules.members import Member
+from tests.compat.releases import PYTHONS
 from tests.compat.test_schedules import tick_until
-from tests.compat.test_versions import PYTHONS
 from tests.schedules.fleet import Fleet
 from tests.schedules.stage import stored
 from tests.support.waiting import until

@@ -1,4 +1,4 @@
-"""Workers of 0.2.0 and of this version share unique jobs and limits, whichever of them starts first."""
+"""Workers of a release and of this version share unique jobs and limits, whichever of them starts first."""
 
 import json
 from contextlib import ExitStack
@@ -6,6 +6,7 @@ from contextlib import ExitStack
 import pytest
 
 from dibs.model.message import new_id
+from tests.compat.releases import BROKERS, NEWEST
 from tests.compat.test_versions import Version
 
 PROGRAM = """
@@ -34,15 +35,20 @@ def produce():
 """
 
 
+@pytest.mark.parametrize(
+    ("release", "shared_world"),
+    [(release, broker) for release in ("0.2.0", NEWEST) for broker in BROKERS[release]],
+    indirect=["shared_world"],
+)
 @pytest.mark.parametrize("order", [("old", "new"), ("new", "old")], ids="-".join)
-def test_no_key_has_two_holders_and_every_call_gets_a_result(shared_world, tmp_path, order):
+def test_no_key_has_two_holders_and_every_call_gets_a_result(shared_world, tmp_path, release, order):
     (tmp_path / "gated.py").write_text(PROGRAM)
     variables = {
         "DIBS_URL": shared_world.url,
         "DIBS_TEST_NAMESPACE": f"t{new_id()[-12:]}",
         "PYTHONPATH": str(tmp_path),
     }
-    versions = [Version(name, tmp_path, variables, "0.2.0") for name in order]
+    versions = [Version(name, tmp_path, variables, release) for name in order]
 
     with ExitStack() as workers:
         for version in versions:

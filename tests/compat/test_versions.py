@@ -1,6 +1,7 @@
 """Each released version and this one on the same broker: an upgrade, both side by side, and a rollback.
 
-`make test-compat` installs the released versions from the git history. A new feature adds its steps here.
+`make test-compat` runs the tests whose parameter `release` is the newest one, and `make test-older` the others. Both
+install the released versions from the git history. A new feature adds its steps here.
 """
 
 import json
@@ -14,24 +15,23 @@ from contextlib import contextmanager
 
 import pytest
 
-from dibs.model.message import new_id
+from tests.compat.releases import BROKERS, PYTHONS
 from tests.support.evidence import events
 from tests.support.waiting import until
 from tests.support.workers import ROOT, Worker
 
 APP = "tests.compat.program:app"
-#: The brokers on which each release has stored something new.
-BROKERS = {
-    "0.1.0": ("sqlite", "rabbitmq"),
-    "0.2.0": ("sqlite", "rabbitmq"),
-    "0.3.0": ("sqlite", "postgres", "rabbitmq"),
-    "847c5f5d": ("postgres",),
-}
-PYTHONS = {release: str(ROOT / f".releases/dibs-{release}/bin/python") for release in BROKERS}
 RESULTS = [2026] * 80 + [None] * 10
+#: The releases that store nothing new on these brokers.
+REPEATS = {("847c5f5d", "sqlite"), ("847c5f5d", "rabbitmq")}
 on_each_broker = pytest.mark.parametrize(
     ("release", "shared_world"),
-    [(release, broker) for release, brokers in BROKERS.items() for broker in brokers],
+    [
+        (release, broker)
+        for release, brokers in BROKERS.items()
+        for broker in brokers
+        if (release, broker) not in REPEATS
+    ],
     indirect=["shared_world"],
 )
 
@@ -55,20 +55,15 @@ class Version:
     def step(self, *arguments):
         return json.loads(self.python("-m", self._program, *arguments))
 
+    def start(self, app, *options):
+        return Worker(app, "-p", "1", *options, directory=self._folder / "logs", env=self._env, python=self._python)
+
     @contextmanager
     def worker(self, app=APP, *options):
-        with Worker(
-            app, "-p", "1", *options, directory=self._folder / "logs", env=self._env, python=self._python
-        ) as worker:
+        with self.start(app, *options) as worker:
             yield worker.wait_ready()
             worker.signal(signal.SIGTERM)
             assert worker.wait() == 0
-
-
-@pytest.fixture
-def versions(shared_world, tmp_path, release):
-    variables = {"DIBS_URL": shared_world.url, "DIBS_APP": APP, "DIBS_TEST_NAMESPACE": f"t{new_id()[-12:]}"}
-    return {name: Version(name, tmp_path, variables, release) for name in ("old", "new")}
 
 
 def finished(folder, version=None):
@@ -88,8 +83,11 @@ def test_the_list_of_the_interface_has_all_of_the_released_version(tmp_path, rel
 
 
 @on_each_broker
-@pytest.mark.parametrize(("first", "second"), [("old", "new"), ("new", "old")], ids=["upgrade", "rollback"])
-def test_one_version_reads_and_finishes_what_the_other_stored(versions, tmp_path, first, second):
+def test_a_release_reads_and_finishes_what_this_version_stored(versions, tmp_path):
+    read_and_finish(versions, tmp_path, "new", "old")
+
+
+def read_and_finish(versions, tmp_path, first, second):
     writer, reader = versions[first], versions[second]
     ended = ["done", "dead", "cancelled"]
     writer.step("store_ended")

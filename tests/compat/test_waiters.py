@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from dibs.outcome import Done
-from tests.compat.test_versions import PYTHONS
+from tests.compat.releases import PYTHONS
 from tests.support.waiting import TIMEOUT, job, receive
 from tests.support.worlds_sqlite import SqliteWorld
 

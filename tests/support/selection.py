@@ -5,6 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.compat.releases import NEWEST
+
 _TESTS = Path(__file__).parents[1]
 _GUARANTEES = set(re.findall(r"`(test_\w+)`", (_TESTS / "GUARANTEES.md").read_text()))
 #: Folders whose tests need a browser, a terminal, other programs or root, or start workers by the dozen.
@@ -13,7 +15,9 @@ _NOT_QUICK = {
     *("top", "types", "work"),
 }
 #: Each of these folders has a target that provides its set-up.
-_SEPARATE = {_TESTS / name for name in ("compat", "django/newest", "package", "platforms", "types")}
+_SEPARATE = {_TESTS / name for name in ("django/newest", "package", "platforms", "types")}
+#: The tests beside released versions: those of the gate, and the nightly ones.
+_COMPAT, _COMPAT_SUITES = _TESTS / "compat", ("compat", "older")
 #: Each of these marks is a suite. The first one wins.
 _SUITE_MARKS = ("thorough", "cluster", "failover", "chaos", "sweep")
 _SERVERS = {"postgres", "rabbitmq"}
@@ -23,11 +27,15 @@ _PROGRAMS = {"browser", "go_programs", "tmux"}
 
 def pytest_addoption(parser):
     parser.addoption("--quick", action="store_true", help="only the tests that need no root, server or browser")
-    parser.addoption("--suite", choices=["everyday", "rest", *_SUITE_MARKS, "all"], help="only the tests of a suite")
+    suites = ["everyday", "rest", *_SUITE_MARKS, *_COMPAT_SUITES, "all"]
+    parser.addoption("--suite", choices=suites, help="only the tests of a suite")
 
 
 def pytest_ignore_collect(collection_path, config):
-    if config.getoption("suite") and collection_path in _SEPARATE:
+    suite = config.getoption("suite")
+    if suite in _COMPAT_SUITES:
+        return (collection_path.parent == _TESTS and collection_path != _COMPAT) or None
+    if suite and collection_path in {*_SEPARATE, _COMPAT}:
         return True
     return (config.getoption("quick") and collection_path.name in _NOT_QUICK) or None
 
@@ -53,6 +61,9 @@ def suite_of(item):
     """Return the name of the test's suite, or None if its folder has a target of its own."""
     if not _SEPARATE.isdisjoint(item.path.parents):
         return None
+    if item.path.parent == _COMPAT:
+        release = item.callspec.params.get("release") if hasattr(item, "callspec") else None
+        return "compat" if release == NEWEST or item.path.name == "test_stored_data.py" else "older"
     marks = _marks(item)
     for name in _SUITE_MARKS:
         if name in marks:

@@ -1,0 +1,15 @@
+"""The released versions that `tools/releases` installs, from the oldest to the newest."""
+
+from tests.support.workers import ROOT
+
+_ALL = ("sqlite", "postgres", "rabbitmq")
+#: The brokers that each release has.
+BROKERS = {
+    "0.1.0": ("sqlite", "rabbitmq"),
+    "0.2.0": ("sqlite", "rabbitmq"),
+    "0.3.0": _ALL,
+    "847c5f5d": _ALL,
+    "0.4.0": _ALL,
+}
+NEWEST = list(BROKERS)[-1]
+PYTHONS = {release: str(ROOT / f".releases/dibs-{release}/bin/python") for release in BROKERS}
