@@ -404,12 +404,13 @@ def make_task(
         BadTask: a worker could not run the function.
         BadName, BadOption: the name, a tag, `unique`, `limit` or `fair` is invalid.
     """
-    from dibs.functions.function import Signature, check_function, is_async, task_name  # noqa: PLC0415 -- slow import
+    from dibs.functions.decorated import make_signature  # noqa: PLC0415 -- slow import
+    from dibs.functions.function import check_function, is_async, task_name  # noqa: PLC0415
 
     check_function(function)
     chosen = check_task_name(task_name(function) if name is None else name)
     kind: type[AnyTask] = CoroutineTask if is_async(function) else Task
-    signature = Signature(function, chosen, is_private=options.private, is_lenient=policy.annotations == "warn")
+    signature = make_signature(function, chosen, is_private=options.private, is_lenient=policy.annotations == "warn")
     if policy.on_crash == "bury" and signature.checkpoints:
         raise BadOption(
             f'Task {chosen} has a checkpoint, from which a run continues after a crash, but on_crash="bury" forbids '

@@ -19,7 +19,7 @@ import pytest
 from django.utils.functional import lazy
 
 from dibs import BadArguments, Dibs
-from dibs.functions.function import Signature
+from dibs.functions.decorated import make_signature
 
 DAY = dt.date(2026, 5, 1)
 Color = enum.StrEnum("Color", "red")
@@ -123,7 +123,7 @@ def signature(hint, **options):
     def work(value): ...
 
     work.__annotations__ = {"value": hint}
-    return Signature(work, "work", **options)
+    return make_signature(work, "work", **options)
 
 
 @pytest.mark.parametrize(

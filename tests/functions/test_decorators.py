@@ -7,6 +7,7 @@ import runpy
 import pytest
 
 from dibs import BadArguments, BadTask, Checkpoint, Dibs
+from dibs.operations.arguments import ArgumentNames
 
 DAY = dt.date(2030, 1, 1)
 ANY, DB_FIRST, DB_LAST = "*args, **kwargs", "db: Session, day: date, n=1", "day: date, db: Session, n=1"
@@ -115,6 +116,83 @@ def test_a_decorator_that_cannot_be_read_is_named_with_the_fix(make, takes, body
     assert "session" in ship(DAY)
     with pytest.raises(BadArguments, match=r"the decorator shop\.with_db supplies.*from a separate task"):
         ship.enqueue(DAY)
+
+
+#: Wrappers that change the keyword `email` if the caller passes it, and never supply it.
+CHANGES = [
+    "if 'email' in kwargs: kwargs['email'] = kwargs['email'].lower()",
+    "if 'email' in kwargs and len(args) < 9: kwargs['email'] = str(kwargs.get('email')).lower()",
+    "if kwargs.get('email'): kwargs.update(email=kwargs.get('email').lower())",
+    "if (given := kwargs.get('email')) is not None: kwargs['email'] = given.lower()",
+    "given = kwargs.pop('email', None)\n        if isinstance(given, str): kwargs['email'] = given.lower()",
+    "try: kwargs['email'] = kwargs['email'].lower()\n        except KeyError: pass",
+]
+PASS_ON = "\n        return f(*args, **kwargs)"
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_changed_keyword_may_be_passed_by_position_and_is_still_required(app, make, change):
+    ship = make(ANY, change + PASS_ON, "email: str, day: date")
+
+    assert result_of(app, ship.enqueue("A@x", DAY)) == ship("A@x", DAY)
+    assert result_of(app, ship.enqueue("A@x", day=DAY)) == ship("A@x", DAY)
+    assert result_of(app, ship.enqueue(email="A@x", day=DAY)) == ship("a@x", DAY)
+    with pytest.raises(BadArguments, match=r"ship\(email: str, day.*missing a required argument: 'email'"):
+        ship.enqueue(day=DAY)
+    with pytest.raises(BadArguments, match="Parameter 'day'"):
+        ship.enqueue("A@x", "no date")
+
+
+@pytest.mark.parametrize(
+    "supply",
+    [
+        "if 'email' not in kwargs: kwargs['email'] = 'a@x'",
+        "if not kwargs.get('email'): kwargs['email'] = 'a@x'",
+        "given = kwargs.get('email')\n        if given is None: kwargs['email'] = 'a@x'",
+        "kwargs['email'] = kwargs.get('email', 'A@x').lower()",
+        "kwargs['email'] = kwargs['email'] if 'email' in kwargs else 'a@x'",
+        "try: kwargs['email']\n        except KeyError: kwargs['email'] = 'a@x'",
+        "if 'email' in kwargs: pass\n        else: kwargs['email'] = 'a@x'",
+    ],
+)
+def test_a_keyword_that_is_set_when_it_is_absent_may_be_left_out(app, make, supply):
+    ship = make(ANY, supply + PASS_ON, "email: str, day: date")
+
+    assert result_of(app, ship.enqueue(day=DAY)) == ship(day=DAY)
+
+
+@pytest.mark.parametrize(
+    ("body", "parameters", "args"),
+    [
+        (
+            "try: return f(*args, **kwargs)\n        except OSError: return f(*args, **kwargs, force=True)",
+            "n: int, force=False, day: date = None",
+            (1, False, DAY),
+        ),
+        ("if not args: kwargs.setdefault('n', 1)" + PASS_ON, "n: int, day: date", (1, DAY)),
+        (CHANGES[0] + PASS_ON, "email, *days: date", ("A@x", DAY, DAY)),
+        ("g = f; return g(*args, **kwargs) if args else f(1, *args, **kwargs)", "n: int, day: date = None", (1, DAY)),
+        ("return f(Session(), *args, **kwargs)", "db, n: int = 0", ("no number",)),
+    ],
+)
+def test_a_call_that_fits_the_function_itself_is_never_refused(app, make, body, parameters, args):
+    ship = make(ANY, body, parameters)
+
+    assert result_of(app, ship.enqueue(*args)) == ship(*args)
+    assert result_of(app, ship.enqueue(*args[:-1], app.task(name="last")(lambda: args[-1]).prepare().output))
+
+
+def test_keys_tags_and_names_do_not_depend_on_how_a_changed_keyword_is_passed(app, make):
+    ship = make(ANY, CHANGES[0] + PASS_ON, "email: str, n: int", unique=True, tags="n")
+    seen = []
+    app.on_enqueue(lambda headers, call: seen.append(call.arguments))
+
+    first, same, other = ship.enqueue("a@x", 1), ship.enqueue(email="a@x", n=1), ship.enqueue("a@x", 2)
+
+    assert first.id == same.id != other.id
+    assert other.info().tags == {"n": "2"}
+    assert seen[0] == seen[1] == {"email": "a@x", "n": 1}
+    assert ArgumentNames(app.tasks).as_line("ship", b'{"args":["a@x",1]}', {}) == 'email="a@x" n=1'
 
 
 def test_a_decorator_without_source_is_named(app):

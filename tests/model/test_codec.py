@@ -21,6 +21,7 @@ from hypothesis import strategies as st
 from pydantic import BaseModel, ConfigDict, Field, SecretStr
 
 from dibs.errors import BadArguments, BadTask
+from dibs.functions.decorated import make_signature
 from dibs.functions.function import Signature, Unreadable
 from dibs.model import codec
 from tests.support.ids import stable
@@ -133,7 +134,7 @@ def bounded(value: Annotated[int, msgspec.Meta(ge=1)]) -> None: ...
 
 
 def signature(function: Callable[..., Any]) -> Signature:
-    return Signature(function, function.__name__)
+    return make_signature(function, function.__name__)
 
 
 def there_and_back(function: Callable[..., Any], *args: Any, **kwargs: Any) -> tuple[list[Any], dict[str, Any]]:
@@ -605,16 +606,16 @@ def test_partials_and_objects_have_the_annotations_of_what_they_call() -> None:
     class Greeter:
         def __call__(self, name: str) -> None: ...
 
-    assert Signature(functools.partial(resize, width=3), "p").encode(("a",), {})
+    assert make_signature(functools.partial(resize, width=3), "p").encode(("a",), {})
     with pytest.raises(BadArguments, match="'path'"):
-        Signature(functools.partial(resize, width=3), "p").encode((1,), {})
+        make_signature(functools.partial(resize, width=3), "p").encode((1,), {})
     with pytest.raises(BadArguments, match="'name'"):
-        Signature(Greeter(), "g").encode((1,), {})
+        make_signature(Greeter(), "g").encode((1,), {})
 
 
 def test_what_has_no_signature_is_no_task() -> None:
     with pytest.raises(BadTask, match="no signature"):
-        Signature(int, "int")
+        make_signature(int, "int")
 
 
 @pytest.mark.parametrize(

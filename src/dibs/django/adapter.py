@@ -32,6 +32,7 @@ from dibs.django.discovery import import_by_name
 from dibs.django.options import options_of
 from dibs.django.results import BadReturnValue, new_result, read_result, task_error, update
 from dibs.django.runs import CURRENT_RUN, IMPORT_NOTE, TaskRun, is_reported
+from dibs.functions.decorators import DECLARED
 from dibs.model.names import family_of
 from dibs.system.forks import PerProcess
 
@@ -85,6 +86,8 @@ class TasksApp(DjangoApp):
         is_enforced = not hasattr(task.func, "__wrapped__") or ended or _NEED_SIGNATURE & options.keys()
         signature = plain_signature(task) if is_enforced else inspect.signature(function)
         vars(function)["__signature__"] = add_checkpoints(signature, task)
+        if is_enforced and (declared := plain_signature(task, has_supplied=True)) != signature:
+            vars(function)[DECLARED] = add_checkpoints(declared, task)
         function.__annotations__ = ended | checkpoint_annotations(task)
         if task.backend != self.alias:
             options.pop("schedule", None)

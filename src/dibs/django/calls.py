@@ -25,7 +25,7 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 
 from dibs import BadTask, Checkpoint, Ended, Prepared
-from dibs.functions.decorators import read_parameters
+from dibs.functions.decorators import DECLARED, read_parameters
 from dibs.model.codec import PREPARED_CALL, Unwritten
 from dibs.model.headers import OF_DJANGO_CALL
 
@@ -101,10 +101,10 @@ def restore_task(declared: Task, alias: str, queue: str, headers: Mapping[str, A
 
 def bound_keywords(function: object, args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[str]:
     """Return the keywords of a call that dibs will store as its last positional arguments."""
-    signature = getattr(function, "__signature__", None)
-    if signature is not None and kwargs:
-        with suppress(TypeError):  # `prepare` raises a better error
-            return list(signature.parameters)[len(args) : len(signature.bind(*args, **kwargs).args)]
+    for name in ("__signature__", DECLARED) if kwargs else ():
+        if (signature := getattr(function, name, None)) is not None:
+            with suppress(TypeError):  # `prepare` raises a better error
+                return list(signature.parameters)[len(args) : len(signature.bind(*args, **kwargs).args)]
     return []
 
 

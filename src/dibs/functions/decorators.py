@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from inspect import Parameter
 from types import FunctionType
 from typing import Any, NamedTuple
@@ -17,13 +18,17 @@ from dibs.functions.wrapper_source import Supply, read_supply
 
 _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 _NAMED = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+#: The attribute of `OuterParameters.declared` on a function that stands in for a decorated one.
+DECLARED = "_dibs_declared"
 
 
 class OuterParameters(NamedTuple):
     """A function as its callers see it."""
 
     signature: inspect.Signature
-    #: The parameters for which a decorator supplies an argument, always or if the caller does not.
+    #: The parameters of the innermost function. It is the same object if no decorator adds or changes an argument.
+    declared: inspect.Signature
+    #: The parameters whose argument a decorator can supply or replace.
     supplied: frozenset[str]
     #: Whether a keyword argument must not become a positional one, because the decorators look only at keywords.
     needs_keywords: bool
@@ -39,8 +44,9 @@ def read_parameters(function: Callable[..., Any]) -> OuterParameters:
     for wrapper, supply in reversed(layers):
         if supply is None or not supply.is_complete:
             unclear.append(name_decorator(wrapper))
-        if supply is not None:
-            signature = signature.replace(parameters=_take_out(supply, list(signature.parameters.values())))
+        if supply is not None and (supply.places or supply.keywords or supply.optional):
+            with suppress(ValueError):  # a required parameter would follow an optional one
+                signature = signature.replace(parameters=_take_out(supply, list(signature.parameters.values())))
             supplied.update(supply.keywords, supply.optional)
     supplied.update(whole.parameters.keys() - signature.parameters.keys())
     needs_positions = any(supply is None or supply.reads_args or supply.relayed for _, supply in layers)
@@ -49,7 +55,8 @@ def read_parameters(function: Callable[..., Any]) -> OuterParameters:
         f" If the decorator {' or '.join(unclear)} supplies or changes arguments, dibs cannot see that. Then call "
         "the decorated function from a separate task that has only the caller's parameters."
     )
-    return OuterParameters(signature, frozenset(supplied), needs_keywords, advice if unclear else "")
+    declared = getattr(function, DECLARED, whole) if type(function) is FunctionType else whole
+    return OuterParameters(signature, declared, frozenset(supplied), needs_keywords, advice if unclear else "")
 
 
 def name_decorator(wrapper: object) -> str:
@@ -78,7 +85,7 @@ def _take_out(supply: Supply, parameters: list[Parameter]) -> list[Parameter]:
             # A positional argument in this place would collide with the wrapper's keyword, unless it checks for one.
             is_last = all(p.default is not p.empty for p in parameters[place + 1 :] if p.kind in _POSITIONAL)
             needs_keyword |= not (supply.reads_args and each.name in supply.optional and is_last)
-            if default is each.empty:
+            if default is each.empty and each.name not in supply.changed:
                 if each.name in supply.keywords:
                     continue
                 default = None

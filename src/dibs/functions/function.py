@@ -19,7 +19,7 @@ import msgspec
 from dibs.checkpoint import Checkpoint
 from dibs.errors import BadArguments, BadOption, BadTask
 from dibs.functions.annotations import BadAnnotation, describe_type, find_problem, resolve_all, signature_of
-from dibs.functions.decorators import read_parameters
+from dibs.functions.decorators import OuterParameters
 from dibs.functions.module import MAIN, name_program
 from dibs.model import codec
 from dibs.model.codec import ENCODER, SCALARS, HasPlaceholder, contains_nan, one_line
@@ -31,10 +31,14 @@ from dibs.text import migration_hints, notices
 if TYPE_CHECKING:
     from dibs.functions.changes import ChangeReporter
 
-    class _Inputs(typing.Protocol):
+    class Inputs(typing.Protocol):
+        """The inputs of a call that waits for other jobs."""
+
         has_ended: bool
 
-        def encode(self, value: Any) -> bytes: ...
+        def encode(self, value: Any) -> bytes:
+            """Return the JSON of a value that has placeholders."""
+            ...
 
 
 _Kind = inspect.Parameter
@@ -66,7 +70,7 @@ class Signature:
     """Checks, encodes and decodes the calls of one task."""
 
     def __init__(
-        self, function: Callable[..., Any], name: str, *, is_private: bool = False, is_lenient: bool = False
+        self, function: Callable[..., Any], name: str, outer: OuterParameters, *, is_private: bool, is_lenient: bool
     ) -> None:
         self._function = function
         self._name = name
@@ -78,11 +82,8 @@ class Signature:
         #: The errors of the annotations that `_hints` lacks.
         self._unresolved: dict[str, Exception] = {}
         self._is_result_checked = False
-        try:
-            self._outer = read_parameters(function)
-        except (TypeError, ValueError) as error:
-            raise BadTask(f"{function!r} can't be task {name}: {error}. Wrap it in your own function.") from None
-        self._signature = self._outer.signature
+        self._outer = outer
+        self._signature = outer.signature
         #: The defaults of the parameters that are checkpoints. These parameters are not part of any call.
         self.checkpoints = _find_checkpoints(self._signature, name)
         if self.checkpoints:
@@ -136,7 +137,7 @@ class Signature:
         return body
 
     def encode_with(
-        self, args: Sequence[Any], kwargs: Mapping[str, Any], inputs: _Inputs
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], inputs: Inputs
     ) -> tuple[bytes, tuple[list[Any], dict[str, Any]]]:
         """Return the body of a call that may have placeholders, and its arguments as the task will receive them.
 
@@ -153,7 +154,7 @@ class Signature:
         body = ENCODER.encode({"args": data[:count], "kwargs": dict(zip(kwargs, data[count:], strict=True))})
         return body, (received[:count], dict(zip(kwargs, received[count:], strict=True)))
 
-    def _encode_one(self, name: str, value: Any, inputs: _Inputs) -> tuple[msgspec.Raw, Any]:
+    def _encode_one(self, name: str, value: Any, inputs: Inputs) -> tuple[msgspec.Raw, Any]:
         """Return the JSON of an argument, and the value that the task will receive if that is known."""
         decoder, is_known = self._decoders[name], True
         try:
@@ -201,6 +202,11 @@ class Signature:
         bound = self._signature.bind(*args, **kwargs)
         bound.apply_defaults()
         return bound.arguments
+
+    def shown_for(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> inspect.Signature:
+        """Return the parameters that name the arguments of this call."""
+        del args, kwargs
+        return self.shown
 
     @property
     def fits_no_arguments(self) -> bool:
@@ -372,12 +378,17 @@ class Signature:
             raw = _BODY_DECODER.decode(body)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise Unreadable(one_line(error)) from None
-        return self.decode_each(raw.args, raw.kwargs, warn)
+        return self._decode_each(raw.args, raw.kwargs, warn)
 
     def decode_each(
-        self, args: Sequence[msgspec.Raw | None], kwargs: Mapping[str, msgspec.Raw | None], warn: _Warn = notices.log
+        self, args: Sequence[msgspec.Raw | None], kwargs: Mapping[str, msgspec.Raw | None]
     ) -> tuple[list[Any], dict[str, Any]]:
         """Decode the JSON of each argument. None, for one that is not known yet, becomes `...`."""
+        return self._decode_each(args, kwargs, notices.log)
+
+    def _decode_each(
+        self, args: Sequence[msgspec.Raw | None], kwargs: Mapping[str, msgspec.Raw | None], warn: _Warn
+    ) -> tuple[list[Any], dict[str, Any]]:
         decoders, names = self._decoders, self._names(len(args))
         return (
             [self._decode_one(name, decoders[name], value, warn) for name, value in zip(names, args, strict=True)],

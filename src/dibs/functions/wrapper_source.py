@@ -13,6 +13,8 @@ from contextlib import suppress
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
+from dibs.functions.absent_keyword import AbsentKeyword
+
 _Definition = ast.FunctionDef | ast.AsyncFunctionDef
 
 
@@ -24,6 +26,8 @@ class Supply(NamedTuple):
     #: Keywords that it always adds, and keywords that a caller may pass too.
     keywords: frozenset[str]
     optional: frozenset[str]
+    #: The optional keywords that it sets only if the caller has passed them.
+    changed: frozenset[str]
     #: The wrapper's own positional parameters.
     relayed: frozenset[str]
     #: Whether it looks into `args`, and into `kwargs`.
@@ -69,11 +73,18 @@ def _read(code: CodeType, callees: frozenset[str], *, is_method: bool) -> Supply
     added = [{each.arg for each in call.keywords if each.arg and each.arg not in own} for call in calls]
     reads_args, reads_kwargs = (sum(name.id == each for name in names) > len(calls) for each in (args, kwargs))
     always = set() if reads_kwargs else set.intersection(*added) - {each.arg for each in declared.kwonlyargs}
-    stored = {key for node in nodes for key in _stored_keys(node, kwargs)}
+    optional = {key for node in nodes for key in _stored_keys(node, kwargs)}.union(*added) - always
+
+    def is_supplied(key: str) -> bool:
+        reached = list(AbsentKeyword(nodes, kwargs, key).walk(definition.body))
+        is_added = any(each.arg == key and each in reached for call in calls for each in call.keywords)
+        return is_added or any(key in _stored_keys(node, kwargs) for node in reached)
+
     return Supply(
         places,
         frozenset(always),
-        frozenset(stored.union(*added) - always),
+        frozenset(optional),
+        frozenset(key for key in optional if not is_supplied(key)),
         frozenset(own),
         reads_args,
         reads_kwargs,

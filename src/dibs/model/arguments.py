@@ -21,7 +21,9 @@ if TYPE_CHECKING:
 class Parameters(Protocol):
     """The part of a task's `Signature` that names and decodes arguments."""
 
-    shown: inspect.Signature
+    def shown_for(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> inspect.Signature:
+        """Return the parameters that name the arguments of this call."""
+        ...
 
     def decode_each(
         self, args: Sequence[Raw | None], kwargs: Mapping[str, Raw | None]
@@ -41,7 +43,7 @@ def read_arguments(message: Message, signature: Parameters | None) -> dict[str, 
     if signature is not None:
         with suppress(BadArguments, TypeError):  # another app prepared the call, or a decorator adds arguments
             positional, named = signature.decode_each(args, kwargs)
-            bound = signature.shown.bind(*positional, **named)
+            bound = signature.shown_for(positional, named).bind(*positional, **named)
             bound.apply_defaults()
             return bound.arguments
     return {"args": tuple(map(_plain, args)), "kwargs": {name: _plain(value) for name, value in kwargs.items()}}

@@ -40,7 +40,7 @@ class ArgumentNames:
 
     def __init__(self, tasks: Mapping[str, AnyTask]) -> None:
         self.tasks = tasks
-        self._positional: dict[str, list[str]] = {}
+        self._positional: dict[tuple[str, int], list[str]] = {}
 
     def name(self, task: str | None, body: bytes | None) -> dict[str, msgspec.Raw] | None:
         """Return the JSON of each argument by name. None: the body is not a call."""
@@ -54,15 +54,15 @@ class ArgumentNames:
             return None
         if call.args is None:
             return call.kwargs
-        if task not in self._positional:
-            self._positional[task] = self._read_positional(task)
-        named = dict(zip(self._positional[task], call.args, strict=False))
+        if (shape := (task, len(call.args))) not in self._positional:
+            self._positional[shape] = self._read_positional(task, call.args)
+        named = dict(zip(self._positional[shape], call.args, strict=False))
         for place in range(len(named), len(call.args)):
             named[str(place + 1)] = call.args[place]
         return named | call.kwargs if call.kwargs else named
 
-    def _read_positional(self, task: str) -> list[str]:
-        found = self.tasks[task].signature.shown.parameters.values() if task in self.tasks else ()
+    def _read_positional(self, task: str, args: Sequence[object]) -> list[str]:
+        found = self.tasks[task].signature.shown_for(args, {}).parameters.values() if task in self.tasks else ()
         return [each.name for each in found if each.kind in (each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD)]
 
     def as_line(self, task: str | None, body: bytes | None, tags: Mapping[str, str]) -> str:

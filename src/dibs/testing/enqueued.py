@@ -91,7 +91,7 @@ def name_arguments(
     app: Dibs, task: str, args: Sequence[Any], kwargs: Mapping[str, Any], *, with_defaults: bool
 ) -> dict[str, Any]:
     """Return the arguments of a complete or partial call by name. Those of `**kwargs` keep their own names."""
-    signature = app.get_task(task).signature.shown
+    signature = app.get_task(task).signature.shown_for(args, kwargs)
     try:
         bound = signature.bind_partial(*args, **kwargs)
     except TypeError as error:

@@ -8,6 +8,8 @@ from billing import tasks
 from django.db import transaction
 from django.tasks import task
 
+from dibs.django import task_options
+
 
 def passing_on(function):
     @functools.wraps(function)
@@ -43,6 +45,38 @@ def test_hooks_see_arguments_and_result_after_the_commit(configure, function):
     app.drain()
 
     assert seen == [(result.id, {"order": 7, "copies": 2}), ({"order": 7, "copies": 2}, [7, 2])]
+
+
+def cleaning(function):
+    @functools.wraps(function)
+    def wrapper(*args, **kwargs):
+        if "email" in kwargs:
+            kwargs["email"] = kwargs["email"].lower()
+        return function(*args, **kwargs)
+
+    return wrapper
+
+
+@task_options(tags="subject")
+@cleaning
+def send(email, subject):
+    return (email, subject)
+
+
+def test_a_task_with_a_tag_takes_by_position_what_its_decorator_changes_as_a_keyword(configure):
+    app, sending = configure(), task(send)
+
+    results = [
+        sending.enqueue("A", "Hi"),
+        sending.enqueue("A", subject="Hi"),
+        sending.enqueue(email="A", subject="Hi"),
+    ]
+    app.drain()
+
+    assert [app.job(each.id).result(0) for each in results] == [["A", "Hi"], ["A", "Hi"], ["a", "Hi"]]
+    assert [app.job(each.id).info().tags for each in results] == [{"subject": "Hi"}] * 3
+    with pytest.raises(TypeError, match="email"):
+        sending.enqueue(subject="Hi")
 
 
 def test_a_file_handler_of_the_settings_gets_a_death(configure, project):
