@@ -1,23 +1,28 @@
-"""A task's INFO lines reach the output and the job's log once, unless the app has chosen otherwise."""
+"""A task's INFO lines reach the output and the job's log once. Those of a library need a level of the app."""
 
 import io
 import logging
+import sys
 from logging import ERROR, INFO, WARNING, StreamHandler, getLogger
 from logging.handlers import BufferingHandler
 
 import flask
+import httpx
 import pytest
 
+from dibs import Dibs
 from dibs.current import RUNNING
 from dibs.worker.executor.log_setup import listen, mark_default_level
+from dibs.worker.executor.own_code import OwnCode
 from tests.worker.executor.test_joblog import FakeWatch, running
 
 BOTH, ONLY_WARNING = ["packed", "heavy"], ["heavy"]
 
 
 @pytest.fixture
-def run(capsys):
+def run(capsys, monkeypatch):
     """Return the last words of the printed lines and of the job's log."""
+    monkeypatch.setattr(logging.Logger, "callHandlers", logging.Logger.callHandlers)
 
     def run(configure, in_job=lambda: None):
         root, watch = logging.root, FakeWatch()
@@ -28,7 +33,9 @@ def run(capsys):
         try:
             mark_default_level()
             configure()
-            listen()
+            own = OwnCode(Dibs("memory://"))
+            own.add("shop")
+            listen(own, lambda _, name: run.withheld.append(name))
             in_job()
             getLogger("shop.sales").info("a packed")
             getLogger("shop.sales").warning("a heavy")
@@ -38,6 +45,7 @@ def run(capsys):
             root.setLevel(level)
         return [[line.split()[-1] for line in lines] for lines in (capsys.readouterr().err.splitlines(), watch.kept)]
 
+    run.withheld = []
     return run
 
 
@@ -84,10 +92,90 @@ def test_a_level_or_a_destination_of_the_app_is_obeyed(run, configure, printed, 
     assert run(configure) == [printed, kept]
 
 
+class Forwarding(StreamHandler):
+    """Prints each line, and also sends it away."""
+
+    def __init__(self, stream=None):
+        super().__init__(stream)
+        self.buffer = []
+
+    def emit(self, record):
+        self.buffer.append(record)
+        super().emit(record)
+
+
 @pytest.mark.parametrize("name", ["", "shop"])
-def test_a_handler_without_a_level_sends_no_info_line_away(run, name):
-    mail = BufferingHandler(9)
+@pytest.mark.parametrize(
+    ("make", "prints"),
+    [(lambda: BufferingHandler(9), False), (lambda: Forwarding(io.StringIO()), False), (Forwarding, True)],
+    ids=["mail", "file", "console"],
+)
+def test_a_handler_without_a_level_gets_no_info_line(run, name, make, prints):
+    handler = make()
 
-    run(lambda: add(name, mail))
+    printed, kept = run(lambda: add(name, handler))
 
-    assert [record.levelno for record in mail.buffer] == [WARNING]
+    assert [record.levelno for record in handler.buffer] == [WARNING]
+    assert (printed, kept) == (BOTH if prints else [], BOTH)
+    assert run.withheld == ([] if prints else [type(handler).__name__])
+
+
+def test_an_info_line_is_printed_in_the_format_of_the_console(run):
+    def configure():
+        logging.basicConfig(format="%(message)s!%(shop)s")
+        logging.root.handlers[0].addFilter(lambda record: vars(record).update(shop=7) is None)
+
+    assert run(configure)[0] == ["packed!7", "heavy!7"]
+
+
+def test_a_handler_gets_info_lines_by_its_own_level_and_from_another_process(run):
+    asking, silent = BufferingHandler(9), BufferingHandler(9)
+    relayed = logging.makeLogRecord({"name": "shop", "levelno": INFO, "msg": "relayed", "process": 1})
+
+    run(lambda: (add("", asking, INFO), add("", silent)), lambda: getLogger("shop").handle(relayed))
+
+    assert [record.msg for record in asking.buffer] == ["relayed", "a packed", "a heavy"]
+    assert [record.msg for record in silent.buffer] == ["relayed", "a heavy"]
+
+
+def log_in(file, name="library"):
+    return lambda: exec(compile(f"getLogger({name!r}).info('a token')", str(file), "exec"))
+
+
+@pytest.mark.parametrize(
+    ("configure", "is_printed", "is_kept"),
+    [
+        (lambda: None, True, False),
+        (lambda: add("django", StreamHandler()), False, False),
+        (logging.basicConfig, False, False),
+        (lambda: logging.basicConfig(level=INFO), True, True),
+        (lambda: getLogger("library").setLevel(INFO), True, True),
+    ],
+)
+def test_an_info_line_of_a_library_is_kept_only_with_a_level(run, configure, is_printed, is_kept):
+    printed, kept = run(configure, log_in(httpx.__file__))
+
+    assert (printed, kept) == (["token"] * is_printed + BOTH, ["token"] * is_kept + BOTH)
+
+
+@pytest.mark.parametrize(
+    ("file", "name", "is_own"),
+    [
+        ("/srv/common/mail.py", "audit", True),
+        ("/env/site-packages/shop/mail.py", "audit", True),
+        ("/env/site-packages/shop.py", "", True),
+        ("/env/site-packages/tenacity/before.py", "shop.mail", True),
+        ("/env/site-packages/httpx/_client.py", "", False),
+        ("/usr/lib/python3/dist-packages/httpx/_client.py", "httpx", False),
+        (logging.handlers.__file__, "asyncio", False),
+    ],
+)
+def test_a_line_is_the_apps_own_by_its_file_or_its_logger(run, file, name, is_own):
+    assert run(logging.basicConfig, log_in(file, name)) == [["token"] * is_own + BOTH] * 2
+
+
+def test_a_folder_that_pip_has_filled_has_libraries(run, tmp_path, monkeypatch):
+    (tmp_path / "httpx-1.0.dist-info").mkdir()
+    monkeypatch.setattr(sys, "path", [*sys.path, str(tmp_path)])
+
+    assert run(logging.basicConfig, log_in(tmp_path / "httpx/_client.py")) == [BOTH, BOTH]

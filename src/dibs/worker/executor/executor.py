@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 import traceback
+from collections.abc import Callable
 from contextvars import Context, copy_context
 from typing import Any, NoReturn
 
@@ -31,11 +32,11 @@ from dibs.worker.executor.greenlets import find_gevent, start_new_thread
 from dibs.worker.executor.importing import absolute_url
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.isolation import Isolation
-from dibs.worker.executor.joblog import name_isolated_loggers
 from dibs.worker.executor.leftovers import Leftovers
 from dibs.worker.executor.log_setup import listen
 from dibs.worker.executor.logins import serve_logins
 from dibs.worker.executor.notes import ProgressSender
+from dibs.worker.executor.own_code import OwnCode
 from dibs.worker.executor.start_wait import StartWait
 from dibs.worker.executor.watch import FunctionWatch, Interrupter
 from dibs.worker.frames import Overruled, Ready, Revise, Revised, Setup, Start, StartFailed, TasksLoaded, TimerStarted
@@ -64,6 +65,15 @@ def _hide_handovers(gevent: Any) -> None:
         gevent.hub.Hub.NOT_ERROR += (JobInterrupted,)
 
 
+def find_async(app: Dibs, lifespan: Lifespan) -> str | None:
+    """Name a start or stop hook, a task or a consumer that needs an event loop."""
+    if (hook := lifespan.find_async()) is not None:
+        return f"the hook {name_of(hook)}"
+    names = [f"the task {task.name}" for task in app.tasks.values() if task.is_async]
+    names += [f"the consumer {name_of(each.function)}" for each in app.listeners.values() if each.is_async]
+    return names[0] if names else None
+
+
 class Executor:
     """The state and the steps that `thread_pool.py` and `asyncio_pool.py` share."""
 
@@ -84,19 +94,15 @@ class Executor:
         self._schedules = app.schedules._pack()  # noqa: SLF001
         self._catalog = app.schedules._pack_catalog()  # noqa: SLF001
         self._app = app
+        self._own_code = OwnCode(app)
         self.runner.on_load = self._on_load
         self.runner.advise_unknown = lambda name: advise_unknown(name, app.tasks, find_other_apps(app))
 
     def find_async(self) -> str | None:
         """Name a start or stop hook, a task or a consumer that needs an event loop."""
-        if (hook := self.lifespan.find_async()) is not None:
-            return f"the hook {name_of(hook)}"
-        app = self._app
-        names = [f"the task {task.name}" for task in app.tasks.values() if task.is_async]
-        names += [f"the consumer {name_of(each.function)}" for each in app.listeners.values() if each.is_async]
-        return names[0] if names else None
+        return find_async(self._app, self.lifespan)
 
-    async def start(self) -> None:
+    async def start(self, after_hooks: Callable[[], None] = lambda: None) -> None:
         """Run the start hooks, and send `Ready` or `StartFailed` to the supervisor."""
         app = self._app
         try:
@@ -106,6 +112,7 @@ class Executor:
                 explain_loop(error, cause)
             self.line.send(StartFailed(clip_error(f"An on_start hook failed.\n{mask(traceback.format_exc())}")))
             sys.exit(1)
+        after_hooks()
         if has_green_threads():
             self.gevent = find_gevent()
             if self.gevent is None and self.slots > 1 and self.find_async() is None:
@@ -117,8 +124,9 @@ class Executor:
         if (dumps := self.line.take_dump_pipe()) is not None:
             inspection.dump_to(dumps)
         logs_outcomes = has_handlers()  # before `listen` adds those of dibs
-        listen(as_json=self._logs_json)  # after the hooks, which may configure logging
-        name_isolated_loggers()
+        listen(
+            self._own_code, self.line.warn, as_json=self._logs_json
+        )  # after the hooks, which may configure logging
         for warning in app._hooks.check_integrations():  # noqa: SLF001
             self.line.warn(warning)
         for task in app.tasks.values():
@@ -146,6 +154,7 @@ class Executor:
         )
 
     def _on_load(self, task: AnyTask) -> None:
+        self._own_code.add(task.__module__)
         self.line.send(TasksLoaded({task.name: describe_late(task)}))
         self._check_task(task)
 

@@ -6,7 +6,6 @@ job's log names that logger instead. This module logs nothing itself, and in par
 
 from __future__ import annotations
 
-import functools
 import logging
 from weakref import WeakKeyDictionary
 
@@ -20,23 +19,20 @@ _LINE_CHARACTERS = 500
 _NOT_KEPT = "logger %r has propagate=False; only lines that reach the root logger are kept here"
 
 
-def name_isolated_loggers() -> None:
-    """From now on, note in a job's log each logger that keeps the job's lines from the root logger."""
-    call_handlers = logging.Logger.callHandlers
-    named: WeakKeyDictionary[object, set[str]] = WeakKeyDictionary()
+class IsolatedLoggers:
+    """Notes in a job's log each logger that keeps the job's lines from the root logger."""
 
-    # A handler on these loggers would miss later ones, and would switch off `logging.lastResort` for them.
-    @functools.wraps(call_handlers)
-    def note_and_call(logger: logging.Logger, record: logging.LogRecord) -> None:
+    def __init__(self) -> None:
+        self._named: WeakKeyDictionary[object, set[str]] = WeakKeyDictionary()
+
+    def note(self, logger: logging.Logger) -> None:
+        """Call this before a record of this logger goes to its handlers."""
         watch = watch_here()
         if watch is not None and watch.keeps_log and (name := _find_isolated(logger)) is not None:
-            names = named.setdefault(watch, set())
+            names = self._named.setdefault(watch, set())
             if name not in names:
                 names.add(name)
                 JobLog().emit(logging.LogRecord("dibs.job", logging.INFO, "", 0, _NOT_KEPT, (name,), None))
-        call_handlers(logger, record)
-
-    setattr(logging.Logger, "callHandlers", note_and_call)  # noqa: B010 -- type checkers refuse the assignment
 
 
 def _find_isolated(logger: logging.Logger) -> str | None:
@@ -61,7 +57,8 @@ class JobLog(logging.Handler):
 
     def handle(self, record: logging.LogRecord) -> bool:
         """Store a record if a job logged it."""
-        self.emit(record)
+        if self.filter(record):
+            self.emit(record)
         return True
 
     def emit(self, record: logging.LogRecord) -> None:

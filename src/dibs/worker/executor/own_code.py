@@ -1,0 +1,52 @@
+"""Tells the app's own code from that of libraries.
+
+A library is a part of Python, or a package that an installer has put in place and that has none of the app's tasks.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+from pathlib import Path
+
+from dibs.app import Dibs
+
+_PYTHON = Path(os.__file__).parent
+_INSTALLED = {"site-packages", "dist-packages"}
+
+
+class OwnCode:
+    """The code of one app."""
+
+    def __init__(self, app: Dibs) -> None:
+        self._packages: set[str] = set()
+        for task in app.tasks.values():
+            self.add(task.__module__)
+
+    def add(self, module: str | None) -> None:
+        """Count the package of a module that has a task."""
+        self._packages.add((module or "").partition(".")[0])
+
+    def has_name(self, name: str) -> bool:
+        """Tell whether the name of a module or a logger belongs to a package that has tasks."""
+        return name.partition(".")[0] in self._packages
+
+    def has_file(self, path: str) -> bool:
+        """Tell whether a source file is not a library's."""
+        package = _find_installed_package(path)
+        return package is None or package in self._packages
+
+
+@functools.lru_cache(4096)
+def _find_installed_package(path: str) -> str | None:
+    file = Path(path)
+    for folder in file.parents:
+        if folder.name in _INSTALLED or folder == _PYTHON or _is_target_of_installer(str(folder)):
+            return file.relative_to(folder).parts[0].partition(".")[0]
+    return None
+
+
+@functools.lru_cache(4096)
+def _is_target_of_installer(folder: str) -> bool:
+    return folder in sys.path and any(Path(folder).glob("*.dist-info"))
