@@ -105,26 +105,13 @@ def test_a_task_that_fails_on_a_thread_names_the_cause(project, more, slots, cau
     assert cause in log
 
 
-def test_the_worker_explains_what_plain_jobs_mean_for_its_loop(project):
-    more = """
-async def audit():
-    await asyncio.sleep(600)
+def test_a_plain_job_that_runs_the_executors_loop_is_told_why_it_cannot(project):
+    project.write(STOCK + "@task\ndef run_loop():\n    loop.run_until_complete(loop.create_future())\n")
+    *_, job = [project.enqueue(name) for name in ("fetch", "run_loop")]
 
-@task
-async def leave():
-    asyncio.create_task(audit())
-
-@task
-def run_loop():
-    loop.run_until_complete(loop.create_future())
-"""
-    project.write(STOCK + more)
-    *_, job = [project.enqueue(name) for name in ("fetch", "leave", "count", "run_loop")]
-
-    log = project.burst()
+    project.burst()
 
     assert "because the task jobs.fetch is async. Give plain tasks their own" in error_of(job)
-    assert log.count("add an async on_start hook coroutine=audit") == 1
 
 
 def test_a_start_hook_that_fails_inside_the_loop_names_the_async_task(project):

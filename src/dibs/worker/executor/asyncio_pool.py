@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor, thread
 from contextlib import suppress
 from contextvars import copy_context
@@ -25,6 +25,7 @@ from dibs.system.thread_stacks import calls
 from dibs.worker.executor.executor import Executor, end_with
 from dibs.worker.executor.greenlets import SimpleQueue, find_gevent, start_new_thread
 from dibs.worker.executor.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
+from dibs.worker.executor.loop_work import LoopWork
 from dibs.worker.executor.main_thread import MainThread
 from dibs.worker.executor.stacks import awaits
 from dibs.worker.executor.start_wait import StartWait
@@ -35,9 +36,9 @@ from dibs.worker.options import INTERRUPT_TIMEOUT
 _T = TypeVar("_T")
 
 _ALL_CANCELLED = "A job cancelled asyncio tasks that it did not start, so the executor cannot continue."
-_BACKGROUND = (
-    "a job left an asyncio task running, which continues on another thread during plain jobs; if it uses an object "
-    "of one thread, such as a sqlite3 connection, await it in the job or add an async on_start hook coroutine=%s"
+_LOOP_STAYS = (
+    "a plain job left work on the event loop, so async tasks no longer run on the main thread; "
+    "if they need that thread, wait for the work in the job, or add an async on_start hook work=%s"
 )
 
 
@@ -51,10 +52,8 @@ def serve_on_loop(executor: Executor) -> None:
         # In older Pythons, a child of `multiprocessing` would join the slot's thread, which is itself, and fail.
         at_fork(after_in_child=vars(thread).get("_threads_queues", {}).clear)
         serving = loop.create_task(_Loop(executor, main_thread).serve())
-        serving.add_done_callback(lambda _: loop.stop())
-        while not serving.done():
-            run_loop()  # also returns when a job stops the loop
-            main_thread.take_turn(run_loop)
+        serving.add_done_callback(lambda _: main_thread.close(loop))
+        main_thread.run(loop, run_loop)
         if serving.cancelled():
             end_with(RuntimeError(_ALL_CANCELLED))
         serving.result()
@@ -103,10 +102,9 @@ class _Loop:
     def __init__(self, executor: Executor, main_thread: MainThread) -> None:
         self._executor = executor
         self._main_thread = main_thread
-        self._run_plain: Callable[[Callable[[], Outcome]], asyncio.Future[Outcome]] = self._on_thread
+        self._run_plain: Callable[[Callable[[], Outcome]], Awaitable[Outcome]] = self._on_thread
         self._line = executor.line
         self._threads = ThreadPoolExecutor(executor.slots, thread_name_prefix="dibs-slot")
-        self._has_warned = False
         self._native_threads = 0
         self._native_calls: SimpleQueue[tuple[Callable[[], Any], asyncio.Future[Any]]] = SimpleQueue()
         self._interrupter: Interrupter = ThreadInterrupter(executor.alarms)
@@ -115,7 +113,8 @@ class _Loop:
         self._stop = asyncio.Event()
 
     async def serve(self) -> None:
-        await self._executor.start()
+        self._work = LoopWork()
+        await self._executor.start(after_hooks=self._work.note_signals)
         self._loop = asyncio.get_running_loop()
         self._serving = asyncio.current_task()
         save: Callable[[], None] = self._executor.isolation.save
@@ -134,6 +133,8 @@ class _Loop:
         self._line.on_cancel = self._cancel
         with watching(self._line.fileno(), self._read):
             await self._stop.wait()
+        if self._main_thread.is_free:  # the stop hooks close what the start hooks have made on the main thread
+            await self._main_thread.move_loop(lambda: "")
         await self._executor.stop()
         self._threads.shutdown(wait=False)
 
@@ -192,6 +193,7 @@ class _Loop:
         if not isinstance(begun, Call):
             outcome = begun
         elif begun.is_async:
+            self._work.has_run_job = True
             outcome = await self._await(start.number, begun)
             if begun.hooks is not None and isinstance(outcome, Dead):
                 for flush in begun.hooks.flushes():  # before the outcome: the next job may kill this executor
@@ -205,11 +207,22 @@ class _Loop:
             end_with(RuntimeError(_ALL_CANCELLED))  # unlike a failure, a crash costs the other jobs no attempt
         self._line.finish(start.number, outcome)
 
-    def _on_main_thread(self, call: Callable[[], _T]) -> asyncio.Future[_T]:
-        if not self._has_warned and (others := asyncio.all_tasks() - self._running - {self._serving}):
-            self._has_warned = True
-            self._line.warn(_BACKGROUND, min(name_of(task.get_coro()) for task in others))
-        return self._main_thread.submit(call)
+    async def _on_main_thread(self, call: Callable[[], _T]) -> _T:
+        """Take turns with the loop until it has work. It then stays on its thread for good, also when it is idle."""
+        if work := await self._main_thread.move_loop(self._find_work):
+            self._interrupter = ThreadInterrupter(self._executor.alarms)
+            self._interrupter.why_threads = f"the event loop keeps the main thread for {work}"
+            self._interrupter.why_loop = self._executor.find_async() or ""
+            self._run_plain = self._on_thread
+            return await self._on_thread(call)
+        outcome = await self._main_thread.submit(call)
+        if work := await self._main_thread.move_loop(self._find_work):
+            self._line.warn(_LOOP_STAYS, work)
+            self._run_plain = self._main_thread.submit
+        return outcome
+
+    def _find_work(self) -> str:
+        return self._work.find({self._serving, *self._running})
 
     def _on_thread(self, call: Callable[[], _T]) -> asyncio.Future[_T]:
         if self._executor.gevent is not None or find_gevent() is None:
