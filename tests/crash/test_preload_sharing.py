@@ -159,25 +159,99 @@ def test_an_app_that_can_be_imported_only_once_still_runs_its_jobs(tmp_path):
         assert len(shop.wait_for("job", 1)) == 1
 
 
+LISTENS = "held = socket.create_server('\\0' + os.environ['NAMESPACE'], family=socket.AF_UNIX)"
+POOL = """
+import contextlib, fcntl, socket, sqlite3
+{holding}
+pool = [socket.create_connection({address!r})]
+databases = [sqlite3.connect("own.db")]
+app.on_start(lambda: {hook})
+
+def look():
+    pool[:] = pool or [socket.create_connection({address!r})]
+    pool[0].sendall(b"who\\n")
+    return int(pool[0].recv(100))
+"""
+DROPS = "(pool.clear(), databases.clear())"
+
+
+@pytest.mark.parametrize(
+    ("holding", "hook", "warning"),
+    [
+        (LISTENS, DROPS, "closed in each executor.*import_error=OSError.*in use"),
+        (f"with contextlib.suppress(OSError): {LISTENS}", "None", FALLBACK),
+        pytest.param(
+            "fcntl.flock(held := open('lock', 'w'), fcntl.LOCK_EX | fcntl.LOCK_NB)",
+            DROPS,
+            "closed in each executor.*import_error=BlockingIOError",
+            marks=pytest.mark.long,
+        ),
+        pytest.param(
+            "fcntl.flock(held := open('lock', 'w'), fcntl.LOCK_EX)",
+            DROPS,
+            "closed in each executor.*import_error=no end after",
+            marks=pytest.mark.long,
+        ),
+        pytest.param("", DROPS, FALLBACK, marks=pytest.mark.long),
+    ],
+    ids=["listens", "listens if it can", "locks", "waits for a lock", "neither"],
+)
+def test_an_import_with_a_connection_is_forked_only_if_a_second_one_fails(tmp_path, holding, hook, warning):
+    with serving(("127.0.0.1", 0)) as server:
+        shop = Shop(tmp_path, POOL.format(holding=holding, hook=hook, address=server.server_address))
+
+        seen, log = run_jobs(shop, 3, "--preload", "-p", "3")
+
+    assert len(set(seen)) == 3
+    (line,) = [line for line in log.splitlines() if "WARNING" in line]
+    assert re.search(warning, line)
+    assert "Traceback" not in log
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("holding", "forks"),
+    ("hook", "left"),
     [
-        ("held = socket.create_server('metrics', family=socket.AF_UNIX)", True),
-        ("fcntl.flock(held := open('lock', 'w'), fcntl.LOCK_EX | fcntl.LOCK_NB)", True),
-        ("", False),
+        ("None", "connection to .*own.db; connection to port"),
+        ("pool.clear()", r"connection to .*own\.db$"),
+        (f"(look(), {DROPS}) and None", "BrokenPipeError"),
     ],
-    ids=["listens", "locks", "neither"],
+    ids=["unrelated", "drops one", "uses it first"],
 )
-def test_a_start_hook_is_trusted_to_drop_connections_only_if_the_import_cannot_run_twice(tmp_path, holding, forks):
-    shop = Shop(
-        tmp_path, f"import fcntl, socket\n{holding}\npool = [socket.socketpair()]\napp.on_start(lambda: pool.clear())"
-    )
+def test_a_connection_that_no_hook_drops_stays_with_the_only_executor(tmp_path, hook, left):
+    with serving(("127.0.0.1", 0)) as server:
+        shop = Shop(tmp_path, POOL.format(holding=LISTENS, hook=hook, address=server.server_address))
+        shop.enqueue(3)
 
-    _, log = run_jobs(shop, 3, "--preload", "-p", "3")
+        with shop.worker("--preload", "-p", "2") as worker:
+            jobs = shop.wait_for("job", 3)
+            until(lambda: "the others continue" in worker.log)
 
-    assert (log.count("on_start must drop them"), log.count(FALLBACK)) == (forks, not forks)
-    assert "Traceback" not in log
+    assert {job.pid for job in jobs} == {shop.events("import")[0].pid}
+    assert re.search(f"only one executor can start.*after_on_start={left}", worker.log, re.MULTILINE)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_a_pool_that_a_hook_drops_without_closing_it_allows_the_fork(tmp_path, postgres_world, driver):
+    url = f"postgresql+{driver}://" + postgres_world.url.partition("://")[2].partition("?")[0]
+    source = f"""
+import socket, sqlalchemy
+{LISTENS}
+engine = sqlalchemy.create_engine({url!r})
+app.on_start(lambda: engine.dispose(close=False))
+
+def look():
+    with engine.connect() as connection:
+        return connection.scalar(sqlalchemy.text("SELECT pg_backend_pid()"))
+
+look()
+"""
+
+    seen, log = run_jobs(Shop(tmp_path, source), 3, "--preload", "-p", "3")
+
+    assert len(set(seen)) == 3
+    assert "closed in each executor" in log
 
 
 def test_logs_metrics_servers_and_files_do_not_prevent_the_fork(tmp_path):
@@ -243,13 +317,17 @@ def test_locks_of_multiprocessing_are_named(tmp_path):
 
 
 GENERATORS = """
-import json, random, secrets, socket, tempfile, uuid
+import argparse, json, random, secrets, socket, tempfile, uuid
 import numpy.random as npr
 
 assert {random.seed.__module__, random.Random.seed.__module__} == {"random"}
 tempfile.TemporaryDirectory().cleanup()
 generators = {"random": random, "numpy": npr}
 look = lambda: json.dumps({name: each.random() for name, each in generators.items()})
+"""
+IN_LIBRARY = """
+for name, make in ("a", random.Random), ("b", npr.default_rng), ("c", npr.RandomState):
+    generators[name] = argparse.Namespace(random=make().random)
 """
 #: What the import does, the generators that repeat, whether the template forks, and what its warning names.
 SEEDINGS = {
@@ -264,21 +342,39 @@ SEEDINGS = {
         False,
         "shop.a,shop.b",
     ),
-    "hidden": ("generators['own'] = random.Random()", {"own"}, True, "random.Random"),
-    "listening": ("random.seed(7); metrics = socket.create_server(('127.0.0.1', 0))", set(), True, "random"),
+    "hidden": ("generators['own'] = random.Random()", set(), False, "random.Random"),
+    "constant in an object": (
+        "class Own:\n    def __init__(self): self.random = random.Random(7).random\ngenerators['own'] = Own()",
+        {"own"},
+        False,
+        "random.Random",
+    ),
+    "of a library": (
+        IN_LIBRARY,
+        set(),
+        True,
+        "numpy.random._generator.Generator,numpy.random.mtrand.RandomState,random.Random",
+    ),
+    "listening": (
+        f"random.seed(7); generators['own'] = random.Random(); {LISTENS}",
+        set(),
+        True,
+        "random,random.Random",
+    ),
+    "any port": ("random.seed(7); metrics = socket.create_server(('127.0.0.1', 0))", {"random"}, False, "random"),
 }
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(("seeding", "repeated", "forks", "named"), SEEDINGS.values(), ids=SEEDINGS)
-def test_random_numbers_are_as_without_preload_or_a_warning_names_them(tmp_path, seeding, repeated, forks, named):
+def test_random_numbers_are_as_without_preload_or_differ_between_executors(tmp_path, seeding, repeated, forks, named):
     shop = Shop(tmp_path, GENERATORS + seeding)
 
     seen, log = run_jobs(shop, 2, "--preload")
 
     first, second = map(json.loads, seen)
     assert {name for name in first if first[name] == second[name]} == repeated
-    assert (len(shop.events("import")) == 1) == forks
+    assert {job.pid for job in shop.events("job")}.isdisjoint(event.pid for event in shop.events("import")) == forks
     assert re.findall("generators=(.*)", log) == ([named] if named else [])
 
 

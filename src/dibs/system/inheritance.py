@@ -10,7 +10,7 @@ import socket
 import stat
 import sys
 from _socket import socket as _raw_socket  # gevent does not patch it
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -41,25 +41,26 @@ class NewDescriptors:
     def __init__(self) -> None:
         self._old = {(status.st_dev, status.st_ino) for _, status in _list_open()}
 
-    def find_channels(self, *, without: Collection[int]) -> list[str]:
+    def find_channels(self, *, without: Collection[int]) -> dict[int, str]:
         """Describe each connection and pipe from which a process could read an answer that is meant for another.
 
         Datagram sockets, pipes that are only written, and a server's sockets are left out.
         """
-        found, streams = [], []
+        found: dict[int, str] = {}
+        streams: dict[int, _Stream] = {}
         for descriptor, status in self._list():
             if descriptor in without:
                 continue
             with suppress(OSError):  # another thread has closed it
                 if stat.S_ISFIFO(status.st_mode) and _flags(descriptor) & _ACCESS != os.O_WRONLY:
-                    found.append("pipe")
+                    found[descriptor] = "pipe"
                 elif stat.S_ISSOCK(status.st_mode) and (stream := _inspect(descriptor)) is not None:
-                    streams.append(stream)
-        served = {stream.local for stream in streams if stream.is_listening}
-        return found + [_describe(stream) for stream in streams if stream.local not in served]
+                    streams[descriptor] = stream
+        served = {stream.local for stream in streams.values() if stream.is_listening}
+        return found | {number: _describe(each) for number, each in streams.items() if each.local not in served}
 
     def has_exclusive(self) -> bool:
-        """Tell whether one of them listens or has a write lock, so that no second process could open it."""
+        """Tell whether one of them listens or has a write lock, so that a second process may fail to open it."""
         for descriptor, status in self._list():
             with suppress(OSError):  # another thread has closed it
                 stream = _inspect(descriptor) if stat.S_ISSOCK(status.st_mode) else None
@@ -81,6 +82,16 @@ class NewDescriptors:
 
     def _list(self) -> list[tuple[int, os.stat_result]]:
         return [(each, status) for each, status in _list_open() if (status.st_dev, status.st_ino) not in self._old]
+
+
+def sever(descriptors: Collection[int]) -> Callable[[], list[int]]:
+    """Replace descriptors by a connection whose other end is closed. Return a function that lists the open ones."""
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        dead = os.fstat(ours.fileno())
+        for descriptor in descriptors:
+            os.dup2(ours.fileno(), descriptor, inheritable=False)
+    return lambda: [each for each, status in _list_open() if each in descriptors and os.path.samestat(status, dead)]
 
 
 def _list_open() -> Iterator[tuple[int, os.stat_result]]:

@@ -25,7 +25,7 @@ from dibs.worker.executor.log_setup import mark_default_level
 from dibs.worker.executor.stop_signals import outlast_stop_signals
 from dibs.worker.executor.streams import escape_unprintable, flush_each_line
 from dibs.worker.executor.thread_pool import serve
-from dibs.worker.frames import StartFailed
+from dibs.worker.frames import Setup, StartFailed
 
 if TYPE_CHECKING:
     from dibs.worker.executor.template import Template
@@ -39,12 +39,13 @@ def main(descriptor: int, permits: int, *, is_template: bool) -> None:
     escape_unprintable()
     outlast_stop_signals()
     line = SupervisorLine(claim_socket(descriptor), permits)
+    setup = line.set_up()
     template = None
     if is_template:
         from dibs.worker.executor.template import Template  # noqa: PLC0415
 
-        template = Template(line)
-    executor = _load(line, template)
+        template = Template(line, setup)
+    executor = _load(line, setup, template)
     if executor.find_async() is not None:
         from dibs.worker.executor.asyncio_pool import serve_on_loop  # noqa: PLC0415 -- asyncio costs 10 MB, even if nothing is async
 
@@ -55,8 +56,7 @@ def main(descriptor: int, permits: int, *, is_template: bool) -> None:
         template.exit_executor()
 
 
-def _load(line: SupervisorLine, template: Template | None) -> Executor:
-    setup = line.set_up()
+def _load(line: SupervisorLine, setup: Setup, template: Template | None) -> Executor:
     try:
         if setup.logs_json:
             from dibs.worker.shared_pipe import keep_lines_whole  # noqa: PLC0415

@@ -1,7 +1,8 @@
 """The template of `--preload`: a process that has imported the app, runs no job, and forks executors on request.
 
 A request is the new executor's socket and permits. The executor answers on that socket with its pid.
-If executors would share a connection or a seed, the template answers `NO_FORK` and becomes the executor itself.
+If executors would share a connection or a seed, the template answers `NO_FORK` and becomes the executor itself,
+unless a trial shows that no second executor could import the app.
 `supervisor/template.py` is the other side.
 """
 
@@ -20,10 +21,13 @@ from typing import Any, NoReturn
 
 from dibs.app import Dibs
 from dibs.system.forking import NO_FORK, PID, fork_sibling, rename_process
-from dibs.system.inheritance import NewDescriptors
+from dibs.system.inheritance import NewDescriptors, sever
 from dibs.worker.executor import seeds, sharing
 from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.own_code import OwnCode
 from dibs.worker.executor.stop_signals import keeping_stop_handlers
+from dibs.worker.executor.trials import SecondImport, try_hooks
+from dibs.worker.frames import Setup
 
 _NAME = "dibs-template"
 _THREADS = "the import left threads running, which executors lack with --preload; start them in on_start threads=%s"
@@ -31,25 +35,25 @@ _CONNECTIONS = (
     "the import left connections open, so each executor imports the app itself despite --preload; "
     "close them at the end of the import, or open them in on_start open=%s"
 )
-_SHARED_CONNECTIONS = (
-    "the import left connections open and cannot run twice, so executors share them with --preload; "
-    "on_start must drop them open=%s"
+_NOT_DROPPED = (
+    "the import left connections open, cannot run twice, and on_start does not drop them, so only one executor can "
+    "start; close them at the end of the import open=%s import_error=%s after_on_start=%s"
+)
+_SEVERED = (
+    "the import left connections open and cannot run twice, so they are closed in each executor with --preload; "
+    "open them again in on_start open=%s import_error=%s"
 )
 _SEEDED = (
     "the import seeded or created random generators, so each executor imports the app itself despite --preload; "
     "do that in on_start generators=%s"
 )
 _RESEEDED = (
-    "the import seeded random generators and cannot run twice, so they get a new seed with --preload; "
+    "the import left random generators, which get a new seed in each executor with --preload; "
     "if their numbers must repeat, seed them in on_start generators=%s"
 )
 _LOCKS = (
     "the import left locks of multiprocessing, which executors share with --preload, and which stay locked if their "
     "holder dies; create them in on_start locks=%s"
-)
-_GENERATORS = (
-    "the import left random generators, from which all executors draw the same numbers with --preload; "
-    "if they must differ, seed them in on_start generators=%s"
 )
 _NOT_FORKED = "the template cannot fork error=%s"
 _BUFFERED = io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom
@@ -58,7 +62,7 @@ _BUFFERED = io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom
 class Template:
     """Create it before the app is imported."""
 
-    def __init__(self, line: SupervisorLine) -> None:
+    def __init__(self, line: SupervisorLine, setup: Setup) -> None:
         self._line = line
         self._executor_name = rename_process(_NAME)
         self._poll = vars(select)["poll"]
@@ -69,27 +73,33 @@ class Template:
         #: The buffered files that the import has left open.
         self._files: list[Any] = []
         self._log_handlers: list[tuple[Any, str]] = []
-        self._databases: list[str] = []
+        self._databases: dict[int, str] = {}
         #: The generators that only another import sets correctly.
         self._generators: list[str] = []
+        self._second_import = SecondImport(setup)
+        self._import_error = ""
+        self._has_forked = False
 
     def serve(self, app: Dibs) -> None:
         """Fork executors. This returns only in an executor, whose line is then its own."""
+        self._second_import.note_end_of_first()
         warnings = self._prepare(app)
         while True:
             descriptor, permits = self._line.wait_for_descriptors(2)
-            connections = self._find_connections(descriptor, permits)  # each time: a thread may have opened one
-            if obstacle := self._find_obstacle(app, connections):
-                self._line.warn(*obstacle)
+            sharing.disconnect_log_handlers(self._log_handlers)
+            # Each time, because a thread may have opened one.
+            channels = self._descriptors.find_channels(without=(descriptor, permits))
+            if not self._may_fork(app, channels):
                 self._become_executor(descriptor, permits)
                 return
-            if connections:
-                self._line.warn(_SHARED_CONNECTIONS, connections)
             while warnings:
                 self._line.warn(*warnings.pop())
             if self._fork():
+                if channels:
+                    sever(channels)
                 self._begin_executor(descriptor, permits)
                 return
+            self._has_forked = True
             close(descriptor)
             close(permits)
 
@@ -112,30 +122,33 @@ class Template:
         self._log_handlers = sharing.find_log_handlers(objects)
         self._databases = sharing.find_sqlite_files(objects)
         others = [thread.name for thread in threading.enumerate() if thread is not threading.current_thread()]
-        seeded, generators = self._seeds.find_seeded(), seeds.find_generators(objects)
-        packages = {_package_of(task.__module__ or "") for task in app.tasks.values()}
-        self._generators = seeded + [name for name in generators if _package_of(name) in packages]
+        self._generators, reseeded = self._seeds.inspect(objects, OwnCode(app))
         found = {
             _THREADS: sorted(name for name in others if not name.startswith("dibs-")),  # those start again on demand
             _LOCKS: sharing.name_objects(sharing.find_instances(objects, "multiprocessing.synchronize", "SemLock")),
-            _RESEEDED: seeded,
-            _GENERATORS: generators,
+            _RESEEDED: reseeded,
         }
         gc.freeze()  # a collection writes to each object that it visits, which would copy the shared pages
         return [(text, ",".join(names)) for text, names in found.items() if names]
 
-    def _find_connections(self, *request: int) -> str:
-        """Describe what executors must not share, and the template cannot close without breaking the app."""
-        sharing.disconnect_log_handlers(self._log_handlers)
-        return "; ".join(sorted({*self._databases, *self._descriptors.find_channels(without=request)}))
-
-    def _find_obstacle(self, app: Dibs, connections: str) -> tuple[str, str] | None:
-        """Return the warning that says why each executor must import the app, if it must."""
-        if connections and not (_has_start_hook(app) and self._descriptors.has_exclusive()):
-            return _CONNECTIONS, connections
-        if self._generators and not self._descriptors.has_exclusive():
-            return _SEEDED, ",".join(self._generators)
-        return None
+    def _may_fork(self, app: Dibs, channels: dict[int, str]) -> bool:
+        """Decide whether to fork, and warn of the consequences. An import of its own is safest for an executor."""
+        connections = "; ".join(sorted({*self._databases.values(), *channels.values()}))
+        if not connections and not self._generators:
+            return True
+        if not self._import_error and self._descriptors.has_exclusive():
+            self._import_error = self._second_import.find_error()
+        if not self._import_error:
+            self._line.warn(*((_CONNECTIONS, connections) if connections else (_SEEDED, ",".join(self._generators))))
+            return False
+        if connections:
+            _flush(self._files)
+            # One that appears after the first fork belongs to a thread, which executors lack.
+            if not self._has_forked and (left := try_hooks(app, channels, self._databases)):
+                self._line.warn(_NOT_DROPPED, connections, self._import_error, left)
+                return False
+            self._line.warn(_SEVERED, connections, self._import_error)
+        return True
 
     def _become_executor(self, descriptor: int, permits: int) -> None:
         """Continue as the requested executor, on the template's own line."""
@@ -149,7 +162,7 @@ class Template:
     def _begin_executor(self, descriptor: int, permits: int) -> None:
         """Give a forked executor its own state and its own line."""
         self.is_forked = True
-        seeds.reseed()
+        self._seeds.renew()
         self._descriptors.separate_positions()
         _answer(descriptor, PID.pack(os.getpid()))
         # The line needs the original `poll`, as without a template. gevent's works only on its own thread.
@@ -168,14 +181,6 @@ class Template:
             except OSError as error:
                 self._line.warn(_NOT_FORKED, str(error))
                 return False
-
-
-def _has_start_hook(app: Dibs) -> bool:
-    return any(_package_of(getattr(hook, "__module__", None) or "") != "dibs" for hook in app.hooks[0])
-
-
-def _package_of(name: str) -> str:
-    return name.partition(".")[0]
 
 
 def _answer(descriptor: int, answer: bytes) -> None:
