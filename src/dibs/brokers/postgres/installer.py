@@ -2,6 +2,7 @@
 
 The schema is permanent: a release may only add objects and columns, so that old and new workers run together. A
 changed function gets a new version in its name. If nothing is missing, no right to create anything is needed.
+New objects get the owner and the rights of the older ones.
 """
 
 from __future__ import annotations
@@ -141,7 +142,7 @@ def _script(schema: str, grants: str = "") -> str:
     for name, statements in objects().items():
         own = "".join(f"{qualify(statement, schema)};\n" for statement in statements)
         parts.append(f"IF '{name}' <> ALL (present) THEN\n{own}END IF;\n")
-    body = "\n".join([*parts, grants, _END])
+    body = "\n".join([*parts, rights.inherit(schema, objects()), grants, _END])
     mark = dollar_quote(body)
     return f"DO {mark}{body}{mark}"
 

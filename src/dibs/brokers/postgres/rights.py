@@ -1,6 +1,11 @@
-"""The rights that a role needs on dibs' schema, and a way to ask for them that cannot abort a transaction."""
+"""The rights that a role needs on dibs' schema, and a way to ask for them that cannot abort a transaction.
+
+Each release demands them on every `dibs_*` object, also on those of later releases. So an upgrade passes them on.
+"""
 
 from __future__ import annotations
+
+from collections.abc import Iterable
 
 from dibs.brokers.postgres.binding import literal, quote
 
@@ -46,6 +51,79 @@ BEGIN
     END LOOP;
 END;
 """
+#: Version 0.4.0 added these without passing rights on, so they do not show what a role is meant to have.
+_UNGRANTED = {
+    *("dibs_cancel_backlog", "dibs_catalogs", "dibs_covers", "dibs_holds", "dibs_passes"),
+    *("dibs_add_queue_and_tags_1", "dibs_enqueue_alike_1", "dibs_enqueue_one_1", "dibs_prefer_compression_1"),
+}
+# The older objects whose rights count are models. A sequence has its name from PostgreSQL.
+_OBJECTS = """
+SELECT *, name <> ALL (present) AS is_new, name = ANY (present) AND may_be_model AS is_model FROM (
+    SELECT CASE relkind WHEN 'S' THEN 'SEQUENCE' WHEN 'c' THEN 'TYPE' ELSE 'TABLE' END, oid, relname::text,
+           oid::regclass::text, relowner,
+           coalesce(relacl, acldefault(CASE relkind WHEN 'S' THEN 's' ELSE 'r' END::"char", relowner)),
+           relkind = 'S' OR relkind = 'r' AND relname::text = ANY (models)
+    FROM pg_class WHERE relnamespace = schema AND starts_with(relname, 'dibs_') AND relkind IN ('r', 'v', 'S', 'c')
+    UNION ALL
+    SELECT 'FUNCTION', oid, proname::text, oid::regprocedure::text, proowner,
+           coalesce(proacl, acldefault('f', proowner)), proname::text = ANY (models)
+    FROM pg_proc WHERE pronamespace = schema AND starts_with(proname, 'dibs_')
+) AS found (kind, id, name, target, owner, acl, may_be_model)
+"""
+_INHERIT = """
+DECLARE
+    schema oid := {name}::regnamespace;
+    models text[] := {models};
+    heir regrole := (SELECT relowner FROM pg_class WHERE relnamespace = schema AND relname = 'dibs_meta');
+    change text;
+BEGIN
+    -- New objects belong to the owner of the older ones, so that it can make the next upgrade.
+    FOR change IN
+        SELECT 'ALTER ' || kind || ' ' || target || ' OWNER TO ' || heir FROM ({objects}) AS objects
+        WHERE is_new AND kind <> 'SEQUENCE' AND owner <> heir AND pg_has_role(heir, 'USAGE')
+    LOOP
+        BEGIN
+            EXECUTE change;
+        EXCEPTION WHEN insufficient_privilege THEN
+            NULL;  -- that owner then gets its rights like any other role
+        END;
+    END LOOP;
+    -- A right that a role has on all older objects of a kind extends to the new ones. The role 0 is PUBLIC.
+    FOR change IN
+        WITH objects AS ({objects}), granted AS (
+            SELECT DISTINCT kind, grantee, privilege_type AS verb, option
+            FROM objects, aclexplode(acl), unnest(ARRAY['', ' WITH GRANT OPTION']) AS option
+            WHERE is_model AND (option = '' OR is_grantable OR grantee = owner)
+        ), held AS MATERIALIZED (
+            SELECT kind, grantee, option, string_agg(verb, ', ') AS verbs FROM granted
+            WHERE NOT EXISTS (
+                SELECT FROM objects WHERE is_model AND kind = granted.kind AND NOT CASE kind
+                    WHEN 'TABLE' THEN has_table_privilege(grantee, id, verb || option)
+                    WHEN 'SEQUENCE' THEN has_sequence_privilege(grantee, id, verb || option)
+                    ELSE has_function_privilege(grantee, id, verb || option) END)
+            GROUP BY kind, grantee, option
+        )
+        SELECT 'GRANT ' || verbs || ' ON ' || kind || ' ' || string_agg(target, ', ') || ' TO '
+               || CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END || option
+        FROM objects JOIN held USING (kind) WHERE is_new AND grantee <> owner GROUP BY kind, grantee, option, verbs
+        UNION ALL
+        -- PostgreSQL lets everyone call a new function.
+        SELECT 'REVOKE EXECUTE ON FUNCTION ' || target || ' FROM PUBLIC' FROM objects
+        WHERE is_new AND kind = 'FUNCTION' AND (SELECT bool_and(grantee <> 0) FROM granted WHERE kind = 'FUNCTION')
+    LOOP
+        EXECUTE change;
+    END LOOP;
+END;
+"""
+
+
+def inherit(schema: str, known: Iterable[str]) -> str:
+    """Return the PL/pgSQL that gives new objects the owner and the rights of the older ones, which it leaves alone.
+
+    It expects the names of the older objects in the variable `present`. `known` has the names of this release.
+    """
+    models = ",".join(name for name in known if name not in _UNGRANTED)
+    return _INHERIT.format(name=literal(quote(schema)), models=literal(f"{{{models}}}"), objects=_OBJECTS)
 
 
 def grant(schema: str, role: str) -> str:
