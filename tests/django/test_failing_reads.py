@@ -6,10 +6,12 @@ import pytest
 
 from tests.django.test_one_connection import use_postgres
 from tests.support.pgbouncer import PgBouncer
+from tests.support.proxy import Proxy
 
 pytestmark = pytest.mark.everyday
 
 START = """
+from contextlib import suppress
 from shop.disturbances import *
 call_command("migrate", "--run-syncdb", verbosity=0)
 job, control, seen = double.enqueue(1), app.control, []
@@ -30,11 +32,80 @@ def test_a_transaction_commits_after_a_read_has_failed(run):
         seen.append(request(job.status, "dibs_notes", meanwhile=cancel))
         seen.append(request(control.queues, "dibs_workers", first=brief))
         seen.append(request(lambda: control.purge("default"), "dibs_workers", first=brief))
-        seen.append(request(job.status, "dibs_moved", first="SET LOCAL ROLE pg_database_owner"))
         seen += [request(job.cancel, "dibs_notes", first=brief), job.status()]
     """)
 
-    assert seen == [*["BrokerBusy, kept"] * 4, "AccessRefused, kept", "requested, kept", "cancelled"]
+    assert seen == [*["BrokerBusy, kept"] * 4, "requested, kept", "cancelled"]
+
+
+def test_reads_under_a_role_without_rights_see_the_transactions_jobs_and_keep_the_role(run):
+    seen = run("""
+        app.use()
+        with transaction.atomic():
+            own = double.enqueue(2)
+            connection.cursor().execute("SET LOCAL ROLE pg_database_owner")
+            seen += [len(app.jobs().jobs), own.status(), own.info().status, control.queues()[0].ready]
+            seen += [control.workers(), control.dead(), list(app.schedules), job.cancel(), current_role()]
+        connection.cursor().execute("SET ROLE pg_database_owner")
+        with transaction.atomic():  # before its first statement
+            seen += [own.status(), current_role()]
+    """)
+
+    role = "pg_database_owner"
+    assert seen == ["2", "ready", "ready", "2", "[]", "[]", "[]", "requested", role, "ready", role]
+
+
+@pytest.mark.long
+def test_reads_under_a_role_without_rights_return_to_the_role_that_django_assumes(run, project, postgres_world):
+    with postgres_world.node.role("NOINHERIT IN ROLE app, pg_monitor") as user:
+        name, password = user.split(":")
+        project.configure(f"""
+            database.update(ENGINE="django.db.backends.postgresql", HOST="127.0.0.1", PORT={postgres_world.node.port})
+            database.update(NAME="{postgres_world.database}", USER="{name}", PASSWORD="{password}")
+            database["OPTIONS"] = {{"assume_role": "app"}}
+            backend["OPTIONS"] = {{"database": "default"}}
+        """)
+
+        seen = run("""
+            with transaction.atomic():
+                own = double.enqueue(2)
+                connection.cursor().execute("SET LOCAL ROLE pg_monitor")
+                seen += [own.status(), current_role()]
+        """)
+
+    assert seen == ["ready", "pg_monitor"]
+
+
+@pytest.mark.long
+def test_a_session_that_cannot_reach_a_role_with_rights_reads_on_a_second_connection(run, postgres_world):
+    seen = run("""
+        connection.close()
+        connection.settings_dict["USER"] = "postgres"
+        with transaction.atomic():
+            seen.append(job.status())
+            connection.cursor().execute("SET LOCAL SESSION AUTHORIZATION pg_monitor")
+            seen += [len(app.jobs().jobs), control.workers(), job.cancel(), current_role()]
+    """)
+
+    assert seen == ["ready", "1", "[]", "requested", "pg_monitor"]
+
+
+def test_a_transaction_commits_if_every_answer_comes_after_a_reads_timeout(run, project, postgres_world):
+    postgres_world.open().queues()
+    with Proxy(postgres_world.node.port, latency=0.001) as proxy:
+        use_postgres(project, postgres_world, proxy.port)
+
+        seen = run("""
+            from dibs.process import deadlines
+            deadlines._ANSWER = 0
+            seen.append(request(lambda: app.jobs(timeout=0), "dibs_calls").split()[-1])
+            with transaction.atomic():  # before its first statement
+                with suppress(BrokerBusy):
+                    app.jobs(timeout=0)
+                seen.append(job.status())
+        """)
+
+    assert seen == ["kept", "ready"]
 
 
 INTERRUPTIONS = """

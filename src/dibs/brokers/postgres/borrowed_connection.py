@@ -3,7 +3,7 @@
     SAVEPOINT  |  settings, reads, ROLLBACK TO  |  ...  |  RELEASE      (one round trip each)
 
 After an error or an interruption at any line, `give_back` restores the transaction. If it cannot, it disconnects:
-PostgreSQL would answer the application's COMMIT with a silent rollback.
+PostgreSQL would answer the application's COMMIT with a silent rollback. So a call's own timeout ends only the reads.
 """
 
 from __future__ import annotations
@@ -15,9 +15,10 @@ from typing import Any
 import psycopg
 from psycopg.pq import ConnStatus, TransactionStatus
 
+from dibs.brokers.postgres.binding import literal
 from dibs.brokers.postgres.connection import NO_VALUES, Cursor, PostgresConnection, Queued
 from dibs.brokers.postgres.database import QUERY_SETTINGS, Database
-from dibs.errors import BrokerBusy, BrokerError
+from dibs.errors import AccessRefused, BrokerBusy, BrokerError
 from dibs.process.deadlines import limited
 from dibs.system.polling import wait_for
 
@@ -32,12 +33,19 @@ _CANCEL_AFTER = 0.1
 
 
 class BorrowedConnection(PostgresConnection):
-    """Call `begin`, read, and call `give_back`. Before the transaction's first statement, it needs no savepoint."""
+    """Call `begin`, read, and call `give_back`. Before the transaction's first statement, it needs no savepoint.
 
-    def __init__(self, driver: psycopg.Connection[Any], database: Database) -> None:
+    Args:
+        role: reads what the transaction's present role may not. None means the role that the login started with.
+    """
+
+    def __init__(self, driver: psycopg.Connection[Any], database: Database, role: str | None) -> None:
         timeout = database.patience(database.timeout)
         super().__init__(driver.pgconn, database.bind_for_reader, database.location, timeout)
         self._driver = driver
+        self._role = role
+        #: The statements before each read.
+        self._setup = [_SET]
         self._first_status = self._libpq.transaction_status
         #: True only while the savepoint exists for certain. An interruption can leave one behind, which is harmless
         #: unless a later read rolls back to it.
@@ -45,6 +53,7 @@ class BorrowedConnection(PostgresConnection):
         #: The last round trip has failed or was interrupted.
         self._is_unfinished = False
         self._must_cancel = False
+        self._is_reading = False
 
     def begin(self) -> bool:
         """Take the connection. Return whether its reads see the latest commits, and add no conflicts."""
@@ -78,13 +87,17 @@ class BorrowedConnection(PostgresConnection):
     def _restore(self) -> None:
         if self._is_unfinished:
             self._discard_answers()
-            self._run([_UNDO] if self._has_savepoint else [])
+            self._undo()
         if self._has_savepoint:
             self._has_savepoint = False
             self._run([_RELEASE])
         self._libpq.exit_pipeline_mode()
 
+    def _undo(self) -> None:
+        self._run([_UNDO] if self._has_savepoint else [])
+
     def _discard_answers(self) -> None:
+        self._is_reading = False
         # A cancel that hits SAVEPOINT or RELEASE would abort the transaction.
         self._must_cancel = self._has_savepoint or self._first_status == TransactionStatus.IDLE
         self._send([])  # ends a round trip of which only a part was sent
@@ -97,15 +110,23 @@ class BorrowedConnection(PostgresConnection):
         self._queued, self._has_begun = [], False
 
     def _exchange(self, queued: list[Queued], *, is_committing: bool = False) -> None:  # noqa: ARG002
-        self._run([_SET, *queued, _UNDO] if self._has_savepoint else [_SET, *queued])
+        try:
+            self._run([*self._setup, *queued, *([_UNDO] if self._has_savepoint else [])], is_reading=True)
+        except AccessRefused:
+            self._undo()
+            if self._setup != [_SET]:
+                raise
+            role = literal(self._role) if self._role else "NULL"
+            self._setup = [(f"SELECT set_config('role', {role}, true)".encode(), NO_VALUES, None), _SET]
+            self._exchange(queued)
 
-    def _run(self, queued: list[Queued]) -> None:
-        self._is_unfinished = True
+    def _run(self, queued: list[Queued], *, is_reading: bool = False) -> None:
+        self._is_reading, self._is_unfinished = is_reading, True
         super()._exchange(queued)
         self._is_unfinished = False
 
     def _await(self, *, or_writable: bool = False) -> None:
-        timeout = limited(self.timeout)
+        timeout = limited(self.timeout) if self._is_reading else self.timeout
         deadline = time.monotonic() + timeout
         pause = _CANCEL_AFTER if self._must_cancel else timeout
         while not wait_for(self._socket, pause, or_writable=or_writable):

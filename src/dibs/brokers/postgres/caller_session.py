@@ -7,7 +7,7 @@ own error, which dibs never catches.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import Any
 
 import psycopg
@@ -20,7 +20,7 @@ from dibs.brokers.postgres.caller_address import leads_to
 from dibs.brokers.postgres.caller_connection import CallerConnection, adopt
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.session import PostgresSession
-from dibs.errors import BrokerBusy, BrokerError, StoreGone
+from dibs.errors import AccessRefused, BrokerBusy, BrokerError, StoreGone
 from dibs.process.interruptions import ensuring
 
 #: A pooler tells its clients another process id.
@@ -58,7 +58,8 @@ class CallerSessions:
             elif driver.pgconn.pipeline_status:
                 would_wait = reading.is_optional
             elif status in {TransactionStatus.IDLE, TransactionStatus.INTRANS}:
-                caller, connection = adopt(reading.connection), BorrowedConnection(driver, self._database)
+                role = reading.connection.settings_dict["OPTIONS"].get("assume_role")
+                caller, connection = adopt(reading.connection), BorrowedConnection(driver, self._database, role)
                 with ensuring(connection.give_back):
                     if connection.begin() and self._has_schema(caller, connection):
                         yield _Session(self._database, connection)
@@ -91,13 +92,15 @@ class CallerSessions:
                 )
 
     def _has_schema(self, caller: CallerConnection, connection: BorrowedConnection) -> bool:
-        """Tell whether the connection has the broker's whole schema. Only dibs' own can create or refuse one."""
-        database, key = self._database, caller.key
-        if key not in self._logins and not installer.missing(connection, database.schema):
-            version, installation = installer.read_meta(connection)
-            if version == installer.SCHEMA_VERSION and leads_to(caller, database, installation):
-                database.read_clock(connection)
-                self._logins.add(key)
+        """Tell whether the connection may read the broker's whole schema. Only dibs' own can create or refuse one."""
+        database = self._database
+        key = *caller.key, caller.driver.pgconn.parameter_status(b"session_authorization")
+        with suppress(AccessRefused):
+            if key not in self._logins and not installer.missing(connection, database.schema):
+                version, installation = installer.read_meta(connection)
+                if version == installer.SCHEMA_VERSION and leads_to(caller, database, installation):
+                    database.read_clock(connection)
+                    self._logins.add(key)
         return key in self._logins
 
 

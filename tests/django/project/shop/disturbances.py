@@ -47,6 +47,12 @@ def request(call, table, *, first="SELECT 1", meanwhile=None):
     return f"{answer}, kept"
 
 
+def current_role():
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT current_user")
+        return cursor.fetchone()[0]
+
+
 def when_waiting(action):
     with connect(autocommit=True) as admin:
         while not admin.execute(WAITING).fetchall():
