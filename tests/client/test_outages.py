@@ -1,6 +1,8 @@
 """A call ends by its own timeout while the server is away, and goes on after its connection was replaced."""
 
 import asyncio
+import os
+import stat
 import threading
 from concurrent.futures import Future
 from contextlib import closing
@@ -8,7 +10,9 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from dibs import BrokerBusy, BrokerUnavailable, Dibs, ResultPending
+from dibs import BrokerBusy, BrokerUnavailable, Dibs, Job, ResultPending
+from dibs.brokers.postgres.connection import OPEN
+from dibs.brokers.postgres.login import Login
 from dibs.cli.main import main
 from dibs.outcome import Dead, Done
 from dibs.process import deadlines, threads
@@ -135,6 +139,76 @@ def test_a_timeout_of_zero_reads_results_from_a_distant_server(app, proxy):
     assert [call.result(2 * TIMEOUT) for call in calls] == [7, 7, 7]
 
 
+POLLS = {
+    "result": lambda app: app.job("done").result(0) == 7,
+    "aresult": lambda app: asyncio.run(app.job("done").aresult(0)) == 7,
+    "jobs": lambda app: app.jobs(timeout=0) is not None,
+}
+
+
+def give_up_a_login(app, proxy, monkeypatch, poll=POLLS["result"]):
+    """Poll twice while the server is silent, and then allow every answer all the time that it needs."""
+    monkeypatch.setenv("PGCONNECT_TIMEOUT", str(round(2 * TIMEOUT)))
+    monkeypatch.setattr("dibs.brokers.rabbitmq.amqp.login._CONNECT_TIMEOUT", TIMEOUT)
+    monkeypatch.setattr(deadlines, "_ANSWER", 0.05)
+    with proxy.silence():
+        for _ in range(2):
+            with pytest.raises(AWAY):
+                poll(app)
+        until(lambda: proxy.held["to the server"])
+    monkeypatch.setattr(deadlines, "_ANSWER", TIMEOUT)
+
+
+@servers
+@pytest.mark.parametrize("name", [pytest.param("result", marks=pytest.mark.everyday("postgres")), "aresult", "jobs"])
+def test_a_login_that_outlasts_a_poll_serves_a_later_one(app, proxy, monkeypatch, name):
+    give_up_a_login(app, proxy, monkeypatch, POLLS[name])
+
+    assert POLLS[name](app)
+    assert proxy.accepted == proxy.connections  # none was given up
+
+
+@postgres
+def test_a_poll_logs_in_again_if_the_server_has_ended_the_begun_login(app, proxy, monkeypatch):
+    give_up_a_login(app, proxy, monkeypatch)
+    proxy.cut()
+
+    assert POLLS["result"](app)
+
+
+@postgres
+def test_a_call_with_time_for_a_whole_login_does_not_rely_on_a_begun_one(app, proxy, monkeypatch):
+    give_up_a_login(app, proxy, monkeypatch)
+
+    assert app.job("done").status() == "done"
+    assert proxy.accepted == 2
+    until(lambda: proxy.connections == 1)
+
+
+@postgres
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_begun_login_does_not_cross_a_fork_and_ends_with_its_app(app, proxy, monkeypatch):
+    give_up_a_login(app, proxy, monkeypatch)
+    (login,) = (each for each in OPEN if isinstance(each, Login) and not each.is_closed)
+
+    if (child := os.fork()) == 0:
+        os._exit(stat.S_ISSOCK(os.fstat(login.fileno()).st_mode))
+    app.close()
+
+    assert os.waitpid(child, 0)[1] == 0
+    until(lambda: proxy.connections == 0)
+
+
+@postgres
+def test_a_poll_goes_on_to_the_next_host_while_the_first_is_silent(app, world, proxy):
+    url = world.url_for(port=f"{proxy.port},127.0.0.1:{world.node.port}")
+    with closing(make_app(world, url)) as other:
+        with proxy.silence():
+            assert POLLS["result"](other)
+
+        until(lambda: proxy.connections == 0)
+
+
 @servers
 @pytest.mark.parametrize("name", READS | WRITES)
 def test_a_call_goes_on_if_its_connection_turns_out_to_be_dead(app, proxy, name):
@@ -212,3 +286,20 @@ def test_the_command_that_lists_jobs_waits_for_a_slow_server(app, monkeypatch, c
 
     assert main(["jobs", "--task", "work", "--url", app.url]) == 0
     assert "waiting" in capsys.readouterr().out
+
+
+@postgres
+def test_the_command_that_prints_a_result_waits_for_a_slow_login(app, proxy, monkeypatch, capsys):
+    monkeypatch.setattr(deadlines, "_ANSWER", 0)
+    read = Job.result
+
+    def read_with_time_only_after_the_login(job, timeout):
+        if proxy.connections:
+            monkeypatch.setattr(deadlines, "_ANSWER", TIMEOUT)
+        return read(job, timeout)
+
+    monkeypatch.setattr(Job, "result", read_with_time_only_after_the_login)
+    proxy.latency = 0.01
+
+    assert main(["result", "done", "--url", app.url]) == 0
+    assert capsys.readouterr().out == "7\n"

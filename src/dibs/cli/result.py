@@ -49,6 +49,8 @@ def run(options: argparse.Namespace) -> int:
     with open_app(options) as app:
         app.job(options.id)  # tells an id that can't be one
         job: Job[bytes] = Job(options.id, _Plain(within(options.wait or None, lambda: app.broker)))
+        if not options.wait:  # a login may take longer than `result(0)` allows, and the command cannot poll
+            app.broker.ledger.job(options.id)
         try:
             result = job.result(None if options.wait > LONGEST_WAIT else options.wait)
         except JobFailed as error:

@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import islice
-from typing import Any, Generic, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
 import psycopg
 from psycopg import pq
@@ -29,6 +29,9 @@ from dibs.errors import BrokerError, StoreGone
 from dibs.process.deadlines import limited
 from dibs.system.forks import at_fork
 from dibs.system.polling import wait_for
+
+if TYPE_CHECKING:
+    from dibs.brokers.postgres.login import Login
 
 _BEGIN = b"BEGIN ISOLATION LEVEL READ COMMITTED"
 _BEGIN_SNAPSHOT = b"BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
@@ -129,7 +132,7 @@ class PostgresConnection:
         self._libpq = libpq
         self._socket = self._libpq.socket
         self._loader = Transformer(_ADAPTERS)
-        _OPEN.add(self)
+        OPEN.add(self)
 
     @property
     def server_version(self) -> int:
@@ -401,7 +404,7 @@ def _drop_inherited() -> None:
 
     libpq is not called: it would say goodbye to the server, and another thread may have been using it.
     """
-    for connection in list(_OPEN):
+    for connection in list(OPEN):
         if not connection.is_closed:
             nowhere = os.open(os.devnull, os.O_RDWR)
             os.dup2(nowhere, connection.fileno(), inheritable=False)
@@ -411,5 +414,6 @@ def _drop_inherited() -> None:
 
 _ADAPTERS = AdaptersMap(psycopg.adapters)
 _ADAPTERS.register_loader("numeric", _NumberLoader)
-_OPEN: weakref.WeakSet[PostgresConnection] = weakref.WeakSet()
+#: The connections and unfinished logins that a forked child must drop.
+OPEN: weakref.WeakSet[PostgresConnection | Login] = weakref.WeakSet()
 at_fork(after_in_child=_drop_inherited)

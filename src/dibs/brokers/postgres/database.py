@@ -129,6 +129,7 @@ class Database:
         timeout: float | None = None,
         lock_timeout: float = math.inf,
         first: Callable[[PostgresConnection], None] | None = None,
+        begun: login.Begun | None = None,
     ) -> PostgresConnection:
         """Open a connection, and create what the schema lacks.
 
@@ -137,6 +138,7 @@ class Database:
             timeout: the most seconds to wait for each step. Default: the database's.
             lock_timeout: lowers the seconds that a statement waits for a lock.
             first: queues statements for the first round trip, before it is known whether a pooler is in between.
+            begun: see `login.log_in`.
         """
         began, timeout = time.monotonic(), self.timeout if timeout is None else timeout
         options = self._choose_options(timeout)
@@ -144,7 +146,7 @@ class Database:
         if role := options.pop("role", None):  # not a parameter of the login, which a pooler would refuse
             settings["role"] = role
         is_fixed = options.pop("fixed", None)
-        libpq = login.log_in(options, location=self.location, setting=self._address.setting)
+        libpq = login.log_in(options, location=self.location, setting=self._address.setting, begun=begun)
         libpq.enter_pipeline_mode()
         connection = PostgresConnection(libpq, self.bind, self.location, self.patience(timeout))
         connection.login_seconds = time.monotonic() - began

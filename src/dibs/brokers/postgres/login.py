@@ -19,6 +19,7 @@ from psycopg import conninfo, pq
 from psycopg.pq.abc import PGconn
 from psycopg.pq.misc import find_libpq_full_path
 
+from dibs.brokers.postgres.connection import OPEN
 from dibs.errors import AccessRefused, BadURL, BrokerError, BrokerUnavailable
 from dibs.process.deadlines import limited
 from dibs.system.libraries import find_function
@@ -45,49 +46,105 @@ _KINDS = {
          "unsupported startup parameter", "configuration parameter"),
     ),
 }  # fmt: skip
+_UNFINISHED = "the login did not finish within the call's timeout. Repeat the call, or give it a longer timeout"
+_SERVER = ("host", "hostaddr", "port", "target_session_attrs")
+
+#: For each server, the login that a call's own timeout has interrupted.
+Begun = dict[tuple[object, ...], "Login"]
 
 
-def log_in(options: Mapping[str, str], *, location: str, setting: str) -> PGconn:
+def log_in(options: Mapping[str, str], *, location: str, setting: str, begun: Begun | None = None) -> PGconn:
     """Return a non-blocking connection to the first address that accepts it. Under gevent, other greenlets run.
 
     Args:
         options: libpq's parameters.
         location: names the database in errors.
         setting: where the user corrects the login.
+        begun: keeps unfinished logins for the next call. Otherwise no poll with a short timeout would finish one.
     """
     failures: list[str] = []
+    kept = {} if begun is None else begun
     try:
         timeout = conninfo.timeout_from_conninfo(dict(options))
+        if limited(timeout) == timeout:  # there is time for a new login, and an older one may be dead
+            abandon(kept)
         for attempt in conninfo.conninfo_attempts(options):
-            libpq = pq.PGconn.connect_start(conninfo.make_conninfo("", **attempt).encode())
-            if (failure := _complete(libpq, timeout)) is None:
-                return libpq
+            server = tuple(map(attempt.get, _SERVER))
+            login = kept.pop(server, None) or Login(conninfo.make_conninfo("", **attempt), timeout)
+            if (failure := login.complete()) is None:
+                abandon(kept)
+                return login.libpq
+            if failure == _UNFINISHED:
+                kept[server] = login
             failures.append(failure)
     except psycopg.Error as error:  # not chained, because it may have the options with the password
         failures.append(str(error))
+    finally:
+        if begun is None:
+            abandon(kept)
     raise explain(failures, location=location, setting=setting)
 
 
-def _complete(libpq: PGconn, timeout: float) -> str | None:
-    """Finish a login. If it fails, close the connection and return the reason."""
-    deadline, step = time.monotonic() + timeout, int(pq.PollingStatus.WRITING)
-    try:
+def abandon(begun: Begun) -> None:
+    """Close and forget these logins."""
+    while begun:
+        begun.popitem()[1].close()
+
+
+class Login:
+    """One attempt at one server, which has `timeout` seconds for it."""
+
+    def __init__(self, parameters: str, timeout: float) -> None:
+        self.libpq = pq.PGconn.connect_start(parameters.encode())
+        self.is_closed = False
+        self._timeout = timeout
+        self._deadline = time.monotonic() + timeout
+        self._step = int(pq.PollingStatus.WRITING)
+
+    def complete(self) -> str | None:
+        """Finish the login, or return the reason. After `_UNFINISHED` it can continue; after others it is closed."""
+        OPEN.discard(self)  # its socket may change
+        failure: str | None = "interrupted"
+        try:
+            failure = self._advance()
+        finally:
+            if failure == _UNFINISHED:
+                OPEN.add(self)
+            elif failure is not None:
+                self.close()
+        return failure
+
+    def fileno(self) -> int:
+        """Return the socket."""
+        return self.libpq.socket
+
+    def close(self) -> None:
+        """Disconnect."""
+        self.is_closed = True
+        self.libpq.finish()
+
+    def _advance(self) -> str | None:
+        libpq = self.libpq
         if libpq.status == pq.ConnStatus.BAD:
             return f"connection is bad: {libpq.error_message.decode(errors='replace')}"
         _set_verbosity()(libpq.pgconn_ptr, _VERBOSE)
-        while step != pq.PollingStatus.OK:
-            if step == pq.PollingStatus.FAILED:
+        if self._wait(0):  # the server has been waiting for this call
+            self._deadline = time.monotonic() + self._timeout
+        while self._step != pq.PollingStatus.OK:
+            if self._step == pq.PollingStatus.FAILED:
                 return libpq.error_message.decode(errors="replace")
-            left = limited(max(0.0, deadline - time.monotonic()))
-            if not wait_for(libpq.socket, left, or_writable=step == pq.PollingStatus.WRITING):
-                return "connection timeout expired"
-            step = libpq.connect_poll()
-    finally:
-        if step != pq.PollingStatus.OK:
-            libpq.finish()
-    _set_verbosity()(libpq.pgconn_ptr, _DEFAULT)
-    libpq.nonblocking = 1
-    return None
+            left = max(0.0, self._deadline - time.monotonic())
+            patience = limited(left)
+            if not self._wait(patience):
+                is_reached = libpq.status != pq.ConnStatus.STARTED
+                return _UNFINISHED if is_reached and patience < left else "connection timeout expired"
+            self._step = libpq.connect_poll()
+        _set_verbosity()(libpq.pgconn_ptr, _DEFAULT)
+        libpq.nonblocking = 1
+        return None
+
+    def _wait(self, seconds: float) -> bool:
+        return wait_for(self.fileno(), seconds, or_writable=self._step == pq.PollingStatus.WRITING)
 
 
 @functools.cache

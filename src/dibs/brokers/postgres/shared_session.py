@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 
+from dibs.brokers.postgres import login
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.errors import ConnectionLost
 from dibs.brokers.postgres.session import PostgresSession
@@ -80,6 +81,7 @@ class SharedSession:
             with ensuring(lender.release):
                 if lender.lock.acquire(timeout=self._database.timeout):
                     lender.disconnect()
+                    login.abandon(lender.begun)
 
 
 class _Lender:
@@ -87,6 +89,7 @@ class _Lender:
 
     def __init__(self, database: Database, frequent: Sequence[str]) -> None:
         self.lock = threading.RLock()
+        self.begun: login.Begun = {}
         self._frequent = frequent
         self._database = database
         self._session: PostgresSession | None = None
@@ -138,7 +141,7 @@ class _Lender:
         session = self._session
         if session is None or not self._is_usable(session):
             self.disconnect()
-            connection = self._database.connect(timeout=timeout)
+            connection = self._database.connect(timeout=timeout, begun=self.begun)
             if not connection.is_pooled:  # a pooler's sessions serve other clients too
                 connection.execute_verbatim(f"SET idle_session_timeout = {round(_IDLE * 1000)}")
                 connection.flush()
