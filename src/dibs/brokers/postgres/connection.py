@@ -10,11 +10,10 @@ gevent. Behind a pooler no statement is prepared, because the next transaction m
 from __future__ import annotations
 
 import os
-import weakref
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
+from typing import Any, Generic, Literal, TypeVar
 
 import psycopg
 from psycopg import pq
@@ -25,13 +24,10 @@ from psycopg.types.numeric import NumericBinaryLoader
 
 from dibs.brokers.postgres import errors
 from dibs.brokers.postgres.binding import Bound, Values
+from dibs.brokers.postgres.open_sockets import OPEN
 from dibs.errors import BrokerError, StoreGone
 from dibs.process.deadlines import limited
-from dibs.system.forks import at_fork
 from dibs.system.polling import wait_for
-
-if TYPE_CHECKING:
-    from dibs.brokers.postgres.login import Login
 
 _BEGIN = b"BEGIN ISOLATION LEVEL READ COMMITTED"
 _BEGIN_SNAPSHOT = b"BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
@@ -399,21 +395,5 @@ def _message(result: PGresult) -> str:
     return text.decode(errors="replace")
 
 
-def _drop_inherited() -> None:
-    """Close a forked child's copies of the sockets. They would keep the locks of a dead parent.
-
-    libpq is not called: it would say goodbye to the server, and another thread may have been using it.
-    """
-    for connection in list(OPEN):
-        if not connection.is_closed:
-            nowhere = os.open(os.devnull, os.O_RDWR)
-            os.dup2(nowhere, connection.fileno(), inheritable=False)
-            os.close(nowhere)
-            connection.is_closed = True
-
-
 _ADAPTERS = AdaptersMap(psycopg.adapters)
 _ADAPTERS.register_loader("numeric", _NumberLoader)
-#: The connections and unfinished logins that a forked child must drop.
-OPEN: weakref.WeakSet[PostgresConnection | Login] = weakref.WeakSet()
-at_fork(after_in_child=_drop_inherited)

@@ -19,7 +19,7 @@ from psycopg import conninfo, pq
 from psycopg.pq.abc import PGconn
 from psycopg.pq.misc import find_libpq_full_path
 
-from dibs.brokers.postgres.connection import OPEN
+from dibs.brokers.postgres.open_sockets import OPEN
 from dibs.errors import AccessRefused, BadURL, BrokerError, BrokerUnavailable
 from dibs.process.deadlines import limited
 from dibs.system.libraries import find_function
