@@ -19,12 +19,14 @@ class Deployments(Shop):
         self.app._tasks.pop("sync", None)
         return self.task("sync", **options)
 
-    def deploy(self, name="sync", *, guard=None, **options):
+    def deploy(self, name="sync", *, guard=None, queues=("default",), **options):
         """Start a worker with these options. It receives the jobs from now on."""
         self._started += 1000
         limit = options.get("limit")
-        self.consumer = self.consume(**({limit.name: limit._terms.compact()} if limit else {}))
-        return Worker(self.consumer, self._started, name, options, guard)
+        self.consumers.append(consumer := self.app.broker.consume(list(queues), limit=16))
+        consumer.declare_limits({limit.name: limit._terms.compact()} if limit else {})
+        self.consumer = consumer
+        return Worker(consumer, self._started, name, options, guard, queues)
 
     def run(self, count):
         """Run jobs one by one, and return their ids."""
@@ -36,10 +38,10 @@ class Deployments(Shop):
 
 
 class Worker:
-    def __init__(self, consumer, started, name, options, guard=None):
+    def __init__(self, consumer, started, name, options, guard=None, queues=("default",)):
         code = Dibs("memory://")
         code.task(name=name, **options)(work)
-        member = Member(started=started, queues=("default",), catalog=code.schedules._pack_catalog())
+        member = Member(started=started, queues=tuple(queues), catalog=code.schedules._pack_catalog())
         self.revise = code._runner().revise_waiting
         self.consumer = consumer
         self.reconciler = consumer.reconcile(member)

@@ -153,7 +153,7 @@ def test_only_the_newest_declaration_counts_until_its_worker_stops(shop):
     old = shop.deploy(limit=SLOW).catch_up()
     canary = shop.deploy(limit=WIDE).catch_up()
     stranger = shop.deploy("unrelated").catch_up()
-    old.until(lambda: "sync" in old.reconciler.standing.overruled)
+    old.until(lambda: ("sync", "default") in old.reconciler.standing.overruled)
     old.catch_up()
     shop.has("wide", waiting=1)
 

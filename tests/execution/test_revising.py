@@ -6,12 +6,12 @@ import pytest
 from msgspec.structs import replace
 
 from dibs import Dibs, Header, Limit, RetryIn, Unique
-from dibs.brokers.reconciling import find_standing
+from dibs.brokers.reconciling import Precedence
 from dibs.execution.run import Call
 from dibs.model.keys import Keys, read_keys, with_keys
 from dibs.model.merging import start_debounce
 from dibs.operations.schedule_catalog import describe_late, selection_of
-from dibs.schedules.catalog import Catalog, pack_catalog
+from dibs.schedules.catalog import Catalog, TaskEntry, pack_catalog
 from dibs.schedules.members import Member
 
 API = Limit("api", running=2)
@@ -87,14 +87,15 @@ def test_a_delivery_does_not_compute_a_private_key_again():
     assert isinstance(runner.begin(with_keys(job, replace(keys_of(job), by="0"))), Call)
 
 
-def test_the_queues_of_an_app_include_all_that_its_workers_consume():
-    def member(named, consumed):
-        catalog = Catalog(tasks={}, queues=frozenset({named}), is_complete=True)
-        return Member(started=1, queues=(consumed,), catalog=pack_catalog(catalog))
+def test_a_worker_looks_for_a_task_that_only_the_workers_of_other_queues_have():
+    def member(queue, *tasks):
+        catalog = Catalog(tasks={name: TaskEntry(queue="b") for name in tasks}, queues=frozenset(), is_complete=False)
+        return Member(started=1, queues=(queue,), catalog=pack_catalog(catalog))
 
-    standing = find_standing(member("new", "new"), [member("new", "old"), member("foreign", "foreign")])
+    workers = [member("a"), member("a", "shared"), member("b", "here", "there", "anywhere")]
+    waiting = [("shared", "a"), ("here", "a"), ("there", "b"), ("anywhere", ""), ("nowhere", "")]
 
-    assert standing.queues == {"new", "old"}
+    assert Precedence(workers).standing(workers[0], waiting).missing == {"here", "nowhere"}
 
 
 def test_the_tags_of_a_call_win_over_new_ones():
@@ -131,7 +132,7 @@ def test_a_job_that_does_not_fit_its_task_is_left_to_its_delivery():
 
 def test_an_overruled_worker_undoes_no_change():
     for (_, runner), (new, _) in itertools.permutations([version(**options) for options in OPTIONS], 2):
-        runner.overruled = {"work": selection_of(new)}
+        runner.overruled = {("work", "default"): selection_of(new)}
         job = new.prepare(7).message
 
         begun = runner.begin(job)
@@ -142,7 +143,7 @@ def test_an_overruled_worker_undoes_no_change():
 
 def test_an_overruled_worker_adds_a_limit_that_both_versions_have():
     new, (_, runner) = version(limit=API)[0], version(limit=API, unique=True)
-    runner.overruled = {"work": selection_of(new)}
+    runner.overruled = {("work", "default"): selection_of(new)}
 
     outcome = runner.begin(version()[0].prepare(7).message)
 

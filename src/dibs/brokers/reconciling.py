@@ -4,20 +4,22 @@
            ◄─ store ──            ◄──
 
 - A declaration is a digest of what a task derives for its jobs: keys, limit, order, debouncing and tags.
-- The declaration that counts is that of the most recently started live worker that has the task. Only a worker with
-  that declaration reconciles, so old and new workers do not undo each other's changes.
-- A pass covers the ready, blocked, delayed and set-aside jobs of a task. It runs once per change, and later catches
-  up with the jobs of outdated producers. Any other job is corrected when it is delivered.
+- For a job, the declaration that counts is that of the most recently started live worker that has its task and
+  consumes its queue. Without such a worker, the job is left alone. See `Precedence`.
+- Only a worker with that declaration revises the job, so workers do not undo each other's changes.
+- A pass covers the ready, blocked, delayed and set-aside jobs of a task. It runs once per change and queue, and later
+  catches up with the jobs of outdated producers. Any other job is corrected when it is delivered.
 - While a task with a new order is not reconciled, its limit starts no job. This hold ends with the workers.
 - A new debounced key holds the debounced jobs likewise, so that they meet the older jobs.
-- Nothing is merged while workers differ in a unique key. Another pass begins when they agree. See `MergeGuard`.
+- Nothing is merged while the workers of a queue differ in a unique key. Another pass begins when they agree. See
+  `MergeGuard`.
 
-`tests/conformance/test_reconciling.py` holds the contract.
+`tests/conformance/test_reconciling.py` and `test_reconciling_queues.py` hold the contract.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Protocol
 
 import msgspec
@@ -38,17 +40,19 @@ DISPUTED = "?"
 class Standing(msgspec.Struct, frozen=True, kw_only=True):
     """How the tasks of one worker compare with those of all live workers."""
 
-    #: Its tasks whose declaration counts.
+    #: Its tasks whose declaration counts in any queue.
     current: frozenset[str] = frozenset()
-    #: Its other tasks, each with the options that count instead.
-    overruled: dict[str, DerivedOptions] = {}
-    #: Its tasks to which another worker gives another unique key, or none.
+    #: By task and queue, the options that count instead of its own.
+    overruled: dict[tuple[str, str], DerivedOptions] = msgspec.field(default={}, name="overruled_by_queue")
+    #: The same by task, as RabbitMQ's workers and owners of 0.4.0 exchange it.
+    overruled_tasks: dict[str, DerivedOptions] = msgspec.field(default={}, name="overruled")
+    #: Its current tasks to which another worker of their queues gives another unique key, or none.
     disputed: frozenset[str] = frozenset()
     #: The tasks that it lacks and another worker has, each with those of its queues that such a worker consumes.
     elsewhere: dict[str, frozenset[str]] = {}
-    #: Tasks that no worker has, and that may have gated jobs in its queues. Only for a worker with `find_task`.
+    #: Tasks that may have gated jobs in its queues, where no worker has them. Only for a worker with `find_task`.
     missing: frozenset[str] = frozenset()
-    #: The queues that the workers of its app consume. In other queues, a task of the same name may be another app's.
+    #: The queues that workers consume. On RabbitMQ, an owner of 0.4.0 also sends the jobs of other queues.
     queues: frozenset[str] = frozenset()
 
 
@@ -60,7 +64,7 @@ class Reconciler(Protocol):
 
     @property
     def standing(self) -> Standing:
-        """The latest result of `find_standing`, known before the first delivery. The same object until it changes."""
+        """From `Precedence.standing`, known before the first delivery. The same object until it changes."""
         ...
 
     @property
@@ -136,10 +140,9 @@ def _without_merge(stored: Message, job: Message) -> Message:
     return stored if is_same else replace_keys(replace(job, due=stored.due), keys)
 
 
-def mark_disputed(tasks: dict[str, TaskEntry], disputed: Iterable[str]) -> dict[str, TaskEntry]:
-    """Give each disputed unique task another declaration, so that the end of the dispute begins a pass."""
-    unique = (name for name in disputed if name in tasks and tasks[name].selection.unique)
-    return tasks | {name: replace(tasks[name], declaration=f"{tasks[name].declaration}{DISPUTED}") for name in unique}
+def mark_disputed(task: TaskEntry) -> TaskEntry:
+    """Give a disputed unique task another declaration, so that the end of the dispute begins a pass."""
+    return replace(task, declaration=f"{task.declaration}{DISPUTED}") if task.selection.unique else task
 
 
 def with_tasks(member: Member, tasks: dict[str, TaskEntry]) -> Member:
@@ -148,40 +151,95 @@ def with_tasks(member: Member, tasks: dict[str, TaskEntry]) -> Member:
     return replace(member, catalog=pack_catalog(replace(catalog, tasks=tasks | catalog.tasks)))
 
 
-def current_tasks(members: Iterable[Member]) -> dict[str, TaskEntry]:
-    """Return each task of these live workers, as the most recently started one that has it describes it."""
-    newest_first = sorted(members, key=lambda member: (member.started, member.catalog), reverse=True)
-    tasks: dict[str, TaskEntry] = {}
-    for packed in dict.fromkeys(member.catalog for member in newest_first if member.catalog):
-        tasks = unpack_catalog(packed).tasks | tasks
-    return tasks
+class Precedence:
+    """Which declaration counts for each task and queue, among these live workers."""
+
+    def __init__(self, members: Iterable[Member]) -> None:
+        newest_first = sorted(members, key=lambda member: (member.started, member.catalog), reverse=True)
+        #: The different catalogs and queues of the workers. Equal values mean an equal precedence.
+        self.kinds = list(
+            dict.fromkeys((each.catalog, frozenset(each.queues)) for each in newest_first if each.catalog)
+        )
+        #: By task: its descriptions from the newest to the oldest, each with the queues of its workers.
+        self._tasks: dict[str, list[tuple[TaskEntry, frozenset[str]]]] = {}
+        for packed, queues in self.kinds:
+            for name, task in unpack_catalog(packed).tasks.items():
+                self._tasks.setdefault(name, []).append((task, queues))
+        self._differing = {
+            name for name, known in self._tasks.items() if len({each.declaration for each, _ in known}) > 1
+        }
+
+    def find(self, name: str, queue: str) -> TaskEntry | None:
+        """Return a task as the most recently started worker describes it that has it and consumes this queue."""
+        return next((task for task, queues in self._tasks.get(name, ()) if queue in queues), None)
+
+    def counts(self, name: str, task: TaskEntry, queue: str) -> bool:
+        """Tell whether the declaration of this description counts in a queue."""
+        found = self.find(name, queue)
+        return found is not None and found.declaration == task.declaration
+
+    def queues(self, name: str, task: TaskEntry) -> Iterator[str]:
+        """Yield the queues in which the declaration of this description counts. They may repeat."""
+        for other, queues in self._tasks[name]:
+            if other.declaration == task.declaration:
+                yield from (queue for queue in queues if self.counts(name, task, queue))
+
+    def is_newest(self, name: str, task: TaskEntry) -> bool:
+        """Tell whether the most recently started worker with the task has this declaration, whatever it consumes."""
+        return self._tasks[name][0][0].declaration == task.declaration
+
+    def differing_queues(self, name: str) -> set[str]:
+        """Return the queues of all workers that have the task, or none if they all have one declaration."""
+        return {queue for _, queues in self._tasks[name] for queue in queues} if name in self._differing else set()
+
+    def standing(
+        self, own: Member, waiting: Iterable[tuple[str, str]] = (), undivided: Collection[str] = ()
+    ) -> Standing:
+        """Compare one of the workers with all.
+
+        Args:
+            own: the worker.
+            waiting: each task that may have gated jobs, with their queue, or "" if that is unknown.
+            undivided: the tasks that a worker of 0.4.0 revises in all queues. The others yield to it, or they would
+                undo each other's changes forever.
+        """
+        catalog = unpack_catalog(own.catalog)
+        current, disputed, overruled = set(catalog.tasks), set(), {}
+        for name in self._differing.intersection(catalog.tasks):
+            task, known = catalog.tasks[name], self._tasks[name]
+            is_newest, is_undivided = self.is_newest(name, task), name in undivided
+            for queue in own.queues:
+                other = known[0][0] if is_undivided else self.find(name, queue) or task
+                if other.declaration != task.declaration:
+                    overruled[name, queue] = other.selection
+            counted = set() if is_undivided else set(self.queues(name, task))
+            rivals = (other for other, queues in known if is_undivided or not counted.isdisjoint(queues))
+            if not (is_newest or counted):
+                current.remove(name)
+            elif any(other.selection.unique != task.selection.unique for other in rivals):
+                disputed.add(name)
+        return Standing(
+            current=frozenset(current),
+            overruled=overruled,
+            overruled_tasks={name: options for (name, _), options in overruled.items()},
+            disputed=frozenset(disputed),
+            elsewhere=self._find_elsewhere(own),
+            missing=frozenset(() if catalog.is_complete else self._find_missing(own, waiting)),
+            queues=frozenset(queue for _, queues in self.kinds for queue in queues),
+        )
+
+    def _find_elsewhere(self, own: Member) -> dict[str, frozenset[str]]:
+        return {
+            name: frozenset(queue for _, queues in self._tasks[name] for queue in queues.intersection(own.queues))
+            for name in self._tasks.keys() - unpack_catalog(own.catalog).tasks.keys()
+        }
+
+    def _find_missing(self, own: Member, waiting: Iterable[tuple[str, str]]) -> Iterator[str]:
+        for name, queue in waiting:
+            if (queue in own.queues and self.find(name, queue) is None) if queue else name not in self._tasks:
+                yield name
 
 
-def _find_elsewhere(own: Member, members: Iterable[Member]) -> dict[str, frozenset[str]]:
-    found: dict[str, frozenset[str]] = {}
-    for packed, queues in {(each.catalog, each.queues) for each in members if each.catalog}:
-        shared = frozenset(queues).intersection(own.queues)
-        for name in unpack_catalog(packed).tasks.keys() - unpack_catalog(own.catalog).tasks.keys():
-            found[name] = shared.union(found.get(name, ()))
-    return found
-
-
-def find_standing(own: Member, members: Iterable[Member], waiting: Iterable[str] = ()) -> Standing:
-    """Compare a worker with the live workers. `waiting` has the tasks that may have gated jobs in its queues."""
-    everyone = [own, *members]
-    catalog, tasks = unpack_catalog(own.catalog), current_tasks(everyone)
-    of_app = [each for each in everyone if each.catalog and unpack_catalog(each.catalog).queues == catalog.queues]
-    current = frozenset(name for name, task in catalog.tasks.items() if task.declaration == tasks[name].declaration)
-    return Standing(
-        current=current,
-        overruled={name: tasks[name].selection for name in catalog.tasks.keys() - current},
-        disputed=frozenset(
-            name
-            for packed in {each.catalog for each in everyone if each.catalog}
-            for name, task in unpack_catalog(packed).tasks.items()
-            if name in current and task.selection.unique != tasks[name].selection.unique
-        ),
-        elsewhere=_find_elsewhere(own, everyone),
-        missing=frozenset(() if catalog.is_complete else set(waiting) - tasks.keys()),
-        queues=frozenset(queue for each in of_app for queue in each.queues),
-    )
+def find_standing(own: Member, members: Iterable[Member]) -> Standing:
+    """Compare a worker with the other live workers."""
+    return Precedence([own, *members]).standing(own)

@@ -72,7 +72,7 @@ class Runner:
         #: Returns the cause and the fix for the name of an unknown task, or "".
         self.advise_unknown: Callable[[str], str] = lambda name: advise_other_import(name, list(tasks))
         #: See `Standing.overruled`.
-        self.overruled: Mapping[str, DerivedOptions] = {}
+        self.overruled: Mapping[tuple[str, str], DerivedOptions] = {}
         self._loading = threading.RLock()
         self._listener_bodies = {queue: DecoratedBody.of(listener.function) for queue, listener in listeners.items()}
 
@@ -93,7 +93,8 @@ class Runner:
         try:
             args, kwargs = task.signature.decode(message.body)
             if rule is not None or task._select_tags is not None or KEYS in message.headers:  # noqa: SLF001
-                message, must_requeue = revise_delivered(message, task, (args, kwargs), self.overruled.get(task.name))
+                newer = self.overruled.get((task.name, message.queue))
+                message, must_requeue = revise_delivered(message, task, (args, kwargs), newer)
             if task.signature.checkpoints:
                 if CHECKPOINT not in message.headers:  # a broker looks for saved values only if the job has it
                     message, must_requeue = start_over(message), True

@@ -248,7 +248,7 @@ class Revised(msgspec.Struct, frozen=True, tag=61, array_like=True):
 class Overruled(msgspec.Struct, frozen=True, tag=62, array_like=True):
     """To an executor: the current value of `Standing.overruled`."""
 
-    tasks: dict[str, DerivedOptions]
+    tasks: dict[tuple[str, str], DerivedOptions]
 
 
 class TasksLoaded(msgspec.Struct, frozen=True, tag=63, array_like=True):

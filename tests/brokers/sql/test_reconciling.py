@@ -9,6 +9,7 @@ from dibs.brokers.reconciling import BATCH_BYTES, BATCH_JOBS, MergeGuard
 from dibs.brokers.sql.reconciling import reconciler, scans
 from dibs.model.keys import read_keys
 from dibs.model.message import now_ms
+from tests.brokers.sql.test_flows import count_rows
 from tests.conformance.deploying import HOUR, Deployments, ids
 
 BOOKS = Limit("books", ordered=True).by("key")
@@ -128,7 +129,7 @@ def test_an_old_worker_knows_that_it_is_overruled_when_it_gets_a_revised_job(sho
 
     shop.start(job, on=old.consumer)
 
-    assert list(old.reconciler.standing.overruled) == ["sync"]
+    assert list(old.reconciler.standing.overruled) == [("sync", "default")]
 
 
 def test_a_batch_is_dropped_if_a_newer_worker_has_come(shop):
@@ -165,3 +166,37 @@ def test_a_job_that_a_pause_sets_aside_during_its_batch_is_read_again(shop):
 
     worker.catch_up()
     assert job.info().tags == {"key": "7"}
+
+
+def test_the_end_of_a_pass_leaves_the_hold_of_another_queue(shop):
+    other = Limit("other", ordered=True)
+    shop.produce(limit=BOOKS).enqueue(7)
+    held = shop.deploy(limit=BOOKS)
+    held.take()
+
+    shop.deploy(limit=other, queues=["other"]).catch_up()
+
+    assert shop.starts_nothing(on=held.consumer)
+
+
+def test_the_rows_of_queues_go_when_the_deployment_is_over(shop, monkeypatch):
+    monkeypatch.setattr(reconciler, "_CHECK_EVERY", 0.02)
+    shop.produce().enqueue(7)
+    old = shop.deploy(queues=["default", "other"]).catch_up()
+    new = shop.deploy(limit=WIDE, queues=["default", "other"]).catch_up()
+
+    shop.stop(old.consumer)
+
+    new.until(lambda: count_rows(shop, "dibs_passes") == [1])
+
+
+def test_a_worker_notices_another_that_came_and_went_between_two_checks(shop, monkeypatch):
+    monkeypatch.setattr(reconciler, "_CHECK_EVERY", 0.02)
+    shop.produce(limit=WIDE).using(delay=HOUR).enqueue(7)
+    staying = shop.deploy(limit=WIDE).catch_up()
+    visitor = shop.deploy().catch_up()
+
+    visitor.reconciler.close()
+    shop.stop(visitor.consumer)
+
+    staying.until(lambda: shop.counts("wide") == (0, 0, 1))

@@ -111,7 +111,7 @@ class SqlConsumer:
         return SqlScheduler(self._session, member, prefix=self._prefix)
 
     def reconcile(self, member: Member) -> SqlReconciler:
-        self._reconciler = SqlReconciler(self._session, member, self._queues, prefix=self._prefix)
+        self._reconciler = SqlReconciler(self._session, member, prefix=self._prefix)
         return self._reconciler
 
     def fileno(self) -> int:

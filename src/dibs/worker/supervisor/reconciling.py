@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from dibs.brokers.reconciling import MergeGuard, Reconciler, Standing, with_tasks
 from dibs.execution.unknown_tasks import UnknownTasks, unknown_since
 from dibs.model.message import Message, now_ms
-from dibs.model.names import family_of
 from dibs.outcome import Outcome, RetryIn
 from dibs.schedules.members import Member
 from dibs.text.logformat import one_line
@@ -47,7 +46,6 @@ class Reconciling:
     def __init__(self, reconciler: Reconciler, member: Member, ready: Ready) -> None:
         self._reconciler = reconciler
         self._member = member
-        self._queues = {queue.name for queue in ready.queues}
         self._standing = Standing()
         self._guard = MergeGuard(member.started)
         #: The missing tasks that `find_task` has not been asked for yet.
@@ -87,7 +85,7 @@ class Reconciling:
                 self._ask([], sorted(self._to_find))
                 self._to_find.clear()
             elif batch := self._reconciler.take():
-                self._ask([each for each in batch if self._is_ours(each.queue)], [])
+                self._ask([each for each in batch if each.queue in self._reconciler.standing.queues], [])
         if self._request is not None:
             self._pursue(self._request, children)
         if self._counts and (self.is_caught_up or time.monotonic() >= self._log_due):
@@ -127,11 +125,6 @@ class Reconciling:
         """Leave the rest to other workers."""
         self._report()
         self._reconciler.close()
-
-    def _is_ours(self, queue: str) -> bool:
-        """Another app may have a task of the same name in its own queues."""
-        is_named = queue in self._queues or family_of(queue, self._queues) is not None
-        return is_named or queue in self._reconciler.standing.queues
 
     def _ask(self, messages: list[Message], missing: list[str]) -> None:
         self._number += 1

@@ -169,7 +169,7 @@ class Server:
             (lambda record: self.ledger.append(record[0]), step.records),
             (self.jobs.ready.append, step.copies),
             (lambda receipt: receipt[0].held.pop(receipt[1]), step.acknowledged),
-            (lambda entry: self.control.reconciled.update({entry.task: entry}), step.to_control),
+            (self.control.add_reconciled, step.to_control),
             (lambda addressed: self._send(*addressed), step.to_inboxes),
             (self.reports.ready.append, step.to_reports),
             (self.jobs.ready.append, step.to_jobs),

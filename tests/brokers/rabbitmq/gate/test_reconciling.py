@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from dibs.brokers.rabbitmq.gate import flow_releases
 from dibs.brokers.rabbitmq.gate.decisions import reconciling
 from dibs.brokers.rabbitmq.gate.protocol import PlainAnswer, Question, Revised, Revision
+from dibs.brokers.rabbitmq.ledger.entries import Reconciled
 from dibs.brokers.rabbitmq.queues.stamp import Stamp
 from dibs.model.facts import Unreconciled
 from dibs.model.keys import KEYS, Keys, read_keys, to_header, with_keys
@@ -26,17 +27,18 @@ IDS = list("abcde")
 class Deployed(FlowWorker):
     """A worker whose task gives these keys to every job."""
 
-    def __init__(self, server, keys, slots=0):
+    def __init__(self, server, keys, slots=0, queue="q"):
+        self.queue = queue
         self.keys, self.checked, self.answers, self.has_plain = keys, [], True, False
-        entry = TaskEntry(queue="q", declaration="")
+        entry = TaskEntry(queue=queue, declaration="")
         if keys is not None:
             entry = replace(entry, declaration=repr(keys), limit_name=keys.limit, is_ordered=keys.is_ordered)
         catalog = pack_catalog(Catalog(tasks={"task": entry}, queues=frozenset("q"), is_complete=True))
-        self.member = Member(started=next(server.numbers), queues=("q",), catalog=catalog)
+        self.member = Member(started=next(server.numbers), queues=(queue,), catalog=catalog)
         super().__init__(server, slots, None)
 
     def offer(self):
-        return replace(super().offer(), reconciles=True, member=self.member, member_serial=1)
+        return replace(super().offer(), queues=[self.queue], reconciles=True, member=self.member, member_serial=1)
 
     def read(self):
         inbox, send = self.worker_state.inbox, self.server.reports.ready.append
@@ -186,6 +188,25 @@ def test_a_new_order_waits_for_plain_jobs_while_other_work_goes_on(server):
 
     assert server.starts == ["other", "old", "new"]
     assert server.ask("counts").unreconciled == []
+
+
+def test_a_new_order_waits_only_for_the_plain_jobs_of_its_own_queue(server):
+    first = Deployed(server, ORDERED, slots=1)
+    second = Deployed(server, replace(ORDERED, limit="second"), queue="other")
+    second.has_plain = True
+    enqueue(server, ORDERED, "a")
+
+    server.run(3)
+
+    assert first.ids == ["a"]
+    assert server.ask("counts").unreconciled == [Unreconciled(task="task", held_limit="second")]
+
+
+def test_a_record_for_all_queues_replaces_those_of_single_queues(server):
+    for entry in (Reconciled("task", "first", True, "q"), Reconciled("task", "second", True)):
+        server.control.add_reconciled(entry)
+
+    assert server.control.find_reconciled("task", "q").declaration == "second"
 
 
 def test_a_hold_ends_with_its_worker(server):

@@ -202,7 +202,7 @@ class LeaderState:
         self.passes.advance(now)
         if control.pauses or self.passes.held or lineup.waitlist.stopped:
             paused = frozenset(in_force(control.pauses.values(), now))
-            lineup.waitlist.set_stopped(paused | self.passes.held)
+            lineup.waitlist.set_stopped(paused, self.passes.held)
             self.flows.releases.set_paused(paused)
         if lineup.unshared:
             self._debouncer.share(now)

@@ -18,7 +18,7 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.gate.protocol import Offer, Order, PlainAnswer, PlainQuestion, Revised, Revision
 from dibs.brokers.rabbitmq.queues.receiver import Receiver
-from dibs.brokers.reconciling import find_standing
+from dibs.brokers.reconciling import Standing, find_standing
 from dibs.errors import DibsError
 from dibs.model.message import Message
 from dibs.schedules.catalog import unpack_catalog
@@ -98,8 +98,8 @@ class RabbitReconciler:
 
     def on_order(self, order: Order, participant: Participant) -> None:
         heard = order.member_serial, order.has_pass
-        if order.standing is not None and order.standing != self.standing:
-            self.standing = order.standing
+        if order.standing is not None and (standing := self._by_queue(order.standing)) != self.standing:
+            self.standing = standing
         elif order.member_serial is None and self._heard[0] is not None:  # an owner of 0.3.0 has taken over
             self.standing = find_standing(self._declared[0], ())
         if order.batch:
@@ -110,6 +110,13 @@ class RabbitReconciler:
         if order.plain_question is not None and (self._answering is None or self._answering.done()):
             with contextlib.suppress(DibsError):  # closed meanwhile
                 self._answering = self._receiver.link.begin(partial(self._answer, order.plain_question, participant))
+
+    def _by_queue(self, standing: Standing) -> Standing:
+        """An owner of 0.4.0 overrules a task in all queues."""
+        if standing.overruled:
+            return standing
+        tasks, queues = standing.overruled_tasks, self._declared[0].queues
+        return replace(standing, overruled={(task, queue): tasks[task] for task in tasks for queue in queues})
 
     async def _answer(self, question: PlainQuestion, participant: Participant, connection: Connection) -> None:
         receiver, empty = self._receiver, set()

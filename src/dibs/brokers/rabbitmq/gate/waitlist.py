@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from dibs.brokers.rabbitmq.gate.lines import Item, Line, Rotation, Ticket, first_of, queue_of
@@ -53,6 +53,8 @@ class Waitlist:
         self._behind: set[str] = set()
         #: The tasks whose jobs must not start, each with the tokens that have come to their turn.
         self.stopped: dict[str, set[str]] = {}
+        #: The lanes of those that are stopped only in some.
+        self._stopped_in: dict[str, Collection[str]] = {}
         #: When to look at a key's lines again, as a mapping and as a heap.
         self._timers: dict[str, int] = {}
         self._times: list[tuple[int, str]] = []
@@ -121,7 +123,7 @@ class Waitlist:
             if not self.orders.may_start(ticket.token):
                 candidates.pop(ticket)
                 self._behind.add(ticket.token)
-            elif ticket.task in self.stopped:
+            elif ticket.task in self.stopped and queue in self._stopped_in.get(ticket.task, (queue,)):
                 candidates.pop(ticket)
                 self.stopped[ticket.task].add(ticket.token)
             elif (full := next((key for key in keys if not self._has_room(key, ticket.keys)), None)) is None:
@@ -175,10 +177,14 @@ class Waitlist:
         self.reconsider_all()
         return True
 
-    def set_stopped(self, tasks: Iterable[str]) -> None:
-        """Start no job of these tasks, and let those of all others wait in their old places."""
-        before = self.stopped
-        self.stopped = {task: before.pop(task, set()) for task in tasks}
+    def set_stopped(self, paused: Collection[str], held: Mapping[str, Collection[str]]) -> None:
+        """Start no job of these tasks, the `held` ones in the given lanes. All others wait in their old places."""
+        before, lanes = self.stopped, {task: held[task] for task in held if task not in paused}
+        self.stopped = {
+            task: before.pop(task, set()) if lanes.get(task) == self._stopped_in.get(task) else set()
+            for task in (*paused, *lanes)
+        }
+        self._stopped_in = lanes
         for tokens in before.values():
             for token in tokens:
                 self.add(self._tickets[self._serials[token]])

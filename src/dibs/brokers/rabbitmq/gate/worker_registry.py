@@ -90,10 +90,12 @@ class Peer:
         offer = self.report.offer
         return [*offer.queues, *map(flow_lane, offer.queues)] if offer.flows else offer.queues
 
-    def may_reconcile(self, task: str) -> bool:
-        """Return whether it answers batches, and has the declaration that counts for this task."""
-        standing = self.code.standing
-        return bool(self.report.offer.reconciles) and standing is not None and task in standing.current
+    def may_reconcile(self, task: str, queue: str) -> bool:
+        """Return whether it answers batches, consumes this queue, and has the declaration that counts there."""
+        member, standing = self.code.member, self.code.standing
+        if not self.report.offer.reconciles or member is None or standing is None:
+            return False
+        return task in standing.current and queue in member.queues and (task, queue) not in standing.overruled
 
 
 class WorkerRegistry:

@@ -173,10 +173,22 @@ class ControlState:
         #: The numbers and rates that were set by hand, by the limit's name. A change replaces the dictionary.
         self.limits: dict[str, int] = {}
         self.rates: dict[str, RateOverride] = {}
-        #: By task.
+        #: The last entry of each task, and of each of its queues.
         self.reconciled: dict[str, Reconciled] = {}
+        self._reconciled_in: dict[str, dict[str, Reconciled]] = {}
         self.features: set[str] = set()
         self._on_use: dict[str, Callable[[], object]] = {}
+
+    def add_reconciled(self, entry: Reconciled) -> None:
+        """Keep the record of a pass. One for all queues replaces the task's others."""
+        known = self._reconciled_in.get(entry.task, {}) if entry.queue else {}
+        known[entry.queue] = self.reconciled[entry.task] = entry
+        self._reconciled_in[entry.task] = known
+
+    def find_reconciled(self, task: str, queue: str) -> Reconciled | None:
+        """Return the record of the last pass over a task's jobs in a queue. Thread-safe."""
+        known = self._reconciled_in.get(task, {})
+        return known.get(queue) or known.get("")
 
     def when_used(self, feature: str, callback: Callable[[], object]) -> None:
         """Call `callback` once the namespace uses a feature: now, or later on the I/O thread. Thread-safe."""
@@ -336,8 +348,8 @@ class ControlState:
                     case RateSet(name=name, rate=rate, per=per):
                         rates = {**self.rates, name: RateOverride(rate or 0, per)}
                         self.rates = {each: value for each, value in rates.items() if value.starts > 0}
-                    case Reconciled(task=task):
-                        self.reconciled[task] = entry
+                    case Reconciled():
+                        self.add_reconciled(entry)
                     case Pause(queue=queue, is_paused=is_paused):
                         self.paused = self.paused | {queue} if is_paused else self.paused - {queue}
                     case TaskPause(task=task, is_paused=is_paused, at=at, until=until):

@@ -251,6 +251,8 @@ class Reconciled(msgspec.Struct, frozen=True, tag=35, array_like=True):
     declaration: str
     #: Whether the task gives its jobs any key.
     is_gated: bool
+    #: Version 0.4.0 neither writes nor reads it, and means all queues.
+    queue: str = ""
 
 
 class Awaiting(msgspec.Struct, frozen=True, tag=40, array_like=True):

@@ -1,15 +1,20 @@
 """The table `dibs_passes`: how far each task's declaration is applied. Also its holds. Begins no transaction.
 
+A task has a *common* row, which follows its newest declaration. It stands for every queue without a row of its own.
+A queue gets one when workers differ in the declaration, or when a pass must leave one of its jobs alone. Its name is
+stored after the namespace and a `#`, where version 0.4.0 does not look.
+
 Each worker that waits for a pass stores its own hold, which counts only while that worker is registered.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Mapping
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from dibs.brokers.reconciling import DISPUTED
+from dibs.brokers.reconciling import DISPUTED, mark_disputed
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.gate.numbers import debounce_hold
 from dibs.brokers.sql.reconciling import roster
@@ -17,22 +22,31 @@ from dibs.brokers.tables.connection import Connection
 from dibs.model.facts import Unreconciled
 from dibs.schedules.catalog import TaskEntry
 
+#: In place of a queue's name: for the common row, and for that of `seal`.
+COMMON, _SEAL = "", "#"
+
 # Served by the primary keys.
-_READ = "SELECT task, declaration, ordering, position, last_seq FROM dibs_passes WHERE namespace = ?"
-_STORE = """
+_READ = """
+SELECT namespace, task, declaration, ordering, position, last_seq FROM dibs_passes
+WHERE namespace = ?1 OR (namespace > ?2 AND namespace < ?3)
+"""
+_INSERT = """
 INSERT INTO dibs_passes (namespace, task, declaration, ordering, position, last_seq) VALUES (?1, ?2, ?3, ?4, ?5, ?6)
-ON CONFLICT (namespace, task) DO UPDATE SET declaration = excluded.declaration, ordering = excluded.ordering,
+ON CONFLICT (namespace, task) DO"""
+_ADD = f"{_INSERT} NOTHING"
+_STORE = f"""{_INSERT} UPDATE SET declaration = excluded.declaration, ordering = excluded.ordering,
     position = excluded.position, last_seq = excluded.last_seq
 """
+_DELETE = "DELETE FROM dibs_passes WHERE namespace = ? AND task = ?"
 _OF_TASKS = "namespace = ?1 AND task IN (SELECT value FROM json_each(?2))"
 _ADVANCE = f"UPDATE dibs_passes SET position = ?3 WHERE {_OF_TASKS} AND position < ?3"  # noqa: S608
 _HOLD = "INSERT INTO dibs_holds (namespace, worker, task, name) VALUES (?, ?, ?, ?)"
-_END_HOLDS = f"DELETE FROM dibs_holds WHERE {_OF_TASKS}"  # noqa: S608
+_END_HOLD = "DELETE FROM dibs_holds WHERE namespace = ? AND worker = ? AND task = ?"
 _WITHDRAW = "DELETE FROM dibs_holds WHERE worker = ? OR worker NOT IN (SELECT id FROM dibs_workers)"
 
 
 class Pass(NamedTuple):
-    """A task's row."""
+    """A row."""
 
     declaration: str | None
     #: A digest of the order or the debounced key that all its waiting jobs have, or "".
@@ -42,42 +56,149 @@ class Pass(NamedTuple):
     #: The `seq` at which the pass ends. None once it has ended.
     last_seq: int | None
 
-    def held_limit(self, task: TaskEntry) -> str:
-        """Return the limit that must wait for this pass, or ""."""
-        return task.limit_name if task.is_ordered and not self.ordering else ""
 
-    def hold(self, task: TaskEntry) -> str:
-        """Return the name of the limit or the debounce that must wait for this pass, or ""."""
-        return debounce_hold(task.debounce) if task.debounce and not self.ordering else self.held_limit(task)
+#: The row of jobs that may follow any declaration.
+_UNKNOWN = Pass(DISPUTED, "", 0, None)
+#: By task and queue.
+Rows = dict[str, dict[str, Pass]]
 
 
-def read(connection: Connection, prefix: str) -> dict[str, Pass]:
-    """Return the rows of a namespace, by task."""
-    return {task: Pass(*row) for task, *row in connection.execute(_READ, (prefix,)).fetchall()}
+class Share:
+    """The rows of a task that one declaration is responsible for, by queue."""
+
+    def __init__(self, workers: roster.Roster, name: str, task: TaskEntry, rows: Mapping[str, Pass]) -> None:
+        self.name = name
+        self.task = task
+        self._precedence = precedence = workers.precedence
+        self._is_undivided = name in workers.undivided
+        self._separate = set() if self._is_undivided else rows.keys() - {COMMON, _SEAL}
+        self.rows = {queue: rows[queue] for queue in self._separate if self.counts_in(queue)}
+        if precedence.is_newest(name, task):
+            self.rows[COMMON] = rows.get(COMMON, _UNKNOWN)
+
+    @property
+    def unfinished(self) -> dict[str, Pass]:
+        """The rows whose pass has not ended."""
+        return {queue: row for queue, row in self.rows.items() if row.last_seq}
+
+    def counts_in(self, queue: str) -> bool:
+        """Tell whether the jobs of a queue must follow this declaration."""
+        return self._precedence.counts(self.name, self.task, queue)
+
+    def find_pass(self, queue: str) -> Pass | None:
+        """Return the unfinished pass that reads the jobs of a queue."""
+        row = self.rows.get(queue if queue in self._separate else COMMON)
+        return row if row is not None and row.last_seq else None
+
+    def hold(self) -> str:
+        """Return the name of the limit or the debounce that must wait for the passes, or ""."""
+        rows = self.unfinished
+        if (
+            COMMON in rows
+            and self._separate
+            and self._separate.issuperset(self._precedence.queues(self.name, self.task))
+        ):
+            del rows[COMMON]  # its pass changes no job
+        if all(row.ordering for row in rows.values()):
+            return ""
+        if self.task.debounce:
+            return debounce_hold(self.task.debounce)
+        return self.task.limit_name if self.task.is_ordered else ""
+
+    def held_limit(self) -> str:
+        """Return the limit that must wait for the passes, or ""."""
+        return self.task.limit_name if self.task.is_ordered and self.hold() else ""
 
 
-def begin(connection: Connection, prefix: str, tasks: Mapping[str, TaskEntry], last_seq: int) -> dict[str, Pass]:
-    """Begin a pass for each of these tasks whose declaration has changed. Return all rows."""
-    stored, begun = read(connection, prefix), {}
-    for name, task in tasks.items():
-        before = stored.get(name, Pass(None, "", 0, None))
-        if before.declaration != task.declaration:
-            was_disputed = (before.declaration or "").endswith(DISPUTED)
-            kept = before.ordering if before.ordering == _ordering(task) and not was_disputed else ""
-            begun[name] = Pass(task.declaration, kept, 0, last_seq) if last_seq else _ended(task, 0)
-    _store(connection, prefix, begun)
-    return stored | begun
+def read(connection: Connection, prefix: str) -> Rows:
+    """Return the rows of a namespace."""
+    rows: Rows = {}
+    for place, task, *row in connection.execute(_READ, (prefix, f"{prefix}#", f"{prefix}$")).fetchall():
+        rows.setdefault(task, {})[place[len(prefix) + 1 :]] = Pass(*row)
+    return rows
 
 
-def advance(connection: Connection, prefix: str, tasks: Collection[str], position: int) -> None:
-    """Move the cursors of these tasks forward."""
-    connection.execute(_ADVANCE, (prefix, json.dumps(list(tasks)), position))
+def divide(workers: roster.Roster, name: str, stored: Mapping[str, Pass]) -> dict[str, Pass]:
+    """Return the rows that a task needs with these workers. The common row may change only after this."""
+    rows, common = dict(stored), stored.get(COMMON, _UNKNOWN)
+    if rows.pop(_SEAL, None) != _seal_of(common) or name in workers.undivided:
+        rows = {queue: common if queue == COMMON else _UNKNOWN for queue in rows}
+    if name in workers.undivided:
+        return rows
+    if queues := workers.precedence.differing_queues(name):
+        return dict.fromkeys(queues, common) | rows
+    for queue, row in list(rows.items()):
+        is_same = row.declaration == common.declaration and not (row.last_seq or common.last_seq)
+        if is_same and queue != COMMON and workers.precedence.find(name, queue):
+            del rows[queue]
+    return rows
 
 
-def end(connection: Connection, prefix: str, tasks: Mapping[str, TaskEntry], position: int) -> None:
-    """End the passes of these tasks, and the holds of all workers for them."""
-    _store(connection, prefix, {name: _ended(task, position) for name, task in tasks.items()})
-    connection.execute(_END_HOLDS, (prefix, json.dumps(list(tasks))))
+def seal(rows: dict[str, Pass]) -> dict[str, Pass]:
+    """Return a task's rows with a copy of the common declaration, if the rows of its queues depend on it.
+
+    Version 0.4.0 revises all queues, but changes only the common row. That breaks the seal, and voids the others.
+    """
+    if all(queue == COMMON or row == _UNKNOWN for queue, row in rows.items()):
+        return rows
+    return rows | {_SEAL: _seal_of(rows.get(COMMON, _UNKNOWN))}
+
+
+def begin(share: Share, last_seq: int, *, is_disputed: bool) -> None:
+    """Begin a pass in each row of the share whose declaration has changed."""
+    declaration, ordering = (
+        (mark_disputed(share.task) if is_disputed else share.task).declaration,
+        _ordering(share.task),
+    )
+    for queue, before in share.rows.items():
+        if before.declaration != declaration:
+            is_kept = before.ordering == ordering and not (before.declaration or "").endswith(DISPUTED)
+            share.rows[queue] = Pass(declaration, ordering if is_kept or not last_seq else "", 0, last_seq or None)
+
+
+def store(connection: Connection, prefix: str, before: Rows, after: Rows) -> None:
+    """Replace the rows of the tasks in `after`."""
+    changed, deleted = [], []
+    for task, rows in after.items():
+        stored = before.get(task, {})
+        changed += [(_place(prefix, queue), task, *row) for queue, row in rows.items() if row != stored.get(queue)]
+        deleted += [(_place(prefix, queue), task) for queue in stored.keys() - rows.keys()]
+    if changed:
+        connection.executemany(_STORE, changed)
+    if deleted:
+        connection.executemany(_DELETE, deleted)
+
+
+def leave_out(connection: Connection, prefix: str, pairs: Iterable[tuple[str, str]]) -> None:
+    """Record that the common row of each task does not stand for the queue, which will need a pass of its own."""
+    if rows := [(_place(prefix, queue), task, *_UNKNOWN) for task, queue in pairs]:
+        connection.executemany(_ADD, rows)
+
+
+def advance(connection: Connection, prefix: str, shares: Iterable[Share], position: int) -> None:
+    """Move the cursors of these shares forward."""
+    by_queue = defaultdict[str, list[str]](list)
+    for share in shares:
+        for queue in share.unfinished or share.rows:
+            by_queue[queue].append(share.name)
+    for queue, tasks in by_queue.items():
+        connection.execute(_ADVANCE, (_place(prefix, queue), json.dumps(tasks), position))
+
+
+def end(connection: Connection, prefix: str, workers: roster.Roster, shares: Iterable[Share], position: int) -> None:
+    """End the passes of these shares, and the holds of all workers for them."""
+    ended: Rows = {}
+    holds = []
+    for share in shares:
+        name, task = share.name, share.task
+        ended[name] = {
+            queue: Pass(row.declaration, _ordering(task), position, None) for queue, row in share.unfinished.items()
+        }
+        if task.debounce or task.is_ordered:
+            holds += [(prefix, worker, name) for worker in workers.workers_with(name, task)]
+    store(connection, prefix, {}, ended)
+    if holds:
+        connection.executemany(_END_HOLD, holds)
 
 
 def set_holds(connection: Connection, prefix: str, worker: int, limits: Mapping[str, str]) -> bool:
@@ -90,13 +211,13 @@ def set_holds(connection: Connection, prefix: str, worker: int, limits: Mapping[
 
 def report(session: Session, prefix: str) -> list[Unreconciled]:
     """Return the tasks for which live workers have a pass under way."""
-    workers = roster.read(session, prefix)
-    leaders = workers.leaders()
-    return [
-        Unreconciled(task=name, held_limit=row.held_limit(workers.tasks[name]))
-        for name, row in sorted(read(session.connection, prefix).items())
-        if row.last_seq is not None and name in leaders
-    ]
+    workers, found = roster.read(session, prefix), []
+    for name, rows in sorted(read(session.connection, prefix).items()):
+        if any(row.last_seq for row in rows.values()):
+            tasks = {each[name].declaration: each[name] for each in workers.catalogs.values() if name in each}
+            shares = (Share(workers, name, task, rows) for task in tasks.values() if workers.leader(name, task))
+            found += [Unreconciled(task=name, held_limit=share.held_limit()) for share in shares if share.unfinished]
+    return list(dict.fromkeys(found))
 
 
 def _ordering(task: TaskEntry) -> str:
@@ -105,10 +226,9 @@ def _ordering(task: TaskEntry) -> str:
     return task.selection.limit if task.is_ordered else ""
 
 
-def _ended(task: TaskEntry, position: int) -> Pass:
-    return Pass(task.declaration, _ordering(task), position, None)
+def _seal_of(common: Pass) -> Pass:
+    return Pass(common.declaration, "", 0, None)
 
 
-def _store(connection: Connection, prefix: str, passes: Mapping[str, Pass]) -> None:
-    if passes:
-        connection.executemany(_STORE, [(prefix, task, *row) for task, row in passes.items()])
+def _place(prefix: str, queue: str) -> str:
+    return f"{prefix}#{queue}" if queue else prefix

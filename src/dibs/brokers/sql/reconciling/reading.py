@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterable
-from itertools import starmap
 from typing import NamedTuple
 
 from dibs.brokers.sql import rows
@@ -34,6 +33,7 @@ class Outline(NamedTuple):
     """An unfinished job without its message."""
 
     seq: int
+    #: Without the namespace.
     queue: str
     task: str | None
     #: It neither runs nor is pending.
@@ -69,7 +69,7 @@ def next_seqs(connection: Connection, after: int, most: int, *, only_parked: boo
 def outlines(connection: Connection, seqs: Collection[int], prefix: str) -> list[Outline]:
     """Return the unfinished jobs among these whose queues have this prefix, in order."""
     found = connection.execute(OUTLINES, (json.dumps(list(seqs)),)).fetchall() if seqs else []
-    return [job for job in starmap(Outline, found) if job.queue.startswith(prefix)]
+    return [Outline(seq, queue.removeprefix(prefix), *row) for seq, queue, *row in found if queue.startswith(prefix)]
 
 
 def waiting_jobs(connection: Connection, seqs: Iterable[int]) -> dict[str, WaitingJob]:

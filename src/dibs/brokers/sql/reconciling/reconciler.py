@@ -5,12 +5,12 @@ from __future__ import annotations
 import logging
 import math
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 
 from msgspec.structs import replace
 
-from dibs.brokers.reconciling import Standing, find_standing, mark_disputed
+from dibs.brokers.reconciling import Precedence, Standing
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.reconciling import passes, reading, revisions, roster
 from dibs.brokers.sql.reconciling.scans import CatchUp, PassScan, Step
@@ -32,22 +32,22 @@ _AFTER_ERROR = 3.0
 
 
 class SqlReconciler:
-    """See `Reconciler`. It uses the session of its consumer, whose `queues` include the namespace."""
+    """See `Reconciler`. It uses the session of its consumer."""
 
-    def __init__(self, session: WorkerSession, member: Member, queues: Collection[str], *, prefix: str) -> None:
+    def __init__(self, session: WorkerSession, member: Member, *, prefix: str) -> None:
         self.standing = Standing()
         self.is_caught_up = False
         self._session = session
         self._prefix = prefix
         self._member = member
         self._has_joined = self._is_closed = False
-        self._roster = roster.Roster([], {}, {})
+        self._roster = roster.Roster([], Precedence(()), {}, frozenset(), frozenset())
         #: The roster's version at the last `_plan`.
         self._version = ""
-        #: The current tasks whose pass has not ended, each with the name that it holds, or "".
-        self._awaited: dict[str, str] = {}
+        #: The shares of the current tasks whose passes have not ended.
+        self._awaited: dict[str, passes.Share] = {}
         self._pass: PassScan | None = None
-        self._catch_up = CatchUp(prefix, queues)
+        self._catch_up = CatchUp(prefix, frozenset(member.queues))
         #: The batch that the owner has, until a `_plan` voids it.
         self._step: Step | None = None
         #: The monotonic time of the next step. Infinite while the owner has a batch, and after `close`.
@@ -56,6 +56,7 @@ class SqlReconciler:
 
     def update(self, member: Member) -> None:
         self._member = replace(member, declared=b"", started=member.started + self._session.jobs.skew)
+        self._tasks = unpack_catalog(member.catalog).tasks
         self._has_joined = self.is_caught_up = False
         with suppress(BrokerError):  # the next `take` or claim tries again
             self.join()
@@ -70,12 +71,12 @@ class SqlReconciler:
         return math.inf if self.is_caught_up else max(0.0, self._due - time.monotonic())
 
     def inspect(self, claimed: Sequence[Delivery]) -> None:
-        """Update `standing` if a task's first job looks outdated, because a new worker may have revised it."""
-        tasks, current = self._roster.tasks, self.standing.current
-        firsts = {each.message.task or "": each.message.headers for each in reversed(claimed)}
-        for name, headers in firsts.items():
-            may_differ = name in current and (KEYS in headers or tasks[name].declaration != PLAIN)
-            if may_differ and not tasks[name].fits(read_keys(headers)):
+        """Update `standing` if the first job of a task and queue looks outdated: a new worker may have revised it."""
+        tasks, overruled = self._tasks, self.standing.overruled
+        firsts = {(each.message.task or "", each.message.queue): each.message.headers for each in reversed(claimed)}
+        for (name, queue), headers in firsts.items():
+            may_differ = name in tasks and (KEYS in headers or tasks[name].declaration != PLAIN)
+            if may_differ and (name, queue) not in overruled and not tasks[name].fits(read_keys(headers)):
                 with suppress(BrokerError):  # the jobs are claimed, and the next `take` meets the error again
                     self._follow_workers()
                 return
@@ -124,7 +125,7 @@ class SqlReconciler:
         if session.is_open and not self._is_closed:
             with suppress(BrokerError), self._transaction() as changing:
                 if not self._awaited and roster.version(connection, self._prefix) == self._version:
-                    passes.advance(connection, self._prefix, self._catch_up.tasks, self._catch_up.position)
+                    passes.advance(connection, self._prefix, self._catch_up.shares.values(), self._catch_up.position)
                 roster.leave(connection, session.id)
                 if passes.set_holds(connection, self._prefix, session.id, {}):
                     changing.apply_terms()
@@ -145,25 +146,38 @@ class SqlReconciler:
             if not self._has_joined:
                 roster.join(connection, prefix, session.id, self._member)
             version, workers = roster.version(connection, prefix), roster.read(session, prefix)
-            current = {name: workers.tasks[name] for name in workers.current_of(session.id, workers.tasks)}
-            current = mark_disputed(current, find_standing(self._member, workers.members).disputed)
-            rows = passes.begin(connection, prefix, current, reading.last_seq(connection))
-            awaited = {name: rows[name].hold(task) for name, task in current.items() if rows[name].last_seq}
-            holds = {name: limit for name, limit in awaited.items() if limit}
+            shares, rows = self._begin_passes(workers)
+            awaited = {name: share for name, share in shares.items() if share.unfinished}
+            holds = {name: hold for name, share in awaited.items() if (hold := share.hold())}
             if passes.set_holds(connection, prefix, session.id, holds):
                 changing.apply_terms()
         for name in sorted(holds.keys() - self._awaited.keys()):
-            if limit := rows[name].held_limit(current[name]):
+            if limit := shares[name].held_limit():
                 _LOG.info("limit starts no job until the waiting jobs are in order task=%s limit=%s", name, limit)
         self._has_joined, self._version, self._roster, self._awaited = True, version, workers, awaited
-        led = {name: rows[name] for name, leader in workers.leaders().items() if leader == session.id}
-        unfinished = {name: row for name, row in led.items() if name in awaited}
+        led = {name: share for name, share in shares.items() if workers.leader(name, share.task) == session.id}
+        unfinished = {name: share for name, share in led.items() if name in awaited}
         self._pass = PassScan(prefix, workers, unfinished) if unfinished else None
-        self._catch_up.lead({name: current[name] for name in led}, rows)
+        self._catch_up.lead(workers, led, rows)
         self._step, self.is_caught_up = None, False
         if self._due < math.inf:
             self._due = 0.0
         self._update_standing()
+
+    def _begin_passes(self, workers: roster.Roster) -> tuple[dict[str, passes.Share], passes.Rows]:
+        """Return the shares of the worker's current tasks, and the rows of all tasks."""
+        connection = self._session.connection
+        stored, last_seq = passes.read(connection, self._prefix), reading.last_seq(connection)
+        if self._session.id not in workers.catalogs:  # the others take it for dead
+            return {}, stored
+        standing = workers.precedence.standing(self._member, (), workers.undivided)
+        rows = {name: passes.divide(workers, name, stored.get(name, {})) for name in self._tasks}
+        shares = {name: passes.Share(workers, name, self._tasks[name], rows[name]) for name in standing.current}
+        for name, share in shares.items():
+            passes.begin(share, last_seq, is_disputed=name in standing.disputed)
+            rows[name] |= share.rows
+        passes.store(connection, self._prefix, stored, {name: passes.seal(each) for name, each in rows.items()})
+        return shares, stored | rows
 
     def _read_step(self) -> Step | None:
         """Return the next step of the pass, or else of the catch-up. None if this worker has neither."""
@@ -173,9 +187,12 @@ class SqlReconciler:
                 return self._pass.read(connection)
             if self._awaited:
                 # A task has no row after an older backup was restored.
-                running = {name for name, row in passes.read(connection, self._prefix).items() if row.last_seq}
-                self._awaited = {name: limit for name, limit in self._awaited.items() if name in running}
-            if not self._catch_up.tasks and unpack_catalog(self._member.catalog).is_complete:
+                rows = passes.read(connection, self._prefix)
+                shares = (
+                    passes.Share(self._roster, name, self._tasks[name], rows.get(name, {})) for name in self._awaited
+                )
+                self._awaited = {share.name: share for share in shares if share.unfinished}
+            if not self._catch_up.shares and unpack_catalog(self._member.catalog).is_complete:
                 return None
             step = self._catch_up.read(connection)
         if len(self._catch_up.seen) > seen:
@@ -192,11 +209,12 @@ class SqlReconciler:
             if self._pass is None:
                 return step
             step = self._pass.with_skipped(step, skipped)
+            passes.leave_out(connection, prefix, step.left_out)
             if step.has_more or step.stragglers:
                 first_open = min(step.stragglers, default=step.position + 1)
-                passes.advance(connection, prefix, self._pass.tasks, first_open - 1)
+                passes.advance(connection, prefix, self._pass.shares.values(), first_open - 1)
             else:
-                passes.end(connection, prefix, self._pass.tasks, step.position)
+                passes.end(connection, prefix, self._roster, self._pass.shares.values(), step.position)
                 changing.apply_terms()
         return step
 
@@ -206,7 +224,7 @@ class SqlReconciler:
         self._due = time.monotonic() + wait * (1 + len(self._roster.members) // _READERS)
 
     def _update_standing(self) -> None:
-        standing = find_standing(self._member, self._roster.members, self._catch_up.seen)
+        standing = self._roster.precedence.standing(self._member, self._catch_up.seen, self._roster.undivided)
         if standing != self.standing:
             self.standing = standing
 

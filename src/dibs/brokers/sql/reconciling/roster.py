@@ -6,12 +6,12 @@ but leads no task.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import asdict
 
-from dibs.brokers.reconciling import current_tasks
+from dibs.brokers.reconciling import Precedence
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.workers import COLUMNS, Worker
 from dibs.brokers.tables.connection import Connection
@@ -23,6 +23,11 @@ INSERT INTO dibs_catalogs AS known (worker, namespace, revision, member) VALUES 
 ON CONFLICT (worker) DO UPDATE
 SET namespace = excluded.namespace, revision = known.revision + 1, member = excluded.member
 """
+# Otherwise `version` would not show a worker that comes and goes between two readings.
+_TOUCH = """
+UPDATE dibs_catalogs SET revision = revision + 1
+WHERE worker = (SELECT min(worker) FROM dibs_catalogs WHERE namespace = ?)
+"""
 _LEAVE = "DELETE FROM dibs_catalogs WHERE worker = ?"
 _PRUNE = "DELETE FROM dibs_catalogs WHERE worker NOT IN (SELECT id FROM dibs_workers)"
 # Served by the primary keys.
@@ -33,30 +38,42 @@ SELECT count(*) || '/' || count(revision) || '/' || sum(id) || '/' || sum(coales
 """  # noqa: S608
 
 
+class _Joined(Member, frozen=True, kw_only=True):
+    #: False for a worker of 0.4.0.
+    knows_queues: bool = False
+
+
 class Roster(NamedTuple):
     """The live workers of a namespace."""
 
     members: list[Member]
-    #: Each task as it counts.
-    tasks: dict[str, TaskEntry]
-    #: The catalogs of the workers that reconcile, by id.
-    catalogs: dict[int, bytes]
+    precedence: Precedence
+    #: The tasks of the workers that reconcile, by id.
+    catalogs: dict[int, dict[str, TaskEntry]]
+    #: Those of these workers that are of 0.4.0.
+    older: frozenset[int]
+    #: The tasks whose newest declaration such a worker has. It applies that to all queues, and no other one to any.
+    undivided: frozenset[str]
 
-    def leaders(self) -> dict[str, int]:
-        """Return the id of the leader of each task that has one."""
-        latest = {catalog: worker for worker, catalog in self.catalogs.items()}
-        return {task: worker for worker in sorted(latest.values()) for task in self.current_of(worker, self.tasks)}
+    def workers_with(self, name: str, task: TaskEntry) -> list[int]:
+        """Return the ids of the workers that reconcile and have this declaration, in order."""
+        having = ((worker, tasks[name]) for worker, tasks in self.catalogs.items() if name in tasks)
+        return [worker for worker, other in having if other.declaration == task.declaration]
 
-    def current_of(self, worker: int, tasks: Iterable[str]) -> list[str]:
-        """Return those of these tasks whose current declaration a worker has, if it reconciles."""
-        own = unpack_catalog(self.catalogs[worker]).tasks if worker in self.catalogs else {}
-        return [name for name in tasks if name in own and own[name].declaration == self.tasks[name].declaration]
+    def leader(self, name: str, task: TaskEntry) -> int | None:
+        """Return the id of the worker that applies this declaration in the queues where it counts."""
+        is_undivided = name in self.undivided
+        if is_undivided and not self.precedence.is_newest(name, task):
+            return None
+        able = (worker for worker in self.workers_with(name, task) if is_undivided or worker not in self.older)
+        return max(able, default=None)
 
 
 def join(connection: Connection, prefix: str, worker: int, member: Member) -> None:
     """Store or replace a worker's catalog, and delete those of workers that are gone."""
     connection.execute(_PRUNE)
-    connection.execute(_JOIN, (worker, prefix, msgspec.json.encode(member)))
+    connection.execute(_TOUCH, (prefix,))
+    connection.execute(_JOIN, (worker, prefix, msgspec.json.encode(_Joined(**asdict(member), knows_queues=True))))
 
 
 def leave(connection: Connection, worker: int) -> None:
@@ -71,11 +88,16 @@ def version(connection: Connection, prefix: str) -> str:
 
 def read(session: Session, prefix: str) -> Roster:
     """Read the workers' catalogs."""
-    members, catalogs = [], {}
+    members: list[Member] = []
+    catalogs, older = {}, set()
     for data, revision, *row in session.connection.execute(_READ, (prefix,)).fetchall():
         worker = Worker(*row)
         if session.is_alive(worker):
-            members.append(msgspec.json.decode(data, type=Member))
+            members.append(member := msgspec.json.decode(data, type=_Joined))
             if revision is not None:
-                catalogs[worker.id] = members[-1].catalog
-    return Roster(members, current_tasks(members), catalogs)
+                catalogs[worker.id] = unpack_catalog(member.catalog).tasks
+                if not member.knows_queues:
+                    older.add(worker.id)
+    precedence = Precedence(members)
+    undivided = (name for each in older for name, task in catalogs[each].items() if precedence.is_newest(name, task))
+    return Roster(members, precedence, catalogs, frozenset(older), frozenset(undivided))

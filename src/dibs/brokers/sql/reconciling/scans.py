@@ -10,12 +10,12 @@ from msgspec.structs import replace
 from dibs.brokers.reconciling import BATCH_BYTES, BATCH_JOBS
 from dibs.brokers.sql.gate.table import decode_keys
 from dibs.brokers.sql.reconciling import reading
-from dibs.brokers.sql.reconciling.passes import Pass
+from dibs.brokers.sql.reconciling.passes import Rows, Share
 from dibs.brokers.sql.reconciling.reading import Outline, WaitingJob
 from dibs.brokers.sql.reconciling.roster import Roster
 from dibs.brokers.sql.workers import CLAIM_BITS
 from dibs.brokers.tables.connection import Connection
-from dibs.schedules.catalog import PLAIN, TaskEntry
+from dibs.schedules.catalog import PLAIN
 
 #: The rows that one step reads after a step that found no job. That takes a few ms.
 _WIDE = 2000
@@ -31,6 +31,8 @@ class Step(NamedTuple):
     has_more: bool
     #: The jobs that a pass must read again before it ends.
     stragglers: frozenset[int] = frozenset()
+    #: The task and queue of the jobs that a pass leaves alone, because its declaration does not count there.
+    left_out: frozenset[tuple[str, str]] = frozenset()
 
 
 class PassScan:
@@ -40,26 +42,31 @@ class PassScan:
     these *stragglers* would be overtaken. A job that an outdated worker has started is not waited for.
     """
 
-    def __init__(self, prefix: str, roster: Roster, passes: Mapping[str, Pass]) -> None:
+    def __init__(self, prefix: str, roster: Roster, shares: Mapping[str, Share]) -> None:
         self._prefix = prefix
         self._roster = roster
-        self._passes = passes
-        self.tasks = {name: replace(roster.tasks[name], declaration=row.declaration) for name, row in passes.items()}
-        self._held = {name for name, row in passes.items() if row.hold(self.tasks[name])}
-        self._only_parked = all(task.declaration == PLAIN for task in self.tasks.values())
-        self._last_seq = max(row.last_seq or 0 for row in passes.values())
-        self._position = min(row.position for row in passes.values())
+        self.shares = shares
+        self._held = {name for name, share in shares.items() if share.hold()}
+        rows = [row for share in shares.values() for row in share.unfinished.values()]
+        self._only_parked = all(row.declaration == PLAIN for row in rows)
+        self._last_seq = max(row.last_seq or 0 for row in rows)
+        self._position = min(row.position for row in rows)
         self._stragglers: frozenset[int] = frozenset()
         self._width = BATCH_JOBS
 
     def read(self, connection: Connection) -> Step:
         """Return the next step."""
-        if any(self.tasks[name].debounce for name in self._held):  # a requeue may give a straggler a later `seq`
+        if any(
+            self.shares[name].task.debounce for name in self._held
+        ):  # a requeue may give a straggler a later `seq`
             self._last_seq = max(self._last_seq, reading.last_seq(connection))
         seqs = reading.next_seqs(connection, self._position, self._width, only_parked=self._only_parked)
         seqs = [seq for seq in seqs if seq <= self._last_seq]
         found = reading.outlines(connection, self._stragglers.union(seqs), self._prefix)
         found = [job for job in found if self._is_due(job)]
+        pairs = {(job.task or "", job.queue) for job in found}
+        left_out = frozenset((task, queue) for task, queue in pairs if not self.shares[task].counts_in(queue))
+        found = [job for job in found if (job.task, job.queue) not in left_out]
         waiting = [job for job in found if job.is_waiting]
         chosen = _fill_batch(waiting)
         position = seqs[-1] if len(seqs) == self._width else self._last_seq
@@ -68,7 +75,7 @@ class PassScan:
         jobs = reading.waiting_jobs(connection, chosen) if chosen else {}
         ordered = {job.seq for job in found if job.seq <= position and self._may_be_overtaken(job)}
         stragglers = frozenset(ordered.difference(job.seq for job in jobs.values()))
-        return Step(jobs, position, position < self._last_seq or len(chosen) < len(waiting), stragglers)
+        return Step(jobs, position, position < self._last_seq or len(chosen) < len(waiting), stragglers, left_out)
 
     def with_skipped(self, step: Step, skipped: Collection[WaitingJob]) -> Step:
         """Return a step after these of its jobs could not be stored."""
@@ -80,11 +87,11 @@ class PassScan:
         self._width = BATCH_JOBS if step.jobs else _WIDE
 
     def _is_due(self, job: Outline) -> bool:
-        row = self._passes.get(job.task or "")
-        if row is None or job.seq <= row.position:
+        share = self.shares.get(job.task or "")
+        if share is None or (row := share.find_pass(job.queue)) is None or job.seq <= row.position:
             return False
         if job.seq > (row.last_seq or 0):
-            return not self.tasks[job.task or ""].fits(decode_keys(job.header))
+            return not share.task.fits(decode_keys(job.header))
         return row.declaration != PLAIN or bool(job.header)
 
     def _may_be_overtaken(self, job: Outline) -> bool:
@@ -92,9 +99,9 @@ class PassScan:
             return False
         if job.is_waiting:
             return True
-        is_returning = bool(self._roster.current_of(job.receipt >> CLAIM_BITS, [job.task]))
-        keys = decode_keys(job.header)
-        return is_returning and not self.tasks[job.task].fits(keys and replace(keys, is_late=False))
+        task, keys = self.shares[job.task].task, decode_keys(job.header)
+        is_returning = job.receipt >> CLAIM_BITS in self._roster.workers_with(job.task, task)
+        return is_returning and not task.fits(keys and replace(keys, is_late=False))
 
 
 class CatchUp:
@@ -103,7 +110,9 @@ class CatchUp:
     def __init__(self, prefix: str, queues: Collection[str]) -> None:
         self._prefix = prefix
         self._queues = queues
-        self.tasks: Mapping[str, TaskEntry] = {}
+        self.shares: Mapping[str, Share] = {}
+        #: What decides which jobs look outdated.
+        self._basis: object = None
         self.position = 0
         self._swept = 0
         #: The next step is one of the sweep.
@@ -111,22 +120,26 @@ class CatchUp:
         #: The jobs that look outdated and were left as they are, by `seq` and keys.
         self._ignored: set[tuple[int, object]] = set()
         self._offered: list[Outline] = []
-        #: The tasks that may have parked jobs in the worker's queues.
-        self.seen: set[str] = set()
+        #: The tasks that may have parked jobs, each with one of the worker's queues, or "" for any queue.
+        self.seen: set[tuple[str, str]] = set()
 
-    def lead(self, tasks: Mapping[str, TaskEntry], passes: Mapping[str, Pass]) -> None:
-        """Work for these tasks from now on. `passes` has the rows of all tasks."""
-        self.seen.update(name for name, row in passes.items() if row.declaration != PLAIN)
-        if tasks != self.tasks:
-            self.tasks, self._ignored = tasks, set()
-            self.position = min((passes[name].last_seq or passes[name].position for name in tasks), default=0)
+    def lead(self, roster: Roster, shares: Mapping[str, Share], rows: Rows) -> None:
+        """Work for these shares from now on. `rows` has those of all tasks."""
+        self.seen.update(
+            (name, queue) for name in rows for queue, row in rows[name].items() if row.declaration != PLAIN
+        )
+        self.shares, basis = shares, (shares.keys(), roster.precedence.kinds)
+        if basis != self._basis:
+            self._basis, self._ignored = basis, set()
+            cursors = (row.last_seq or row.position for share in shares.values() for row in share.rows.values())
+            self.position = min(cursors, default=0)
 
     def read(self, connection: Connection) -> Step:
         """Return the next step. A round is the sweep's next rows, and then all rows after the cursor."""
         after = self._swept if self._is_sweeping else self.position
         seqs = reading.next_seqs(connection, after, BATCH_JOBS, only_parked=True)
         found = reading.outlines(connection, seqs, self._prefix)
-        self.seen.update(job.task for job in found if job.task and job.queue in self._queues)
+        self.seen.update((job.task, job.queue) for job in found if job.task and job.queue in self._queues)
         outdated = [job for job in found if job.is_waiting and self._is_outdated(job)]
         chosen = _fill_batch(outdated)
         self._offered = outdated[: len(chosen)]
@@ -150,10 +163,10 @@ class CatchUp:
         return True
 
     def _is_outdated(self, job: Outline) -> bool:
-        task = self.tasks.get(job.task or "")
-        if task is None or (job.seq, job.header) in self._ignored:
+        share = self.shares.get(job.task or "")
+        if share is None or (job.seq, job.header) in self._ignored:
             return False
-        return not task.fits(decode_keys(job.header))
+        return not share.task.fits(decode_keys(job.header)) and share.counts_in(job.queue)
 
 
 def _fill_batch(jobs: Sequence[Outline]) -> list[int]:

@@ -9,37 +9,37 @@ from __future__ import annotations
 
 from functools import partial
 
+from dibs.brokers.rabbitmq.gate.decisions.declarations import Pair
 from dibs.brokers.rabbitmq.gate.decisions.markers import Change, Markers
 from dibs.brokers.rabbitmq.gate.protocol import PlainAnswer, PlainQuestion
 from dibs.brokers.rabbitmq.gate.worker_registry import Peer, WorkerRegistry
 
 
 class PlainBacklog:
-    """The tasks that may still have plain jobs."""
+    """The tasks that may still have plain jobs, each with its queue."""
 
     def __init__(self, registry: WorkerRegistry, markers: Markers) -> None:
         self._registry = registry
         self._markers = markers
-        #: The queue of each task.
-        self.queues: dict[str, str] = {}
-        #: The tasks whose queue is paused or has no worker. Waiting for them might never end.
-        self.unserved: set[str] = set()
+        self.pairs: set[Pair] = set()
+        #: Those whose queue is paused or has no worker. Waiting for them might never end.
+        self.unserved: set[Pair] = set()
         self._since = self._round = 0
-        self._asked: list[Peer] = []
-        #: The tasks for which the last round found no job.
-        self._clear: set[str] = set()
+        #: The workers of this round, each with the queue of each task in its question.
+        self._asked: dict[Peer, dict[str, str]] = {}
+        #: Those for which the last round found no job.
+        self._clear: set[Pair] = set()
         self._is_round_due = False
 
-    def add(self, task: str, queue: str, now: int) -> None:
+    def add(self, pair: Pair, now: int) -> None:
         """Begin to wait for the jobs that were enqueued until now."""
-        self.queues[task], self._since, self._is_round_due = queue, now, True
-        self._asked = []
+        self.pairs.add(pair)
+        self._since, self._is_round_due, self._asked = now, True, {}
 
-    def remove(self, task: str) -> None:
-        """Stop waiting for a task's jobs."""
-        self.queues.pop(task, None)
-        self.unserved.discard(task)
-        self._clear.discard(task)
+    def remove(self, pair: Pair) -> None:
+        """Stop waiting for these jobs."""
+        for pairs in (self.pairs, self.unserved, self._clear):
+            pairs.discard(pair)
 
     def on_answer(self, answer: PlainAnswer) -> None:
         """Keep a worker's answer for `advance`."""
@@ -49,28 +49,36 @@ class PlainBacklog:
 
     def advance(self, *, may_repeat: bool) -> bool:
         """Ask the workers, and return whether a round has ended. `may_repeat` allows one after a round with jobs."""
-        if not self.queues:
+        if not self.pairs:
             return False
-        workers = [peer for peer in self._registry.peers.values() if peer.code.member is not None]
-        served = {queue for peer in workers if peer.report.offer.reconciles for queue in peer.report.offer.queues}
-        self.unserved = {task for task, queue in self.queues.items() if queue not in served}
-        self._asked = [peer for peer in self._asked if peer.inbox in self._registry.peers]
-        answers = [peer.code.plain_answer for peer in self._asked if peer.code.plain_answer is not None]
-        has_ended = 0 < len(self._asked) == sum(answer.round == self._round for answer in answers)
+        members = {peer: peer.code.member for peer in self._registry.peers.values() if peer.code.member is not None}
+        served = {queue for peer in members if peer.report.offer.reconciles for queue in peer.report.offer.queues}
+        self.unserved = {pair for pair in self.pairs if pair[1] not in served}
+        self._asked = {peer: asked for peer, asked in self._asked.items() if peer.inbox in self._registry.peers}
+        answers = {peer: peer.code.plain_answer for peer in self._asked if peer.code.plain_answer is not None}
+        has_ended = 0 < len(self._asked) == sum(answer.round == self._round for answer in answers.values())
         if has_ended:
             self._evaluate(answers)
-        queues = {task: queue for task, queue in self.queues.items() if queue in served}
-        if queues and (may_repeat or self._is_round_due):
+        if (pairs := sorted(self.pairs - self.unserved)) and (may_repeat or self._is_round_due):
             if not self._asked:  # otherwise the question is repeated, because it may have been lost
-                self._round, self._asked = self._round + 1, workers
+                self._round += 1
+                for peer, member in members.items():
+                    if queues := {task: queue for task, queue in pairs if queue in member.queues}:
+                        self._asked[peer] = queues
             self._is_round_due = False
-            for peer in self._asked:
+            for peer, queues in self._asked.items():
                 peer.code.plain_question, peer.needs_order = PlainQuestion(self._round, queues, self._since), True
         return has_ended
 
-    def _evaluate(self, answers: list[PlainAnswer]) -> None:
-        passed = {task for answer in answers for task in answer.passed}
-        clear = passed.intersection(self.queues).difference(*(answer.held for answer in answers))
-        for task in clear & self._clear:
-            self._markers.defer_after_jobs(Change(partial(self.remove, task)))
-        self._is_round_due, self._clear, self._asked = bool(clear - self._clear), clear, []
+    def _evaluate(self, answers: dict[Peer, PlainAnswer]) -> None:
+        passed = {(task, self._asked[peer].get(task)) for peer, answer in answers.items() for task in answer.passed}
+        held = {
+            (task, queue)
+            for peer, answer in answers.items()
+            for task in answer.held
+            for queue in (peer.code.member.queues if peer.code.member else ())
+        }
+        clear = self.pairs.intersection(passed) - held
+        for pair in clear & self._clear:
+            self._markers.defer_after_jobs(Change(partial(self.remove, pair)))
+        self._is_round_due, self._clear, self._asked = bool(clear - self._clear), clear, {}

@@ -1,7 +1,8 @@
 """Sends the owner's waiting jobs to a worker in batches, and stores the changes. See `dibs.brokers.reconciling`.
 
-The control stream has the declaration of each task's last complete pass. If it differs, every job is checked. At
-other times only those are checked whose keys do not fit their task, such as the jobs of outdated producers.
+A pass covers one task in one queue, and the control stream has the declaration of the last complete one. If that
+differs, every job is checked. At other times only those are checked whose keys do not fit their task, such as the
+jobs of outdated producers.
 """
 
 from __future__ import annotations
@@ -11,8 +12,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from operator import attrgetter
 
-from dibs.brokers.rabbitmq.gate.backlog import GatedJob
-from dibs.brokers.rabbitmq.gate.decisions.declarations import Declarations
+from dibs.brokers.rabbitmq.gate.backlog import GatedJob, flow_lane
+from dibs.brokers.rabbitmq.gate.decisions.declarations import Declarations, Pair
 from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
 from dibs.brokers.rabbitmq.gate.decisions.markers import Markers
 from dibs.brokers.rabbitmq.gate.decisions.plain_backlog import PlainBacklog
@@ -30,7 +31,7 @@ RESEND_AFTER = 30
 
 @dataclass(slots=True)
 class _Pass:
-    """The work for one declaration of a task."""
+    """The work for one declaration of a task in one queue."""
 
     entry: TaskEntry
     #: It is not recorded as complete yet.
@@ -66,16 +67,16 @@ class Passes:
         self._has_ledger = has_ledger
         self._declarations = Declarations(lineup.registry)
         self._plain = PlainBacklog(lineup.registry, markers)
-        #: By task: all passes, and those with work to do.
-        self._passes: dict[str, _Pass] = {}
-        self._active: dict[str, _Pass] = {}
+        #: All passes, and those with work to do.
+        self._passes: dict[Pair, _Pass] = {}
+        self._active: dict[Pair, _Pass] = {}
         #: This term's entries for the control stream, which may refuse them.
-        self._recorded: dict[str, Reconciled] = {}
+        self._recorded: dict[Pair, Reconciled] = {}
         self._answers: list[Revised] = []
         self._has_ticked = False
-        #: The tasks with a pass under way, and those whose jobs must not start meanwhile.
+        #: The tasks with a pass under way, and the lanes in which each task's jobs must not start meanwhile.
         self.unreconciled: list[Unreconciled] = []
-        self.held: frozenset[str] = frozenset()
+        self.held: dict[str, set[str]] = {}
 
     def on_answer(self, answer: Revised | PlainAnswer) -> None:
         """Keep a worker's answer for the next step."""
@@ -102,61 +103,63 @@ class Passes:
             self._store(self._answers.pop(0), now)
         if self._plain.advance(may_repeat=has_ticked):
             self._lineup.step.next_at = now
-        for task, each in list(self._active.items()):
-            self._send(task, each)
+        for pair, each in list(self._active.items()):
+            self._send(pair, each)
             while each.unplaced and (each.unplaced[-1].is_checked or not self._lineup.is_waiting(each.unplaced[-1])):
                 each.unplaced.pop()
-            if each.is_new and not (each.unsent or each.sent or task in self._plain.queues):
-                self._complete(task, each)
-                self._send(task, each)
+            if each.is_new and not (each.unsent or each.sent or pair in self._plain.pairs):
+                self._complete(pair, each)
+                self._send(pair, each)
             if not (each.is_new or each.unsent or each.sent):
-                del self._active[task]
+                del self._active[pair]
         self._summarize()
 
     def _add_arrivals(self) -> None:
         jobs = self._backlog.jobs
         for job in self._waiting(jobs[token] for token in self._lineup.take_lined_up() if token in jobs):
-            task = job.message.task or ""
-            self._declarations.add_waiting(job.message.queue, task)
-            each = self._passes.get(task)
+            pair = _pair_of(job)
+            self._declarations.add_waiting(pair)
+            each = self._passes.get(pair)
             if each is not None and not job.is_checked and not each.entry.fits(job.keys):
-                self._active[task] = each
+                self._active[pair] = each
                 is_awaited = each.holds_debounced and (job.message.enqueued or 0) <= each.began
-                can_wait = each.is_new and not is_awaited and task not in self._plain.unserved
+                can_wait = each.is_new and not is_awaited and pair not in self._plain.unserved
                 (each.later if can_wait else each.unsent).append(job)
 
     def _follow_declarations(self, now: int) -> None:
         before, self._passes, begun = self._passes, {}, {}
-        for task, entry in self._declarations.tasks.items():
-            if task in before and before[task].entry.declaration == entry.declaration:
-                self._passes[task] = before[task]
+        for pair, entry in sorted(self._declarations.tasks.items()):
+            if pair in before and before[pair].entry.declaration == entry.declaration:
+                self._passes[pair] = before[pair]
             else:
-                self._passes[task] = begun[task] = self._begin(task, entry, now, has_changed=task in before)
-        for task in before.keys() - self._passes.keys():
-            self._plain.remove(task)
-        self._active = {task: each for task, each in self._active.items() if task in self._passes} | begun
-        jobs = [job for job in self._backlog.jobs.values() if job.message.task in begun] if begun else []
+                self._passes[pair] = begun[pair] = self._begin(pair, entry, now, has_changed=pair in before)
+        for pair in before.keys() - self._passes.keys():
+            self._plain.remove(pair)
+        self._active = {pair: each for pair, each in self._active.items() if pair in self._passes} | begun
+        jobs = [job for job in self._backlog.jobs.values() if _pair_of(job) in begun] if begun else []
         for job in sorted(jobs, key=attrgetter("place")):
-            job.is_checked, each = False, begun[job.message.task or ""]
+            job.is_checked, each = False, begun[_pair_of(job)]
             each.unsent.append(job)
             if job.is_member and each.entry.is_ordered and not each.entry.fits(job.keys):
                 each.unplaced.append(job)
 
-    def _begin(self, task: str, entry: TaskEntry, now: int, *, has_changed: bool) -> _Pass:
-        last = self._recorded.get(task) or self._lineup.control.reconciled.get(task)
+    def _begin(self, pair: Pair, entry: TaskEntry, now: int, *, has_changed: bool) -> _Pass:
+        (task, queue), control = pair, self._lineup.control
+        last = self._recorded.get(pair) or control.find_reconciled(task, queue)
         is_new = has_changed or entry.declaration != (last.declaration if last else PLAIN)
-        self._plain.remove(task)
+        self._plain.remove(pair)
         # Without the control stream, every owner would take each order for a new one.
-        if self._has_ledger and _is_gated(entry) and not (last and last.is_gated):
+        if self._has_ledger and queue == entry.queue and _is_gated(entry) and not (last and last.is_gated):
             self._lineup.step.newly_gated.append(task)
             if entry.debounce or (entry.is_ordered and not self._declarations.has_old_order(entry.limit_name)):
-                self._plain.add(task, entry.queue, now)
+                self._plain.add(pair, now)
         # Without an earlier declaration, the keys show every change but one of tags or private arguments.
-        may_differ = has_changed or last is not None or bool(entry.selection.tags) or entry.is_private
+        has_record = last is not None or task in control.reconciled
+        may_differ = has_changed or has_record or bool(entry.selection.tags) or entry.is_private
         return _Pass(entry, is_new, checks_all=is_new and may_differ, began=now)
 
-    def _send(self, task: str, each: _Pass) -> None:
-        peers = [peer for peer in self._registry.available() if peer.may_reconcile(task)]
+    def _send(self, pair: Pair, each: _Pass) -> None:
+        peers = [peer for peer in self._registry.available() if peer.may_reconcile(*pair)]
         if each.sent and each.peer in peers and self._lineup.ticks < each.sent_at + RESEND_AFTER:
             return
         each.unsent.extendleft(reversed(each.sent.values()))
@@ -175,8 +178,9 @@ class Passes:
                 size_bytes += job.size_bytes
 
     def _store(self, revised: Revised, now: int) -> None:
-        each = self._active.get(revised.task)
-        if each is None or each.peer is None or each.peer.inbox != revised.inbox:
+        asked = (each for (task, _), each in self._active.items() if task == revised.task and each.sent)
+        each = next((each for each in asked if each.peer is not None and each.peer.inbox == revised.inbox), None)
+        if each is None:
             return
         for token, revision in revised.jobs.items():
             job = each.sent.pop(token, None)
@@ -185,30 +189,38 @@ class Passes:
                 if revision is not None:
                     self._rewriter.revise(job, revision, now)
 
-    def _complete(self, task: str, each: _Pass) -> None:
+    def _complete(self, pair: Pair, each: _Pass) -> None:
         each.is_new = each.checks_all = False
         each.unsent, each.later = deque(each.later), []
-        self._recorded[task] = Reconciled(task, each.entry.declaration or PLAIN, _is_gated(each.entry))
-        self._lineup.step.to_control.append(self._recorded[task])
+        task, queue = pair
+        self._recorded[pair] = Reconciled(task, each.entry.declaration or PLAIN, _is_gated(each.entry), queue)
+        self._lineup.step.to_control.append(self._recorded[pair])
 
     def _summarize(self) -> None:
-        self.unreconciled = [
-            Unreconciled(task=task, held_limit=each.held_limit)
-            for task, each in self._active.items()
-            if each.unsent or each.sent or task not in self._plain.unserved
-        ]
+        unserved = self._plain.unserved
+        busy = {pair: each for pair, each in self._active.items() if each.unsent or each.sent or pair not in unserved}
+        found = (Unreconciled(task=task, held_limit=each.held_limit) for (task, _), each in busy.items())
+        self.unreconciled = list(dict.fromkeys(found))
         limits = {each.held_limit for each in self.unreconciled if each.held_limit}
-        passes = self._passes.items() if limits else ()
-        self.held = frozenset(task for task, each in passes if each.entry.limit_name in limits)
-        self.held |= {each.task for each in self.unreconciled if self._passes[each.task].holds_debounced}
+        held = [pair for pair, each in self._passes.items() if each.entry.limit_name in limits] if limits else []
+        self.held = {}
+        for pair in [*held, *(pair for pair, each in busy.items() if each.holds_debounced)]:
+            lanes = self.held.setdefault(pair[0], set())
+            if pair[1] not in lanes:
+                queues = self._declarations.queues(pair)
+                lanes.update(queues, map(flow_lane, queues))
         for peer in self._registry.peers.values():
-            has_pass = any(peer.may_reconcile(each.task) for each in self.unreconciled)
+            has_pass = any(peer.may_reconcile(*pair) for pair in busy)
             peer.needs_order |= has_pass != peer.code.has_pass
             peer.code.has_pass = has_pass
 
     def _waiting(self, jobs: Iterable[GatedJob]) -> list[GatedJob]:
         waiting = (job for job in jobs if job.message.task and self._lineup.is_waiting(job))
         return sorted(waiting, key=attrgetter("place"))
+
+
+def _pair_of(job: GatedJob) -> Pair:
+    return job.message.task or "", job.message.queue
 
 
 def _is_gated(entry: TaskEntry) -> bool:
