@@ -166,6 +166,7 @@ import contextlib, fcntl, socket, sqlite3
 pool = [socket.create_connection({address!r})]
 databases = [sqlite3.connect("own.db")]
 app.on_start(lambda: {hook})
+app.on_stop(lambda: note("stopped", os.getppid()))
 
 def look():
     pool[:] = pool or [socket.create_connection({address!r})]
@@ -192,9 +193,15 @@ DROPS = "(pool.clear(), databases.clear())"
             "closed in each executor.*import_error=no end after",
             marks=pytest.mark.long,
         ),
+        pytest.param(
+            LISTENS,
+            f"{DROPS} and databases.extend(sqlite3.connect('own.db') for _ in range(99))",
+            "closed in each executor",
+            marks=pytest.mark.long,
+        ),
         pytest.param("", DROPS, FALLBACK, marks=pytest.mark.long),
     ],
-    ids=["listens", "listens if it can", "locks", "waits for a lock", "neither"],
+    ids=["listens", "listens if it can", "locks", "waits for a lock", "reconnects", "neither"],
 )
 def test_an_import_with_a_connection_is_forked_only_if_a_second_one_fails(tmp_path, holding, hook, warning):
     with serving(("127.0.0.1", 0)) as server:
@@ -206,6 +213,7 @@ def test_an_import_with_a_connection_is_forked_only_if_a_second_one_fails(tmp_pa
     (line,) = [line for line in log.splitlines() if "WARNING" in line]
     assert re.search(warning, line)
     assert "Traceback" not in log
+    assert len({event.key for event in shop.events("stopped")}) == 1, "only the supervisor's children run stop hooks"
 
 
 @pytest.mark.long
@@ -317,7 +325,7 @@ def test_locks_of_multiprocessing_are_named(tmp_path):
 
 
 GENERATORS = """
-import argparse, json, random, secrets, socket, tempfile, uuid
+import argparse, functools, json, random, secrets, socket, tempfile, uuid
 import numpy.random as npr
 
 assert {random.seed.__module__, random.Random.seed.__module__} == {"random"}
@@ -328,6 +336,8 @@ look = lambda: json.dumps({name: each.random() for name, each in generators.item
 IN_LIBRARY = """
 for name, make in ("a", random.Random), ("b", npr.default_rng), ("c", npr.RandomState):
     generators[name] = argparse.Namespace(random=make().random)
+generators["d"] = argparse.Namespace(random=npr.RandomState().normal)
+generators["d"].random()
 """
 #: What the import does, the generators that repeat, whether the template forks, and what its warning names.
 SEEDINGS = {
@@ -345,6 +355,12 @@ SEEDINGS = {
     "hidden": ("generators['own'] = random.Random()", set(), False, "random.Random"),
     "constant in an object": (
         "class Own:\n    def __init__(self): self.random = random.Random(7).random\ngenerators['own'] = Own()",
+        {"own"},
+        False,
+        "random.Random",
+    ),
+    "constant in a cache": (
+        "own = functools.cache(lambda: random.Random(7)); own(); look = lambda: json.dumps({'own': own().random()})",
         {"own"},
         False,
         "random.Random",

@@ -126,6 +126,7 @@ CHANGES = [
     "if (given := kwargs.get('email')) is not None: kwargs['email'] = given.lower()",
     "given = kwargs.pop('email', None)\n        if isinstance(given, str): kwargs['email'] = given.lower()",
     "try: kwargs['email'] = kwargs['email'].lower()\n        except KeyError: pass",
+    "if 'email' not in kwargs: return f(*args, **kwargs)\n        kwargs['email'] = kwargs.get('email').lower()",
 ]
 PASS_ON = "\n        return f(*args, **kwargs)"
 
@@ -153,6 +154,9 @@ def test_a_changed_keyword_may_be_passed_by_position_and_is_still_required(app, 
         "kwargs['email'] = kwargs['email'] if 'email' in kwargs else 'a@x'",
         "try: kwargs['email']\n        except KeyError: kwargs['email'] = 'a@x'",
         "if 'email' in kwargs: pass\n        else: kwargs['email'] = 'a@x'",
+        "for key in ['email']: kwargs.setdefault(key, 'A@x')\n        " + CHANGES[0],
+        "kwargs = {'email': 'A@x'} | kwargs\n        " + CHANGES[0],
+        "dict.setdefault(kwargs, 'email', 'A@x')\n        " + CHANGES[0],
     ],
 )
 def test_a_keyword_that_is_set_when_it_is_absent_may_be_left_out(app, make, supply):

@@ -115,6 +115,25 @@ def test_work_that_a_plain_job_leaves_stays_on_its_thread_too(project):
     assert "Traceback" not in log, "the stop hook has the main thread"
 
 
+def test_a_timer_that_a_plain_job_leaves_does_not_take_the_main_thread_from_async_jobs(project):
+    jobs, log = run(project, WORK, "fetch", "submit timer", "watch", "count", "fetch", "is_on_main")
+
+    assert [job.result(timeout=60) for job in jobs] == [1, None, 1, 1, 1, False]
+    assert "WARNING" not in log
+
+
+def test_an_async_stop_hook_awaits_a_task_on_that_tasks_thread(project):
+    more = """
+@app.on_stop
+async def finish():
+    await end()
+    print(f"the task has had {len(threads)} thread")
+"""
+    _, log = run(project, WORK.replace("app.on_stop(lambda: db.close())", more), "fetch", "submit task")
+
+    assert "the task has had 1 thread" in log
+
+
 def test_work_that_has_ended_or_ends_at_once_leaves_the_main_thread_to_plain_jobs(project):
     more = """
 @task

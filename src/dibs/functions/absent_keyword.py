@@ -32,14 +32,19 @@ class AbsentKeyword:
         for node in nodes:
             match node:
                 case ast.If(test, body, other) if (truth := self._evaluate(test)) is not None:
-                    yield from self.walk([test, *(body if truth else other)])
+                    branch = body if truth else other
+                    yield from self.walk([test, *branch])
+                    if branch and isinstance(branch[-1], ast.Return | ast.Raise):
+                        return
                 case ast.IfExp(test, first, second) if (truth := self._evaluate(test)) is not None:
                     yield from self.walk([test, first if truth else second])
                 case ast.Assign(value=value) | ast.AugAssign(target=value) | ast.Expr(value) if self._fails(value):
                     pass
                 case _:
                     yield node
-                    yield from self.walk(list(ast.iter_child_nodes(node)))
+                    for _, field in ast.iter_fields(node):  # a `return` ends only its own block
+                        parts = field if isinstance(field, list) else [field]
+                        yield from self.walk([each for each in parts if isinstance(each, ast.AST)])
 
     def _fails(self, node: ast.AST) -> bool:
         if isinstance(node, ast.IfExp | ast.BoolOp | ast.Lambda):  # its parts may not be evaluated

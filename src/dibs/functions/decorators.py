@@ -41,12 +41,14 @@ def read_parameters(function: Callable[..., Any]) -> OuterParameters:
     whole = signature_of(function)
     signature, supplied, unclear = whole, set[str](), []
     layers = [(wrapper, read_supply(wrapper)) for wrapper in _wrappers(function)]
+    may_add_more = any(supply is None or supply.may_add_more for _, supply in layers)
     for wrapper, supply in reversed(layers):
         if supply is None or not supply.is_complete:
             unclear.append(name_decorator(wrapper))
         if supply is not None and (supply.places or supply.keywords or supply.optional):
             with suppress(ValueError):  # a required parameter would follow an optional one
-                signature = signature.replace(parameters=_take_out(supply, list(signature.parameters.values())))
+                known = supply._replace(changed=frozenset()) if may_add_more else supply
+                signature = signature.replace(parameters=_take_out(known, list(signature.parameters.values())))
             supplied.update(supply.keywords, supply.optional)
     supplied.update(whole.parameters.keys() - signature.parameters.keys())
     needs_positions = any(supply is None or supply.reads_args or supply.relayed for _, supply in layers)

@@ -28,6 +28,8 @@ class Supply(NamedTuple):
     optional: frozenset[str]
     #: The optional keywords that it sets only if the caller has passed them.
     changed: frozenset[str]
+    #: Whether it may add keywords that its source does not name.
+    may_add_more: bool
     #: The wrapper's own positional parameters.
     relayed: frozenset[str]
     #: Whether it looks into `args`, and into `kwargs`.
@@ -85,6 +87,7 @@ def _read(code: CodeType, callees: frozenset[str], *, is_method: bool) -> Supply
         frozenset(always),
         frozenset(optional),
         frozenset(key for key in optional if not is_supplied(key)),
+        any(_may_add_keys(node, kwargs) for node in nodes),
         frozenset(own),
         reads_args,
         reads_kwargs,
@@ -127,3 +130,19 @@ def _stored_keys(node: ast.AST, kwargs: str | None) -> list[str]:
             return [each.arg for each in keywords if each.arg]
         case _:
             return []
+
+
+def _may_add_keys(node: ast.AST, kwargs: str | None) -> bool:
+    """Tell whether a node may put a key into `kwargs` that `_stored_keys` does not return."""
+    match node:
+        case ast.Name(name, ast.Store()) | ast.Call(ast.Attribute(ast.Name(name), "update"), [_]) if name == kwargs:
+            return True
+        case ast.Subscript(ast.Name(name), key, ast.Store()) | ast.Call(
+            ast.Attribute(ast.Name(name), "setdefault"), [key, _]
+        ) if name == kwargs:
+            return not isinstance(key, ast.Constant)
+        case ast.Call(function, given, keywords):
+            is_update = ast.unparse(function) == f"{kwargs}.update" and any(each.arg is None for each in keywords)
+            return is_update or any(isinstance(each, ast.Name) and each.id == kwargs for each in given)
+        case _:
+            return False

@@ -128,9 +128,17 @@ def test_an_info_line_is_printed_in_the_format_of_the_console(run):
     assert run(configure)[0] == ["packed!7", "heavy!7"]
 
 
-def test_a_handler_gets_info_lines_by_its_own_level_and_from_another_process(run):
+def test_a_console_handler_that_hides_a_secret_also_hides_it_in_an_info_line(run):
+    class Hiding(StreamHandler):
+        def format(self, record):
+            return super().format(record).replace("packed", "***")
+
+    assert run(lambda: add("", Hiding()))[0] == ["***", "heavy"]
+
+
+def test_a_handler_gets_info_lines_by_its_own_level_and_if_the_app_relays_them(run):
     asking, silent = BufferingHandler(9), BufferingHandler(9)
-    relayed = logging.makeLogRecord({"name": "shop", "levelno": INFO, "msg": "relayed", "process": 1})
+    relayed = logging.makeLogRecord({"name": "shop", "levelno": INFO, "msg": "relayed"})
 
     run(lambda: (add("", asking, INFO), add("", silent)), lambda: getLogger("shop").handle(relayed))
 

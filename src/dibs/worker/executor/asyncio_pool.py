@@ -37,8 +37,8 @@ _T = TypeVar("_T")
 
 _ALL_CANCELLED = "A job cancelled asyncio tasks that it did not start, so the executor cannot continue."
 _LOOP_STAYS = (
-    "a plain job left work on the event loop, so async tasks no longer run on the main thread; "
-    "if they need that thread, wait for the work in the job, or add an async on_start hook work=%s"
+    "a plain job left an asyncio task running, so async tasks no longer run on the main thread; "
+    "if they need that thread, wait for the task in its job, or add an async on_start hook work=%s"
 )
 
 
@@ -105,6 +105,8 @@ class _Loop:
         self._run_plain: Callable[[Callable[[], Outcome]], Awaitable[Outcome]] = self._on_thread
         self._line = executor.line
         self._threads = ThreadPoolExecutor(executor.slots, thread_name_prefix="dibs-slot")
+        #: Whether a plain job's work has kept the loop on the spare thread, and no async job has come since.
+        self._may_return = False
         self._native_threads = 0
         self._native_calls: SimpleQueue[tuple[Callable[[], Any], asyncio.Future[Any]]] = SimpleQueue()
         self._interrupter: Interrupter = ThreadInterrupter(executor.alarms)
@@ -134,7 +136,8 @@ class _Loop:
         with watching(self._line.fileno(), self._read):
             await self._stop.wait()
         if self._main_thread.is_free:  # the stop hooks close what the start hooks have made on the main thread
-            await self._main_thread.move_loop(lambda: "")
+            may_await_tasks = self._executor.lifespan.find_async() is not None
+            await self._main_thread.move_loop(self._find_task if may_await_tasks else lambda: "")
         await self._executor.stop()
         self._threads.shutdown(wait=False)
 
@@ -193,6 +196,8 @@ class _Loop:
         if not isinstance(begun, Call):
             outcome = begun
         elif begun.is_async:
+            if self._may_return:
+                await self._return_to_main_thread()
             self._work.has_run_job = True
             outcome = await self._await(start.number, begun)
             if begun.hooks is not None and isinstance(outcome, Dead):
@@ -208,21 +213,34 @@ class _Loop:
         self._line.finish(start.number, outcome)
 
     async def _on_main_thread(self, call: Callable[[], _T]) -> _T:
-        """Take turns with the loop until it has work. It then stays on its thread for good, also when it is idle."""
+        """Take turns with the loop until it has work. The turns then end for good, also if the loop is idle later."""
         if work := await self._main_thread.move_loop(self._find_work):
-            self._interrupter = ThreadInterrupter(self._executor.alarms)
-            self._interrupter.why_threads = f"the event loop keeps the main thread for {work}"
-            self._interrupter.why_loop = self._executor.find_async() or ""
-            self._run_plain = self._on_thread
+            self._use_threads(work)
             return await self._on_thread(call)
         outcome = await self._main_thread.submit(call)
-        if work := await self._main_thread.move_loop(self._find_work):
-            self._line.warn(_LOOP_STAYS, work)
-            self._run_plain = self._main_thread.submit
+        if await self._main_thread.move_loop(self._find_work):
+            self._run_plain, self._may_return = self._main_thread.submit, True
         return outcome
 
+    async def _return_to_main_thread(self) -> None:
+        """Give async jobs the main thread back, unless a task that a plain job has submitted is under way."""
+        self._may_return = False
+        if work := await self._main_thread.move_loop(self._find_task):
+            self._line.warn(_LOOP_STAYS, work)
+        else:
+            self._use_threads("work that a plain job has submitted")
+
+    def _use_threads(self, work: str) -> None:
+        self._interrupter = ThreadInterrupter(self._executor.alarms)
+        self._interrupter.why_threads = f"the event loop keeps the main thread for {work}"
+        self._interrupter.why_loop = self._executor.find_async() or ""
+        self._run_plain = self._on_thread
+
+    def _find_task(self) -> str:
+        return self._work.find_task({self._serving, *self._running})
+
     def _find_work(self) -> str:
-        return self._work.find({self._serving, *self._running})
+        return self._find_task() or self._work.find_other()
 
     def _on_thread(self, call: Callable[[], _T]) -> asyncio.Future[_T]:
         if self._executor.gevent is not None or find_gevent() is None:

@@ -7,9 +7,10 @@ library's INFO lines may have tokens, and a handler of the app may send each lin
 from __future__ import annotations
 
 import functools
+import inspect
 import logging
-import os
 import sys
+import traceback
 from collections.abc import Callable, Iterator
 from typing import TextIO
 
@@ -67,7 +68,7 @@ class _Router:
         # A filter or a handler would miss later loggers, and a handler would switch off `logging.lastResort`.
         @functools.wraps(call_handlers)
         def route(logger: logging.Logger, record: logging.LogRecord) -> None:
-            is_unasked = _is_unasked(logger, record)
+            is_unasked = _is_unasked(logger, record) and not _is_relayed()
             is_wanted = not is_unasked or self._is_own(record)
             if is_wanted:
                 self._isolated.note(logger)
@@ -98,12 +99,14 @@ class _Router:
 
 
 def _is_unasked(logger: logging.Logger, record: logging.LogRecord) -> bool:
-    """Tell whether Python's default level would have dropped a record. Those of other processes pass no level."""
-    return (
-        logging.INFO <= record.levelno < logging.WARNING
-        and isinstance(logger.getEffectiveLevel(), _DefaultLevel)
-        and record.process in (os.getpid(), None)
-    )
+    """Tell whether Python's default level would have dropped a record."""
+    return logging.INFO <= record.levelno < logging.WARNING and isinstance(logger.getEffectiveLevel(), _DefaultLevel)
+
+
+def _is_relayed() -> bool:
+    """Tell whether the app has passed a finished record to `Logger.handle`, which checks no level."""
+    callers = (frame.f_code.co_name for frame, _ in traceback.walk_stack(inspect.currentframe()))
+    return "handle" in callers and next((name for name in callers if name != "handle"), "") != "_log"
 
 
 def _is_placeholder(handler: logging.Handler) -> bool:
@@ -120,7 +123,7 @@ def _handlers_of(logger: logging.Logger) -> Iterator[logging.Handler]:
 def _print_like(handler: logging.Handler, record: logging.LogRecord) -> None:
     """Print a record in the format of a handler for the console, which might also send it elsewhere."""
     printer = logging.StreamHandler(getattr(handler, "stream", None))
-    printer.filters, printer.formatter = handler.filters, handler.formatter
+    vars(printer).update(filter=handler.filter, format=handler.format)  # either may hide a secret
     printer.handle(record)
 
 

@@ -31,11 +31,14 @@ class LoopWork:
         handlers = map(signal.getsignal, signal.valid_signals())
         self._had_handlers = any(getattr(each, "__self__", None) is self._loop for each in handlers)
 
-    def find(self, own_tasks: Collection[object]) -> str:
-        """Describe some work of the stopped loop, or return "" if it is idle."""
+    def find_task(self, own_tasks: Collection[object]) -> str:
+        """Name a task of the app, or return "" if there is none."""
+        names = [name_of(task.get_coro()) for task in asyncio.all_tasks(self._loop) if task not in own_tasks]
+        return f"the asyncio task {min(names)}" if names else ""
+
+    def find_other(self) -> str:
+        """Describe other work of the stopped loop, or return "" if there is none."""
         loop = self._loop
-        if tasks := [task for task in asyncio.all_tasks(loop) if task not in own_tasks]:
-            return f"the asyncio task {min(name_of(task.get_coro()) for task in tasks)}"
         if self._had_handlers or getattr(loop, "_signal_handlers", None):
             return "a signal handler"
         if not (hasattr(loop, "_ready") and hasattr(loop, "_scheduled")):

@@ -1,8 +1,8 @@
 """Lets the event loop and the plain functions of an executor with one slot take turns on the main thread.
 
 Both kinds of task can then use what the import and the start hooks have made. While a plain function has the thread,
-a spare thread runs the loop, so `run_coroutine_threadsafe` does not deadlock. Only an idle loop changes its thread,
-because the app's work may be bound to one.
+a spare thread runs the loop, so `run_coroutine_threadsafe` does not deadlock. The app's work on the loop may be
+bound to a thread, so each move asks whether there is any.
 """
 
 from __future__ import annotations

@@ -10,14 +10,14 @@ import gc
 import random
 import sys
 from collections import deque
-from types import BuiltinMethodType, CellType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from types import BuiltinMethodType, CellType, FunctionType, GeneratorType, MethodType, ModuleType, SimpleNamespace
 from typing import Any
 
 from dibs.worker.executor.own_code import OwnCode
 from dibs.worker.executor.sharing import find_instances, name_objects
 
 _CONTAINERS = (dict, list, tuple, set, frozenset, deque, SimpleNamespace, functools.partial)
-_CALLABLES = (CellType, MethodType, BuiltinMethodType)
+_CALLABLES = (CellType, MethodType, BuiltinMethodType, GeneratorType, type(functools.cache(int)))
 
 
 class Seeds:
@@ -29,6 +29,7 @@ class Seeds:
         self._python: list[random.Random] = []
         #: The parts of NumPy's generators that have their state.
         self._numpy: list[Any] = []
+        self._random_states: list[Any] = []
 
     def inspect(self, objects: list[Any], own: OwnCode) -> tuple[list[str], list[str]]:
         """Name the generators that the app has seeded or holds itself, and all that a fork would seed again."""
@@ -43,6 +44,7 @@ class Seeds:
             each for each in _find_of_numpy(objects, "Generator", "RandomState") if each not in renewed
         ]
         self._numpy = _find_of_numpy(objects, "BitGenerator", "SeedSequence")
+        self._random_states = _find_of_numpy(objects, "RandomState")
         held = _find_held(generators + self._numpy, own) if generators or self._numpy else []
         seeded = self._find_seeded()
         return seeded + name_objects(held), seeded + name_objects(generators)
@@ -54,6 +56,8 @@ class Seeds:
         for part in self._numpy:
             if type(part).__module__.startswith("numpy."):  # another class may need arguments
                 part.__init__()
+        for each in self._random_states:  # each keeps its next normal number
+            each.set_state(each.get_state(legacy=False) | {"has_gauss": 0})
         if (numpy := sys.modules.get("numpy.random")) is not None:
             numpy.seed()
 

@@ -27,7 +27,7 @@ from dibs.worker.loading import load_app
 #: An import that waits for a lock never ends. A trial may take this many times as long as the first import, and this
 #: many seconds more.
 _SLOWER, _SLACK = 3, 10.0
-#: Seconds for the start and stop hooks.
+#: Seconds for the start hooks.
 _HOOKS_TIMEOUT = 60.0
 
 
@@ -58,21 +58,24 @@ class SecondImport:
 
 
 def try_hooks(app: Dibs, channels: Mapping[int, str], databases: Collection[int]) -> str:
-    """Run the hooks in a fork. Return their error, or the connections that the start hooks neither close nor drop.
+    """Run the start hooks in a fork. Return their error, or the connections that they neither close nor drop.
 
-    `channels` has a description by descriptor, and `databases` has the ids of SQLite's connections.
+    `channels` has a description by descriptor, and `databases` has the ids of SQLite's connections. The stop hooks
+    do not run, because they may remove what the import has made.
     """
     lifespan, left = Lifespan(*app.hooks), set[str]()
 
     async def run_hooks(find_open: Callable[[], list[int]]) -> None:
         gc.unfreeze()
         owned = _find_owned()
+        gc.freeze()
         await lifespan.start()
+        inherited = set(databases).difference(map(id, gc.get_objects()))  # a new object may get a freed one's id
+        gc.unfreeze()
         gc.collect()  # a pool that a hook has dropped may be part of a cycle
         dropped = owned - _find_owned()  # psycopg does not close a connection that it has inherited
         left.update(channels[descriptor] for descriptor in find_open() if descriptor not in dropped)
-        left.update(find_sqlite_files([each for each in gc.get_objects() if id(each) in databases]).values())
-        await lifespan.stop()
+        left.update(find_sqlite_files([each for each in gc.get_objects() if id(each) in inherited]).values())
 
     def run() -> str:
         hooks = run_hooks(sever(channels))
