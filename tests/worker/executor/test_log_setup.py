@@ -3,6 +3,7 @@
 import io
 import logging
 import sys
+import types
 from logging import ERROR, INFO, WARNING, StreamHandler, getLogger
 from logging.handlers import BufferingHandler
 
@@ -180,6 +181,17 @@ def test_an_info_line_of_a_library_is_kept_only_with_a_level(run, configure, is_
 )
 def test_a_line_is_the_apps_own_by_its_file_or_its_logger(run, file, name, is_own):
     assert run(logging.basicConfig, log_in(file, name)) == [["token"] * is_own + BOTH] * 2
+
+
+@pytest.mark.parametrize(("package", "is_own"), [("billing", True), ("httpx", False)])
+def test_a_package_that_is_installed_with_the_tasks_is_the_apps_own(run, tmp_path, monkeypatch, package, is_own):
+    (about := tmp_path / "project-1.0.dist-info").mkdir()
+    (about / "METADATA").write_text("Name: project\n")
+    (about / "top_level.txt").write_text("shop\nbilling\n")
+    monkeypatch.setattr(sys, "path", [*sys.path, str(tmp_path)])
+    monkeypatch.setitem(sys.modules, "shop", types.SimpleNamespace(__file__=str(tmp_path / "shop/__init__.py")))
+
+    assert run(logging.basicConfig, log_in(tmp_path / package / "calls.py")) == [["token"] * is_own + BOTH] * 2
 
 
 def test_a_folder_that_pip_has_filled_has_libraries(run, tmp_path, monkeypatch):

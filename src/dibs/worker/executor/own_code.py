@@ -1,6 +1,6 @@
 """Tells the app's own code from that of libraries.
 
-A library is a part of Python, or a package that an installer has put in place and that has none of the app's tasks.
+A library is a part of Python, or an installed distribution that has none of the app's tasks.
 """
 
 from __future__ import annotations
@@ -21,12 +21,17 @@ class OwnCode:
 
     def __init__(self, app: Dibs) -> None:
         self._packages: set[str] = set()
+        #: The packages with tasks that are installed. Their distributions may have further packages.
+        self._installed = frozenset[str]()
         for task in app.tasks.values():
             self.add(task.__module__)
 
     def add(self, module: str | None) -> None:
         """Count the package of a module that has a task."""
         self._packages.add((module or "").partition(".")[0])
+        file = getattr(sys.modules.get(module or ""), "__file__", None)
+        if file and (package := _find_installed_package(file)) and package != "dibs":
+            self._installed |= {package}
 
     def has_name(self, name: str) -> bool:
         """Tell whether the name of a module or a logger belongs to a package that has tasks."""
@@ -35,7 +40,19 @@ class OwnCode:
     def has_file(self, path: str) -> bool:
         """Tell whether a source file is not a library's."""
         package = _find_installed_package(path)
-        return package is None or package in self._packages
+        return package is None or package in self._packages or package in _find_siblings(self._installed)
+
+
+@functools.cache
+def _find_siblings(packages: frozenset[str]) -> frozenset[str]:
+    """Return all packages of the distributions that have these."""
+    if not packages:
+        return packages
+    from importlib.metadata import packages_distributions  # noqa: PLC0415 -- slow import
+
+    owners = packages_distributions()
+    own = {name for package in packages for name in owners.get(package, ())}
+    return frozenset(package for package, names in owners.items() if own.intersection(names))
 
 
 @functools.lru_cache(4096)
