@@ -131,6 +131,15 @@ def test_the_script_for_one_role_keeps_the_others_in(schema):
     assert [role for role, kinds in schema.kinds().items() if kinds != before[role]] == ["stranger"]
 
 
+def test_a_role_that_only_reads_the_schemas_version_may_write_to_the_new_tables(schema):
+    schema.sql(f"GRANT {WRITE} TO {{web}}; REVOKE INSERT, UPDATE, DELETE ON dibs.dibs_meta FROM {{web}}")
+
+    schema.run_script("app")
+
+    held = schema.held("web")
+    assert (held["dibs_catalogs"][1], held["dibs_meta"][1]) == ({"SELECT", "INSERT", "UPDATE", "DELETE"}, {"SELECT"})
+
+
 def test_rights_of_public_are_kept_against_default_privileges(schema):
     schema.sql(f"GRANT {WRITE} TO PUBLIC; ALTER DEFAULT PRIVILEGES FOR ROLE app REVOKE ALL ON FUNCTIONS FROM PUBLIC")
     before = schema.kinds()

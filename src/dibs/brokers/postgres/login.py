@@ -46,7 +46,9 @@ _KINDS = {
          "unsupported startup parameter", "configuration parameter"),
     ),
 }  # fmt: skip
-_UNFINISHED = "the login did not finish within the call's timeout. Repeat the call, or give it a longer timeout"
+_UNFINISHED = (
+    "the login did not finish within the call's timeout. Give it a longer timeout, or repeat it in this process"
+)
 _SERVER = ("host", "hostaddr", "port", "target_session_attrs")
 
 #: For each server, the login that a call's own timeout has interrupted.

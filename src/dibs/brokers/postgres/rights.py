@@ -122,7 +122,8 @@ def inherit(schema: str, known: Iterable[str]) -> str:
 
     It expects the names of the older objects in the variable `present`. `known` has the names of this release.
     """
-    models = ",".join(name for name in known if name not in _UNGRANTED)
+    # Only an installer writes to `dibs_meta`.
+    models = ",".join(name for name in known if name not in _UNGRANTED and name != "dibs_meta")
     return _INHERIT.format(name=literal(quote(schema)), models=literal(f"{{{models}}}"), objects=_OBJECTS)
 
 
