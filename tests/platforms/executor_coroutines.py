@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+import threading
 from pathlib import Path
 
 from tests.platforms.executor_tasks import app
@@ -21,6 +22,11 @@ async def start_process() -> int:
 @app.task(name="has_selector")
 async def has_selector() -> bool:
     return isinstance(asyncio.get_running_loop(), asyncio.SelectorEventLoop)
+
+
+@app.task(name="is_on_main_thread")
+def is_on_main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
 
 
 @app.task(name="ask", retries=0)

@@ -80,3 +80,11 @@ def test_coroutines_run_on_the_loop_that_the_app_chooses(project, loop):
     worker.press_ctrl_c()
     assert worker.wait() == 0
     assert re.findall("WARNING.*|Traceback", worker.output) == []
+
+
+def test_with_one_slot_an_idle_loop_leaves_the_main_thread_to_plain_jobs(project):
+    start_worker(project, coroutines.__file__, "-c", "1")
+
+    outcome(coroutines.has_selector.enqueue())
+
+    assert outcome(coroutines.is_on_main_thread.enqueue())

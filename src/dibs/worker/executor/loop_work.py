@@ -43,7 +43,9 @@ class LoopWork:
             return "a signal handler"
         if not (hasattr(loop, "_ready") and hasattr(loop, "_scheduled")):
             return f"work that {type(loop).__module__} does not show" if self.has_run_job else ""
-        if not all(handle.cancelled() for handle in (*loop._ready, *loop._scheduled)):  # noqa: SLF001
+        # Each stop leaves the default loop of Windows a callback of its own.
+        ready = [each for each in loop._ready.copy() if getattr(each._callback, "__self__", None) is not loop]  # noqa: SLF001
+        if not all(handle.cancelled() for handle in (*ready, *loop._scheduled)):  # noqa: SLF001
             return "a timer or a callback"
         selector = getattr(loop, "_selector", None)
         if isinstance(selector, selectors.BaseSelector) and len(selector.get_map()) > _OWN_DESCRIPTORS:
