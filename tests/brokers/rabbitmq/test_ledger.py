@@ -281,6 +281,7 @@ def test_replay_drop_and_purge_are_recorded(world: RabbitWorld) -> None:
 @pytest.mark.everyday
 def test_a_job_that_was_not_stored_is_told_no_more_until_it_is_handed_over_again(world: RabbitWorld) -> None:
     world.open().send([job("there")])
+    of_kind(world, Enqueued)  # while the stream is being created, a record can be sent twice
     broker = world.open(may_declare=False)
     broker.send([job("there")])
     refused, stored = job("missing", task="t", enqueued=now_ms()), job("there", task="t")
