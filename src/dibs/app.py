@@ -32,7 +32,7 @@ from dibs.job import Job, Prepared, check_calls
 from dibs.ledger.job_info import Page
 from dibs.limit import Limit, Unique
 from dibs.model import codec, sizes
-from dibs.model.amounts import FINITE, check_seconds
+from dibs.model.amounts import ABOVE_ZERO, FINITE, check_seconds
 from dibs.model.backoff import Backoff
 from dibs.model.deaths import DeadJob, DeathHandler
 from dibs.model.keys import read_keys
@@ -87,6 +87,8 @@ class Dibs:
         handover_timeout: the longest time, in seconds, that an enqueue waits for the broker.
         declare: False creates no queues, for RabbitMQ users without the permission.
         unknown_task_limit: seconds for which the jobs of an unknown task are requeued, as in a rolling deployment.
+        keep_dead: seconds or a timedelta after which workers drop the dead letters of the queues that they consume.
+            None keeps them for ever.
         defaults: the options of every task that does not set them itself. They do not apply to consumers.
         find_task: a worker calls it with the name of a task that is not registered. It returns a task of this app,
             or None. The sender of a message chooses the name, so import only modules that you expect.
@@ -110,6 +112,7 @@ class Dibs:
         handover_timeout: float = 30.0,
         declare: bool = True,
         unknown_task_limit: float = 3600.0,
+        keep_dead: float | dt.timedelta | None = None,
         defaults: TaskOptions | None = None,
         find_task: Callable[[str], AnyTask | None] | None = None,
     ) -> None:
@@ -119,6 +122,7 @@ class Dibs:
         self.unknown_task_limit = check_seconds(
             "unknown_task_limit", unknown_task_limit, 0, FINITE, "0 seconds or more, and finite"
         )
+        self._keep_dead = None if keep_dead is None else _check_keep_dead(keep_dead)
         self.may_declare = declare
         self._connection = LazyBroker(
             url,
@@ -879,6 +883,13 @@ class Dibs:
         check_hook(hook, argument=argument)
         self._origins.record()
         return hook
+
+
+def _check_keep_dead(value: object) -> float:
+    rule = "above 0 seconds and at most 100 years, or None to keep dead letters for ever"
+    if isinstance(value, bool):  # True would be one second
+        raise BadOption(f"keep_dead={value}: must be a duration, not a bool. None keeps dead letters for ever.")
+    return check_seconds("keep_dead", value, ABOVE_ZERO, 36_525 * 86_400, rule)
 
 
 def _batch_of(calls: Sequence[Prepared[Any]]) -> Batch:

@@ -54,6 +54,7 @@ DURATIONS = {
     "Retry": lambda value: Retry(delay=value).delay,
     "handover_timeout": lambda value: float(Dibs("memory://", handover_timeout=value)._connection._handover_timeout),
     "unknown_task_limit": lambda value: float(Dibs("memory://", unknown_task_limit=value).unknown_task_limit),
+    "keep_dead": lambda value: float(Dibs("memory://", keep_dead=value)._keep_dead),
     "patience": lambda value: Dibs("memory://").use(patience=value),
     "result": lambda value: finished_job().result(value),
     "jobs timeout": lambda value: Dibs("memory://").jobs(timeout=value),
@@ -99,6 +100,12 @@ def test_a_number_out_of_range_is_not_called_a_wrong_type(use):
         use(-1)
 
     assert "not int" not in str(caught.value)
+
+
+@pytest.mark.parametrize("value", [0, dt.timedelta(0), float("nan"), float("inf"), 10**20, True, False], ids=str)
+def test_a_refused_keep_dead_names_the_value_that_keeps_letters(value):
+    with pytest.raises(BadOption, match=r"^keep_dead=.*: must be .*None .* for ever"):
+        Dibs("memory://", keep_dead=value)
 
 
 def test_a_float_is_named_where_an_int_is_needed():
