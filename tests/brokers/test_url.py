@@ -6,7 +6,9 @@ import traceback
 from typing import Any
 from urllib.parse import quote
 
+import pydantic
 import pytest
+import sqlalchemy
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -88,6 +90,22 @@ def test_a_typo_is_named_and_the_forms_are_shown(url: str, shown: str) -> None:
 def test_what_is_no_text_is_no_url(url: Any) -> None:
     with pytest.raises(BadURL, match="must be a str"):
         parse(url)
+
+
+@pytest.mark.parametrize(
+    ("url", "fix"),
+    [
+        (pydantic.PostgresDsn("postgresql://me:s3cr3t@host/shop"), "str(url)"),
+        (pydantic.SecretStr("amqp://me:s3cr3t@host"), "str(url.get_secret_value())"),
+        (sqlalchemy.make_url("postgresql://me:s3cr3t@host/shop"), "url.render_as_string(hide_password=False)"),
+    ],
+)
+def test_a_url_object_is_told_the_conversion_that_keeps_its_password(url, fix):
+    with pytest.raises(BadURL) as caught:
+        parse(url)
+
+    assert str(caught.value).endswith(f"Pass {fix}.")
+    assert parse(eval(fix)).password == "s3cr3t"
 
 
 @pytest.mark.parametrize(

@@ -80,6 +80,17 @@ def _has_drive(path: str) -> bool:
     return bool(os.path.splitdrive(path)[0])
 
 
+def advise_conversion(url: object) -> str:
+    """Return how to make a URL of an object. `str` would give stars for the password of some."""
+    if hasattr(url, "render_as_string"):
+        return "Pass url.render_as_string(hide_password=False)."
+    if hasattr(url, "get_secret_value"):
+        return "Pass str(url.get_secret_value())."
+    if url is None or isinstance(url, bytes | int | os.PathLike):
+        return f"Use {_list_examples()}."
+    return "Pass str(url)."
+
+
 def parse(url: str) -> Address:
     """Return the parts of a broker URL. Blanks and quotes around it, and around its options, are ignored.
 
@@ -87,7 +98,7 @@ def parse(url: str) -> Address:
         BadURL: the scheme is unknown, or a part is invalid.
     """
     if not isinstance(url, str):
-        raise BadURL(f"A broker URL must be a str, not {type(url).__name__}. Use {_list_examples()}.")
+        raise BadURL(f"A broker URL must be a str, not {type(url).__name__}. {advise_conversion(url)}")
     if len(url) > _LONGEST_URL:
         raise BadURL(f"The broker URL has {len(url)} characters; the limit is {_LONGEST_URL}.")
     name, separator, rest = _clean(url).partition("://")
