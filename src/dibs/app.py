@@ -16,6 +16,7 @@ from msgspec.structs import force_setattr
 from dibs.brokers.contract import Broker, Queue
 from dibs.client import logins
 from dibs.client.connection import LazyBroker
+from dibs.client.consumer_parameters import warn_of_parameters
 from dibs.client.gating import Gating, require_ledger
 from dibs.client.guard import guarded
 from dibs.client.queues import Queues, QueueType
@@ -51,6 +52,7 @@ from dibs.schedules.rules import Cron, Every
 from dibs.task import AnyTask, Task, TaskDecorator, make_task, without_draft
 from dibs.text import migration_hints, notices
 from dibs.text.commands import command
+from dibs.text.module_names import advise_renaming
 
 if TYPE_CHECKING:
     from dibs.client.deferred import FrameworkTransactions
@@ -264,6 +266,7 @@ class Dibs:
             listener = make_listener(function, policy, options)
             if queue in self._listeners:
                 raise BadTask(f"Queue {queue!r} already has a consumer: {self._listeners[queue].function!r}.")
+            warn_of_parameters(function)
             self._listeners[queue] = listener
             self._queues.add_plain(queue)
             self._origins.record()
@@ -614,7 +617,8 @@ class Dibs:
         """Run the ready jobs in this process and return their outcomes in order. For tests.
 
         Delayed jobs and retries that are not due stay in their queues. All hooks run as in a worker. Inside a
-        running event loop, the jobs run in another thread.
+        running event loop, the jobs run in another thread. Outside tests, a failure is printed unless your own
+        logging takes it.
         """
         from dibs.execution.drain import drain  # noqa: PLC0415 -- a producer does not need asyncio
 
@@ -798,7 +802,7 @@ class Dibs:
         app = find_app(self, [getattr(function, "__module__", "") for function in functions])
         notices.log(
             f"Created the database {self._connection.broker.location}, because DIBS_URL is not set. "
-            f"To run its jobs, start a worker in that directory: {command('worker', app)}"
+            f"{advise_renaming(app)}To run its jobs, start a worker in that directory: {command('worker', app)}"
         )
 
     def _pass_on(self, messages: Sequence[Message], send: Send) -> Sequence[Message]:

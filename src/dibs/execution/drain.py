@@ -17,6 +17,7 @@ import msgspec
 from dibs.brokers.contract import Broker, Consumer, DrainCheck
 from dibs.client.gating import Gating
 from dibs.errors import UsageError
+from dibs.execution.drain_console import print_failure
 from dibs.execution.drain_reconciling import DrainReconciling
 from dibs.execution.drain_reruns import Reruns
 from dibs.execution.exits import exit_child, is_from_signal
@@ -118,6 +119,7 @@ def _drain(
                 if delivery := _next(broker, consumer, queues, reconciling):
                     watch = _new_watch(broker)
                     message, outcome = _run(runner, hooks, loop, context, consumer, delivery=delivery, watch=watch)
+                    _report(broker, message, outcome)
                     reruns.count(message, outcome)
                     outcomes.append(_comparable(outcome))
                     expected.discard(message.id)
@@ -207,9 +209,14 @@ def _run(
         if isinstance(begun, Call) and begun.saver is not None:
             delivery = msgspec.structs.replace(delivery, message=begun.saver.message)
         consumer.settle([(delivery, outcome)])
-    if (entry := describe_failure(delivery.message, outcome)) is not None:
-        write(entry)
     return delivery.message, outcome
+
+
+def _report(broker: Broker, message: Message, outcome: Outcome) -> None:
+    if (entry := describe_failure(message, outcome)) is not None:
+        write(entry)
+        if not hasattr(broker, "interrupts"):  # a sandbox reports its failures itself
+            print_failure(entry)
 
 
 def _run_async(loop: asyncio.Runner, call: Call, watch: Unwatched, context: Context) -> Outcome:
