@@ -7,6 +7,7 @@ import sys
 
 from dibs.app import Dibs
 from dibs.text.escaping import visible
+from dibs.worker.django_advice import lacks_manage
 
 
 def describe_broker(app: Dibs) -> str:
@@ -22,7 +23,10 @@ def with_broker(text: str, app: Dibs) -> str:
 
 def broker_advice(options: argparse.Namespace) -> str:
     """Return a sentence to append that says how to choose the broker, unless the options have chosen it."""
-    return "" if options.app or options.url else " If your app uses another broker, pass --app or --url."
+    if options.app or options.url:
+        return ""
+    django = " In a Django project, run the command through `python manage.py dibs`." * lacks_manage()
+    return f" If your app uses another broker, pass --app or --url.{django}"
 
 
 def print_broker(app: Dibs, options: argparse.Namespace) -> None:

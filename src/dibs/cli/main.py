@@ -87,7 +87,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             stream.reconfigure(errors="dibs-escape")  # a name that the terminal's encoding lacks is no error
     words = sys.argv[1:] if arguments is None else list(arguments)
     try:
-        options = _parser(_needed_commands(words)).parse_args(words)
+        options = _parse(words)
     except KeyboardInterrupt:  # while the command is imported
         return 130
     complain = _log if getattr(options, "log", "text") == "json" else _complain
@@ -128,6 +128,16 @@ def _nowhere() -> TextIO:
 def _drop_output() -> None:
     """Let what stdout did not take go: Python would complain once more when it flushes at exit."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def _parse(words: Sequence[str]) -> argparse.Namespace:
+    parser = _parser(_needed_commands(words))
+    if words and words[0].startswith("-") and words[0] not in {"-h", "--help", "--version", "--"}:
+        from dibs.cli.option_order import advise_order  # noqa: PLC0415 -- keeps `dibs --help` fast
+
+        if advice := advise_order(words):
+            parser.exit(2, f"dibs: {visible(mask(advice))}\n")
+    return parser.parse_args(words)
 
 
 def _needed_commands(words: Sequence[str]) -> Iterable[str]:

@@ -34,7 +34,9 @@ class Parser(argparse.ArgumentParser):
         self.default_command = ""
         self.commands: Mapping[str, Parser] = {}
         #: Advice for the options of other queues, by a pattern for the whole word.
-        self.foreign_options: Mapping[str, str] = {}
+        self.foreign_options: Mapping[str, str] = {"-A.*": "Name the app with --app module:app."}
+        #: The last line of each error.
+        self.advice = ""
         self._words: Sequence[str] = ()
         self._negative_number_matcher = re.compile(r"-\.?\d")  # before Python 3.14, -1e5 counts as an option
 
@@ -101,7 +103,7 @@ class Parser(argparse.ArgumentParser):
         for pattern, advice in self.foreign_options.items():
             if any(re.fullmatch(pattern, word) for word in self._words):
                 hint += f"\n{advice}"
-        super().error(visible(mask(message)) + hint)
+        super().error(visible(mask(message)) + hint + f"\n{self.advice}" * bool(self.advice))
 
 
 def _join_time(words: Sequence[str]) -> str | None:

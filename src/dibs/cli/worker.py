@@ -9,6 +9,7 @@ import sys
 from dibs.cli.amounts import read_seconds
 from dibs.cli.parser import Parser
 from dibs.system.tether import follow_parent
+from dibs.worker.django_advice import USE_MANAGE, lacks_manage
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.reload import run_reloading
 from dibs.worker.supervisor.report import configure_logging
@@ -56,6 +57,7 @@ def configure(parser: Parser) -> None:
     parser.description = _DESCRIPTION
     parser.epilog = _EPILOG
     parser.foreign_options = _FOREIGN_OPTIONS
+    parser.advice = USE_MANAGE * lacks_manage()
     default = os.environ.get("DIBS_APP")
     parser.add_argument(
         "app",

@@ -53,6 +53,11 @@ def url_setting() -> str:
     return str(django.get("setting") or sys.modules["dibs.django.config"].read_config("default").url_setting)
 
 
+def is_under_manage() -> bool:
+    """Tell whether `manage.py dibs` has started this process or one of its ancestors."""
+    return _MANAGE_VARIABLE in os.environ
+
+
 def _django(app: object) -> Mapping[str, Any] | None:
     """Describe the Django project that `app` belongs to. Without an app, that is the project of this process."""
     alias = "default"

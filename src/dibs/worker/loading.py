@@ -14,6 +14,7 @@ from dibs.errors import AppNotFound
 from dibs.functions.module import find_module
 from dibs.model.url import mask
 from dibs.outcome import clip_error
+from dibs.worker.django_advice import USE_MANAGE, is_setup_error, lacks_manage
 
 
 def load_app(place: str, imports: Iterable[str] = ()) -> Dibs:
@@ -48,8 +49,52 @@ def load_app(place: str, imports: Iterable[str] = ()) -> Dibs:
         _import(name, name)
     _put_first(str(Path.cwd()))
     is_file = module_name.endswith(".py")
-    module = _import_file(Path(module_name)) if is_file else _import(module_name, place)
-    return _find_app(module, attribute or "app")
+    try:
+        module = _import_file(Path(module_name)) if is_file else _import(module_name, place)
+        return _find_app(module, attribute or "app")
+    except AppNotFound as error:
+        if module_name != "dibs.django.worker":
+            name = find_module(module_name)[1] if is_file and Path(module_name).is_file() else module_name
+            error.args = (_add_fix(str(error), name, error.__cause__),)
+        raise
+
+
+def _add_fix(message: str, name: str, cause: BaseException | None) -> str:
+    """Return the message with the fix for a hidden module or a Django project. `cause` is an error in the module."""
+    if cause is None:
+        return _describe_hidden(name) or message + f" {USE_MANAGE}" * lacks_manage()
+    if isinstance(cause, ImportError) and (hidden := _describe_hidden(cause.name or "")):
+        return f"{message}\n{hidden}"
+    return _describe_hidden(name) or message + f"\n{USE_MANAGE}" * is_setup_error(cause)
+
+
+def _describe_hidden(name: str) -> str:
+    """Return the error if the working directory has this module, but its name or its package's leads elsewhere."""
+    parts = name.split(".")
+    for count in range(1, len(parts) + 1):
+        prefix, own = ".".join(parts[:count]), Path.cwd().joinpath(*parts[:count])
+        if (module := sys.modules.get(prefix)) is None:
+            break
+        found = getattr(module, "__file__", None)
+        if count < len(parts):
+            is_hidden = own.is_dir() and not _is_among(own, getattr(module, "__path__", ()))
+        else:
+            own = own.with_suffix(".py") if own.with_suffix(".py").is_file() else own / "__init__.py"
+            is_hidden = own.is_file() and not _is_among(own, [found] if found else [])
+        if is_hidden:
+            return _advise_renaming(own.parent if own.name == "__init__.py" else own, prefix, found)
+    return ""
+
+
+def _is_among(path: Path, others: Iterable[str]) -> bool:
+    return any(Path(other).resolve() == path.resolve() for other in others)
+
+
+def _advise_renaming(own: Path, name: str, other: str | None) -> str:
+    return (
+        f"{own} can't be imported: there is another module {name!r}, {other or 'built into Python'}. "
+        f"Rename the {'folder' if own.is_dir() else 'file'}."
+    )
 
 
 def _put_first(folder: str) -> None:
@@ -66,10 +111,7 @@ def _import_file(written: Path) -> ModuleType:
     module = _import(name, str(written))
     found = module.__file__
     if found is None or not file.samefile(found):
-        raise AppNotFound(
-            f"{file} can't be imported: there is another module {name!r}, {found or 'built into Python'}. "
-            "Rename the file."
-        )
+        raise AppNotFound(_advise_renaming(file, name, found))
     return module
 
 
@@ -103,7 +145,12 @@ def _describe(error: BaseException) -> str:
 
 
 def _find_app(module: ModuleType, attribute: str) -> Dibs:
-    app = getattr(module, attribute, None)
+    try:
+        app = getattr(module, attribute, None)
+    except Exception as error:
+        if not is_setup_error(error):
+            raise
+        raise AppNotFound(f"Module {module.__name__!r} needs Django's settings: {error}") from error
     if isinstance(app, Dibs):
         return app
     names = [name for name, value in vars(module).items() if isinstance(value, Dibs)]

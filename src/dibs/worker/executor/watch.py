@@ -26,6 +26,7 @@ from dibs.model.checkpoints import follows_death, read_saved
 from dibs.model.message import Message
 from dibs.outcome import JobCancelled, JobTimeout
 from dibs.system.thread_stacks import calls, read_attribute
+from dibs.worker.django_advice import log_missing_setup
 from dibs.worker.executor.alarms import Alarm, Alarms
 from dibs.worker.executor.explanations import explain_busy_loop, explain_debugger, explain_thread
 from dibs.worker.executor.ipc import SupervisorLine
@@ -98,6 +99,7 @@ class ExecutorWatch:
     def explain(self, error: BaseException) -> None:
         """Add a note to an error of the run if the executor is its cause."""
         explain_debugger(error)
+        log_missing_setup(error)
 
     def why_cancelled(self, error: BaseException) -> BaseException | None:
         """Return the error that decides the outcome of a run that ended with `CancelledError`: by default, itself."""

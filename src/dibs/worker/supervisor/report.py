@@ -71,6 +71,13 @@ def suggest_commands(app: str, url: str | None) -> None:
     log.addFilter(add_command)
 
 
+def suggest_cancel(running: Iterable[Delivery], app: str, url: str | None) -> None:
+    """Say how to end the wait of `--reload`, which has no limit."""
+    if jobs := [delivery.message.id for delivery in running]:
+        cancel = command("cancel", *jobs, app=app, url=url)
+        log.info("if a job is stuck, stop the worker with Ctrl-C twice, or let it restart with: %s", cancel)
+
+
 def ids(deliveries: Iterable[Delivery]) -> str:
     """Return the ids of the jobs, for a log line."""
     return ",".join(one_line(delivery.message.id) for delivery in deliveries) or "none"

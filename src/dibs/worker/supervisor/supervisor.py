@@ -59,7 +59,7 @@ from dibs.worker.supervisor.executor_process import ExecutorExit, make_room_for
 from dibs.worker.supervisor.logins import ExecutorLogin, LoginLine
 from dibs.worker.supervisor.note_collector import NoteCollector
 from dibs.worker.supervisor.pause import RetryPause
-from dibs.worker.supervisor.report import ids
+from dibs.worker.supervisor.report import ids, suggest_cancel
 from dibs.worker.supervisor.shutdown import STOP_TIMEOUT, Shutdown, end_executors
 from dibs.worker.supervisor.signals import Signals, Stopped
 from dibs.worker.supervisor.slots import Slots
@@ -666,6 +666,8 @@ class Supervisor:
             log.info("a file changed; restarting when running jobs have finished jobs=%d", self._slots.held)
             self._shutdown.begin(grace=None, is_to_restart=True)
             self._hand_back_unstarted()
+            running = [delivery for child in self._slots.children for delivery in child.running.values()]
+            suggest_cancel(running, self._options.app, self._options.url)
         elif self._options.is_burst and now - self._quiet_since >= _BURST_SILENCE:
             self._quiet_since = now
             if self._client.is_drained():
