@@ -26,6 +26,7 @@ from dibs.django.config import (
     entries,
     is_test_run,
     read_config,
+    settings_class,
     settings_module,
 )
 from dibs.django.connections import ConnectionScope, close_before_drop, refuse_save_in_atomic
@@ -227,7 +228,8 @@ class DjangoApp(Dibs):
     @property
     def import_path(self) -> str:
         """The `module:app` by which another process loads this app. See `dibs.django.worker`."""
-        return f"dibs.django.worker:{quote(self.alias).replace('.', '%2E')}@{settings_module()}"
+        path = f"dibs.django.worker:{quote(self.alias).replace('.', '%2E')}@{settings_module()}"
+        return f"{path}@{settings_class()}" if settings_class() else path
 
     def worker(self, **options: Any) -> Any:
         """Return an embedded worker whose executors set up Django. In a test run it starts nothing."""

@@ -16,7 +16,7 @@ from django.conf import settings
 from django.utils.module_loading import import_string
 
 from dibs import BadOption, Dibs, TaskOptions, UsageError
-from dibs.brokers.url import relative_to, scheme_of
+from dibs.brokers.url import advise_conversion, relative_to, scheme_of
 from dibs.django.databases import url_of
 from dibs.model.names import is_family
 from dibs.text.spelling import did_you_mean
@@ -27,7 +27,13 @@ HAS_TASKS = find_spec("django.tasks") is not None
 HAS_BACKPORT = not HAS_TASKS and find_spec("django_tasks") is not None
 MEMORY = "memory://"
 
-_APP_OPTIONS = {"namespace": str, "handover_timeout": float, "declare": bool, "unknown_task_limit": float}
+_APP_OPTIONS = {
+    "namespace": str,
+    "handover_timeout": float,
+    "declare": bool,
+    "unknown_task_limit": float,
+    "keep_dead": object,
+}
 #: With `database`, these stand for the options of a PostgreSQL URL.
 _URL_OPTIONS = {"schema": str, "notify": bool, "pooler": bool}
 _TYPES = {**_APP_OPTIONS, **_URL_OPTIONS, "url": str, "database": str}
@@ -117,7 +123,8 @@ def _read_options(options: object) -> dict[str, Any]:
             raise BadOption(f"Unknown option {name!r}.{hint}")
         kind = _TYPES.get(name, object)
         if value is not None and not isinstance(value, (int, float) if kind is float else kind):
-            raise BadOption(f"The option {name!r} must be a {kind.__name__}, not {type(value).__name__}.")
+            fix = f" {advise_conversion(value)}" * (name == "url")
+            raise BadOption(f"The option {name!r} must be a {kind.__name__}, not {type(value).__name__}.{fix}")
     return {name: value for name, value in options.items() if value is not None}
 
 
@@ -165,6 +172,12 @@ def is_dibs(alias: str) -> bool:
 def settings_module() -> str:
     """Return the name of the settings module, or "" after `settings.configure()`."""
     return getattr(settings, "SETTINGS_MODULE", None) or os.environ.get("DJANGO_SETTINGS_MODULE", "")
+
+
+def settings_class() -> str:
+    """Return the class from which django-configurations has loaded the settings, or "" if it has not."""
+    name = os.environ.get("DJANGO_CONFIGURATION", "")
+    return name if name and getattr(settings, "CONFIGURATION", None) == f"{settings_module()}.{name}" else ""
 
 
 def are_settings_loading() -> bool:

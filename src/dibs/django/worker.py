@@ -1,6 +1,7 @@
 """The module that executors and commands import: `dibs.django.worker:ALIAS@SETTINGS` sets up Django.
 
-Without `@SETTINGS`, `DJANGO_SETTINGS_MODULE` names the settings. Django is imported after the module path is set.
+Without `@SETTINGS`, `DJANGO_SETTINGS_MODULE` names the settings. A further `@CLASS` is that of django-configurations.
+Django is imported after the module path is set.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from importlib import import_module
 from urllib.parse import unquote
 
 from dibs import AppNotFound, Dibs
+from dibs.worker.django_advice import advise_preparation
 
 log = logging.getLogger("dibs.worker")
 
@@ -24,15 +26,20 @@ LAUNCH_VARIABLE = "_DIBS_DJANGO"
 def __getattr__(name: str) -> Dibs:
     if name.startswith("_"):
         raise AttributeError(name)
-    alias, _, module = name.partition("@")
+    alias, _, settings = name.partition("@")
+    module, _, settings_class = settings.partition("@")
     if module:
         os.environ["DJANGO_SETTINGS_MODULE"] = module
     launch = json.loads(os.environ.pop(LAUNCH_VARIABLE, "{}"))
     sys.path[:] = launch.get("path", sys.path)
     try:
+        if settings_class:
+            os.environ["DJANGO_CONFIGURATION"] = settings_class
+            import_module("configurations.importer").install()
         import_module("django").setup()
     except Exception as error:
-        raise AppNotFound(f"Django cannot be set up:\n{traceback.format_exc().rstrip()}") from error
+        trace = traceback.format_exc().rstrip()
+        raise AppNotFound(f"Django cannot be set up:\n{trace}{_advise(error)}") from error
     return _load(unquote(alias), launch.get("queues", []))
 
 
@@ -72,5 +79,9 @@ def _require_tasks() -> None:
 
     for name, error in failures.items():
         if not is_foreign(name):
-            raise AppNotFound(f"{name} cannot be imported.") from error
+            raise AppNotFound(f"{name} cannot be imported.{_advise(error)}") from error
         log.warning("tasks module cannot be imported module=%s error=%s", name, type(error).__name__)
+
+
+def _advise(error: BaseException) -> str:
+    return "" if isinstance(error, SyntaxError) else f"\n{advise_preparation()}"

@@ -29,7 +29,7 @@ from dibs.system.tether import run_tethered
 _DIBS = (sys.executable, "-P", "-m", "dibs")
 #: Read by `dibs.text.commands`.
 _MANAGE_VARIABLE = "_DIBS_MANAGE"
-_WITH_VALUE = "--backend|--settings|--pythonpath|--verbosity"
+_WITH_VALUE = "--backend|--configuration|--settings|--pythonpath|--verbosity"
 _ONE_WORD = f"({_WITH_VALUE})=.*|-v[0-3]|--traceback|--no-color|--force-color|--skip-checks"
 
 
@@ -43,7 +43,8 @@ class Command(BaseCommand):
 
     def create_parser(self, prog_name: str, subcommand: str, **kwargs: Any) -> Any:
         """Return a parser that takes Django's options from anywhere, and leaves the other words to dibs."""
-        parser: Any = super().create_parser(prog_name, subcommand, usage="%(prog)s COMMAND [options]", **kwargs)
+        parser: Any = super().create_parser(prog_name, subcommand, **kwargs)
+        parser.usage = "%(prog)s COMMAND [options]"  # the `create_parser` of django-configurations takes no keywords
         parser.add_argument("--backend", default="default", metavar="ALIAS", help="The alias in the TASKS setting.")
         parse = parser.parse_args
 
@@ -108,7 +109,7 @@ class Command(BaseCommand):
             program = ["python", "-m", "django"]
         else:
             program = ["python", started] if started.endswith(".py") else [Path(started).name]
-        chosen = {name: options.get(name) for name in ("settings", "pythonpath")}
+        chosen = {name: options.get(name) for name in ("settings", "configuration", "pythonpath")}
         chosen["backend"] = None if app.alias == "default" else app.alias
         return {"program": program, "options": chosen, "setting": app.config.url_setting}
 
@@ -174,5 +175,8 @@ def _qualify_task(words: list[str], app: DjangoApp) -> None:
     for index, word in enumerate(words[1:], 1):
         if not word.startswith("-") and not re.fullmatch(r"--\w+", words[index - 1]):
             if ":" not in word:
-                words[index] = f"{app.import_path.partition('@')[0]}.{word}"
+                # A dot would begin the task's name, so the settings are left to their variable.
+                path, _, settings = app.import_path.partition("@")
+                settings_class = settings.partition("@")[2]
+                words[index] = f"{path}@@{settings_class}.{word}" if settings_class else f"{path}.{word}"
             return

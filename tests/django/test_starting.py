@@ -1,0 +1,108 @@
+"""Projects whose `manage.py` prepares something, and commands that bypass it."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+USE_MANAGE = "name no app: python manage.py dibs worker"
+ALIAS = "import sqlite3, sys; sys.modules['Driver'] = sqlite3"
+
+
+def prepend(project, name, line):
+    path = project.directory / name
+    path.write_text(f"{line}\n{path.read_text()}")
+
+
+def bare(project, words, **variables):
+    """Run `dibs` itself in the project, where it must fail, and return its last line."""
+    environment = {name: value for name, value in os.environ.items() if name != "DJANGO_SETTINGS_MODULE"} | variables
+    command = [sys.executable, "-P", "-m", "dibs", *words.split()]
+    ran = subprocess.run(command, cwd=project.directory, env=environment, capture_output=True, text=True, check=False)
+    assert ran.returncode == 2, ran.stderr
+    return ran.stderr.splitlines()[-1]
+
+
+@pytest.fixture
+def classy(project):
+    project.append(
+        "mysite/classy.py",
+        """
+        from configurations import Configuration
+        from mysite import settings
+
+        Dev = type("Dev", (Configuration,), {name: value for name, value in vars(settings).items() if name.isupper()})
+
+        class Live(Dev):
+            TIME_ZONE = "UTC"
+        """,
+    )
+    project.append("shop/tasks.py", "@app.task\ndef zone():\n    from django.conf import settings")
+    project.append("shop/tasks.py", "#\n    print('zone is', settings.TIME_ZONE)")
+    (project.directory / "manage.py").write_text(
+        "from configurations.management import *\nexecute_from_command_line()"
+    )
+    project.env |= {"DJANGO_SETTINGS_MODULE": "mysite.classy", "DJANGO_CONFIGURATION": "Dev"}
+    return project
+
+
+@pytest.mark.parametrize("option", ["--preload", pytest.param("--reload", marks=pytest.mark.long)])
+def test_commands_use_the_class_of_django_configurations(classy, option):
+    classy.manage("dibs", "enqueue", "zone", "--configuration=Live")
+
+    classy.worker(option, "--configuration", "Live")
+
+    classy.wait_for("zone is UTC")
+
+
+@pytest.mark.long
+def test_an_embedded_worker_uses_the_class_of_django_configurations(classy):
+    assert classy.shell("with app.worker(): print(double.enqueue(2).result(timeout=60))") == "4"
+
+
+@pytest.mark.long
+def test_the_variable_of_django_configurations_alone_changes_nothing(project):
+    project.env["DJANGO_CONFIGURATION"] = "Dev"
+
+    project.manage("dibs", "enqueue", "double", "2")
+
+
+@pytest.mark.parametrize("module", ["shop/models.py", pytest.param("shop/tasks.py", marks=pytest.mark.long)])
+def test_a_line_that_executors_lack_is_given_its_place(project, module):
+    prepend(project, "manage.py", ALIAS)
+    project.append(module, "import Driver")
+
+    said = project.manage("dibs", "worker", "-p", "1", "--burst", code=2)
+    prepend(project, "mysite/__init__.py", ALIAS)
+
+    assert said.endswith("move it to the top of mysite/__init__.py.")
+    project.manage("dibs", "worker", "-p", "1", "--burst")
+
+
+@pytest.mark.long
+def test_a_job_that_lacks_a_line_of_manage_py_logs_its_place(project):
+    prepend(project, "manage.py", ALIAS)
+    project.append("shop/tasks.py", "@app.task\ndef late(): import Driver")
+    project.manage("dibs", "enqueue", "late")
+
+    assert "the top of mysite/__init__.py." in project.manage("dibs", "worker", "-p", "1", "--burst")
+
+
+@pytest.mark.parametrize(
+    ("words", "settings"),
+    [
+        ("worker", ""),
+        ("worker shop.tasks:app -p 1", ""),
+        ("queues --app shop.tasks", "mysite.settings"),
+        ("doctor --app dibs.django:app", ""),
+        ("enqueue mysite:app.double", ""),
+        ("-A mysite worker", ""),
+    ],
+)
+def test_a_command_without_manage_py_is_pointed_to_it(project, words, settings):
+    assert bare(project, words, **{"DJANGO_SETTINGS_MODULE": settings} if settings else {}).endswith(USE_MANAGE)
+
+
+def test_celerys_option_for_the_app_is_dropped_under_manage_py(project):
+    assert project.manage("dibs", "-A", "mysite", "worker", code=2).endswith("manage.py' dibs worker")
