@@ -54,6 +54,35 @@ def check_project(**_: object) -> Iterator[checks.CheckMessage]:
                 hint="On this Django, dibs runs only @app.task. If that is intended, silence this check.",
                 id="dibs.W008",
             )
+    for alias in filter(_is_used, entries()):
+        yield from _check_atomic_requests(alias)
+
+
+def _is_used(alias: str) -> bool:
+    """Tell whether the settings give an alias to dibs, or it has tasks. The default alias exists without either."""
+    if entries()[alias] and is_dibs(alias):
+        return True
+    return any(not name.startswith("dibs.") for app in all_apps() if app.alias == alias for name in app.tasks)
+
+
+def _check_atomic_requests(alias: str) -> Iterator[checks.CheckMessage]:
+    """Warn if a worker can start a view's job while a transaction of that view is still open."""
+    config = read_config(alias)
+    databases: Any = settings.DATABASES
+    # Django nests a view's transactions so that they commit in the order of the setting.
+    atomic = [name for name in _written_databases() if databases[name].get("ATOMIC_REQUESTS")]
+    still_open = atomic[atomic.index(config.database) + 1 :] if config.database in atomic else atomic
+    if still_open and scheme_of(config.url).is_shared:
+        last = still_open[-1]
+        instead = ", instead of 'database'" * config.is_shared
+        change = f"Set 'on_commit': {True if last == 'default' else last!r} in TASKS[{alias!r}]['OPTIONS']"
+        yield checks.Warning(
+            f"DATABASES[{last!r}] has ATOMIC_REQUESTS, but TASKS[{alias!r}] does not wait for its commit. A job can "
+            "start before the view's rows exist, and survives a rollback.",
+            hint=f"{change}{instead}. If your views enqueue with "
+            "transaction.on_commit, or their jobs do not need these rows, silence this check.",
+            id="dibs.W013",
+        )
 
 
 def check_schedules(**_: object) -> Iterator[checks.CheckMessage]:
@@ -126,16 +155,20 @@ def check_backend(alias: str) -> Iterator[checks.CheckMessage]:
 
 
 def _unfollowed_databases(config: Config) -> list[str]:
-    """Return the databases that no backend follows. A test mirror is a replica, which has no writes."""
+    """Return the databases that no backend follows."""
     if config.database is None:
         return []
     followed = {read_config(alias).database for alias in entries()}
+    return [name for name in _written_databases() if name not in followed]
+
+
+def _written_databases() -> list[str]:
+    """Return the databases that can have writes. A test mirror is a replica."""
     databases: Any = settings.DATABASES
     return [
         name
         for name, entry in databases.items()
-        if name not in followed
-        and entry.get("ENGINE", "django.db.backends.dummy") != "django.db.backends.dummy"
+        if entry.get("ENGINE", "django.db.backends.dummy") != "django.db.backends.dummy"
         and not entry.get("TEST", {}).get("MIRROR")
     ]
 
