@@ -24,6 +24,8 @@ from dibs.django.application import DjangoApp
 from dibs.django.calls import project_time, restore_arguments, restore_task, round_trip_around
 from dibs.django.privacy import protect_private_jobs
 from dibs.django.results import FANNED_OUT, BadReturnValue, attempts_of, new_result, read_errors, task_error, update
+from dibs.execution.error_text import class_path, original_error
+from dibs.model.raised import last_class
 
 #: Each job has a context of its own, so nothing resets this.
 CURRENT_RUN: ContextVar[TaskRun | None] = ContextVar("dibs-django-run", default=None)
@@ -105,7 +107,8 @@ class TaskRun:
         if error is not None:
             if type(error) in _UNJUDGED or self._job.will_retry(error):
                 return
-            self.result.errors.append(task_error(_path(type(error)), "".join(traceback.format_exception(error))))
+            path = class_path(type(original_error(error)))
+            self.result.errors.append(task_error(path, "".join(traceback.format_exception(error))))
         status = TaskResultStatus.SUCCESSFUL if error is None else TaskResultStatus.FAILED
         update(self.result, status=status, finished_at=timezone.now())
         task_finished.send_robust(self._sender, task_result=self.result)
@@ -118,11 +121,7 @@ def is_reported(dead: DeadJob) -> bool:
     """Tell whether the job's last run has sent `task_finished`."""
     return (
         dead.reason in {"failed", "buried"}
-        and dead.error_class not in (None, *map(_path, _UNJUDGED))
+        and last_class(dead.error) not in (None, *map(class_path, _UNJUDGED))
         and dead.started_at is not None
         and IMPORT_NOTE not in dead.error
     )
-
-
-def _path(kind: type) -> str:
-    return f"{kind.__module__}.{kind.__qualname__}"

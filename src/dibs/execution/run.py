@@ -5,7 +5,6 @@ from __future__ import annotations
 import inspect
 import logging
 import os
-import traceback
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -14,6 +13,7 @@ import msgspec
 from dibs.current import RUNNING, BlockingCalls, CurrentJob, Watch
 from dibs.errors import BadArguments, BadTask, ResultPending
 from dibs.execution.around import await_inside, call_inside
+from dibs.execution.error_text import describe
 from dibs.execution.exits import exit_child, is_success
 from dibs.execution.hooks import Hooks
 from dibs.execution.unfinished_work import DecoratedBody, is_unevaluated
@@ -24,7 +24,6 @@ from dibs.model.headers import SNOOZE_REASON
 from dibs.model.keys import read_keys
 from dibs.model.message import Message, now_ms, without_headers
 from dibs.model.options import Policy, find_pause, find_snooze
-from dibs.model.raised import CLASS_LINE, error_class
 from dibs.model.results import describe_too_large
 from dibs.model.value_paths import find_unwritable, format_path
 from dibs.outcome import (
@@ -348,7 +347,7 @@ class Call(msgspec.Struct, frozen=True):
         if (snooze := find_snooze(error)) is not None:
             again = after_snooze(message, str(snooze))
             return RetryIn(self._delay_of(snooze), again, run, pause is not None, is_snooze=True)
-        verdict, text = policy.judge(error, message.attempt), _describe(error)
+        verdict, text = policy.judge(error, message.attempt), describe(error)
         if isinstance(error, Retry) and not policy.retries and pause is None:  # Django's default
             run = run and self._warn(_NO_RETRIES, "Set retries= on the task.", run)
         if not isinstance(verdict, Retry):
@@ -372,14 +371,3 @@ def overtime_text(timeout: float) -> str:
 def _over(watch: Watch, started: int) -> Run:
     """Return the record of a run that has just ended."""
     return Run(started, now_ms(), watch.lines())
-
-
-def _describe(error: BaseException) -> str:
-    """Return the traceback from the task's own frame on, so that `error_class` can read the class from it."""
-    trace = error.__traceback__
-    while trace is not None and "__tracebackhide__" in trace.tb_frame.f_code.co_varnames:
-        trace = trace.tb_next
-    kind = type(error)
-    whole, path = "".join(traceback.format_exception(kind, error, trace)), f"{kind.__module__}.{kind.__qualname__}"
-    text = clip_error(whole)
-    return text if error_class(text) == path else clip_error(f"{whole.rstrip()}{CLASS_LINE}{path}\n")

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from dibs.model.raised import Frame, error_class, frames_in, gist, without_message, wrapped_in
+from dibs.model.raised import Frame, frames_in, last_class, last_gist, without_message, wrapped_in
 
 if TYPE_CHECKING:
     from dibs.outcome import Cause
@@ -73,7 +73,7 @@ def kind_of(task: str | None, reason: str | None, error: str | None) -> ErrorKin
 
 def message_of(error: str | None) -> str | None:
     """Return the example that a group shows of an error: its exception and message, and what it wraps."""
-    own, wrapped = gist(error or ""), wrapped_in(error or "")
+    own, wrapped = last_gist(error or ""), wrapped_in(error or "")
     return _clip(own if wrapped in own else f"{own}, from {wrapped}") or None
 
 
@@ -98,7 +98,7 @@ def _kind_of(task: str | None, reason: str, error: str) -> ErrorKind:
 
     frames = frames_in(error)
     # Without a traceback, another kind of text can look like an exception: "shop.charge: an argument is missing".
-    exception = (error_class(error) or "").rpartition(".")[2]
+    exception = (last_class(error) or "").rpartition(".")[2]
     if not frames and not (reason in {"failed", "buried"} and exception[:1].isupper()):
         exception = ""
     file, function, line = _blame(frames, (task or "").partition(".")[0]) if frames else ("", "", "")

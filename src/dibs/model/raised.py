@@ -2,6 +2,9 @@
 
 The text comes from `traceback.format_exception`, with chained exceptions, groups and messages of several lines, and
 `clip_error` may have cut its middle. If the traceback does not show the class path, a last line adds it.
+
+The error is the last exception, or its cause if that exception is a `Retry`. The ids of error groups are stored, and
+every version computes them from the last exception. So the text must still end with the `Retry`.
 """
 
 from __future__ import annotations
@@ -12,17 +15,21 @@ from typing import NamedTuple
 
 _HEADER = "Traceback (most recent call last):"
 _GROUP_HEADER = "  + Exception Group Traceback (most recent call last):"
+_DIRECT_CAUSE = "The above exception was the direct cause of the following exception"
 #: Separates chained exceptions.
 _CHAIN = re.compile(
-    r"\n\n(?:The above exception was the direct cause of the following exception|"
-    r"During handling of the above exception, another exception occurred):\n\n"
+    f"\n\n(?:{_DIRECT_CAUSE}|During handling of the above exception, another exception occurred):\n\n"
 )
+_RETRY, _BURY = "dibs.outcome.Retry", "dibs.outcome.Bury"
 _CUT = re.compile(r"\[… \d+ bytes cut …\]")
 #: A line that names an exception: `ValueError`, `package.Error: message`, `function.<locals>.Error: message`.
 _RAISED = re.compile(r"([^\W\d][\w.<>]*)(?:: (.*)|:?)", re.DOTALL)
 #: Begins the line that names the class.
 CLASS_LINE = "\nException class: "
 _NAMED_CLASS = re.compile(f"{CLASS_LINE}(.+)")
+#: Begins the line that names the class of the cause, if the traceback does not tell it.
+_CAUSE_LINE = "\nClass of the cause: "
+_NAMED_CAUSE = re.compile(rf"{_CAUSE_LINE}(.+)\Z")
 #: A frame of a traceback, with the first line of its source if that is shown.
 _FRAME = re.compile(r'^  File "(.*)", line -?\w+, in (.*)(?:\n    (.*))?', re.MULTILINE)
 #: The start of a line that names an exception, up to its message.
@@ -40,37 +47,93 @@ class Frame(NamedTuple):
     line: str
 
 
+class _Raised(NamedTuple):
+    """An exception of a chain."""
+
+    #: As the traceback shows it; "" if nothing was raised.
+    path: str
+    message: str
+
+    def __str__(self) -> str:
+        return f"{self.name}: {self.message}" if self.message else self.name
+
+    @property
+    def name(self) -> str:
+        return self.path.rpartition(".")[2]
+
+    @property
+    def full_path(self) -> str | None:
+        if "." in self.path:
+            return self.path
+        return f"builtins.{self.path}" if self.path[:1].isupper() and hasattr(builtins, self.path) else None
+
+
 def raised_in(text: str) -> tuple[str, str]:
-    """Return the last exception's class name, without its module, and its message.
+    """Return the error's class name, without its module, and its message.
 
     If the text is not a traceback, the name is "" and the message is the whole text.
     """
-    path, message = _read(text)
-    return path.rpartition(".")[2], message
+    error = _error(text)
+    return error.name, error.message
 
 
 def error_class(text: str | None) -> str | None:
-    """Return the last exception's full class path, as in `builtins.ValueError`; None if nothing was raised."""
-    path = _read(text or "")[0]
-    if "." in path:
-        return path
-    return f"builtins.{path}" if path[:1].isupper() and hasattr(builtins, path) else None
+    """Return the error's full class path, as in `builtins.ValueError`; None if nothing was raised."""
+    return _error(text or "").full_path
+
+
+def last_class(text: str) -> str | None:
+    """Return the full class path of the exception that ended the run, even if that is a `Retry` with a cause."""
+    return _read(text).full_path
+
+
+def cause_class(text: str) -> str | None:
+    """Return the full class path of the cause of a `Retry` or a `Bury`; None if there is none."""
+    cause = _cause(text, _read(text))
+    return cause and cause.full_path
 
 
 def gist(text: str) -> str:
-    """Return the exception with its message, or else the text's last line."""
-    name, message = raised_in(text)
-    if name:
-        return f"{name}: {message}" if message else name
-    return text.strip().rpartition("\n")[2]
+    """Return the error with its message, or else the text's last line. A reason and its cause are both named."""
+    last = _read(text)
+    if (cause := _cause(text, last)) is None:
+        return last_gist(text)
+    if last.path != _RETRY:
+        return f"{last}, from {cause}"
+    return str(cause) if last.message in str(cause) else f"{cause} ({last})"
+
+
+def last_gist(text: str) -> str:
+    """Return the last exception with its message, or else the text's last line."""
+    last = _read(text)
+    return str(last) if last.name else text.strip().rpartition("\n")[2]
 
 
 def wrapped_in(text: str) -> str:
-    """Return the gist of a group's first member, or of the exception before the last one in a chain; else ""."""
+    """Return the gist of a group's first member, or of the exception that led to the last one; else ""."""
+    if cause := _cause(text, _read(text)):
+        return str(cause)
     *earlier, last = _CHAIN.split(text)
     if last.startswith(_GROUP_HEADER) and (member := _MEMBER.search(last)):
-        return gist(member[1])
-    return gist(earlier[-1]) if earlier else ""
+        return last_gist(member[1])
+    return last_gist(earlier[-1]) if earlier else ""
+
+
+def with_cause_class(text: str, path: str) -> str:
+    """Name the class of the cause above the last exception, where older versions do not read it."""
+    links = [link.start() for link in _CHAIN.finditer(text)]
+    return f"{text[: links[-1]]}{_CAUSE_LINE}{path}{text[links[-1] :]}" if links else text
+
+
+def without_frames(text: str, length: int) -> str:
+    """Return a text with the same classes, and at most `length` characters of each exception."""
+    last = _read(text)
+    short = last_gist(text)[:length]
+    if last.full_path not in {None, last_class(short)}:
+        short += f"{CLASS_LINE}{last.full_path}"
+    if (cause := _cause(text, last)) is None:
+        return short
+    return f"{str(cause)[:length]}{_CAUSE_LINE}{cause.full_path}\n\n{_DIRECT_CAUSE}:\n\n{short}"
 
 
 def frames_in(text: str) -> list[Frame]:
@@ -95,7 +158,26 @@ def without_message(text: str) -> str:
     return text if "\n\n" in message or CLASS_LINE in message else text[: found.end()]  # a chain may go on
 
 
-def _read(text: str) -> tuple[str, str]:
+def _error(text: str) -> _Raised:
+    last = _read(text)
+    return (_cause(text, last) or last) if last.path == _RETRY else last
+
+
+def _cause(text: str, last: _Raised) -> _Raised | None:
+    """Return the exception that led to `last`, if that is a `Retry`, a `Bury`, or a subclass with a named cause."""
+    if not (earlier := _CHAIN.split(text)[:-1]):
+        return None
+    if named := _NAMED_CAUSE.search(earlier[-1]):
+        earlier[-1] = earlier[-1][: named.start()]
+    elif last.path not in {_RETRY, _BURY}:
+        return None
+    cause = next((each for each in map(_read, reversed(earlier)) if each.path != _RETRY), _Raised("", ""))
+    if named:
+        return _Raised(named[1], cause.message)
+    return cause if cause.full_path else None
+
+
+def _read(text: str) -> _Raised:
     path = ""
     if named := _NAMED_CLASS.match(text, max(0, text.rfind(CLASS_LINE))):
         path, text = named[1], text[: named.start()] + text[named.end() :]
@@ -104,8 +186,8 @@ def _read(text: str) -> tuple[str, str]:
     if found is None and stack:  # an exception without a message may still have notes
         found = _RAISED.fullmatch(raised.replace("\n", ": ", 1))
     if found is None:
-        return path, text
-    return path or found[1], (found[2] or "").rstrip("\n")
+        return _Raised(path, text)
+    return _Raised(path or found[1], (found[2] or "").rstrip("\n"))
 
 
 def _without_margin(text: str) -> str:

@@ -65,6 +65,27 @@ def test_a_failure_is_final_by_default(app, finished, failing):
     assert finished == [("FAILED", tasks.Declined)]
 
 
+def postpone(name):
+    raise dibs.Retry(delay=0) from {"key": KeyError(), "timeout": dibs.JobTimeout()}[name]
+
+
+@pytest.mark.parametrize(("name", "kind"), [("key", KeyError), ("timeout", dibs.JobTimeout)])
+def test_the_errors_of_a_result_are_the_causes_of_its_retries(configure, name, kind):
+    configure(retries=1)
+    seen = []
+
+    def note(sender, task_result, **_):
+        seen.append(classes(task_result))
+
+    task_finished.connect(note)
+    try:
+        result = finish(task(postpone).enqueue(name))
+    finally:
+        task_finished.disconnect(note)
+
+    assert [classes(result)] == seen == [[kind, kind]]
+
+
 def test_the_class_of_a_models_error_can_be_imported(configure):
     configure()
 

@@ -15,7 +15,7 @@ from dibs.brokers.sqlite.space import deleting, shrinking
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.tables import pruning
 from dibs.model.message import Delivery, now_ms
-from dibs.model.raised import CLASS_LINE, error_class, gist
+from dibs.model.raised import without_frames
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
 
 _LOG = logging.getLogger("dibs.sqlite")
@@ -127,9 +127,10 @@ def shorten(outcome: Outcome) -> Outcome:
     if outcome.run is not None and outcome.run.log:
         outcome = replace(outcome, run=replace(outcome.run, log=[]))
     if isinstance(outcome, Dead):
-        return replace(outcome, error=_shorten_error(outcome.error))
+        return replace(outcome, error=without_frames(outcome.error, _ERROR_LENGTH))
     if isinstance(outcome, RetryIn) and outcome.message.error:
-        return replace(outcome, message=replace(outcome.message, error=_shorten_error(outcome.message.error)))
+        error = without_frames(outcome.message.error, _ERROR_LENGTH)
+        return replace(outcome, message=replace(outcome.message, error=error))
     return outcome
 
 
@@ -138,8 +139,3 @@ def without_result(outcome: Outcome) -> Outcome:
     if isinstance(outcome, Done) and outcome.result is not None:
         return replace(outcome, result=None, note=_NO_RESULT)
     return outcome
-
-
-def _shorten_error(text: str) -> str:
-    short, path = gist(text)[:_ERROR_LENGTH], error_class(text)
-    return short if path is None or path == error_class(short) else f"{short}{CLASS_LINE}{path}"
