@@ -6,6 +6,7 @@ import pytest
 
 from tests.docs.reader import DOCS, blocks
 
+PAGES = "start/celery.md", "recipes/celery-task-classes.md", "recipes/celery-beat.md"
 #: Stands in for django-celery-beat, with the fields that the manual's script reads.
 BEAT = """
     from datetime import UTC, datetime, timedelta
@@ -46,7 +47,7 @@ def ported(project):
     project.append("shop/bank.py", "def charge(order_id, key): ...")
     project.append("shop/models.py", "Order.add_to_class('state', models.TextField())")
     project.configure("database['OPTIONS'] = {'transaction_mode': 'IMMEDIATE'}")
-    for block in blocks((DOCS / "start" / "celery.md").read_text()):
+    for block in blocks("".join((DOCS / page).read_text() for page in PAGES)):
         if block.code.startswith("# settings.py"):
             project.configure(block.code.replace("...", "'shop'"))
         elif block.language == "python":
@@ -54,8 +55,57 @@ def ported(project):
     return project
 
 
-def test_the_tests_of_the_page_pass(ported):
-    assert "Ran 2 tests" in ported.manage("test", "shop")
+#: More tests for the project of the page.
+DIRECT_CALLS = """
+    from dibs import JobFailed
+    from dibs.django import app
+
+    @app.task
+    def checkout():
+        charge(7)
+
+    @app.task
+    async def acheckout():
+        charge(7)
+
+    class DirectCallTests(TestCase):
+        def setUp(self):
+            self.sandbox = self.enterContext(Sandbox(failures="ignore", in_test_transaction=True))
+            self.bank = self.enterContext(patch("shop.bank.charge", side_effect=ConnectionError("closed")))
+
+        def runs_of(self, job):
+            self.sandbox.advance(3000)
+            with self.assertRaisesRegex(JobFailed, "ConnectionError: closed$"):
+                job.result()
+            return len(job.info().runs)
+
+        def test_a_job_runs_six_times(self):
+            self.assertEqual(self.runs_of(charge.delay(7)), 6)
+
+        def test_a_direct_call_raises_the_original_error(self):
+            self.assertRaises(ConnectionError, charge, 7)
+
+        def test_a_direct_call_does_not_retry_the_calling_job(self):
+            self.assertEqual([self.runs_of(task.delay()) for task in (checkout, acheckout)], [1, 1])
+
+        def test_a_job_can_catch_the_error_of_a_direct_call_of_its_own_task(self):
+            def pay(order_id, key):
+                if order_id == 8:
+                    raise ConnectionError
+                self.assertRaises(ConnectionError, charge, 8)
+
+            self.bank.side_effect = pay
+            job = charge.delay(7)
+            self.sandbox.drain()
+
+            self.assertEqual([run.outcome for run in job.info().runs], ["done"])
+"""
+
+
+def test_the_tests_of_the_page_pass_and_its_task_can_be_called_directly(ported):
+    ported.append("shop/tests.py", DIRECT_CALLS)
+
+    assert "Ran 6 tests" in ported.manage("test", "shop")
 
 
 @pytest.mark.long
@@ -63,6 +113,8 @@ def test_a_worker_calls_the_handlers_around_a_retry_and_a_wrong_annotation(porte
     ported.append(
         "shop/tasks.py",
         """
+        from dibs import Retry
+
         calls = []
 
         class Records(TracksOrder):
