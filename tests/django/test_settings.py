@@ -13,6 +13,12 @@ def test_the_options_annotations_and_on_crash_are_defaults_of_the_tasks(project)
     assert project.shell("print(double.policy.annotations, double.policy.on_crash)") == "warn bury"
 
 
+def test_the_option_keep_dead_reaches_the_app(project):
+    project.configure("import datetime\nbackend['OPTIONS'] = {'keep_dead': datetime.timedelta(days=1)}")
+
+    assert project.shell("print(app._keep_dead)") == "86400.0"
+
+
 @pytest.mark.long
 def test_the_settings_can_add_hooks_before_the_options_exist(project):
     project.configure("""

@@ -304,8 +304,19 @@ class Broker(Protocol):
         """
         ...
 
-    def drop(self, queue: str, selection: Selection) -> int:
-        """Delete the selected dead letters permanently, and cancel the jobs that they stall. Return their number."""
+    def drop(self, queue: str, selection: Selection, *, on_batch: Callable[[int], None] = ...) -> int:
+        """Delete the selected dead letters permanently, and cancel the jobs that they stall. Return their number.
+
+        `on_batch` gets the number that each batch has deleted, which can be 0. It may raise to end the drop there.
+        """
+        ...
+
+    def claim_dead_scan(self, queue: str, rest: float) -> bool:
+        """Tell whether a periodic `drop` by age should read the dead letters of `queue` now.
+
+        If that drop must read many letters that stay, one caller gets True, and then none for `rest` seconds.
+        Held by `tests/worker/test_keep_dead.py`.
+        """
         ...
 
     def purge(self, queue: str, *, state: PurgeState) -> int:

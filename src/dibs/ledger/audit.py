@@ -35,7 +35,7 @@ class AuditRecord(msgspec.Struct, Value, frozen=True, kw_only=True):
     user: str | None = None
     #: True if a login proved the name. A process's own user name is not verified.
     is_verified: bool = False
-    #: "cli", "top", "dashboard" or "code".
+    #: "cli", "top", "dashboard", "code", or "worker" for a drop by `keep_dead`.
     source: str = "code"
     #: The machine's name, or the address of the dashboard's client.
     origin: str | None = None

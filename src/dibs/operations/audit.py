@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from dibs.brokers.contract import Broker, CancelAnswer
     from dibs.ledger.ledger import Ledger
 
-Source = Literal["cli", "top", "dashboard", "code"]
+Source = Literal["cli", "top", "dashboard", "code", "worker"]
 Count = TypeVar("Count", bound=int | None)
 
 #: The most targets of a record, and the most characters of each of its texts.

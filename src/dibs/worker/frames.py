@@ -93,6 +93,8 @@ class Ready(msgspec.Struct, frozen=True, tag=4, array_like=True):
     #: See `Address.setting`.
     setting: str = ""
     unknown_task_limit: float = 3600.0
+    #: In seconds. None keeps dead letters for ever.
+    keep_dead: float | None = None
 
 
 class StartFailed(msgspec.Struct, frozen=True, tag=5, array_like=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from itertools import islice
@@ -57,6 +57,8 @@ _log = logging.getLogger("dibs.rabbitmq")
 
 #: Seconds that `check_storage` waits for the server at most.
 _STORAGE_TIMEOUT = 3.0
+#: The most dead letters of a queue that every worker may read in each of its periodic drops.
+_FEW_LETTERS = 500
 
 
 class RabbitBroker:
@@ -224,14 +226,38 @@ class RabbitBroker:
                     raise UsageError(f"Job {job_id} is not a dead letter: it waits for one. {ending.error}")
         return count
 
-    def drop(self, queue: str, selection: Selection) -> int:
+    def drop(self, queue: str, selection: Selection, *, on_batch: Callable[[int], None] = lambda _: None) -> int:
         """Delete these dead letters for good."""
         # The letters in `LOST` belong to other queues, and the flow of a letter must learn that it is dropped.
         if selection == EVERY and queue != LOST and not self._has_flows():
             count = self._purge(queue, self._names.dead(queue))
             self._record(Dropped(None, queue, now_ms()))
+            on_batch(count)
             return count
-        return self._dead_letters(queue).drop(self.gate.with_merged(selection))
+        return self._dead_letters(queue).drop(self.gate.with_merged(selection), on_batch)
+
+    def claim_dead_scan(self, queue: str, rest: float) -> bool:
+        """See `Broker.claim_dead_scan`. The claim is in the control stream; without a ledger, only in this object."""
+
+        def is_resting() -> bool:
+            self._read_control()
+            return abs(now_ms() - self._control.dead_scans.get(queue, 0)) < rest * 1000
+
+        producer = self._producer()
+        depth = partial(producer.topology.probe.depth, name=self._names.dead(queue))
+        # Counted first: a scan hides letters from the count, but its claim is stored by then.
+        letters, _ = producer.link.repeat(depth, self._timeout, f"counting the dead letters of {queue!r}") or (0, 0)
+        if not letters or is_resting():
+            return False
+        if letters > _FEW_LETTERS:
+            with self._dead_letters(queue).lock():  # the workers of a deployment start together
+                if is_resting():
+                    return False
+                claim = Dropped([], queue, now_ms())
+                if self._has_ledger:
+                    self._order([claim], f"announcing a drop in {queue!r}")
+                self._control.dead_scans[queue] = claim.at
+        return True
 
     def purge(self, queue: str, *, state: PurgeState) -> int:
         """Delete all messages of `queue` that are ready. See `Broker.purge`."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from bisect import insort
-from collections.abc import Collection, Generator, Iterator, Sequence
+from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -152,9 +152,14 @@ class SqlBroker:
         """Put dead letters back into `queue`, with the same id and attempt 1."""
         return self._dead_letters(queue).replay(selection, starts)
 
-    def drop(self, queue: str, selection: Selection) -> int:
+    def drop(self, queue: str, selection: Selection, *, on_batch: Callable[[int], None] = lambda _: None) -> int:
         """Delete dead letters."""
-        return self._dead_letters(queue).drop(selection)
+        return self._dead_letters(queue).drop(selection, on_batch)
+
+    def claim_dead_scan(self, queue: str, rest: float) -> bool:
+        """Always True: the index is ordered by the time of death, so a drop by age reads no younger letter."""
+        del queue, rest
+        return True
 
     def purge(self, queue: str, *, state: PurgeState) -> int:
         """Delete all messages of `queue` in that state, in batches."""

@@ -113,9 +113,9 @@ class DeadLetters:
                     raise UsageError(f"Job {job_id} is not a dead letter: it waits for one. {ending.error}")
         return count
 
-    def drop(self, selection: Selection) -> int:
-        """Delete the selected letters, and return their number."""
-        if count := self._change(Transaction.drop, selection):
+    def drop(self, selection: Selection, on_batch: Callable[[int], None]) -> int:
+        """Delete the selected letters, and return their number. See `Broker.drop`."""
+        if count := self._change(Transaction.drop, selection, on_batch):
             with self._engine.session() as session:
                 session.erase_deleted()
         return count
@@ -130,7 +130,12 @@ class DeadLetters:
             if row is not None:
                 yield rows.to_letter(rows.JobRow(*row), self._name)
 
-    def _change(self, change: Callable[[Transaction, list[Place]], int], selection: Selection) -> int:
+    def _change(
+        self,
+        change: Callable[[Transaction, list[Place]], int],
+        selection: Selection,
+        on_batch: Callable[[int], None] = lambda _: None,
+    ) -> int:
         backlogs: set[str] = set()
 
         def write(places: list[Place], session: Session, most: int) -> tuple[int, int]:
@@ -145,6 +150,7 @@ class DeadLetters:
                 changed, most = write_batch(self._engine, partial(write, places), min(2 * most, BATCH))
                 count += changed
                 del places[:most]
+                on_batch(changed)
         complete_cancels(self._engine, backlogs)
         return count
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
+from dibs.brokers import connect
 from dibs.brokers.contract import Broker, Consumer, DrainCheck
 from dibs.brokers.faults import STORAGE, Faults, Rejected
 from dibs.errors import BrokerError, ReceiptLost, StoreGone
@@ -36,6 +37,7 @@ from dibs.worker.supervisor.scheduling import Scheduling
 
 if TYPE_CHECKING:
     from dibs.metrics.tally import OutcomeCounters
+    from dibs.worker.supervisor.dead_pruner import DeadPruner
 
 log = logging.getLogger("dibs.worker")
 
@@ -82,6 +84,8 @@ class BrokerClient:
         #: Set from `connect` until the worker begins to stop.
         self.reconciling: Reconciling | None = None
         self.outcome_log = OutcomeSender()
+        #: Only for an app with `keep_dead`.
+        self._pruner: DeadPruner | None = None
 
     def connect(self, address: Address, ready: Ready, options: WorkerOptions) -> None:
         """Connect to the app's broker. Raises the same errors as `consume`."""
@@ -107,9 +111,16 @@ class BrokerClient:
         )
         self.scheduling.start(self._consumer.schedule(member), is_burst=options.is_burst)
         self.reconciling = Reconciling(self._consumer.reconcile(member), member, ready)
+        if ready.keep_dead is not None:
+            from dibs.worker.supervisor.dead_pruner import DeadPruner  # noqa: PLC0415 -- most apps do not need it
+
+            own = connect(address, namespace=ready.namespace, may_declare=ready.may_declare, may_create=False)
+            self._pruner = DeadPruner(own, self.queues, ready.keep_dead, is_burst=options.is_burst)
 
     def withdraw(self) -> None:
-        """Leave the schedules and the waiting jobs to other workers."""
+        """Leave the schedules, the waiting jobs and the dead letters to other workers."""
+        if self._pruner is not None:
+            self._pruner.stop()
         reconciling, self.reconciling = self.reconciling, None
         if reconciling is not None:
             reconciling.close()
@@ -351,7 +362,8 @@ class BrokerClient:
         """Return whether the broker counts no ready job in this worker's queues."""
         if self._drain_check is None or self._outcomes or self.scheduling.is_running or self.faults.has_rejection:
             return False
-        if self.reconciling is not None and not self.reconciling.is_caught_up:
+        is_pruning = self._pruner is not None and self._pruner.is_running
+        if is_pruning or (self.reconciling is not None and not self.reconciling.is_caught_up):
             self._drain_check.reset()
             return False
         try:
@@ -378,6 +390,8 @@ class BrokerClient:
 
     def disconnect(self) -> None:
         """Close the broker."""
+        if self._pruner is not None:
+            self._pruner.close()
         if self._broker is not None:
             self._broker.close()
 

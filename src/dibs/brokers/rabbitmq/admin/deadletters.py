@@ -87,7 +87,7 @@ class DeadQueue:
             revoke = partial(self._control.revoke, messages=messages)
             self._producer().link.repeat(revoke, self._timeout, "checking for cancel requests")
 
-    def drop(self, selection: Selection) -> int:
+    def drop(self, selection: Selection, on_batch: Callable[[int], None]) -> int:
         """Delete the selected dead letters. Members of flows are cancelled first, so no stalled job is left."""
         count = 0
         with self._scan(deletes=True) as scan:
@@ -100,7 +100,12 @@ class DeadQueue:
                 for queue, ids in _by_queue(received for _, received in chosen):
                     self._record(Dropped(ids, queue, now_ms()))
                 count += len(chosen)
+                on_batch(len(chosen))
         return count
+
+    def lock(self) -> DeadScan:
+        """Return a scan that reads nothing. Other scans wait for the end of its `with` block."""
+        return self._scan(deletes=False)
 
 
 def _by_queue(letters: Iterable[wire.Received]) -> Iterable[tuple[str, list[str]]]:

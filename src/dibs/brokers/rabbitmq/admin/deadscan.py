@@ -217,7 +217,7 @@ class DeadScan(contextlib.AbstractContextManager["DeadScan"]):
         The server keeps requeued messages in a separate line at the front and appends to it, so a scan must read that
         whole line. Copies go to the end of the queue, so a scan that copies must read every letter.
         """
-        if self._is_over or (self._browser.is_fresh and self._copier is None):
+        if self._is_over or not self._browser.consumers or (self._browser.is_fresh and self._copier is None):
             return True
         await self._fill()
         self._pop(len(self._browser.arrived))

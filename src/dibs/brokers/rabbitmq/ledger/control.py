@@ -19,6 +19,7 @@ from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import (
     Cancel,
+    Dropped,
     Entry,
     InUse,
     LimitSet,
@@ -176,6 +177,8 @@ class ControlState:
         #: The last entry of each task, and of each of its queues.
         self.reconciled: dict[str, Reconciled] = {}
         self._reconciled_in: dict[str, dict[str, Reconciled]] = {}
+        #: When a periodic drop last began to read a queue's many dead letters. See `Broker.claim_dead_scan`.
+        self.dead_scans: dict[str, int] = {}
         self.features: set[str] = set()
         self._on_use: dict[str, Callable[[], object]] = {}
 
@@ -334,26 +337,31 @@ class ControlState:
                 continue  # servers begin with the chunk that an offset is in
             self._next = offset + 1
             for entry in entries.decode(body):
-                match entry:
-                    case Cancel(ids=ids, at=at):
-                        self.cancels.update((each, max(at, self.cancels.get(each, at))) for each in ids)
-                    case Replayed(ids=ids):
-                        self.cancels = {each: at for each, at in self.cancels.items() if each not in ids}
-                    case InUse(feature=feature):
-                        self.features.add(feature)
-                        self._on_use.pop(feature, bool)()
-                    case LimitSet(name=name, running=running):
-                        limits = {**self.limits, name: running}
-                        self.limits = {each: number for each, number in limits.items() if number and number > 0}
-                    case RateSet(name=name, rate=rate, per=per):
-                        rates = {**self.rates, name: RateOverride(rate or 0, per)}
-                        self.rates = {each: value for each, value in rates.items() if value.starts > 0}
-                    case Reconciled():
-                        self.add_reconciled(entry)
-                    case Pause(queue=queue, is_paused=is_paused):
-                        self.paused = self.paused | {queue} if is_paused else self.paused - {queue}
-                    case TaskPause(task=task, is_paused=is_paused, at=at, until=until):
-                        pauses = {**self.pauses, task: PausedTask(task=task, since=at, until=until)}
-                        self.pauses = {name: each for name, each in pauses.items() if is_paused or name != task}
-                    case _:
-                        continue  # of a later version
+                self._apply(entry)
+
+    def _apply(self, entry: Entry) -> None:
+        match entry:
+            case Cancel(ids=ids, at=at):
+                self.cancels.update((each, max(at, self.cancels.get(each, at))) for each in ids)
+            case Replayed(ids=ids):
+                self.cancels = {each: at for each, at in self.cancels.items() if each not in ids}
+            case Dropped(queue=queue, at=at):
+                self.dead_scans[queue] = at
+            case InUse(feature=feature):
+                self.features.add(feature)
+                self._on_use.pop(feature, bool)()
+            case LimitSet(name=name, running=running):
+                limits = {**self.limits, name: running}
+                self.limits = {each: number for each, number in limits.items() if number and number > 0}
+            case RateSet(name=name, rate=rate, per=per):
+                rates = {**self.rates, name: RateOverride(rate or 0, per)}
+                self.rates = {each: value for each, value in rates.items() if value.starts > 0}
+            case Reconciled():
+                self.add_reconciled(entry)
+            case Pause(queue=queue, is_paused=is_paused):
+                self.paused = self.paused | {queue} if is_paused else self.paused - {queue}
+            case TaskPause(task=task, is_paused=is_paused, at=at, until=until):
+                pauses = {**self.pauses, task: PausedTask(task=task, since=at, until=until)}
+                self.pauses = {name: each for name, each in pauses.items() if is_paused or name != task}
+            case _:
+                pass  # of a later version

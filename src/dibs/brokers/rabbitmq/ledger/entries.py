@@ -118,7 +118,10 @@ class Replayed(msgspec.Struct, frozen=True, tag=3, array_like=True):
 
 
 class Dropped(msgspec.Struct, frozen=True, tag=4, array_like=True):
-    """Dead letters were deleted, or jobs whose enqueue was recorded were not stored after all."""
+    """Dead letters were deleted, or jobs whose enqueue was recorded were not stored after all.
+
+    In the control stream it has no ids, and tells other workers that one has begun to drop by `keep_dead`.
+    """
 
     #: None: all that the queue had.
     ids: list[str] | None
