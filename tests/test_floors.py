@@ -72,7 +72,9 @@ RABBITMQ_LAYERS = ("url_options", "amqp", "ledger", "queues", "gate", "schedules
 DRIVERS = {
     "opentelemetry": ("dibs.otel",),
     "sentry_sdk": ("dibs.sentry",),
-    **dict.fromkeys(("pydantic", "pydantic_core", "typing_extensions"), ("dibs.model.value_schema",)),
+    **dict.fromkeys(
+        ("pydantic", "pydantic_core", "typing_extensions"), ("dibs.model.value_schema", "dibs.model.pydantic_values")
+    ),
     "pytest": ("dibs.pytest_plugin",),
     "sqlalchemy": ("dibs.brokers.sqlite.savepoints", "dibs.testing.sqlalchemy_blocks"),
     **dict.fromkeys(("django", "django_tasks", "asgiref"), ("dibs.django",)),

@@ -99,6 +99,41 @@ def test_a_misfit_is_passed_on_with_one_warning(app, caplog, hint, sent, receive
     assert (seen, [job.result(timeout=0) for job in jobs]) == ([received] * 4, [received] * 3)
 
 
+@dataclass
+class Letter:
+    copies_to: list = None
+    path: str = ""
+
+    def __post_init__(self):
+        if self.path:
+            raise FileNotFoundError(self.path)
+
+
+@pytest.mark.parametrize(
+    ("hint", "sent", "is_private", "cause"),
+    [
+        (Letter, Letter(), False, "Expected `array`, got `null` - at `$.copies_to`"),
+        (list[Letter], [Letter()], True, "Expected `array`, got `null` - at `$[0].copies_to`"),
+        (Letter, {"copies_to": [], "path": "hunter2"}, False, "FileNotFoundError: hunter2"),
+        (Letter, {"copies_to": [], "path": "hunter2"}, True, "FileNotFoundError"),
+        (list[typing.Literal["a"]], ["hunter2"], True, "ValidationError - at `$[0]`"),
+    ],
+)
+def test_the_warning_for_a_misfit_names_the_field_and_the_cause(app, caplog, hint, sent, is_private, cause):
+    with pytest.warns(UserWarning, match="Parameter 'value'") as caught:
+        job = echo(app, hint, [], annotations="warn", private=is_private).prepare(sent)
+    echo(Dibs("memory://"), hint, annotations="warn", private=is_private).signature.decode(job.message.body)
+
+    assert f"cannot be restored as that: {cause}. It is passed" in str(caught[0].message)
+    assert caplog.messages == [str(caught[0].message)]
+
+
+def test_a_parameter_with_a_default_gets_a_hint_for_one_that_is_never_sent(app):
+    def index(wrap: typing.Callable = iter): ...
+
+    assert "If only direct calls pass it" in app.task(name="index")(index).signature.find_bad_annotations()[0].fix
+
+
 def test_a_misfit_that_changes_on_its_way_is_named_by_the_type_that_was_sent(app):
     with warnings.catch_warnings(record=True, action="always") as warned:
         echo(app, float, annotations="warn").enqueue(Decimal("1.5"))

@@ -19,6 +19,7 @@ def test_the_package_uses_only_the_public_api_with_named_exceptions():
     for_flows = {"dibs.flows.graph", "dibs.job", "dibs.model.codec"}  # a flow's members, and placeholders
     for_flows.add("dibs.model.headers")  # those that children do not inherit
     for_flows.add("dibs.model.body")  # the arguments of a result, unless they have placeholders
+    for_flows.add("dibs.model.conversions")  # how to send a value that Django refuses
     for_systems = {"dibs.system.children", "dibs.system.forks", "dibs.system.tether", "dibs.text.commands"}
     for_systems.add("dibs.system.thread_stacks")  # tells an interrupted query from a later one
     for_names = {"dibs.brokers.url", "dibs.model.names"}  # of brokers, and of queue families

@@ -138,7 +138,7 @@ def test_unevaluated_work_is_done_with_a_warning(make, caplog):
 @pytest.mark.parametrize(
     ("result", "said"),
     [
-        ({"secret": [object()]}, "type object has no JSON form. It is at result['secret'][0]."),
+        ({"secret": [object()]}, "or pass its data as a dict. It is at result['secret'][0]."),
         ({"secret": float("nan")}, "NaN or infinity"),
         (["secret" * 200_000], "bytes of JSON; the limit is"),
     ],

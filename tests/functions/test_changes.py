@@ -16,7 +16,6 @@ from zoneinfo import ZoneInfo
 import msgspec
 import pydantic
 import pytest
-from django.utils.functional import lazy
 
 from dibs import BadArguments, Dibs
 from dibs.functions.decorated import make_signature
@@ -276,11 +275,6 @@ def test_a_result_annotation_that_cannot_be_restored_gets_one_warning_before_the
 def test_the_error_does_not_blame_a_field_that_its_model_can_write():
     with pytest.raises(BadArguments, match=r"NaN.* It is at value\[0\]\.$"):
         signature(list[Site]).encode([[Site(URL="http://a.example", load=float("inf"))]], {})
-
-
-def test_the_error_for_a_lazy_translation_names_the_way_out():
-    with pytest.raises(BadArguments, match=r"Convert a lazy text with str\(\)"):
-        signature(str).encode([lazy(str, str)("Welcome")], {})
 
 
 @pytest.mark.parametrize(("hint", "value"), [(dt.date, dt.datetime(2026, 5, 1, tzinfo=dt.UTC)), (float, Decimal(1))])

@@ -8,7 +8,7 @@ from django.utils.datastructures import MultiValueDict
 from starlette.datastructures import UploadFile
 from werkzeug.datastructures import FileStorage, ImmutableMultiDict
 
-from dibs import BadArguments, Dibs
+from dibs import BadArguments, Dibs, ResultNotKept
 
 
 def task_for(annotation):
@@ -32,3 +32,15 @@ def test_a_form_names_the_method_that_converts_it(kind, method):
     with pytest.raises(BadArguments, match=advice):
         task_for(dict[str, str]).prepare(form)
     assert b'{"size":"M"}' in task_for(dict[str, str]).prepare(getattr(form, method)()).message.body
+
+
+def test_a_task_that_returns_a_job_is_told_what_to_return():
+    app = Dibs("memory://")
+    inner = app.task(name="inner")(lambda: 1)
+    job = app.task(name="outer")(lambda: {"next": inner.enqueue()}).enqueue()
+    app.drain()
+
+    with pytest.raises(
+        ResultNotKept, match=r"type Job has .* its \.id.*prepare\(\.\.\.\)\.output.* result\['next'\]\.$"
+    ):
+        job.result(timeout=0)

@@ -442,7 +442,7 @@ def test_a_model_with_aliases_arrives_as_it_was() -> None:
 def test_a_model_that_would_arrive_as_another_one_is_refused() -> None:
     def function(value: Login) -> None: ...
 
-    with pytest.raises(BadArguments, match=r"'value' .*comes back from its JSON as another value") as refused:
+    with pytest.raises(BadArguments, match=r"'value' .*Login.password is a secret") as refused:
         signature(function).encode((Login(password=SecretStr("hunter2")),), {})
     assert "hunter2" not in str(refused.value)
 

@@ -14,7 +14,7 @@ import math
 import re
 import sys
 import typing
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
@@ -27,6 +27,7 @@ from django.utils.json import normalize_json
 from dibs import BadTask, Checkpoint, Ended, Prepared
 from dibs.functions.decorators import read_parameters
 from dibs.model.codec import PREPARED_CALL, Unwritten
+from dibs.model.conversions import advise_on_value
 from dibs.model.headers import OF_DJANGO_CALL
 
 _PRIORITY, _RUN_AFTER, _KEYWORDS = OF_DJANGO_CALL
@@ -40,6 +41,11 @@ def round_trip(value: Any) -> Any:
         return json.loads(_ENCODER.encode(normalize_json(value)).encode())
     except (ValueError, RecursionError) as error:
         raise TypeError(f"Unsupported value: {error}") from None
+    except TypeError as error:
+        for part in _leaves(value):
+            if not isinstance(part, Sequence | int | float | None):  # Django accepts these, and str is a sequence
+                raise TypeError(f"{error}. {advise_on_value(part)}.") from None
+        raise
 
 
 def round_trip_around(value: Any) -> tuple[Any, bool]:
@@ -60,12 +66,17 @@ def round_trip_around(value: Any) -> tuple[Any, bool]:
 
 
 def _contains(root: Any, kind: type) -> bool:
+    return any(isinstance(value, kind) for value in _leaves(root))
+
+
+def _leaves(root: Any) -> Iterator[Any]:
     pending, seen = [root], set()
     for value in pending:
-        if isinstance(value, Mapping | list | tuple) and id(value) not in seen:
+        if not isinstance(value, Mapping | list | tuple):
+            yield value
+        elif id(value) not in seen:
             seen.add(id(value))
             pending += value.values() if isinstance(value, Mapping) else value
-    return any(isinstance(value, kind) for value in pending)
 
 
 def dibs_priority(priority: int) -> int:

@@ -20,6 +20,7 @@ from dibs.execution.unfinished_work import DecoratedBody, is_unevaluated
 from dibs.job import Prepared
 from dibs.model import codec
 from dibs.model.checkpoints import after_snooze
+from dibs.model.conversions import is_job, refuse_value
 from dibs.model.headers import SNOOZE_REASON
 from dibs.model.keys import read_keys
 from dibs.model.message import Message, now_ms, without_headers
@@ -279,7 +280,7 @@ class Call(msgspec.Struct, frozen=True):
             return self._never_ran(result, _UNSTARTED, run)
         try:
             try:
-                data = codec.encode(result)
+                data = self.signature.encode_value("return", result) if self.signature else codec.encode(result)
             except BadArguments as error:  # the search for its cause also finds a placeholder
                 return self._done_without_json(result, error, run)
         except codec.HasPlaceholder:
@@ -294,7 +295,8 @@ class Call(msgspec.Struct, frozen=True):
     def _done_without_json(self, result: Any, error: BadArguments, run: Run) -> Done:
         parts, is_private = list(find_unwritable(result)), self.message.is_private
         where = f" It is at {format_path('result', parts[0][0], hides_keys=False)}." if parts and parts[0][0] else ""
-        reason = _OF_PRIVATE if is_private else clip_error(f"{error}{where}")
+        cause = f"The {refuse_value(parts[0][1])}." if parts and is_job(parts[0][1]) else error
+        reason = _OF_PRIVATE if is_private else clip_error(f"{cause}{where}")
         if any(type(value) is Prepared for _, value in parts):
             run = self._warn(_UNEVALUATED, "Prepared", run)
         elif lazy := [type(value).__name__ for _, value in parts if is_unevaluated(value)]:

@@ -1,20 +1,26 @@
-"""Resolves a function's annotations, and describes those that do not work. No text shows a value."""
+"""Resolves a function's annotations, and describes those that do not work."""
 
 from __future__ import annotations
 
 import functools
 import inspect
+import re
 import sys
 import typing
-from collections.abc import Callable
-from types import SimpleNamespace
+from collections.abc import Callable, Mapping, Sequence
+from types import SimpleNamespace, UnionType
 from typing import Any, NamedTuple
+
+import msgspec
 
 from dibs.model.codec import SCALARS, one_line
 from dibs.model.decoders import make_decoder
 
 #: The levels, and the items per level, from which the type of a value is described.
 _LEVELS, _ITEMS = 2, 100
+#: How msgspec ends an error about a part of a value. It shows fields and indexes, but no keys.
+_PLACE = re.compile(r" - at (`key` in )?`\$[^`]*`$")
+_PLAIN_JSON = (Any, object, list, tuple, dict, Sequence, Mapping, typing.Union, UnionType, ..., *SCALARS)
 
 
 class BadAnnotation(NamedTuple):
@@ -88,10 +94,33 @@ def find_problem(hint: Any) -> str | None:
     return None if unknown is None else f"type {unknown} has no JSON form"
 
 
-def describe_type(value: Any, levels: int = _LEVELS) -> str:
+def describe_misfit(hint: Any, plain: Any, error: Exception, *, is_private: bool) -> str:
+    """Say why a JSON value does not fit its annotation. An error's text may show data, so a private task's is cut."""
+    cause, place, got = one_line(error), _PLACE.search(str(error)), f"got a value of type {_describe_type(plain)}"
+    if isinstance(error, msgspec.ValidationError) and error.__cause__ is None and cause.startswith("Expected `"):
+        if place is None:
+            return got
+    elif is_private:
+        cause = f"{type(error.__cause__ or error).__name__}{place[0] if place else ''}"
+    elif not isinstance(error, msgspec.ValidationError):
+        cause = f"{type(error).__name__}: {cause}"
+    if isinstance(plain, dict | list) and not is_plain_json(hint):  # the caller may have passed the annotated class
+        return f"its value cannot be restored as that: {cause}"
+    return f"{got}. The cause: {cause}"
+
+
+def is_plain_json(hint: Any) -> bool:
+    """Tell whether an annotation names only built-in types, or nothing."""
+    hints = [hint]
+    for each in hints:
+        hints += typing.get_args(each)
+    return all((typing.get_origin(each) or each) in _PLAIN_JSON for each in hints)
+
+
+def _describe_type(value: Any, levels: int = _LEVELS) -> str:
     """Return the type of a plain JSON value as an annotation, such as `list[int | str]`."""
     if not (levels and value and isinstance(value, list | dict)):
         return "None" if value is None else type(value).__name__
     items = [*value.values()] if isinstance(value, dict) else value
-    inner = " | ".join(sorted({describe_type(item, levels - 1) for item in items[:_ITEMS]}))
+    inner = " | ".join(sorted({_describe_type(item, levels - 1) for item in items[:_ITEMS]}))
     return f"dict[str, {inner}]" if isinstance(value, dict) else f"list[{inner}]"

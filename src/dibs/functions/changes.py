@@ -18,7 +18,8 @@ import msgspec
 from msgspec import inspect as shapes
 
 from dibs.functions.samples import MOST_COLUMNS, has_zone_rules, pick_samples
-from dibs.model.codec import SCALARS, advise_on_form
+from dibs.model.codec import SCALARS
+from dibs.model.conversions import advise_on_change, advise_on_form, is_lazy_text
 from dibs.model.decoders import is_decoded_as_list
 from dibs.model.numpy_scalars import from_numpy, is_numpy_scalar
 from dibs.model.textual import OneOf, is_textual
@@ -40,6 +41,8 @@ _field_names: Callable[[Any], tuple[str, ...] | None] = functools.lru_cache(256)
 
 #: The annotation of a part. None means that it has one, but that only its class knows it.
 _Shape = shapes.Type | None
+#: The parts of a pydantic model are validated, so only a loose annotation lets one arrive as an unequal value.
+_IN_MODEL = shapes.AnyType()
 
 
 class ChangeReporter:
@@ -100,11 +103,13 @@ class _Comparison:
             self._pending.append(((*path, step), sent, received, shape))
 
     def _compare(self, path: Path, sent: Any, received: Any, shape: _Shape) -> None:
-        if type(sent) is msgspec.Raw or sent is msgspec.UNSET:
+        if type(sent) is msgspec.Raw or sent is msgspec.UNSET or is_lazy_text(sent):
             return
         shape = _member(shape, received)
         if type(sent) is not type(received) and (change := _type_change(sent, received, shape)):
-            self.changes.append((path, *change))
+            self.changes.append((path, change[0], f"{change[1]} {advise_on_change(sent, received)}".rstrip()))
+            if advise_on_form(type(sent)):  # its conversion also mends its parts
+                return
         if isinstance(sent, dict):
             self._compare_dict(path, sent, received, shape)
         elif isinstance(sent, _SEQUENCES):
@@ -172,6 +177,7 @@ class _Comparison:
         if _field_names(type(received)) is None:
             return
         fields = {field.name: field.type for field in shape.fields} if isinstance(shape, _RECORDS) else {}
+        other = _IN_MODEL if shape is _IN_MODEL or hasattr(received, "model_dump") else None
         computed = _computed_fields(type(received))
         for name in (*names, *_attributes(sent, names)):
             value, step = getattr(sent, name, msgspec.UNSET), ("field", name)
@@ -180,19 +186,22 @@ class _Comparison:
             elif name in computed or (name not in names and name[0] != "_" and _has_post_init(type(received))):
                 self.changes.append(((*path, step), "__post_init__ will run again and may replace it", _RECOMPUTE))
             elif name in names or not _has_post_init(type(received)):
-                self._add(path, step, value, getattr(received, name), fields.get(name))
+                self._add(path, step, value, getattr(received, name), fields.get(name, other))
 
 
 def _type_change(sent: Any, received: Any, shape: _Shape, role: str = "value") -> tuple[str, str] | None:
     """Describe how a value's type changes, if that matters, with the way out."""
     kind, arriving = type(sent), type(received)
-    if (plain := from_numpy(sent)) is not sent and type(plain) is arriving:
+    if ((plain := from_numpy(sent)) is not sent and type(plain) is arriving) or is_lazy_text(sent):
         return None
-    is_base64 = isinstance(sent, bytes | bytearray | memoryview) and arriving is str
+    if shape is _IN_MODEL and sent == received:
+        shape = None
+    is_base64 = isinstance(sent, bytes | bytearray | memoryview) and msgspec.to_builtins(sent) == received
     change = f"a {role} of type {kind.__name__} will arrive as {arriving.__name__}{' in base64' * is_base64}"
     form_advice = advise_on_form(kind)
     if _is_open(shape) or (form_advice and _is_open(getattr(shape, "value_type", None))):
         return change, form_advice or _ANNOTATE
+    convert = form_advice or _CONVERT
     if isinstance(sent, str) and isinstance(received, bytes | bytearray):
         return f"a {role} of type {kind.__name__} will be decoded as base64", _CONVERT
     if kind is not arriving and (sent is None or received is None):
@@ -200,14 +209,14 @@ def _type_change(sent: Any, received: Any, shape: _Shape, role: str = "value") -
     if type(plain) in (*SCALARS, dict, range, deque, *_SEQUENCES) or isinstance(sent, MappingView):
         return None
     if _field_names(kind) is not None or hasattr(kind, "__missing__"):
-        return change, _CONVERT
+        return change, convert
     if not isinstance(sent, enum.Enum) and isinstance(sent, (dict, str, int, float, *_SEQUENCES)):
-        return (change, _CONVERT) if getattr(sent, "__dict__", None) else None
+        return (change, convert) if getattr(sent, "__dict__", None) else None
     return (change, _CONVERT) if _differs(plain, received) else None
 
 
 def _key_change(sent: Any, received: Any, shape: _Shape) -> tuple[str, str] | None:
-    if type(received) is str and not isinstance(sent, str) and not _is_open(shape):
+    if type(received) is str and not (isinstance(sent, str) or is_lazy_text(sent) or _is_open(shape)):
         return f"a dict key of type {type(sent).__name__} will arrive as str", _CONVERT
     return _type_change(sent, received, shape, "dict key")
 

@@ -6,24 +6,33 @@ It is imported on demand, because `inspect` would add a sixth to the time of `im
 from __future__ import annotations
 
 import inspect
+import operator
 import os
 import sys
 import typing
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import deepcopy
-from types import UnionType
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from dibs.checkpoint import Checkpoint
 from dibs.errors import BadArguments, BadOption, BadTask
-from dibs.functions.annotations import BadAnnotation, describe_type, find_problem, resolve_all, signature_of
+from dibs.functions.annotations import (
+    BadAnnotation,
+    describe_misfit,
+    find_problem,
+    is_plain_json,
+    resolve_all,
+    signature_of,
+)
 from dibs.functions.decorators import OuterParameters
 from dibs.functions.module import MAIN, name_program
+from dibs.functions.pydantic_annotations import with_pydantic, write_as_annotated
 from dibs.model import codec
 from dibs.model.body import Arguments, Unreadable, as_body, as_written, read_runnable
 from dibs.model.codec import ENCODER, SCALARS, HasPlaceholder, contains_nan, one_line
+from dibs.model.conversions import advise_on_form, is_job, refuse_value
 from dibs.model.decoders import from_json, make_decoder
 from dibs.model.headers import KEYWORDS
 from dibs.model.value_paths import find_unwritable, format_path
@@ -123,6 +132,10 @@ class Signature:
         except HasPlaceholder:
             raise
         except Exception as error:  # noqa: BLE001 -- a value's own conversion runs here, and may raise anything
+            values = [*args, *kwargs.values()]
+            written = list(map(self._to_writable, self._names_in(args, kwargs), values))
+            if any(map(operator.is_not, written, values)):
+                return self.encode(written[: len(args)], dict(zip(kwargs, written[len(args) :], strict=True)))
             self._blame(self._bind(args, kwargs))
             raise BadArguments(f"The arguments of {self._name} can't be sent: {one_line(error)}.") from None
         if has_nan:
@@ -146,7 +159,7 @@ class Signature:
         An argument with a placeholder is returned as it is; the worker checks it. The others are as in `encode`.
         """
         args, kwargs = self._shape_of(args, kwargs).arrange(args, kwargs)
-        names = [*self._names(len(args)), *map(self._keyword, kwargs)]
+        names = self._names_in(args, kwargs)
         pairs = [self._encode_one(*each, inputs) for each in zip(names, (*args, *kwargs.values()), strict=True)]
         if not self._is_result_checked:
             self._check_result_annotation()
@@ -159,13 +172,13 @@ class Signature:
         decoder, is_known = self._decoders[name], True
         try:
             try:
-                data = msgspec.Raw(codec.encode(value))
+                data = msgspec.Raw(self.encode_value(name, value))
             except HasPlaceholder:
                 data, is_known = msgspec.Raw(inputs.encode(value)), False
         except BadArguments as error:
             raise BadArguments(f"Parameter {name!r} of task {self._name}: {error}") from None
         if not is_known:
-            if inputs.has_ended and _is_plain_json(decoder.type):
+            if inputs.has_ended and is_plain_json(decoder.type):
                 raise BadArguments(
                     f"Parameter {name!r} of task {self._name} gets the .ended of a call, but its annotation has no "
                     "Ended. Annotate it, as in Ended[int] or list[Ended[Any]], or pass .output for the result itself."
@@ -175,6 +188,25 @@ class Signature:
         if type(value) not in SCALARS or self._takes_bytes:
             self._warn_of_change(name, value, received)
         return data, received
+
+    def encode_value(self, name: str, value: Any) -> bytes:
+        """Return the JSON of one parameter's value, or of the result for "return". See `codec.encode`."""
+        try:
+            return codec.encode(value)
+        except BadArguments:
+            if (written := self._to_writable(name, value)) is value:
+                raise
+        return codec.encode(written)
+
+    def _to_writable(self, name: str, value: Any) -> Any:
+        """Return a value that has no JSON form of its own as its annotation writes it. Others are unchanged."""
+        try:
+            codec.encode(value)
+        except BadArguments:
+            return write_as_annotated(self._declared_hint(name), value) if self._enforces(name) else value
+        except HasPlaceholder:
+            pass
+        return value
 
     def select(self, option: str, names: str | Sequence[str]) -> Selector:
         """Return a function that picks the arguments of these parameters from a valid call, defaults included.
@@ -237,21 +269,21 @@ class Signature:
 
     def _blame_json_form(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
         """Explain a refused value that has another form in JSON, because the decoder sees only that form."""
-        names = [*self._names(len(args)), *map(self._keyword, kwargs)]
-        for name, value in zip(names, (*args, *kwargs.values()), strict=True):
+        for name, value in zip(self._names_in(args, kwargs), (*args, *kwargs.values()), strict=True):
             data = ENCODER.encode(value)
             try:
                 self._decode_one(name, self._decoders[name], msgspec.Raw(data))
             except BadArguments as error:
-                if data.startswith(b'"') and not isinstance(value, str):
+                is_validated = hasattr(self._decoders[name].type, "model_validate_json")  # pydantic has said why
+                if data.startswith(b'"') and not (isinstance(value, str) or is_validated):
                     text = f"The value has type {type(value).__name__}, which is sent as text."
                     raise BadArguments(f"{error} {text} Convert it to the annotated type.") from error.__cause__
-                if advice := codec.advise_on_form(type(value)):
+                if advice := advise_on_form(type(value)):
                     raise BadArguments(f"{error} {advice}") from error.__cause__
                 return
 
     def _warn_of_changes(self, args: Sequence[Any], kwargs: Mapping[str, Any], received: Sequence[Any]) -> None:
-        names = [*self._names(len(args)), *map(self._keyword, kwargs)]
+        names = self._names_in(args, kwargs)
         for name, sent, arriving in zip(names, (*args, *kwargs.values()), received, strict=False):
             self._warn_of_change(name, sent, arriving)
 
@@ -261,8 +293,7 @@ class Signature:
 
     def _check_result_annotation(self) -> None:
         """Warn before the first job if its result could not be read afterwards."""
-        hint = self._hints.get("return", Any)
-        if not self._is_lenient and (problem := find_problem(hint)) is not None:
+        if not self._is_lenient and (problem := find_problem(hint := self._hint_of("return"))) is not None:
             notices.warn(
                 f"The result of task {self._name} is annotated {hint!r}, which cannot be restored from JSON: "
                 f"{problem}. job.result() may raise ResultNotKept. Annotate the result with one supported type, or "
@@ -380,7 +411,7 @@ class Signature:
         `may_warn` also compares the restored value with the saved one, which is too slow for every save.
         """
         try:
-            data = codec.encode(value)
+            data = self.encode_value(name, value)
         except (BadArguments, HasPlaceholder) as error:
             cause = error if isinstance(error, BadArguments) else "The output of a prepared call cannot be saved."
             raise BadArguments(f"Parameter {name!r} of task {self._name}: {cause}") from None
@@ -460,8 +491,12 @@ class Signature:
             why, fix = "A value of that type is refused.", "Annotate the type that is really passed."
             if self._is_lenient and name not in self.checkpoints:
                 why = "Its argument arrives as plain JSON."
+                if with_pydantic(hint) is not hint:
+                    fix = 'Give the task the option annotations="enforce", with which pydantic restores this type.'
             elif name not in self.checkpoints:
                 fix += ' Until then, the task option annotations="warn" passes the argument as plain JSON.'
+            if name not in self.checkpoints and self._signature.parameters[name].default is not _Kind.empty:
+                fix += " If only direct calls pass it, its jobs work; annotate it as Any to end this warning."
             fix += self._outer.advice
             yield BadAnnotation(f"The annotation of parameter {name!r} of task {self._name} {problem}.", why, fix)
 
@@ -472,9 +507,13 @@ class Signature:
         return {name: self._decoder(name, self._hint_of(name)) for name in names}
 
     def _hint_of(self, name: str) -> Any:
-        """Return the type of a parameter's argument, or that of its saved value."""
+        """Return the type by which a value is decoded. With `annotations="warn"`, pydantic restores only models."""
+        return with_pydantic(self._declared_hint(name)) if self._enforces(name) else self._declared_hint(name)
+
+    def _declared_hint(self, name: str) -> Any:
+        """Return the type of a parameter's argument, that of its saved value, or that of the result."""
         hint = self._hints.get(name, Any)
-        if (typing.get_origin(hint) or hint) is not Checkpoint:
+        if (typing.get_origin(hint) or hint) is not Checkpoint or name == "return":
             if name in self.checkpoints and hint is not Any:
                 raise BadTask(f"Parameter {name!r} of task {self._name} must be annotated as in Checkpoint[int].")
             return hint
@@ -485,7 +524,7 @@ class Signature:
     @LazyProperty
     def _result_decoder(self) -> msgspec.json.Decoder[Any]:
         """The decoder of the result, which a worker never needs."""
-        return self._decoder("return", self._hints.get("return", Any))
+        return self._decoder("return", self._hint_of("return"))
 
     @LazyProperty
     def _hints(self) -> dict[str, Any]:
@@ -545,6 +584,10 @@ class Signature:
             )
         return self._positional + [self._rest] * extra
 
+    def _names_in(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[str]:
+        """Return the parameter of each argument of a call."""
+        return [*self._names(len(args)), *map(self._keyword, kwargs)]
+
     def _keyword(self, key: str) -> str:
         if key in self._keywords:
             return key
@@ -566,11 +609,13 @@ class Signature:
             if self._enforces(name):
                 text = f"Parameter {name!r} of task {self._name}: {one_line(error)}.{self._outer.advice}"
                 raise BadArguments(text) from error
+            cause = error
         plain = codec.decode(bytes(value))
         if decoder not in self._misfits:
+            misfit = describe_misfit(decoder.type, plain, cause, is_private=self._is_private)
             warn(
                 f"Parameter {name!r} of task {self._name} is annotated {inspect.formatannotation(decoder.type)}, but "
-                f"got a value of type {describe_type(plain)}. It is passed as plain JSON. Correct the annotation."
+                f"{misfit}. It is passed as plain JSON. Correct the annotation or the value."
             )
             self._misfits.add(decoder)  # only now, so that `-W error` refuses every such call
         return plain
@@ -586,7 +631,8 @@ class Signature:
             except Exception as error:  # noqa: BLE001 -- see encode
                 problem = one_line(error)
             if problem is not None:
-                path, _ = next(find_unwritable(value), ((), None))
+                path, part = next(find_unwritable(value), ((), None))
+                problem = str(refuse_value(part)) if is_job(part) else problem
                 where = f" It is at {format_path(name, path, hides_keys=self._is_private)}." if path else ""
                 text = f"Parameter {name!r} of task {self._name} can't be sent: {problem}.{where}"
                 raise BadArguments(text) from None
@@ -612,14 +658,6 @@ def _fitting(parameters: Sequence[inspect.Parameter]) -> range:
 def _are_sure(types: Sequence[Any]) -> bool:
     """Tell whether the values of these types survive JSON unchanged. An annotation need not be hashable."""
     return all(each in (str, int, float, bool) for each in types)
-
-
-def _is_plain_json(hint: Any) -> bool:
-    """Tell whether an annotation names only built-in types, or nothing."""
-    hints = [hint]
-    for each in hints:
-        hints += typing.get_args(each)
-    return all((typing.get_origin(each) or each) in _PLAIN_JSON for each in hints)
 
 
 def is_async(function: Callable[..., Any]) -> bool:
@@ -679,6 +717,3 @@ def _main_module(function: Callable[..., Any]) -> str:
     """Return the name by which other processes import the program that defines `function`."""
     # Not sys.modules["__main__"]: in a spawned child that is still another one while the program is imported.
     return name_program(getattr(inspect.unwrap(function), "__globals__", {}))
-
-
-_PLAIN_JSON = (Any, object, list, tuple, dict, Sequence, Mapping, typing.Union, UnionType, ..., *SCALARS)

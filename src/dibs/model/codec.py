@@ -7,15 +7,19 @@ from __future__ import annotations
 
 import datetime as dt
 import math
+import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, MappingView
+from collections.abc import Callable, Iterator, Mapping, MappingView
 from typing import Any
 
 import msgspec
 
 from dibs.errors import BadArguments, BadOption, MessageTooLarge
+from dibs.model.conversions import is_lazy_text, refuse_value
 from dibs.model.headers import PREFIX
-from dibs.model.numpy_scalars import from_numpy, is_numpy_scalar
+from dibs.model.names import CALL_THREAD
+from dibs.model.numpy_scalars import from_numpy
+from dibs.model.pydantic_values import is_from_pydantic, write_model, write_value
 from dibs.model.sizes import HEADER_BYTES, find_amqp_change
 from dibs.model.textual import is_textual
 
@@ -25,8 +29,6 @@ SCALARS = frozenset((str, int, float, bool, type(None)))
 _HOPELESS_HEADER_BYTES = 16 * HEADER_BYTES
 #: A longer range is refused, because it takes no memory until it is converted.
 _LONGEST_RANGE = 1_000_000
-#: Attributes of the rows and query sets of SQLAlchemy, Django, peewee and similar libraries.
-_ORM_ATTRIBUTES = frozenset(("id", "pk", "_meta", "_sa_instance_state", "_sa_class_manager", "values_list"))
 PREPARED_CALL = "a prepared call has no JSON form. To run it and use its result, write task.prepare(...).output"
 _HAS_NAN = "The value contains NaN or infinity, which have no JSON form."
 
@@ -121,6 +123,8 @@ def encode_plain(body: Any) -> tuple[bytes, str]:
                 return body.encode(), "text/plain"
             except UnicodeEncodeError as error:
                 raise BadArguments(f"The text has no UTF-8 form: {error}. Send it as bytes.") from None
+        case _ if is_lazy_text(body):
+            return encode_plain(decode(encode(body)))
         case _:
             return encode(body), "application/json"
 
@@ -202,64 +206,33 @@ def _to_json(value: Any) -> Any:
     if value is CallMark:
         raise TypeError(PREPARED_CALL)
     if callable(getattr(value, "model_dump", None)) and not isinstance(value, type):
-        return _dump(value)
+        return write_model(value)
     if (plain := from_numpy(value)) is not value:
         return plain
     if isinstance(value, dt.datetime) and value != value:  # noqa: PLR0124 -- pandas' NaT is a datetime of the year 1
         raise TypeError("NaT has no JSON form. Use None for a missing time")
     for kind, to_plain in _PLAIN:
-        if isinstance(value, kind):
+        if isinstance(value, kind) and (issubclass(type(value), kind) or to_plain is list):  # a proxy may pose as one
             return to_plain(value)
     if is_textual(type(value)):
         return str(value)
-    if isinstance(value, Iterator) and not hasattr(type(value), "read"):  # a call is encoded more than once
-        raise TypeError(f"type {type(value).__qualname__} has no JSON form. Convert it with list()")
+    if is_lazy_text(value):
+        return _evaluate(value)
     if isinstance(value, range) and not value[_LONGEST_RANGE:]:
         return list(value)
-    raise no_json_form(type(value), dir(value))
+    if is_from_pydantic(type(value)) and not isinstance(value, type):
+        return write_value(value)
+    raise refuse_value(value)  # also an iterator, because a call is encoded more than once
 
 
-def no_json_form(kind: type, attributes: Iterable[str]) -> TypeError:
-    """Return the error for a type that cannot be sent. Takes names only: reading an attribute may run a query."""
-    text, names = f"type {kind.__qualname__} has no JSON form", set(attributes)
-    if kind.__module__ == "numpy":
-        advice = "Convert it to a Python value" if is_numpy_scalar(kind) else "Convert it with .tolist()"
-        text = f"type numpy.{kind.__qualname__} has no JSON form. {advice}"
-    elif kind.__module__ == "django.utils.functional" and kind.__name__ == "__proxy__":
-        text += ". Convert a lazy text with str()"
-    elif not _ORM_ATTRIBUTES.isdisjoint(names) or kind.__module__.startswith("sqlalchemy."):
-        text += ". For a database object, pass its id and load the object in the task"
-    elif {"read", "seek"} <= names or {"stream", "filename"} <= names:
-        text += ". Save a file or an upload where the workers can read it, and pass its location"
-    return TypeError(text)
-
-
-def advise_on_form(kind: type) -> str:
-    """Return how to send the data of a form of Flask or Django, or "" for any other type."""
-    if not (issubclass(kind, dict) and hasattr(kind, "getlist")):
-        return ""
-    method = "to_dict" if hasattr(kind, "to_dict") else "dict"
-    return f"{kind.__name__} holds a list for each key. To send one value per key, convert it with .{method}()."
-
-
-def _dump(model: Any) -> Any:
-    """Return a pydantic model, without importing pydantic, as its own validation reads it back: by alias or by name.
-
-    Raises:
-        TypeError: the model would arrive changed.
-    """
-    for by_alias in (True, False):
-        data = model.model_dump(mode="json", by_alias=by_alias)
-        try:
-            again = type(model).model_validate_json(msgspec.json.encode(data))
-        except ValueError:  # includes pydantic's ValidationError
-            continue
-        if again.model_dump() == model.model_dump():
-            return data
-    raise TypeError(
-        f"a {type(model).__qualname__} comes back from its JSON as another value, for example because of a secret "
-        "field, NaN or a serialization-only alias"
-    )
+def _evaluate(lazy: object) -> str:
+    """Return a lazy text in the language that is active now."""
+    if threading.current_thread().name == CALL_THREAD:  # Django's language follows a call only into its own threads
+        raise TypeError("a lazy text would lose its language in an async call. Convert it with str()")
+    text = str.__str__(str(lazy))
+    if lazy and not text:
+        raise TypeError("a text of ngettext_lazy still needs its number. Format it with % first")
+    return text
 
 
 def one_line(error: Exception) -> str:

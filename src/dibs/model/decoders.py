@@ -10,8 +10,9 @@ from typing import Any
 import msgspec
 
 from dibs.model import textual
-from dibs.model.codec import no_json_form
+from dibs.model.conversions import refuse_class
 from dibs.model.numpy_scalars import is_numpy_scalar, to_numpy
+from dibs.model.pydantic_values import describe_invalid, is_from_pydantic
 
 
 def make_decoder(hint: Any) -> msgspec.json.Decoder[Any]:
@@ -41,11 +42,16 @@ def from_json(kind: type, value: Any) -> Any:
         return value
     validate = getattr(kind, "model_validate_json", None)
     if callable(validate):  # from JSON, where a strict model takes a date's text
-        return validate(msgspec.json.encode(value))
+        try:
+            return validate(msgspec.json.encode(value))
+        except ValueError as error:
+            if not (is_from_pydantic(type(error)) and hasattr(error, "errors")):
+                raise
+            raise ValueError(describe_invalid(error, kind)) from error
     if textual.is_textual(kind):
         return textual.parse(kind, value)
     if is_numpy_scalar(kind):
         return to_numpy(kind, value)
     if is_decoded_as_list(kind):  # the field of a class, which `_simplify` does not reach
         return make_decoder(kind).decode(msgspec.json.encode(value))
-    raise no_json_form(kind, dir(kind))
+    raise refuse_class(kind)

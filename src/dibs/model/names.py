@@ -21,6 +21,8 @@ ID_BYTES = 200
 DEAD_SUFFIX = ".dead"
 #: About the most queues whose existence a producer remembers. A family can have any number of members.
 REMEMBERED_QUEUES = 4096
+#: The threads in which the blocking calls of coroutines run.
+CALL_THREAD = "dibs-call"
 
 
 def check_queue_name(name: str) -> str:

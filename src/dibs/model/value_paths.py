@@ -10,6 +10,7 @@ import msgspec
 
 from dibs.errors import BadArguments
 from dibs.model import codec
+from dibs.model.conversions import is_job
 
 #: The steps from a value to one of its parts: ("field", name), ("index", number) or ("key", key).
 Path = tuple[tuple[str, Any], ...]
@@ -72,7 +73,7 @@ def _parts(value: Any) -> list[tuple[Any, Any]]:
         return [(("key", key), item) for key, item in value.items()]
     if isinstance(value, list | tuple | set | frozenset):
         return [(("index", index), item) for index, item in enumerate(value)]
-    if hasattr(value, "model_dump"):  # a pydantic model can write fields that have no JSON form by themselves
+    if hasattr(value, "model_dump") or is_job(value):  # a model names its own field, and a job's are private
         return []
     fields = [(("field", name), getattr(value, name, None)) for name in field_names(type(value)) or ()]
     return [] if any(part is codec.CallMark for _, part in fields) else fields

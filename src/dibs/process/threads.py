@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
+from dibs.model.names import CALL_THREAD
 from dibs.process.deadlines import within
 from dibs.system.forks import PerProcess
 from dibs.system.green import has_green_threads
@@ -114,8 +115,8 @@ class Pool:
             return None
 
 
-_POOL = PerProcess(lambda: Pool("dibs-call", is_daemon=False))
-_TIMED_POOL = PerProcess(lambda: Pool("dibs-call", is_daemon=False))
+_POOL = PerProcess(lambda: Pool(CALL_THREAD, is_daemon=False))
+_TIMED_POOL = PerProcess(lambda: Pool(CALL_THREAD, is_daemon=False))
 
 
 def resolve(future: Future[T], function: Callable[[], T]) -> None:

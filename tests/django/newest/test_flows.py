@@ -4,6 +4,7 @@ import pytest
 from billing import tasks
 from django.db import transaction
 from django.tasks import task
+from django.utils.translation import gettext_lazy
 
 from dibs import Ended, MessageTooLarge
 from dibs.django import get_app
@@ -57,6 +58,12 @@ def test_a_task_fans_out(app, finished):
 
     assert split.get_result(result.id).return_value == {"parts": [[1, None], [2, None]], "raw": "a"}
     assert (len(finished), split.get_result(result.id).attempts) == (3, 1)
+
+
+def test_a_value_that_django_refuses_names_its_conversion(app):
+    for value, advice in [(gettext_lazy("a"), r"str\(\)"), ({"ids": [range(2), {1}]}, r"with list\(\)")]:
+        with pytest.raises(TypeError, match=f"Unsupported type.*{advice}"):
+            tasks.echo.enqueue(value)
 
 
 def test_an_unsupported_value_beside_an_output_is_refused(app):
