@@ -272,7 +272,7 @@ def test_a_queue_of_strangers_is_used_as_it_is_with_a_warning(
     got = receive(broker.consume(["task_queue"], limit=2), 2)
     assert {delivery.message.body for delivery in got} == {b"1", b"2"}
     warnings = [record.getMessage() for record in caplog.records if "different arguments" in record.getMessage()]
-    assert "x-queue-type" in warnings[0]
+    assert ["x-queue-type" in warning for warning in warnings] == [True]
 
 
 def test_a_classic_queue_is_declared_as_strangers_declare_it(world: RabbitWorld) -> None:

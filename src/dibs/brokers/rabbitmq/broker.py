@@ -82,6 +82,7 @@ class RabbitBroker:
         self._reply_pid = 0
         #: The configured type of each queue.
         self._types: dict[str, str] = {}
+        self._reported: set[str] = set()
         self._known: set[str] = set()
         #: Queues that were logged as unavailable and have not answered since.
         self._unavailable: set[str] = set()
@@ -162,7 +163,9 @@ class RabbitBroker:
         from dibs.brokers.rabbitmq.schedules.scheduler import RabbitScheduler  # noqa: PLC0415
 
         streams = self._streams if self._has_ledger else None
-        topology = Topology(self._names, self._types, may_declare=self._may_declare, streams=streams)
+        topology = Topology(
+            self._names, self._types, may_declare=self._may_declare, streams=streams, reported=self._reported
+        )
         # Each outcome passes to the publisher and back, but only with a ledger.
         host = producer.link if self._has_ledger and (producer := self._open_producer) is not None else None
         receiver = Receiver(self._address, topology, queues, limit, self._producer, streams, host)
@@ -445,7 +448,14 @@ class RabbitBroker:
 
     def _new_topology(self) -> Topology:
         timeout, streams = min(TIMEOUT, self._timeout / 2), self._streams if self._has_ledger else None
-        return Topology(self._names, self._types, may_declare=self._may_declare, timeout=timeout, streams=streams)
+        return Topology(
+            self._names,
+            self._types,
+            may_declare=self._may_declare,
+            timeout=timeout,
+            streams=streams,
+            reported=self._reported,
+        )
 
     def _gate_context(self, control: ControlState) -> GateContext:
         from dibs.brokers.rabbitmq.gate.context import GateContext  # noqa: PLC0415

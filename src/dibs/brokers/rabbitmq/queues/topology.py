@@ -175,6 +175,7 @@ class Topology:
         may_declare: bool,
         timeout: float = TIMEOUT,
         streams: Streams | None = None,
+        reported: set[str],
     ) -> None:
         """Start with no known queues.
 
@@ -184,6 +185,7 @@ class Topology:
             may_declare: if False, assume that everything exists.
             timeout: seconds after which a silent queue counts as unavailable.
             streams: where a new gate is announced to running workers.
+            reported: the queues whose other arguments have been logged. A broker's connections share the set.
         """
         self.names = names
         self.may_declare = may_declare
@@ -194,6 +196,7 @@ class Topology:
         self.classic: set[str] = set()
         self._types = types
         self._streams = streams
+        self._reported = reported
         #: Queues, and dead letters of queues under their own names.
         self._queues: set[str] = set()
         self._levels = 0
@@ -204,7 +207,9 @@ class Topology:
 
     def copy(self) -> Topology:
         """Return a topology with the same settings, for another connection."""
-        return Topology(self.names, self._types, may_declare=self.may_declare, streams=self._streams)
+        return Topology(
+            self.names, self._types, may_declare=self.may_declare, streams=self._streams, reported=self._reported
+        )
 
     def forget(self, queues: Iterable[str] | None = None) -> None:
         """Declare these queues (by default all), the exchanges and the delay levels again at their next use."""
@@ -373,11 +378,13 @@ class Topology:
                 return await self._declare_or_adopt(connection, name, QUORUM)
             if re.search(r"current is (the value )?'stream'( of type '\w+')?$", error.reply_text):
                 raise QueueMismatch(f"Queue {name!r} is a stream, not a work queue. Use another name.") from error
-            _log.warning(
-                "A queue exists with different arguments and is used as it is. queue=%s difference=%s",
-                name,
-                error.reply_text,
-            )
+            if name not in self._reported:
+                self._reported.add(name)
+                _log.warning(
+                    "A queue exists with different arguments and is used as it is. queue=%s difference=%s",
+                    name,
+                    error.reply_text,
+                )
             return False
         return True
 
