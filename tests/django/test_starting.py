@@ -15,13 +15,13 @@ def prepend(project, name, line):
     path.write_text(f"{line}\n{path.read_text()}")
 
 
-def bare(project, words, **variables):
-    """Run `dibs` itself in the project, where it must fail, and return its last line."""
+def bare(project, words, code=2, **variables):
+    """Run `dibs` itself in the project, and return its standard error."""
     environment = {name: value for name, value in os.environ.items() if name != "DJANGO_SETTINGS_MODULE"} | variables
     command = [sys.executable, "-P", "-m", "dibs", *words.split()]
     ran = subprocess.run(command, cwd=project.directory, env=environment, capture_output=True, text=True, check=False)
-    assert ran.returncode == 2, ran.stderr
-    return ran.stderr.splitlines()[-1]
+    assert ran.returncode == code, ran.stderr
+    return ran.stderr.strip()
 
 
 @pytest.fixture
@@ -102,6 +102,26 @@ def test_a_job_that_lacks_a_line_of_manage_py_logs_its_place(project):
 )
 def test_a_command_without_manage_py_is_pointed_to_it(project, words, settings):
     assert bare(project, words, **{"DJANGO_SETTINGS_MODULE": settings} if settings else {}).endswith(USE_MANAGE)
+
+
+@pytest.mark.long
+def test_a_worker_that_starts_without_djangos_setup_warns(project):
+    said = bare(project, "worker dibs.django:app -p 1 --burst", code=0, DJANGO_SETTINGS_MODULE="mysite.settings")
+
+    assert USE_MANAGE in said
+
+
+@pytest.mark.long
+def test_the_advice_for_gevent_works(project):
+    patch = "from gevent import monkey; monkey.patch_all({})"
+    prepend(project, "manage.py", patch.format(""))
+    project.append("shop/models.py", "from gevent import monkey\nassert monkey.is_module_patched('socket')")
+
+    said = project.manage("dibs", "worker", "-p", "1", "--burst", code=2)
+    prepend(project, "mysite/__init__.py", patch.format("thread=False"))
+
+    assert said.endswith("needs thread=False.")
+    project.manage("dibs", "worker", "-p", "1", "--burst")
 
 
 def test_celerys_option_for_the_app_is_dropped_under_manage_py(project):

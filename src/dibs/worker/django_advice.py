@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 import os
+import sys
 from contextlib import suppress
 from pathlib import Path
 
@@ -35,12 +36,20 @@ def is_setup_error(error: BaseException | None) -> bool:
     }
 
 
+def lacks_setup(app: object) -> bool:
+    """Tell whether this is the app of `dibs.django`, and `django.setup()` has not run."""
+    return type(app).__module__.startswith("dibs.django.") and not sys.modules["django.apps"].apps.ready
+
+
 def advise_preparation() -> str:
     """Return where to put a line of `manage.py`, so that every process of the project runs it."""
     package, dot, _ = os.environ.get("DJANGO_SETTINGS_MODULE", "settings").partition(".")
+    # Otherwise gevent touches Django's lazy settings during their own import, which hangs.
+    gevent = " There, gevent's patch_all() needs thread=False." * ("gevent" in sys.modules)
     return (
         "dibs loads the project in new processes, which do not run manage.py or wsgi.py. If those prepare something, "
         f"such as pymysql.install_as_MySQLdb(), move it to the top of {package}{'/__init__' * bool(dot)}.py."
+        f"{gevent}"
     )
 
 

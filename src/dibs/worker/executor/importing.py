@@ -13,6 +13,7 @@ from dibs.brokers.url import scheme_of
 from dibs.current import IMPORT_WARNING
 from dibs.errors import BadURL
 from dibs.system.thread_stacks import calls, innermost_frames
+from dibs.worker.django_advice import USE_MANAGE, lacks_setup
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.frames import Setup
 from dibs.worker.loading import load_app
@@ -39,6 +40,8 @@ def import_app(setup: Setup, line: SupervisorLine) -> Dibs:
     finally:
         is_importing = False
         IMPORT_WARNING.reset(token)
+    if lacks_setup(app):
+        warn("Django is not set up, so this worker lacks its models and other tasks. %s", USE_MANAGE)
     for other in find_other_apps(app):
         if not other.is_intended:
             warn("this worker runs only one app. %s %s", other.describe(), other.fix)
