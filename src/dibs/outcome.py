@@ -110,8 +110,8 @@ Outcome = Done | RetryIn | Dead | Cancelled | Released | FannedOut
 class Retry(BaseException):
     """Raise this in a task to retry the job. It counts as one of the task's `retries`.
 
-    It is a `BaseException`, so `except Exception` does not catch it. After `raise Retry() from error`, or inside
-    `except`, the job's error is the original one.
+    It is a `BaseException`, so `except Exception` does not catch it. After `raise Retry() from error`, the job's
+    error is `error`.
 
     Args:
         delay: seconds or a timedelta. Default: the task's backoff.

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 import pytest
 
 from dibs import Bury, Dibs, Ended, JobFailed, Retry
-from dibs.execution.error_text import describe
+from dibs.execution.error_text import describe, original_error
 from dibs.model.error_groups import kind_of, message_of
 from dibs.model.raised import CLASS_LINE, error_class, gist, last_class, raised_in, without_frames
 from dibs.outcome import ERROR_BYTES, clip_error
@@ -127,7 +127,7 @@ def implicit():
 
 
 async def coroutine():
-    implicit()
+    explicit()
 
 
 def suppressed():
@@ -137,8 +137,18 @@ def suppressed():
         raise Retry("closed") from None
 
 
+def test_a_retry_without_from_keeps_its_class_and_its_summary_names_what_it_handled():
+    with pytest.raises(Retry) as raised:
+        implicit()
+    text = describe(raised.value)
+
+    assert original_error(raised.value) is raised.value
+    for stored in (text, without_frames(text, 200)):
+        assert (error_class(stored), gist(stored)) == ("dibs.outcome.Retry", f"Retry, from {CLOSED}")
+
+
 @pytest.mark.parametrize("has_hook", [False, True])
-@pytest.mark.parametrize("function", [explicit, implicit, coroutine, suppressed])
+@pytest.mark.parametrize("function", [explicit, coroutine, suppressed])
 def test_each_report_of_a_dead_job_names_the_original_error(function, has_hook):
     app, seen = Dibs("memory://"), []
     charge = app.task(name="charge", retries=1)(function)

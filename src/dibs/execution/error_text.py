@@ -23,9 +23,9 @@ def describe(error: BaseException) -> str:
 
 
 def original_error(error: BaseException) -> BaseException:
-    """Return the cause of a `Retry` that has one, and any other exception itself."""
-    cause = _cause_of(error) if type(error) is Retry else None
-    return error if cause is None else cause
+    """Return the `error` of `raise Retry from error`, and any other exception itself."""
+    retry = _first_retry(error) if type(error) is Retry else None
+    return error if retry is None or retry.__cause__ is None else retry.__cause__
 
 
 def class_path(kind: type) -> str:
@@ -39,13 +39,17 @@ def _clip(whole: str, kind: type) -> str:
 
 
 def _cause_of(error: BaseException) -> BaseException | None:
-    """Return the exception that led to a `Retry` or a `Bury`. A hook may have replaced one `Retry` with another."""
-    if not isinstance(error, Retry | Bury):
-        return None
+    """Return the exception that led to a `Retry` or a `Bury`."""
+    first = _first_retry(error) if isinstance(error, Retry | Bury) else None
+    return None if first is None else _raised_before(first)
+
+
+def _first_retry(error: BaseException) -> BaseException | None:
+    """Return the signal that followed another kind of exception. A hook may have replaced that signal."""
     seen = {id(error)}
     while (cause := _raised_before(error)) is not None and id(cause) not in seen:
         if type(cause) is not Retry:
-            return cause
+            return error
         seen.add(id(cause))
         error = cause
     return None

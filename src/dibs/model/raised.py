@@ -3,7 +3,7 @@
 The text comes from `traceback.format_exception`, with chained exceptions, groups and messages of several lines, and
 `clip_error` may have cut its middle. If the traceback does not show the class path, a last line adds it.
 
-The error is the last exception, or its cause if that exception is a `Retry`. The ids of error groups are stored, and
+The error is the last exception, or the `error` of `raise Retry from error`. The ids of error groups are stored, and
 every version computes them from the last exception. So the text must still end with the `Retry`.
 """
 
@@ -16,10 +16,9 @@ from typing import NamedTuple
 _HEADER = "Traceback (most recent call last):"
 _GROUP_HEADER = "  + Exception Group Traceback (most recent call last):"
 _DIRECT_CAUSE = "The above exception was the direct cause of the following exception"
+_CONTEXT = "During handling of the above exception, another exception occurred"
 #: Separates chained exceptions.
-_CHAIN = re.compile(
-    f"\n\n(?:{_DIRECT_CAUSE}|During handling of the above exception, another exception occurred):\n\n"
-)
+_CHAIN = re.compile(f"\n\n(?:{_DIRECT_CAUSE}|{_CONTEXT}):\n\n")
 _RETRY, _BURY = "dibs.outcome.Retry", "dibs.outcome.Bury"
 _CUT = re.compile(r"\[… \d+ bytes cut …\]")
 #: A line that names an exception: `ValueError`, `package.Error: message`, `function.<locals>.Error: message`.
@@ -98,7 +97,7 @@ def gist(text: str) -> str:
     last = _read(text)
     if (cause := _cause(text, last)) is None:
         return last_gist(text)
-    if last.path != _RETRY:
+    if not _is_retry_from(text, last):
         return f"{last}, from {cause}"
     return str(cause) if last.message in str(cause) else f"{cause} ({last})"
 
@@ -133,7 +132,8 @@ def without_frames(text: str, length: int) -> str:
         short += f"{CLASS_LINE}{last.full_path}"
     if (cause := _cause(text, last)) is None:
         return short
-    return f"{str(cause)[:length]}{_CAUSE_LINE}{cause.full_path}\n\n{_DIRECT_CAUSE}:\n\n{short}"
+    link = _DIRECT_CAUSE if _is_retry_from(text, last) else _CONTEXT
+    return f"{str(cause)[:length]}{_CAUSE_LINE}{cause.full_path}\n\n{link}:\n\n{short}"
 
 
 def frames_in(text: str) -> list[Frame]:
@@ -160,7 +160,16 @@ def without_message(text: str) -> str:
 
 def _error(text: str) -> _Raised:
     last = _read(text)
-    return (_cause(text, last) or last) if last.path == _RETRY else last
+    return (_cause(text, last) or last) if _is_retry_from(text, last) else last
+
+
+def _is_retry_from(text: str, last: _Raised) -> bool:
+    """Tell whether `last` is a `Retry` that declares its cause with `from`. A hook may have replaced that `Retry`."""
+    if last.path != _RETRY:
+        return False
+    links = zip(_CHAIN.split(text), _CHAIN.findall(text), strict=False)
+    declared = [_DIRECT_CAUSE in link for part, link in links if _read(_NAMED_CAUSE.sub("", part)).path != _RETRY]
+    return bool(declared) and declared[-1]
 
 
 def _cause(text: str, last: _Raised) -> _Raised | None:
