@@ -25,6 +25,8 @@ def test_the_package_uses_only_the_public_api_with_named_exceptions():
     for_names = {"dibs.brokers.url", "dibs.model.names"}  # of brokers, and of queue families
     for_logins = {"dibs.brokers", "dibs.brokers.postgres.url_options", "dibs.client.logins", "dibs.model.url"}
     others = {"dibs", "dibs.dashboard", "dibs.current", "dibs.functions.decorators", "dibs.text.spelling"}
+    others.add("dibs.worker.django_advice")  # where a line of manage.py belongs
+    others |= {"dibs.execution.error_text", "dibs.model.raised"}  # the cause of a `Retry`
     assert ours == {*others, *for_names, *for_flows, *for_systems, *for_logins}
     assert private.intersection(re.findall(r"(?:\.|def )(_\w+)", source)) == {
         "_transactions",
