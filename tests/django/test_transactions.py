@@ -68,7 +68,7 @@ def test_each_method_of_a_broker_is_deferred_or_need_not_be():
     deferred = methods.keys() & vars(DeferredBroker).keys()
 
     reads = {"dead", "dead_causes", "check_storage", "examine"}
-    assert methods.keys() - deferred == {*reads, "declare", "send_in", "consume", "close"}
+    assert methods.keys() - deferred == {*reads, "declare", "send_in", "consume", "claim_dead_scan", "close"}
     for name in deferred:
         assert inspect.signature(getattr(DeferredBroker, name)) == inspect.signature(methods[name])
 

@@ -206,6 +206,10 @@ def known_queues(broker: Broker, names: Iterable[str]) -> frozenset[str]:
         return known
 
 
+def ignore_batch(_count: int) -> None:
+    """The default of `on_batch` in `Broker.drop`."""
+
+
 class Broker(Protocol):
     """Stores the queues. Thread-safe; a forked child opens its own connections."""
 
@@ -304,7 +308,7 @@ class Broker(Protocol):
         """
         ...
 
-    def drop(self, queue: str, selection: Selection, *, on_batch: Callable[[int], None] = ...) -> int:
+    def drop(self, queue: str, selection: Selection, *, on_batch: Callable[[int], None] = ignore_batch) -> int:
         """Delete the selected dead letters permanently, and cancel the jobs that they stall. Return their number.
 
         `on_batch` gets the number that each batch has deleted, which can be 0. It may raise to end the drop there.

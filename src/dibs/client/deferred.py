@@ -13,7 +13,7 @@ from contextlib import closing, suppress
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from dibs.brokers.contract import READ_ON, Broker, CancelAnswer, Merged, PurgeState, QueueInfo, Reading
+from dibs.brokers.contract import READ_ON, Broker, CancelAnswer, Merged, PurgeState, QueueInfo, Reading, ignore_batch
 from dibs.client.guard import guarded
 from dibs.errors import BrokerBusy, UnknownQueue, UsageError
 from dibs.model.message import Message
@@ -113,10 +113,10 @@ class DeferredBroker:
         self._transaction.defer(lambda: self._declared().replay(queue, selection, starts=starts), f"replay {queue}")
         return count
 
-    def drop(self, queue: str, selection: Selection) -> int:
+    def drop(self, queue: str, selection: Selection, *, on_batch: Callable[[int], None] = ignore_batch) -> int:
         """Delete dead letters after the commit, and return the number that match now."""
         count = self._count_dead(queue, selection)
-        self._transaction.defer(lambda: self._declared().drop(queue, selection), f"drop {queue}")
+        self._transaction.defer(lambda: self._declared().drop(queue, selection, on_batch=on_batch), f"drop {queue}")
         return count
 
     def purge(self, queue: str, *, state: PurgeState) -> int:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from pika import exceptions
 
-from dibs.brokers.contract import CancelAnswer, Capabilities, PurgeState, Queue, QueueInfo
+from dibs.brokers.contract import CancelAnswer, Capabilities, PurgeState, Queue, QueueInfo, ignore_batch
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import request
 from dibs.brokers.rabbitmq.amqp.connection import Connection
@@ -229,7 +229,7 @@ class RabbitBroker:
                     raise UsageError(f"Job {job_id} is not a dead letter: it waits for one. {ending.error}")
         return count
 
-    def drop(self, queue: str, selection: Selection, *, on_batch: Callable[[int], None] = lambda _: None) -> int:
+    def drop(self, queue: str, selection: Selection, *, on_batch: Callable[[int], None] = ignore_batch) -> int:
         """Delete these dead letters for good."""
         # The letters in `LOST` belong to other queues, and the flow of a letter must learn that it is dropped.
         if selection == EVERY and queue != LOST and not self._has_flows():

@@ -10,7 +10,16 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from dibs.brokers.contract import CancelAnswer, Capabilities, Consumer, Merged, PurgeState, Queue, QueueInfo
+from dibs.brokers.contract import (
+    CancelAnswer,
+    Capabilities,
+    Consumer,
+    Merged,
+    PurgeState,
+    Queue,
+    QueueInfo,
+    ignore_batch,
+)
 from dibs.brokers.sql import cancels, counts, pauses, queue_list
 from dibs.brokers.sql.canceller import complete_cancels
 from dibs.brokers.sql.dead import BATCH, DeadLetters, write_batch
@@ -152,7 +161,7 @@ class SqlBroker:
         """Put dead letters back into `queue`, with the same id and attempt 1."""
         return self._dead_letters(queue).replay(selection, starts)
 
-    def drop(self, queue: str, selection: Selection, *, on_batch: Callable[[int], None] = lambda _: None) -> int:
+    def drop(self, queue: str, selection: Selection, *, on_batch: Callable[[int], None] = ignore_batch) -> int:
         """Delete dead letters."""
         return self._dead_letters(queue).drop(selection, on_batch)
 

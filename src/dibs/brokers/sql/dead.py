@@ -12,6 +12,7 @@ from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from typing import Any, TypeVar
 
+from dibs.brokers.contract import ignore_batch
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.canceller import complete_cancels
 from dibs.brokers.sql.engine import Engine, Session
@@ -134,7 +135,7 @@ class DeadLetters:
         self,
         change: Callable[[Transaction, list[Place]], int],
         selection: Selection,
-        on_batch: Callable[[int], None] = lambda _: None,
+        on_batch: Callable[[int], None] = ignore_batch,
     ) -> int:
         backlogs: set[str] = set()
 
