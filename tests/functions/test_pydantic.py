@@ -16,6 +16,7 @@ import pytest
 from pydantic import AliasChoices, AliasPath, AwareDatetime, BaseModel, EmailStr, Field, HttpUrl, SecretStr
 
 from dibs import BadArguments, BadTask, Checkpoint, Dibs, Ended, ResultNotKept
+from dibs.model.keys import read_keys
 
 NOON = dt.datetime(2030, 1, 1, 12, tzinfo=dt.UTC)
 URL = pydantic.TypeAdapter(HttpUrl).validate_python("https://example.com/a")
@@ -87,6 +88,29 @@ class Account(BaseModel):
     extra: Any = None
 
 
+class Price(BaseModel):
+    cents: Annotated[int, pydantic.AfterValidator(lambda euros: euros * 100)]
+
+
+class Visit(BaseModel):
+    when: Annotated[dt.datetime, pydantic.PlainSerializer(lambda when: f"{when:%F %T}", when_used="json")] | None = (
+        None
+    )
+    keys: dict[SecretStr, int] = {}
+    token: Annotated[SecretStr, pydantic.PlainSerializer(lambda _: "hidden", when_used="json")] | None = None
+
+
+@pydantic.dataclasses.dataclass
+class Page:
+    url: HttpUrl
+    size: int = Field(0, alias="Size")
+
+
+class Fetch(BaseModel):
+    user_id: int = Field(alias="userId")
+    hook: Hook
+
+
 @pytest.fixture
 def app():
     with closing(Dibs("memory://")) as app:
@@ -120,6 +144,7 @@ USER = User(userName="a", address={"city": "Rome"}, age=3)
         (pydantic.NameEmail, pydantic.NameEmail("Info", MAIL)),
         (pydantic.JsonValue, {"a": [1]}),
         (Hook, Hook(URL, MAIL)),
+        (Page, Page(URL, Size=3)),
         (Paid | Event, Event(data={})),
         (list[AnnotatedKey], [Key("a")]),
         (User, USER),
@@ -166,6 +191,10 @@ def test_such_types_work_in_keys_tags_checkpoints_and_the_end_of_a_job(app):
         (SecretStr, SecretStr("hunter2"), r"get_secret_value\(\)"),
         (Account, Account(logins=[Login(password="hunter2")]), r"Account\.logins\.password is a secret"),
         (Account, Account(extra={"hunter2": SecretStr("hunter2")}), r"Account\.extra is a secret"),
+        (Visit, Visit(keys={"hunter2": 1}), r"Visit\.keys is a secret"),
+        (Visit, Visit(token="hunter2"), r"Visit\.token is a secret.* pass a dict"),
+        (Visit, Visit(when=NOON), r"Visit\.when comes back .* as another value"),
+        (Price, Price(cents=5), r"Price\.cents comes back .* as another value"),
         (Account, Account(load=float("inf")), r"Account\.load has NaN"),
         (Account, Account(rows=[1]), r"Account\.rows has an iterator"),
         (Account, Account(extra=object()), r"Account\.extra has no JSON form"),
@@ -177,6 +206,47 @@ def test_a_refusal_names_the_field_and_shows_no_value(app, hint, value, said):
         echo(app, hint, []).enqueue(value)
 
     assert "hunter2" not in str(refused.value)
+
+
+def test_the_key_of_a_model_with_a_url_is_that_of_earlier_versions(app):
+    call = echo(app, Fetch, [], unique=True).prepare(Fetch(userId=1, hook=Hook(URL, signature=b"a")))
+
+    assert read_keys(call.message.headers).unique_label.endswith(
+        '={"hook":{"signature":"a","to":null,"tries":1,"url":"https://example.com/a"},"userId":1}'
+    )
+
+
+def test_a_secret_can_be_sent_as_text_but_is_not_a_key(app):
+    echo(app, Login, seen := []).enqueue({"password": "hunter2"})
+    app.drain()
+
+    assert seen == [Login(password="hunter2")]
+    with pytest.raises(BadArguments, match="SecretStr cannot be part of a key"):
+        echo(Dibs("memory://"), SecretStr, [], unique=True).enqueue("hunter2")
+
+
+def test_a_union_of_models_with_the_same_fields_is_refused(app):
+    with pytest.raises(BadTask, match="has no JSON form"):
+        echo(app, Event | pydantic.create_model("Twin", __base__=Event), []).enqueue(Event(data={}))
+
+
+@pytest.mark.parametrize("count", [1, 40])
+def test_an_extra_field_that_changes_gets_a_warning(app, count):
+    class Open(BaseModel, extra="allow"): ...
+
+    with pytest.warns(UserWarning, match=r"\['order'\], a value of type UUID will arrive as str"):
+        echo(app, list[Open], []).enqueue([*[Open()] * count, Open(order=ORDER)])
+
+
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
+def test_a_dict_in_a_field_whose_type_is_a_model_gets_no_warning(app):
+    class Order(BaseModel):
+        state: Paid = {"kind": "paid"}
+
+    echo(app, Order, seen := []).enqueue(Order())
+    app.drain()
+
+    assert seen[0].state == Paid()
 
 
 def test_a_result_with_a_secret_is_not_kept_as_stars(app):

@@ -41,7 +41,7 @@ _field_names: Callable[[Any], tuple[str, ...] | None] = functools.lru_cache(256)
 
 #: The annotation of a part. None means that it has one, but that only its class knows it.
 _Shape = shapes.Type | None
-#: The parts of a pydantic model are validated, so only a loose annotation lets one arrive as an unequal value.
+#: The parts of a pydantic model that has changed. Only a loose annotation lets one arrive as an unequal value.
 _IN_MODEL = shapes.AnyType()
 
 
@@ -103,8 +103,9 @@ class _Comparison:
             self._pending.append(((*path, step), sent, received, shape))
 
     def _compare(self, path: Path, sent: Any, received: Any, shape: _Shape) -> None:
-        if type(sent) is msgspec.Raw or sent is msgspec.UNSET or is_lazy_text(sent):
+        if type(sent) is msgspec.Raw or sent is msgspec.UNSET:
             return
+        sent = str.__str__(str(sent)) if is_lazy_text(sent) else sent
         shape = _member(shape, received)
         if type(sent) is not type(received) and (change := _type_change(sent, received, shape)):
             self.changes.append((path, change[0], f"{change[1]} {advise_on_change(sent, received)}".rstrip()))
@@ -177,7 +178,9 @@ class _Comparison:
         if _field_names(type(received)) is None:
             return
         fields = {field.name: field.type for field in shape.fields} if isinstance(shape, _RECORDS) else {}
-        other = _IN_MODEL if shape is _IN_MODEL or hasattr(received, "model_dump") else None
+        other = _IN_MODEL if shape is _IN_MODEL or _is_changed_model(sent, received) else None
+        if other is not None and (extras := getattr(received, "__pydantic_extra__", None)):
+            self._pending.append((path, sent.__pydantic_extra__, extras, other))
         computed = _computed_fields(type(received))
         for name in (*names, *_attributes(sent, names)):
             value, step = getattr(sent, name, msgspec.UNSET), ("field", name)
@@ -187,6 +190,12 @@ class _Comparison:
                 self.changes.append(((*path, step), "__post_init__ will run again and may replace it", _RECOMPUTE))
             elif name in names or not _has_post_init(type(received)):
                 self._add(path, step, value, getattr(received, name), fields.get(name, other))
+
+
+def _is_changed_model(sent: Any, received: Any) -> bool:
+    if not (hasattr(sent, "model_fields_set") and hasattr(received, "model_fields_set")) or sent == received:
+        return False
+    return bool(sent.model_dump(warnings=False) != received.model_dump(warnings=False))
 
 
 def _type_change(sent: Any, received: Any, shape: _Shape, role: str = "value") -> tuple[str, str] | None:

@@ -26,6 +26,7 @@ class _Delegated(type):
     """The type of a class that stands in for an annotation. `from_json` decodes such a class like a model."""
 
     adapter: Any
+    options: dict[str, bool]
     #: msgspec's decoder, which accepts the values that leave out pydantic's parts. It decodes them in every version.
     decoder: msgspec.json.Decoder[Any] | None
 
@@ -36,7 +37,7 @@ class _Delegated(type):
         if cls.decoder is not None:
             with suppress(msgspec.ValidationError):
                 return cls.decoder.decode(data)
-        return cls.adapter.validate_json(b"[%b]" % data)[0]
+        return cls.adapter.validate_json(b"[%b]" % data, **cls.options)[0]
 
 
 def with_pydantic(hint: Any) -> Any:
@@ -50,13 +51,23 @@ def with_pydantic(hint: Any) -> Any:
                 return changed
             if not (is_from_pydantic(origin) or _is_record(origin)):
                 return hint
-        return _delegate(hint)
+        return hint if _has_twins(parts) else _delegate(hint)
     return hint
+
+
+def _has_twins(members: tuple[Any, ...]) -> bool:
+    """Tell whether two models of a union have the same fields, so that pydantic would always choose the first."""
+    models = [each.model_fields for each in members if hasattr(each, "model_fields")]
+    shapes = [{name: field.annotation for name, field in fields.items()} for fields in models]
+    return any(shapes.count(shape) > 1 for shape in shapes)
 
 
 def _delegate(hint: Any) -> _Delegated:
     name = inspect.formatannotation(hint)
-    members = {"adapter": make_adapter(hint), "decoder": None, "__module__": "builtins", "__qualname__": name}
+    adapter = make_adapter(hint)
+    members = {"adapter": adapter, "decoder": None, "__module__": "builtins", "__qualname__": name}
+    # msgspec writes a dataclass without its aliases. Before pydantic 2.11, that gives a warning at the enqueue.
+    members["options"] = {"by_name": True} if "by_name" in inspect.signature(adapter.validate_json).parameters else {}
     if not is_from_pydantic(hint):
         with suppress(TypeError):
             members["decoder"] = make_decoder(hint)

@@ -102,6 +102,8 @@ def _pick_records(sent: _Column, received: _Column, names: tuple[str, ...]) -> I
     others = set[str](getattr(type(sent[0]), "__private_attributes__", ()))  # pydantic
     if hasattr(sent[0], "__dict__"):
         others.update(*map(vars, sent))
+    if getattr(sent[0], "__pydantic_extra__", None) is not None:
+        others.update(*map(attrgetter("__pydantic_extra__"), sent))
     picked = set[int]()
     for name in others.union(names):
         columns = [list(map(getattr, side, repeat(name), repeat(msgspec.UNSET))) for side in (sent, received)]

@@ -47,8 +47,8 @@ class HasPlaceholder(BadOption):
     """A value has a placeholder. Calls and results catch this, so that plain values need no search for one."""
 
 
-def encode(value: Any) -> bytes:
-    """Return a value as JSON.
+def encode(value: Any, *, is_basic: bool = False) -> bytes:
+    """Return a value as JSON. `is_basic` refuses lazy texts, pydantic's types, and models that would change.
 
     Raises:
         BadArguments: it has no JSON form.
@@ -57,7 +57,7 @@ def encode(value: Any) -> bytes:
     if value is None:  # the usual result; this skips the search for NaN
         return b"null"
     try:
-        data = ENCODER.encode(value)
+        data = (_BASIC_ENCODER if is_basic else ENCODER).encode(value)
         has_nan = data.find(b"null") >= 0 and contains_nan(value)  # faster than `in`
     except HasPlaceholder:
         raise
@@ -195,7 +195,7 @@ def copy_job_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
     return copied
 
 
-def _to_json(value: Any) -> Any:
+def _to_json(value: Any, *, is_basic: bool = False) -> Any:
     """Convert a value that msgspec does not support into one that it does."""
     if isinstance(value, Unwritten):
         raise HasPlaceholder(
@@ -206,7 +206,7 @@ def _to_json(value: Any) -> Any:
     if value is CallMark:
         raise TypeError(PREPARED_CALL)
     if callable(getattr(value, "model_dump", None)) and not isinstance(value, type):
-        return write_model(value)
+        return write_model(value, is_exact=is_basic)
     if (plain := from_numpy(value)) is not value:
         return plain
     if isinstance(value, dt.datetime) and value != value:  # noqa: PLR0124 -- pandas' NaT is a datetime of the year 1
@@ -216,11 +216,11 @@ def _to_json(value: Any) -> Any:
             return to_plain(value)
     if is_textual(type(value)):
         return str(value)
-    if is_lazy_text(value):
+    if is_lazy_text(value) and not is_basic:
         return _evaluate(value)
     if isinstance(value, range) and not value[_LONGEST_RANGE:]:
         return list(value)
-    if is_from_pydantic(type(value)) and not isinstance(value, type):
+    if is_from_pydantic(type(value)) and not (isinstance(value, type) or is_basic):
         return write_value(value)
     raise refuse_value(value)  # also an iterator, because a call is encoded more than once
 
@@ -273,4 +273,5 @@ _PLAIN: tuple[tuple[type, Callable[[Any], Any]], ...] = (
     (deque, list),
 )
 ENCODER = msgspec.json.Encoder(enc_hook=_to_json)
+_BASIC_ENCODER = msgspec.json.Encoder(enc_hook=lambda value: _to_json(value, is_basic=True))
 _ANY = msgspec.json.Decoder()

@@ -20,11 +20,18 @@ _USE_LIST = (
     "Convert the result of values() or values_list() with list(). For database objects, pass their ids, as in "
     "list(rows.values_list('pk', flat=True)), and load the objects in the task"
 )
+_NOT_RESTORED = (
+    'pydantic restores it in a dataclass or a model, but not in every other class, and not with annotations="warn"'
+)
 _SAVE_FILE = "Save a file or an upload where the workers can read it, and pass its location"
 _USE_PARTS = "Pass only the values that the task needs from the request"
 #: The advice for a value that has all of these attributes. The first that fits is used.
 _BY_ATTRIBUTES = (
     ({"values_list"}, _USE_LIST),
+    (
+        {"get_secret_value"},
+        "If the queue may store it, pass its get_secret_value(). Otherwise look it up in the task",
+    ),
     ({"refresh", "return_value"}, "For the result of a Django task, pass its id"),
     ({"model_dump"}, 'Convert it with .model_dump(mode="json")'),
     ({"is_valid", "is_bound"}, "For a form, pass its cleaned_data"),
@@ -53,7 +60,9 @@ def is_job(value: object) -> bool:
 
 def refuse_class(kind: type) -> TypeError:
     """Return the error for an annotation that no JSON value can be decoded to."""
-    return _refusal(kind, _advise_on_class(kind, set(dir(kind))))
+    names = set(dir(kind))
+    is_for_pydantic = "__get_pydantic_core_schema__" in names and "pydantic" in sys.modules
+    return _refusal(kind, _advise_on_class(kind, names) or _NOT_RESTORED * is_for_pydantic)
 
 
 def refuse_value(value: Any) -> TypeError:
@@ -74,6 +83,8 @@ def advise_on_value(value: Any) -> str:
         return "Convert a lazy value to what it stands for, as with str() or list()"
     if value.__class__ is not type(value) and value.__class__.__module__ == "builtins":  # Django's `SimpleLazyObject`
         return f"Convert it with {value.__class__.__name__}()"
+    if isinstance(value, enum.Enum):
+        return "Pass its .value"
     names = set(dir(value))
     for needed, advice in _BY_ATTRIBUTES:
         if needed <= names:

@@ -9,8 +9,10 @@ import dataclasses
 import functools
 import math
 import sys
+import types
 import typing
-from collections.abc import Collection, Iterator, Mapping
+from collections import deque
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -19,9 +21,12 @@ import msgspec
 from dibs.model.conversions import refuse_value
 from dibs.model.values import Value
 
-#: What pydantic writes in place of a secret.
-_MASK = "**********"
-_REVEAL = "If the queue may store it, send the text from get_secret_value(). Otherwise look it up in the task"
+_CONTAINERS = (dict, list, tuple, set, frozenset, deque)
+_JSON_SCALARS = (str, int, float, bool)
+_REVEAL_FIELD = (
+    "If the queue may store it, pass a dict in place of the model, with the text from get_secret_value(). Otherwise "
+    "look it up in the task"
+)
 #: The most errors of a validation that a message names.
 _NAMED_ERRORS = 5
 
@@ -41,7 +46,8 @@ def make_adapter(hint: Any) -> Any:
     """
     from pydantic import TypeAdapter  # noqa: PLC0415 -- optional
 
-    return TypeAdapter(tuple[hint], config={"ser_json_bytes": "base64", "val_json_bytes": "base64"})
+    one: Any = types.GenericAlias(tuple, (hint,))
+    return TypeAdapter(one, config={"ser_json_bytes": "base64", "val_json_bytes": "base64"})
 
 
 _adapter_of_class: Any = functools.lru_cache(256)(make_adapter)
@@ -50,7 +56,7 @@ _adapter_of_class: Any = functools.lru_cache(256)(make_adapter)
 def write_value(value: Any) -> Any:
     """Return a value such as a URL as plain JSON, or raise `TypeError` for a secret."""
     if hasattr(value, "get_secret_value"):
-        raise TypeError(f"pydantic does not write a {type(value).__name__}. {_REVEAL}")
+        raise refuse_value(value)
     try:
         adapter = _adapter_of_class(type(value))
     except (TypeError, RuntimeError):  # a class that is not a type of values, or a model of pydantic 1
@@ -58,28 +64,34 @@ def write_value(value: Any) -> Any:
     return adapter.dump_python((value,), mode="json")[0]
 
 
-def write_model(model: Any) -> Any:
-    """Return a model as plain JSON. A value that only changes, as in a field of type `Any`, is not refused.
+def write_model(model: Any, *, is_exact: bool) -> Any:
+    """Return a model as plain JSON, by alias or by name. Unless `is_exact`, a loose field may come back as its JSON.
 
     Raises:
-        TypeError: a field has no JSON form, or is a secret or an iterator. Names the field.
+        TypeError: a field has no JSON form, or would come back as another value. Names the field.
     """
-    readable = []
+    kind, forms = type(model), []
     for by_alias in (True, False):
-        data = _dump(model, by_alias=by_alias)
+        forms.append(data := _dump(model, by_alias=by_alias))
         with suppress(ValueError):  # includes pydantic's ValidationError
-            again = type(model).model_validate_json(msgspec.json.encode(data))
-            if again.model_dump() == model.model_dump():
+            if kind.model_validate_json(msgspec.json.encode(data)).model_dump() == model.model_dump():
                 return data
-            if _dump(again, by_alias=by_alias) == data:
-                readable.append(data)
-    if hasattr(model, "_sa_instance_state"):  # a table of SQLModel validates nothing
+    if is_exact or hasattr(model, "_sa_instance_state"):  # a table of SQLModel validates nothing
         raise TypeError(
-            f"a {type(model).__qualname__} is a table's row, which does not restore the types of its fields. "
-            "Pass its id and load it in the task, or convert it to a model that is not a table"
+            f"a {kind.__qualname__} does not restore the types of its fields. For a table's row, pass its id and "
+            "load it in the task, or convert it to a model that is not a table"
         )
-    as_input = _as_input(model, _dump(model, by_alias=False, round_trip=True), type(model).__name__)
-    return readable[0] if readable else as_input
+    problem = ""
+    for data in (*forms, _as_input(model, _dump(model, by_alias=False, round_trip=True))):
+        try:
+            problem = _find_change(model, kind.model_validate_json(msgspec.json.encode(data)))
+        except ValueError as error:
+            if not hasattr(error, "errors"):
+                raise
+            problem = _find_change(model, model) or f"it cannot be read back: {describe_invalid(error, kind)}"
+        if not problem:
+            return data
+    raise TypeError(problem)
 
 
 def _dump(model: Any, **options: bool) -> Any:
@@ -90,32 +102,78 @@ def _dump(model: Any, **options: bool) -> Any:
             try:
                 model.model_dump(mode="json", include={name}, **options)
             except ValueError as error:
-                raise TypeError(f"the field {type(model).__name__}.{name} has no JSON form: {error}") from None
+                text = f"the field {type(model).__name__}.{name} has no JSON form: {error}"
+                raise TypeError(f"{text}. Convert that value, for example with str()") from None
         raise
 
 
-def _as_input(value: Any, data: Any, field: str) -> Any:
-    """Return the `data` of a value with the keys that validation reads. `field` shows no keys, which are data."""
-    if data == _MASK and hasattr(value, "get_secret_value"):
-        raise TypeError(f"the field {field} is a secret, which pydantic does not write. {_REVEAL}")
-    if isinstance(value, float) and not math.isfinite(value) and not isinstance(data, str):
-        raise TypeError(f"the field {field} has NaN or infinity, which have no JSON form. Use None")
-    if isinstance(value, Iterator):
-        raise TypeError(f"the field {field} has an iterator, which can be read only once. Annotate and pass a list")
+def _find_change(model: Any, again: Any) -> str:
+    """Describe the first field that has come back as neither its value nor that value's JSON. It shows no data."""
+    pending = [(type(model).__name__, model, again)]
+    for field, sent, read in pending:
+        if isinstance(sent, Iterator):
+            return f"the field {field} has an iterator, which can be read only once. Annotate and pass a list"
+        if isinstance(sent, float) and not math.isfinite(sent):
+            return f"the field {field} has NaN or infinity, which have no JSON form. Use None"
+        if hasattr(sent, "get_secret_value") and sent != read:
+            return f"the field {field} is a secret, which pydantic does not write. {_REVEAL_FIELD}"
+        if (parts := _pair_parts(sent, read)) is not None:
+            pending += [(field + step, *pair) for step, *pair in parts]
+        elif sent != read and (sent is None or type(sent) in _JSON_SCALARS or type(read) not in _JSON_SCALARS):
+            return (
+                f"the field {field} comes back from its JSON as another value. Its serializer must write what its "
+                "validator reads, and the validator must not change a valid value"
+            )
+    return ""
+
+
+def _pair_parts(sent: Any, read: Any) -> list[tuple[str, Any, Any]] | None:
+    """Return the parts of two containers of the same size, each with its step in the name of a field."""
+    if (fields := _fields(sent)) is not None:
+        if (others := _fields(read)) is not None:
+            extras = getattr(sent, "__pydantic_extra__", None) or {}  # their names are data
+            return [("" if name in extras else f".{name}", fields.get(name), others[name]) for name in others]
+        sent = sent.model_dump() if hasattr(sent, "model_dump") else fields
+    if not isinstance(read, _CONTAINERS) or not isinstance(sent, _CONTAINERS):
+        return None
+    if len(sent) != len(read) or isinstance(sent, dict) != isinstance(read, dict):
+        return None
+    if isinstance(sent, dict) and isinstance(read, dict):
+        sent, read = [*map(_key_text, sent), *sent.values()], [*map(_key_text, read), *read.values()]
+    elif isinstance(read, set | frozenset):  # it has another order
+        return [] if sent == read else None
+    return [("", *pair) for pair in zip(sent, read, strict=True)]
+
+
+def _key_text(key: Any) -> Any:
+    return str(key).lower() if type(key) in {int, float, bool} else key
+
+
+def _fields(value: Any) -> dict[str, Any] | None:
+    """Return the fields that a model or a dataclass writes; None for another value."""
+    if (declared := getattr(type(value), "model_fields", None)) is not None:
+        return {name: each for name, each in value if name not in declared or not declared[name].exclude}
+    if dataclasses.is_dataclass(value):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    return None
+
+
+def _as_input(value: Any, data: Any) -> Any:
+    """Return the `data` of a value with the keys that validation reads."""
     if getattr(type(value), "__pydantic_root_model__", False):
-        return _as_input(value.root, data, field)
-    if isinstance(data, dict) and (hasattr(value, "model_dump") or dataclasses.is_dataclass(value)):
+        return _as_input(value.root, data)
+    if isinstance(data, dict) and _fields(value) is not None:
         written: dict[str, Any] = {}
         for name, item in data.items():
             *parents, key = _input_path(type(value), name)
             holder = functools.reduce(lambda outer, step: outer.setdefault(step, {}), parents, written)
-            holder[key] = _as_input(getattr(value, name, None), item, f"{field}.{name}")
+            holder[key] = _as_input(getattr(value, name, None), item)
         return written
-    if isinstance(value, Collection) and isinstance(data, dict | list) and len(value) == len(data):
+    if isinstance(value, _CONTAINERS) and isinstance(data, dict | list) and len(value) == len(data):
         if isinstance(data, list):
-            return [_as_input(*pair, field) for pair in zip(value, data, strict=True)]
-        if isinstance(value, Mapping):
-            return {key: _as_input(each, data[key], field) for key, each in zip(data, value.values(), strict=True)}
+            return list(map(_as_input, value, data))
+        if isinstance(value, dict):
+            return dict(zip(data, map(_as_input, value.values(), data.values()), strict=True))
     return data
 
 
