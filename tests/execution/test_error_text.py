@@ -1,4 +1,4 @@
-"""A failure keeps its cause when a task raises `Retry` or `Bury`, and stays in its group."""
+"""A failure keeps its cause when a task raises `Retry`, and stays in its group."""
 
 import logging
 import traceback
@@ -54,8 +54,8 @@ def chain(*errors, depth=0):
         ([Retry(), Retry()], "ConnectionError", CLOSED),
         ([KeyError(7), Retry()], "KeyError", "KeyError: 7"),
         ([Busy()], "Busy", f"Busy, from {CLOSED}"),
-        ([Bury("no bank")], "Bury", f"Bury: no bank, from {CLOSED}"),
-        ([Retry(), Bury()], "Bury", f"Bury, from {CLOSED}"),
+        ([Bury("no bank")], "Bury", "Bury: no bank"),
+        ([Retry(), Bury()], "Bury", "Bury"),
         ([Retry(), KeyError(7)], "KeyError", "KeyError: 7"),
     ],
 )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import traceback
 
 from dibs.model.raised import CLASS_LINE, cause_class, frames_in, last_class, with_cause_class
-from dibs.outcome import Bury, Retry, clip_error
+from dibs.outcome import Retry, clip_error
 
 
 def describe(error: BaseException) -> str:
@@ -39,13 +39,13 @@ def _clip(whole: str, kind: type) -> str:
 
 
 def _cause_of(error: BaseException) -> BaseException | None:
-    """Return the exception that led to a `Retry` or a `Bury`."""
-    first = _first_retry(error) if isinstance(error, Retry | Bury) else None
+    """Return the exception that led to a `Retry`."""
+    first = _first_retry(error) if isinstance(error, Retry) else None
     return None if first is None else _raised_before(first)
 
 
 def _first_retry(error: BaseException) -> BaseException | None:
-    """Return the signal that followed another kind of exception. A hook may have replaced that signal."""
+    """Return the `Retry` that followed another kind of exception. A hook may have replaced it."""
     seen = {id(error)}
     while (cause := _raised_before(error)) is not None and id(cause) not in seen:
         if type(cause) is not Retry:

@@ -19,7 +19,7 @@ _DIRECT_CAUSE = "The above exception was the direct cause of the following excep
 _CONTEXT = "During handling of the above exception, another exception occurred"
 #: Separates chained exceptions.
 _CHAIN = re.compile(f"\n\n(?:{_DIRECT_CAUSE}|{_CONTEXT}):\n\n")
-_RETRY, _BURY = "dibs.outcome.Retry", "dibs.outcome.Bury"
+_RETRY = "dibs.outcome.Retry"
 _CUT = re.compile(r"\[… \d+ bytes cut …\]")
 #: A line that names an exception: `ValueError`, `package.Error: message`, `function.<locals>.Error: message`.
 _RAISED = re.compile(r"([^\W\d][\w.<>]*)(?:: (.*)|:?)", re.DOTALL)
@@ -87,7 +87,7 @@ def last_class(text: str) -> str | None:
 
 
 def cause_class(text: str) -> str | None:
-    """Return the full class path of the cause of a `Retry` or a `Bury`; None if there is none."""
+    """Return the full class path of the cause of a `Retry`; None if there is none."""
     cause = _cause(text, _read(text))
     return cause and cause.full_path
 
@@ -173,12 +173,12 @@ def _is_retry_from(text: str, last: _Raised) -> bool:
 
 
 def _cause(text: str, last: _Raised) -> _Raised | None:
-    """Return the exception that led to `last`, if that is a `Retry`, a `Bury`, or a subclass with a named cause."""
+    """Return the exception that led to `last`, if that is a `Retry`, or a subclass with a named cause."""
     if not (earlier := _CHAIN.split(text)[:-1]):
         return None
     if named := _NAMED_CAUSE.search(earlier[-1]):
         earlier[-1] = earlier[-1][: named.start()]
-    elif last.path not in {_RETRY, _BURY}:
+    elif last.path != _RETRY:
         return None
     cause = next((each for each in map(_read, reversed(earlier)) if each.path != _RETRY), _Raised("", ""))
     if named:
