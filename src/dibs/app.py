@@ -124,7 +124,7 @@ class Dibs:
         self.unknown_task_limit = check_seconds(
             "unknown_task_limit", unknown_task_limit, 0, FINITE, "0 seconds or more, and finite"
         )
-        self._keep_dead = None if keep_dead is None else _check_keep_dead(keep_dead)
+        self._keep_dead_seconds = None if keep_dead is None else _check_keep_dead(keep_dead)
         self.may_declare = declare
         self._connection = LazyBroker(
             url,

@@ -22,7 +22,9 @@ def adapted(message):
 
 @pytest.mark.parametrize("function", [callback, Client().on_message])
 def test_a_callback_of_pika_is_told_its_parameter(function):
-    with pytest.warns(UserWarning, match=r"\(ch, method, properties, body\).* `def \w+\(message\)`") as caught:
+    with pytest.warns(
+        UserWarning, match=r"\(ch, method, properties, body\).* `def \w+\((self, )?message\)`"
+    ) as caught:
         Dibs("memory://").consumer("mail")(function)
 
     assert caught[0].filename == __file__

@@ -36,6 +36,7 @@ def write(shell, name, text=APP):
         ("--app shop status", "dibs status --app shop"),
         ("-A shop beat", "every worker runs them. Write: dibs worker shop"),
         ("-b amqp://me:s3cr3t@host -A shop worker", "dibs worker shop --url 'amqp://me:***@host'"),
+        ("-A shop inspect active", "List the commands with: dibs --help"),
         ("status -A shop", "Name the app with --app module:app."),
     ],
 )

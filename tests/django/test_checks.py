@@ -86,6 +86,7 @@ def test_a_backend_whose_jobs_can_start_before_a_request_commits_gets_a_warning(
             "first": {"on_commit": True},
             "waits": {"on_commit": "last"},
             "joins": {"database": "last"},
+            "early": {"database": "default"},
             "memory": {"url": "memory://"},
         }.items():
             TASKS[alias] = backend | {"OPTIONS": options}
@@ -93,7 +94,8 @@ def test_a_backend_whose_jobs_can_start_before_a_request_commits_gets_a_warning(
 
     checked = project.manage("check")
 
-    assert sorted(re.findall(r"\(dibs.W013\) .*TASKS\['(\w+)'\]", checked)) == ["default", "first"]
+    assert sorted(re.findall(r"\(dibs.W013\) .*TASKS\['(\w+)'\]", checked)) == ["default", "early", "first"]
+    assert "List 'default' last in DATABASES" in checked
     assert "Set 'on_commit': 'last' in TASKS['first']['OPTIONS']." in checked
 
 

@@ -126,3 +126,7 @@ def test_the_advice_for_gevent_works(project):
 
 def test_celerys_option_for_the_app_is_dropped_under_manage_py(project):
     assert project.manage("dibs", "-A", "mysite", "worker", code=2).endswith("manage.py' dibs worker")
+
+
+def test_a_worker_that_is_given_the_projects_name_is_told_to_omit_it(project):
+    assert "name no app" in project.manage("dibs", "worker", "mysite", code=2)

@@ -37,6 +37,8 @@ def at_terminal(code):
         ("run()", 1),
         ("logging.basicConfig(); run()", 1),
         ("logging.getLogger('dibs.outcomes').addHandler(logging.StreamHandler()); run()", 1),
+        ("import sys; logging.basicConfig(); sys.stderr = type('Tee', (), {'write': len, 'flush': int})(); run()", 0),
+        ("import io, sys; sys.stderr = io.StringIO(); sys.stderr.close(); run()", 0),
         ("logging.basicConfig(filename='/dev/null'); run()", 0),
         ("logging.getLogger('dibs').addHandler(logging.NullHandler()); run()", 0),
         ("logging.disable(); run()", 0),

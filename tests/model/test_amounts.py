@@ -54,7 +54,7 @@ DURATIONS = {
     "Retry": lambda value: Retry(delay=value).delay,
     "handover_timeout": lambda value: float(Dibs("memory://", handover_timeout=value)._connection._handover_timeout),
     "unknown_task_limit": lambda value: float(Dibs("memory://", unknown_task_limit=value).unknown_task_limit),
-    "keep_dead": lambda value: float(Dibs("memory://", keep_dead=value)._keep_dead),
+    "keep_dead": lambda value: float(Dibs("memory://", keep_dead=value)._keep_dead_seconds),
     "patience": lambda value: Dibs("memory://").use(patience=value),
     "result": lambda value: finished_job().result(value),
     "jobs timeout": lambda value: Dibs("memory://").jobs(timeout=value),

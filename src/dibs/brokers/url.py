@@ -86,7 +86,7 @@ def advise_conversion(url: object) -> str:
         return "Pass url.render_as_string(hide_password=False)."
     if hasattr(url, "get_secret_value"):
         return "Pass str(url.get_secret_value())."
-    if url is None or isinstance(url, bytes | int | os.PathLike):
+    if url is None or callable(url) or isinstance(url, bytes | int | os.PathLike):
         return f"Use {_list_examples()}."
     return "Pass str(url)."
 

@@ -20,7 +20,10 @@ def advise_order(words: Sequence[str]) -> str:
     with suppress(argparse.ArgumentError):
         given, rest = parser.parse_known_args(words)
         if given.app or given.url:
-            name = next((word for word in rest if word in COMMANDS), "worker")
+            name = next((word for word in rest if word in COMMANDS), "worker" if "beat" in rest or not rest else "")
+            if not name:  # such as Celery's `inspect` or `flower`
+                listing = command("", help=True)
+                return f"The command comes before its app and options. List the commands with: {listing}"
             beat = "Schedules need no process of their own: every worker runs them. " * ("beat" in rest)
             return f"The command comes before its app and options. {beat}{_example(name, given.app, given.url)}"
     return ""

@@ -18,8 +18,9 @@ def warn_of_parameters(consumer: object) -> None:
     code = function.__code__
     required = code.co_varnames[function is not consumer : code.co_argcount - len(function.__defaults__ or ())]
     if len(required) > 1:
+        parameters = "message" if function is consumer else "self, message"
         notices.warn(
             f"The consumer {function.__qualname__} needs {len(required)} arguments ({', '.join(required)}), but gets "
-            f"only one, so each message will fail. Write `def {function.__name__}(message)`, and read message.body. "
-            "dibs acknowledges the message when the function returns."
+            f"only one, so each message will fail. Write `def {function.__name__}({parameters})`, and read "
+            "message.body. dibs acknowledges the message when the function returns."
         )

@@ -74,12 +74,15 @@ def _check_atomic_requests(alias: str) -> Iterator[checks.CheckMessage]:
     still_open = atomic[atomic.index(config.database) + 1 :] if config.database in atomic else atomic
     if still_open and scheme_of(config.url).is_shared:
         last = still_open[-1]
-        instead = ", instead of 'database'" * config.is_shared
         change = f"Set 'on_commit': {True if last == 'default' else last!r} in TASKS[{alias!r}]['OPTIONS']"
+        if config.is_shared:  # without the option `database`, the waiting jobs would be in another broker
+            change = f"List {config.database!r} last in DATABASES, with ATOMIC_REQUESTS, so that it commits last"
+        elif entries()[alias] and not is_dibs(alias):
+            change += ", and its BACKEND to 'dibs.django.DibsBackend'"
         yield checks.Warning(
             f"DATABASES[{last!r}] has ATOMIC_REQUESTS, but TASKS[{alias!r}] does not wait for its commit. A job can "
             "start before the view's rows exist, and survives a rollback.",
-            hint=f"{change}{instead}. If your views enqueue with "
+            hint=f"{change}. If your views enqueue with "
             "transaction.on_commit, or their jobs do not need these rows, silence this check.",
             id="dibs.W013",
         )

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import logging
 import sys
+from contextlib import suppress
 
 from dibs.execution.outcome_log import LogEntry, has_handlers, prints
 from dibs.system.thread_stacks import calls, innermost_frames
 from dibs.text.logformat import indented
 
-_TEST_RUNNERS = ("_pytest.runner", "unittest.case", "doctest")
+_TEST_RUNNERS = ("_pytest.runner", "unittest.case", "unittest.suite", "doctest")
 
 
 def print_failure(entry: LogEntry) -> None:
     """Write a failure to standard error, unless the program has its own place for it or is a test."""
-    if sys.stderr is not None and _would_be_missed(entry) and not _is_test():
-        sys.stderr.write(indented(f"{entry.text % entry.values}\n{entry.traceback}".rstrip()) + "\n")
+    with suppress(AttributeError, OSError, ValueError):  # the stream can be None, a stand-in, full or closed
+        if _would_be_missed(entry) and not _is_test():
+            sys.stderr.write(indented(f"{entry.text % entry.values}\n{entry.traceback}".rstrip()) + "\n")
 
 
 def _would_be_missed(entry: LogEntry) -> bool:

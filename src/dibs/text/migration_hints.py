@@ -31,7 +31,7 @@ TASK_ATTRIBUTES: Advice = {
     "map starmap": "app.enqueue_many([task.prepare(...), ...])",
     "run": "task(...) to call it in this process",
     "apply": "task(...) to call it in this process, or task.enqueue(...).result() in a test's Sandbox(eager=True)",
-    "retry": "raise dibs.Retry(...)",
+    "retry": "a plain `raise`, with the error's class in @app.task(retry_on=...)",
     "request": "dibs.current_job()",
 }
 JOB_ATTRIBUTES: Advice = {
@@ -67,6 +67,7 @@ _OPTIONS: Advice = {
     "expires ttl max_age": "task.using(expires=...).enqueue(...)",
     "id task_id job_id": "task.using(id=...).enqueue(...)",
     "keep result_ttl": "@app.task(keep=...)",
+    "keep_dead failure_ttl": "Dibs(keep_dead=...), which holds for all tasks of the app",
     "ignore_result": "no option, or keep=0 to forget a job as soon as it is done",
     "args kwargs": "task.enqueue(*args, **kwargs)",
     "retries max_retries retry retry_kwargs": "@app.task(retries=...)",

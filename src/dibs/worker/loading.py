@@ -14,6 +14,7 @@ from dibs.errors import AppNotFound
 from dibs.functions.module import find_module
 from dibs.model.url import mask
 from dibs.outcome import clip_error
+from dibs.text.commands import is_under_manage
 from dibs.worker.django_advice import USE_MANAGE, is_setup_error, lacks_manage
 
 
@@ -62,7 +63,7 @@ def load_app(place: str, imports: Iterable[str] = ()) -> Dibs:
 def _add_fix(message: str, name: str, cause: BaseException | None) -> str:
     """Return the message with the fix for a hidden module or a Django project. `cause` is an error in the module."""
     if cause is None:
-        return _describe_hidden(name) or message + f" {USE_MANAGE}" * lacks_manage()
+        return _describe_hidden(name) or message + f" {USE_MANAGE}" * (lacks_manage() or is_under_manage())
     if isinstance(cause, ImportError) and (hidden := _describe_hidden(cause.name or "")):
         return f"{message}\n{hidden}"
     return _describe_hidden(name) or message + f"\n{USE_MANAGE}" * is_setup_error(cause)

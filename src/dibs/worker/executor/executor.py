@@ -149,7 +149,7 @@ class Executor:
                 logs_outcomes=logs_outcomes,
                 setting=address.setting,
                 unknown_task_limit=app.unknown_task_limit,
-                keep_dead=app._keep_dead,  # noqa: SLF001
+                keep_dead=app._keep_dead_seconds,  # noqa: SLF001
                 gating=app._gating,  # noqa: SLF001
             )
         )
