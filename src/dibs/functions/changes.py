@@ -193,7 +193,9 @@ class _Comparison:
 
 
 def _is_changed_model(sent: Any, received: Any) -> bool:
-    if not (hasattr(sent, "model_fields_set") and hasattr(received, "model_fields_set")) or sent == received:
+    if not (hasattr(sent, "__pydantic_extra__") and hasattr(received, "__pydantic_extra__")):
+        return False
+    if vars(sent) == vars(received) and sent.__pydantic_extra__ == received.__pydantic_extra__:  # faster than `==`
         return False
     return bool(sent.model_dump(warnings=False) != received.model_dump(warnings=False))
 

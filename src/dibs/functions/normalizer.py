@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import functools
 from contextlib import suppress
 from typing import Any, cast
 
@@ -18,36 +17,37 @@ class Normalizer:
 
     def __init__(self) -> None:
         self.has_set = False
+        self._is_basic = True
 
     def convert(self, value: Any) -> Any:
         """Return the value's form, or raise `BadArguments`.
 
         A model with a field that is not basic, such as a URL, has the form of its own JSON, as in stored keys.
         """
+        self._is_basic = True
         try:
-            return self._convert(value, is_basic=True)
+            return self._convert(value)
         except BadArguments:
-            pass
-        return self._convert(value, is_basic=False)
+            self._is_basic = False
+        return self._convert(value)
 
-    def _convert(self, value: Any, *, is_basic: bool) -> Any:
+    def _convert(self, value: Any) -> Any:
         if type(value) in codec.SCALARS:
             return int(value) if type(value) is float and value.is_integer() else value
-        convert = functools.partial(self._convert, is_basic=is_basic)
         if isinstance(value, set | frozenset):
             self.has_set = True
-            return sorted(map(convert, value), key=msgspec.json.encode)
+            return sorted(map(self._convert, value), key=msgspec.json.encode)
         if isinstance(value, list | tuple):
-            return list(map(convert, value))
+            return list(map(self._convert, value))
         if isinstance(value, dict):
-            items = {str(convert(key)): item for key, item in value.items() if item is not msgspec.UNSET}
-            return {key: convert(items[key]) for key in sorted(items)}
+            items = {str(self._convert(key)): item for key, item in value.items() if item is not msgspec.UNSET}
+            return {key: self._convert(items[key]) for key in sorted(items)}
         if (fields := _fields(value)) is not None:
             with suppress(BadArguments):  # only the model itself can encode one of its fields
-                return convert(fields)
-        if hasattr(value, "get_secret_value") and not is_basic:
+                return self._convert(fields)
+        if hasattr(value, "get_secret_value") and not self._is_basic:
             raise BadArguments(f"A {type(value).__name__} cannot be part of a key. Name the other parameters.")
-        return convert(codec.decode(codec.encode(value, is_basic=is_basic)))
+        return self._convert(codec.decode(codec.encode(value, is_basic=self._is_basic)))
 
 
 def _fields(value: Any) -> dict[str, Any] | None:
