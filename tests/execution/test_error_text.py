@@ -198,5 +198,5 @@ def test_the_log_of_a_private_job_has_only_a_class(caplog, signal, shown):
         with pytest.raises(JobFailed, match="its error is hidden"):
             job.result()
 
-    assert [line.rpartition("error=")[2] for line in caplog.messages if "set aside" in line] == [shown]
+    assert [line.rpartition("error=")[2] for line in caplog.messages if "task=charge" in line] == [shown]
     assert "secret" not in caplog.text

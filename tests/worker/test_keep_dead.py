@@ -233,7 +233,7 @@ def test_drain_and_the_sandbox_drop_nothing():
 
     with Sandbox(failures="ignore") as sandbox:
         fail.enqueue()
-        sandbox.advance(DAY)
+        sandbox.advance(3)  # briefly, because it also runs the schedules of other tests' apps
         app.drain()
 
         assert len(app.control.dead()) == 1
