@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Literal, NamedTuple
 
@@ -239,6 +240,18 @@ class Backlog(msgspec.Struct, frozen=True):
     counts: dict[tuple[str, str | None], int]
     #: Counting timed out, so the counts are incomplete.
     is_cut: bool = False
+
+
+class JobCounts(NamedTuple):
+    """The number of selected jobs in each status."""
+
+    numbers: Counter[Status]
+    #: Counting stopped early for these, so there may be more.
+    cut: frozenset[Status] = frozenset()
+
+    def plus(self, other: JobCounts) -> JobCounts:
+        """Return the counts of two selections that share no job."""
+        return JobCounts(self.numbers + other.numbers, self.cut | other.cut)
 
 
 class Page(msgspec.Struct, Value, frozen=True):

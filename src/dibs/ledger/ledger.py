@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from dibs.ledger.job_info import Backlog, Calls, Ending, JobInfo, JobSelection, Page
+from dibs.ledger.job_info import Backlog, Calls, Ending, JobCounts, JobInfo, JobSelection, Page
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 
@@ -58,6 +58,20 @@ class Ledger(Protocol):
             selection: the jobs to list.
             limit: the maximum number of jobs.
             after: `next` of the previous page.
+        """
+        ...
+
+    def count(self, selection: JobSelection) -> JobCounts:
+        """Return how many jobs all pages of `jobs` have, at one moment. Takes a few seconds at most.
+
+        Held by `tests/conformance/test_job_counts.py`.
+        """
+        ...
+
+    def awaiting_cancel(self, jobs: Collection[JobInfo]) -> frozenset[str]:
+        """Return the ids of the waiting jobs among these that a worker will cancel when it gets them (RabbitMQ).
+
+        Held by `tests/dashboard/test_cancel_marks.py`.
         """
         ...
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, TypedDict, TypeVar
 
 from dibs.brokers.tables import history, queries, releases, task_sums
 from dibs.brokers.tables.connection import Connection
-from dibs.ledger.job_info import Backlog, Calls, JobSelection
+from dibs.ledger.job_info import Backlog, Calls, JobCounts, JobInfo, JobSelection
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.model.message import now_ms
 
@@ -67,6 +67,19 @@ class TableLedger(ABC):
     def _audit_prefix(self) -> str | None:
         """Return the prefix whose actions the audit shows, or None for all."""
         return self._prefix
+
+    def count(self, selection: JobSelection) -> JobCounts:
+        """Return the number of selected jobs in each status."""
+        from dibs.brokers.tables.job_counts import count  # noqa: PLC0415
+
+        return self._read(
+            lambda connection: count(connection, selection, now=self._now(), **self._scope(connection)),
+            needs_queue_list=True,
+        )
+
+    def awaiting_cancel(self, jobs: Collection[JobInfo]) -> frozenset[str]:  # noqa: ARG002
+        """Return no id: a waiting job in the tables is cancelled without a worker."""
+        return frozenset()
 
     def calls(self, selection: JobSelection, before: int | None, skipped: Collection[str]) -> Iterator[Calls]:
         """Yield the calls of the selected jobs, newest first."""

@@ -280,8 +280,8 @@ def jobs(
         asked = _SELECTABLE if selection.statuses is None else selection.statuses
         selection = msgspec.structs.replace(selection, statuses=frozenset(asked) - {"done", "cancelled"})
         deadline += _GROUP_BUDGET
-    wanted = _parameters(selection, prefix, hidden, now, None if after is None else read_cursor(after))
-    if _lacks_queue(connection, selection, prefix):
+    wanted = parameters(selection, prefix, hidden, now, None if after is None else read_cursor(after))
+    if lacks_queue(connection, selection, prefix):
         return Page([], None)
     found: list[int] = []
     position, is_cut = 0, False
@@ -311,13 +311,14 @@ def plan_scan(
     now: int,
 ) -> tuple[dict[str, Any], list[int] | None]:
     """Return the parameters of `FITS`, and the `seq` of each candidate, downwards, if there are few."""
-    wanted = _parameters(selection, prefix, hidden if selection.queue is None else (), now, before)
-    return wanted, [] if _lacks_queue(connection, selection, prefix) else _places(connection, wanted, selection, _FEW)
+    wanted = parameters(selection, prefix, hidden if selection.queue is None else (), now, before)
+    return wanted, [] if lacks_queue(connection, selection, prefix) else _places(connection, wanted, selection, _FEW)
 
 
-def _parameters(
+def parameters(
     selection: JobSelection, prefix: str, hidden: Collection[str], now: int, before: int | None
 ) -> dict[str, Any]:
+    """Return the parameters of `FITS`."""
     statuses = selection.statuses
     wanted = {
         "statuses": None if statuses is None else sum(1 << _SELECTABLE.index(status) for status in statuses),
@@ -336,8 +337,8 @@ def _parameters(
     return wanted
 
 
-def _lacks_queue(connection: Connection, selection: JobSelection, prefix: str) -> bool:
-    """Without this check, a typo in a queue's name would cost a scan of all jobs."""
+def lacks_queue(connection: Connection, selection: JobSelection, prefix: str) -> bool:
+    """Tell whether the selected queue is unknown. A typo in its name would otherwise cost a scan of all jobs."""
     queue = selection.queue
     return queue is not None and connection.execute(_HAS_QUEUE, (prefix + queue,)).fetchone() is None
 
@@ -488,8 +489,8 @@ def _places(connection: Connection, wanted: dict[str, Any], selection: JobSelect
         skipped = STALLED if selection.skips_stalled else None
         searches += [(_MARKED_PLACES, wanted | {"mark": mark}) for mark in marks if mark != skipped]
     places: list[int] = []
-    for statement, parameters in searches:
-        room = {**parameters, "few": most + 1 - len(places)}
+    for statement, values in searches:
+        room = {**values, "few": most + 1 - len(places)}
         places += [seq for (seq,) in connection.execute(statement, room)]
         if len(places) > most:
             return None

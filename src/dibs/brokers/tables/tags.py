@@ -34,6 +34,7 @@ AND name || '' = :name AND text BETWEEN :low AND :high AND +number < :before ORD
 _COUNT = """
 SELECT count(*) FROM (SELECT 1 FROM dibs_tags WHERE name = :name AND text BETWEEN :low AND :high LIMIT :most) AS found
 """
+_JOBS = "SELECT job FROM dibs_tags WHERE name = :name AND text BETWEEN :low AND :high LIMIT :most"
 _EXACT = """
 SELECT number FROM dibs_tags WHERE name = :name AND text = :low AND number < :before ORDER BY number DESC LIMIT :top
 """
@@ -99,6 +100,11 @@ def remove_orphans(connection: Connection, ids: Collection[str]) -> None:
 def count(connection: Connection, tag: TagFilter, most: int) -> int:
     """Count the rows that match, up to `most`."""
     return int(connection.execute(_COUNT, _parameters(tag) | {"most": most}).fetchone()[0])
+
+
+def jobs(connection: Connection, tag: TagFilter, most: int) -> list[str]:
+    """Return the ids in the rows that match, up to `most`."""
+    return sorted({job for (job,) in connection.execute(_JOBS, _parameters(tag) | {"most": most}).fetchall()})
 
 
 def search(connection: Connection, tag: TagFilter, before: int, seqs: Sequence[int] | None) -> Iterator[int]:

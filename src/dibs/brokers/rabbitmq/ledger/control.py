@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 
 from pika import exceptions
@@ -100,25 +100,29 @@ class CancelRequests:
         self._asked: dict[str, int] = {}
         self._since = 0
 
-    async def find(self, connection: Connection, id: str, enqueued: int | None) -> int | None:  # noqa: A002
-        """Return the time of a job's last cancel request, or None if it has none or the stream is unreadable."""
+    async def find(self, connection: Connection, jobs: Mapping[str, int | None]) -> dict[str, int]:
+        """Return the time of the last cancel request of each job that has one. Empty if the stream is unreadable.
+
+        `jobs` has the time of each job's enqueue by its id, and must not be empty.
+        """
+        oldest = min(enqueued or 0 for enqueued in jobs.values())
         async with self._lock:
             try:
                 reader = self._reader
-                if reader is None or not reader.is_open or (enqueued or 0) < self._since:
-                    reader = await self._open(connection, enqueued)
+                if reader is None or not reader.is_open or oldest < self._since:
+                    reader = await self._open(connection, oldest)
                 await reader.reach(await reader.end())
             except exceptions.ChannelClosedByBroker:
-                return None
-            at = self._asked.get(id)
-        return at if at is not None and _means(at, id, enqueued) else None
+                return {}
+            asked = {job_id: self._asked[job_id] for job_id in jobs if job_id in self._asked}
+        return {job_id: at for job_id, at in asked.items() if _means(at, job_id, jobs[job_id])}
 
-    async def _open(self, connection: Connection, enqueued: int | None) -> StreamReader:
+    async def _open(self, connection: Connection, enqueued: int) -> StreamReader:
         if self._reader is not None:
             await self._reader.close()
         now = now_ms()
         # Twice the job's age, so that a walk through ever older jobs needs few readers.
-        self._since = 0 if enqueued is None else max(0, min(now, 2 * enqueued - now) - 1000 * _SLACK)
+        self._since = max(0, min(now, 2 * enqueued - now) - 1000 * _SLACK)
         age: Start = f"{(now - self._since) // 1000 + _SLACK}s" if self._since else "first"
         last = await end_of(connection, self._stream) - 1
         first = await offset_at(connection, self._stream, age) if last > 0 else None

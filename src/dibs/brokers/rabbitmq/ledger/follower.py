@@ -12,7 +12,7 @@ import contextlib
 import logging
 import sqlite3
 import time
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
@@ -144,9 +144,9 @@ class Follower:
             self.refresh()
         raise AssertionError  # the second time returns, or raises
 
-    def cancel_asked(self, id: str, enqueued: int | None) -> int | None:  # noqa: A002
-        """Return the time of a job's last cancel request. See `CancelRequests.find`."""
-        return self._link.repeat(partial(self._cancels.find, id=id, enqueued=enqueued), self._timeout, self._doing)
+    def cancel_asked(self, jobs: Mapping[str, int | None]) -> dict[str, int]:
+        """Return the time of each job's last cancel request. See `CancelRequests.find`."""
+        return self._link.repeat(partial(self._cancels.find, jobs=jobs), self._timeout, self._doing)
 
     def close(self) -> None:
         """Close the connection and the index. Safe to call twice."""

@@ -22,7 +22,7 @@ from dibs.brokers.tables.ledger import TableLedger
 from dibs.brokers.tables.ready import ready_times
 from dibs.brokers.tables.states import DELAYED, PARKED, PENDING
 from dibs.errors import BrokerBusy
-from dibs.ledger.job_info import ENDED, Calls, Ending, JobInfo, JobSelection, Page, Status
+from dibs.ledger.job_info import ENDED, Calls, Ending, JobCounts, JobInfo, JobSelection, Page, Status
 from dibs.ledger.periods import HOUR
 from dibs.ledger.snapshot import Running, WorkerInfo
 from dibs.ledger.statistics import MINUTE
@@ -138,7 +138,8 @@ class RabbitLedger(TableLedger):
         if found is None or found.status in ENDED:
             return found
         roll_call = self._replies().call_roll(self._timeout)
-        found = msgspec.structs.replace(found, cancel_asked=follower.cancel_asked(found.id, found.enqueued))
+        asked = follower.cancel_asked({found.id: found.enqueued})
+        found = msgspec.structs.replace(found, cancel_asked=asked.get(found.id))
         running = _running(roll_call)[0].get(found.id)
         return found if running is None else _as_running(found, *running)
 
@@ -205,6 +206,16 @@ class RabbitLedger(TableLedger):
             times = range(selection.since or 0, queries.LAST_MS if selection.until is None else selection.until)
             kept = [job for job in kept if (job.enqueued or 0) in times or (job.started or 0) in times]
         return msgspec.structs.replace(page, jobs=kept, no_workers=no_workers)
+
+    def count(self, selection: JobSelection) -> JobCounts:
+        """Return the number of selected jobs in each status. See `Ledger.count`."""
+        running, _ = _running(self._replies().call_roll(self._timeout))
+        return self._read(lambda connection: _count(connection, selection, running))
+
+    def awaiting_cancel(self, jobs: Collection[JobInfo]) -> frozenset[str]:
+        """Return the waiting jobs that the control stream has a request for. See `Ledger.awaiting_cancel`."""
+        waiting = {job.id: job.enqueued for job in jobs if job.status not in ENDED | _RUNNING}
+        return frozenset(self._follower().cancel_asked(waiting) if waiting else ())
 
     def calls(self, selection: JobSelection, before: int | None, skipped: Collection[str]) -> Iterator[Calls]:
         """Yield the calls of the selected jobs. See `Ledger.calls`."""
@@ -411,6 +422,29 @@ def _for_index(selection: JobSelection, running: Collection[str]) -> JobSelectio
 
 def _page(connection: sqlite3.Connection, selection: JobSelection, limit: int, after: str | None) -> Page:
     return queries.jobs(connection, selection, limit=limit, after=after, budget=_BUDGET, has_tasks=True)
+
+
+def _count(
+    connection: Connection, selection: JobSelection, running: dict[str, tuple[Running, WorkerInfo]]
+) -> JobCounts:
+    """Count the running jobs apart, because the index has them as waiting and lacks their starts."""
+    from dibs.brokers.tables import job_counts  # noqa: PLC0415 -- only operators need it
+
+    now = now_ms()
+
+    def count(**changes: object) -> JobCounts:
+        changed = msgspec.structs.replace(selection, **changes)
+        return job_counts.count(connection, changed, prefix="", hidden=(), now=now)
+
+    ids = frozenset(running) if selection.ids is None else selection.ids.intersection(running)
+    times = range(selection.since or 0, queries.LAST_MS if selection.until is None else selection.until)
+    started = frozenset(job_id for job_id in ids if running[job_id][0].since in times)
+    listed = count()
+    numbers = listed.numbers - count(statuses=_WAITING, ids=ids).numbers
+    if selection.statuses is None or "running" in selection.statuses:
+        numbers["running"] = count(statuses=_WAITING, ids=started, since=None, until=None).numbers.total()
+        numbers["running"] += count(statuses=_WAITING, ids=ids - started).numbers.total()
+    return JobCounts(numbers, listed.cut - _RUNNING)
 
 
 def _running(ask: Callable[[], list[WorkerInfo]]) -> tuple[dict[str, tuple[Running, WorkerInfo]], str | None]:
