@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import datetime as dt
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any
-from urllib.parse import parse_qs, urlencode, urlsplit
+from urllib.parse import parse_qs, parse_qsl, urlencode, urlsplit
 
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
@@ -20,6 +21,7 @@ from dibs.dashboard.access import Access, refusal
 from dibs.dashboard.actions import ACTIONS, carry_out, message_for
 from dibs.dashboard.assets import serve_asset
 from dibs.dashboard.auth_middleware import AuthMiddleware, Cookies
+from dibs.dashboard.bad_filters import FILTERED, read_typed
 from dibs.dashboard.forms import Confirmation, Form
 from dibs.dashboard.page import read_name, read_query
 from dibs.dashboard.pages import PAGES
@@ -28,7 +30,7 @@ from dibs.dashboard.suggestions import Target
 from dibs.dashboard.view import PageView, Renderer
 from dibs.dashboard.watch import Broadcaster, stream
 from dibs.dashboard.zones import ZONE_COOKIE, read_zone, showing
-from dibs.errors import BrokerError, DibsError
+from dibs.errors import BrokerError, DibsError, UsageError
 from dibs.metrics.ages import QueueAges
 from dibs.metrics.exposition import CONTENT_TYPE, render
 from dibs.metrics.families import of_queues, of_workers
@@ -52,6 +54,10 @@ _THREADS = 6
 _GUESTS = 32
 #: The query parameters that report an action. They do not change the view.
 _DID = ("did", "n", "others")
+#: The fields that the page of a question adds to its form.
+_NOT_KEPT = ("token", "sure", "number")
+#: The pages that have buttons for many jobs.
+_LISTS = ("/jobs", "/dead")
 _ERRORS = {400: "Bad request", 403: "Not allowed", 404: "Page not found", 405: "Method not allowed"}
 
 
@@ -107,11 +113,22 @@ class Site:
     async def _page(self, request: Request) -> Response:
         pairs = [pair for pair in request.query_params.multi_items() if pair[0] not in _DID]
         path = _inner_path(request)
-        view = PageView(path, read_query(PAGES[path].query, pairs), _root(request), _zone(request))
         if "text/event-stream" in request.headers.get("accept", ""):
+            view = _view(request, path, pairs)
             if self._is_polling:
                 return Response(await self.watch.poll_once(view), media_type="text/event-stream")
             return self._stream(view)
+        try:
+            return await self._show_page(request, _view(request, path, pairs))
+        except UsageError as error:
+            if path not in FILTERED:
+                raise
+            typed = PageView(path, read_typed(PAGES[path].query, pairs), _root(request), _zone(request))
+            return await self._show_beside(
+                request, error, partial(self._renderer.page_with_problem, typed, str(error))
+            )
+
+    async def _show_page(self, request: Request, view: PageView) -> Response:
         did = message_for(*map(request.query_params.get, _DID))
         more = {"token": self._cookies.visitor(request), "did": did}
         try:
@@ -188,12 +205,17 @@ class Site:
             raise HTTPException(400, "Unknown action.")
         if rest:
             form = Form({**form.fields, action.subject: [rest]})
+        try:
+            if action.question is not None and "sure" not in form.fields:
+                return await self._ask(request, form, action.question, action.verb)
+            return await self._carry_out(request, form, name)
+        except UsageError as error:
+            if action.question is not None and "sure" in form.fields and "number" in form.fields:
+                return await self._ask(request, form, action.question, action.verb, problem=str(error))
+            return await self._show_list_again(request, form, error)
+
+    async def _carry_out(self, request: Request, form: Form, name: str) -> Response:
         in_zone = showing(_zone(request))
-        if action.question is not None and "sure" not in form.fields:
-            ask = action.question
-            question = await self._in_thread(in_zone(lambda: ask(self._source, form)))
-            form = Form({**form.fields, **{name: [str(value)] for name, value in question.about.items()}})
-            return self._ask(request, form, question, action.verb)
         origin = request.client.host if request.client else None
         actor = acting("dashboard", user=request.scope.get("dibs.user"), origin=origin)
         did = await self._in_thread(actor(in_zone(lambda: carry_out(name, self._source, form))))
@@ -209,19 +231,31 @@ class Site:
         with showing(_zone(request)):
             return HTMLResponse(self._renderer.message("stack.html", _root(request), **more))
 
-    def _ask(self, request: Request, form: Form, question: Confirmation, verb: str) -> Response:
-        """Return the page that asks for confirmation."""
-        kept = [(name, value) for name, values in form.fields.items() for value in values if name != "token"]
+    async def _ask(
+        self,
+        request: Request,
+        form: Form,
+        ask: Callable[[DataSource, Form], Confirmation],
+        verb: str,
+        problem: str = "",
+    ) -> Response:
+        """Return the page that asks for confirmation. With a `problem`, it asks again and keeps the typed number."""
+        asked = Form({name: values for name, values in form.fields.items() if name not in _NOT_KEPT})
+        question = await self._in_thread(showing(_zone(request))(lambda: ask(self._source, asked)))
+        fields = {**asked.fields, **{name: [str(value)] for name, value in question.about.items()}}
+        kept = [(name, value) for name, values in fields.items() for value in values]
         html = self._renderer.message(
             "confirm.html",
             _root(request),
             question=question,
             verb=verb,
             kept=kept,
+            problem=problem,
+            typed=form.optional("number"),
             back=_back(form),
             token=self._cookies.visitor(request),
         )
-        return HTMLResponse(html)
+        return HTMLResponse(html, 400 if problem else 200)
 
     async def _read_form(self, request: Request) -> Form:
         """Return a form that came from a page of ours.
@@ -286,6 +320,25 @@ class Site:
 
     # Errors
 
+    async def _show_list_again(self, request: Request, form: Form, error: UsageError) -> Response:
+        """Show an error beside the buttons of the list that sent the form. Raise it for any other page."""
+        path, _, query = _back(form).partition("?")
+        if path not in _LISTS:
+            raise error
+
+        def render(**more: Any) -> str:
+            return self._renderer.page(_view(request, path, parse_qsl(query)), refusal=str(error), **more)
+
+        return await self._show_beside(request, error, render)
+
+    async def _show_beside(self, request: Request, error: UsageError, render: Callable[..., str]) -> Response:
+        """Return a page that has an error beside its form. Raise the error if that page is unavailable."""
+        page = partial(render, token=self._cookies.visitor(request), did=None)
+        try:
+            return HTMLResponse(await asyncio.wait_for(self._in_thread(page), _TIMEOUT), 400)
+        except (DibsError, TimeoutError):
+            raise error from None
+
     def _refuse(self, request: Request, status: int, text: str) -> Response:
         return self._error(request, status, text)
 
@@ -311,6 +364,10 @@ class Site:
 
     async def _in_thread(self, call: Callable[[], Any]) -> Any:
         return await wrap_future(self._threads.submit(call))
+
+
+def _view(request: Request, path: str, pairs: Iterable[tuple[str, str]]) -> PageView:
+    return PageView(path, read_query(PAGES[path].query, pairs), _root(request), _zone(request))
 
 
 def _root(request: Request) -> str:

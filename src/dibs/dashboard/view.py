@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 
+from dibs.dashboard import bad_filters
 from dibs.dashboard.assets import fingerprint_assets
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.pages import PAGES
@@ -21,7 +22,7 @@ from dibs.dashboard.zones import showing
 
 #: Template blocks whose names have this prefix are updated while the page is open.
 LIVE = "live"
-_LAYOUT = "layout.html"
+_LAYOUT, _BAD_FILTER = "layout.html", "bad_filter.html"
 
 
 class PageView(NamedTuple):
@@ -64,6 +65,7 @@ class Renderer:
         }
         self._environment.globals["presets"] = list(PRESETS)
         self._environment.globals["parts"] = self._environment.get_template("parts.html").module
+        self._environment.globals["counts"] = self._environment.get_template("counts.html").module
 
     def page(self, view: PageView, **more: Any) -> str:
         """Return a whole page.
@@ -74,6 +76,12 @@ class Renderer:
         with showing(view.zone):
             name, shown = self._look(view)
             return self._environment.get_template(name).render(self._context(view, shown), gone=None, **more)
+
+    def page_with_problem(self, view: PageView, problem: str, **more: Any) -> str:
+        """Return the form of a page whose filters were refused. Raises as `page` does."""
+        with showing(view.zone):
+            shown = bad_filters.look(self._source, view.query, problem, is_refused=True)
+            return self._environment.get_template(_BAD_FILTER).render(self._context(view, shown), gone=None, **more)
 
     def page_without(self, view: PageView, why: str, **more: Any) -> str:
         """Return a page that explains why the broker is unavailable. Does not call the broker."""
@@ -102,7 +110,7 @@ class Renderer:
         try:
             return view.page.template, view.page.look(self._source, view.query)
         except BadRange as error:
-            return "bad_range.html", {"board": self._source.board(), "problem": str(error)}
+            return _BAD_FILTER, bad_filters.look(self._source, view.query, str(error), is_refused=False)
 
     def _context(self, view: PageView, shown: Mapping[str, Any]) -> dict[str, Any]:
         return {

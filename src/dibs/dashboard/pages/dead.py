@@ -5,11 +5,15 @@ They are listed from the ledger, because on RabbitMQ reading them from the queue
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from dibs.dashboard.filters import resolve
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.pages.jobs import AGES, Age
 from dibs.dashboard.source import DataSource
+from dibs.dashboard.totals import count_letters
 from dibs.model.message import now_ms
+from dibs.operations.search import JobFilters
 from dibs.outcome import Reason
 
 _ROWS = 50
@@ -32,20 +36,22 @@ def look(source: DataSource, query: DeadQuery) -> Shown:
     board = source.board()
     now = now_ms()
     filters = resolve(source, query.queue, query.task)
-    found = source.letters(
+    wanted = JobFilters(
         queue=filters.queue,
         task=filters.task,
         reason=query.reason,
         error=query.error,
         tags=source.parse_tags(query.tags),
         since=AGES[query.since] if query.since else None,
-        limit=_ROWS,
-        after=query.after,
     )
+    found = source.letters(limit=_ROWS, after=query.after, **wanted)
     return {
         "board": board,
         "filters": filters,
         "found": found,
+        "total": count_letters(
+            source, replace(query, after=None), wanted, None if query.after or found.next else found
+        ),
         "arguments": source.arguments(found.jobs),
         "tag_hint": source.explain_tags(query.tags, found),
         "now": now,

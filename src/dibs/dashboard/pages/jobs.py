@@ -4,15 +4,19 @@ from __future__ import annotations
 
 from typing import Literal, cast
 
+from msgspec.structs import replace
+
 from dibs.dashboard.filters import resolve
 from dibs.dashboard.page import PageSpec, Shown
 from dibs.dashboard.ranges import RangeQuery
 from dibs.dashboard.source import DataSource
+from dibs.dashboard.totals import Total, count_states
 from dibs.dashboard.zones import shown_zone
 from dibs.ledger.job_info import ENDED, STATUSES, Page, Status
 from dibs.model.message import now_ms, to_datetime
 from dibs.operations.finding import Found
 from dibs.operations.search import JobFilters
+from dibs.operations.status import StatusSnapshot
 from dibs.text.spelling import nearest
 
 _ROWS = 50
@@ -43,15 +47,24 @@ def look(source: DataSource, query: JobsQuery) -> Shown:
     now = now_ms()
     asked = query.read(now) if query.start or query.end else None
     filters = resolve(source, query.queue, query.task)
-    if query.missing:
-        found, note = Found(Page([], None))
-    else:
-        found, note = source.search((query, shown_zone()), select(source, query, now), limit=_ROWS, after=query.after)
+    found, note = Found(Page([], None))
+    totals: dict[Status | None, Total] = {}
+    if not query.missing:
+        wanted = select(source, query, now)
+        found, note = source.search((query, shown_zone()), wanted, limit=_ROWS, after=query.after)
+        if not board.no_ledger:
+            # All tabs share one count, except in a search, whose reach depends on the state.
+            key = replace(query, after=None, status=query.status if query.tags else None), shown_zone()
+            totals = count_states(source, key, wanted, None if query.after or found.next or note else found)
     return {
         "board": board,
         "filters": filters,
         "found": found,
         "note": note,
+        "totals": totals,
+        "in_slots": _count_in_slots(board, query),
+        "is_ledger_exact": source.broker.capabilities.is_ledger_exact,
+        "cancelling": source.ledger.awaiting_cancel(found.jobs) if found.jobs else (),
         "arguments": source.arguments(found.jobs),
         "is_actionable": query.status not in ENDED and not query.missing and not board.no_ledger,
         "tag_hint": source.explain_tags(query.tags, found, source.names),
@@ -79,6 +92,13 @@ def select(source: DataSource, query: JobsQuery, now: int) -> JobFilters:
         until=query.read(now).until if query.end else None,
     )
     return cast("JobFilters", {name: value for name, value in filters.items() if value})
+
+
+def _count_in_slots(board: StatusSnapshot, query: JobsQuery) -> int | None:
+    """Return the number that Overview and Queues show beside their link to this list of running jobs."""
+    if board.no_workers or query != JobsQuery(status="running", queue=query.queue):
+        return None
+    return sum(count or 0 for queue, count in board.running_in_slots().items() if query.queue in (None, queue))
 
 
 def _similar(text: str, tasks: list[str]) -> list[str]:

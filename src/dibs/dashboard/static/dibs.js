@@ -276,6 +276,10 @@
   const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
   document.cookie = `dibs-zone=${zone}; path=${new URL(".", find.form.action).pathname}; max-age=31536000; samesite=lax`;
 
+  // A list that came as the answer to a form takes its own address, so that it can be updated and reloaded.
+  const address = main.querySelector("[data-address]")?.dataset.address;
+  if (address) history.replaceState(null, "", address);
+
   held.setAttribute("role", "status");
   main.after(held);
   button.hidden = false;

@@ -1,0 +1,136 @@
+"""The list of jobs has counts, and each count on another page leads to a list with that many jobs."""
+
+import re
+from contextlib import closing
+
+import pytest
+from bs4 import BeautifulSoup
+from playwright.sync_api import expect
+
+from dibs import Dibs, Unique
+from dibs.outcome import Dead
+from tests.cli.test_rates import hold_back
+from tests.conformance.asking import snapshot
+from tests.conformance.gated import Shop
+from tests.conformance.test_job_counts import fill
+from tests.dashboard.looking import eye
+from tests.dashboard.serving import served
+from tests.dashboard.test_schedules_and_limits import client_of
+from tests.operations.test_finding import add_tasks, send
+from tests.support.waiting import receive, until
+
+
+def read(client, path):
+    return BeautifulSoup(client.get(path).raise_for_status().text, "html.parser")
+
+
+def tabs(page):
+    return {name: count for name, count in (tab.text.split() for tab in page.select(".tabs a")) if count != "0"}
+
+
+def total(page):
+    return " ".join(page.select_one(".total").text.split())
+
+
+@pytest.fixture
+def short_pages(monkeypatch):
+    for page in ("jobs", "dead"):
+        monkeypatch.setattr(f"dibs.dashboard.pages.{page}._ROWS", 2)
+
+
+@pytest.mark.usefixtures("short_pages")
+def test_the_tabs_count_under_the_other_filters(scene):
+    for _ in range(3):
+        scene.ran("mail", Dead("failed", "no"), "a")
+    scene.send("mail", "a"), scene.send("mail", "b"), scene.send("other", "a"), scene.retried("third", "a")
+
+    with client_of(scene.app) as client:
+        dead = read(client, "/jobs?status=dead&task=a&queue=mail")
+
+        assert tabs(read(client, "/jobs")) == {"all": "7", "delayed": "1", "ready": "3", "dead": "3"}
+        assert (tabs(dead), total(dead)) == ({"all": "4", "ready": "1", "dead": "3"}, "3 dead jobs.")
+        assert total(read(client, dead.select_one(".pager a")["href"])) == "3 dead jobs."
+        assert total(read(client, "/dead?task=a")) == "3 dead letters."
+
+
+@pytest.mark.usefixtures("short_pages")
+def test_a_search_counts_tags_and_arguments_but_no_private_job(scene):
+    app = add_tasks(scene.app)
+    for task in ("plain", "tagged", "secret"):
+        send(app, task, 7), send(app, task, 7, delay=3600), send(app, task, 8)
+
+    with client_of(app) as client:
+        for query in ("", "&status=ready"):
+            page = read(client, f"/jobs?tags=customer_id=7{query}")
+            assert tabs(page) == {"all": "4", "delayed": "2", "ready": "2"}
+
+
+@pytest.mark.usefixtures("short_pages")
+@pytest.mark.parametrize(
+    ("bound", "query"),
+    [("brokers.tables.job_counts.MOST_READ", ""), ("operations.argument_scan.MOST_SEARCHED", "&tags=customer_id=7")],
+)
+def test_a_number_that_is_not_exact_says_so(scene, monkeypatch, bound, query):
+    monkeypatch.setattr(f"dibs.{bound}", 3)
+    app = add_tasks(scene.app)
+    for delay in (3600, None, None, None, None):
+        send(app, "plain", 7, delay=delay)
+
+    with client_of(app) as client:
+        page = read(client, f"/jobs?status=ready{query}")
+
+    assert tabs(page) == {"all": "4+", "delayed": "1", "ready": "3+"}
+    assert total(page).startswith("At least 3 ready jobs.")
+
+
+def add_jobs_that_are_held_back(shop):
+    """Make jobs that wait for a rate, a paused key, an order, a turn, a debounce and a paused task."""
+    hold_back(shop)
+    shop.task("debounced", unique=Unique(by="key", debounce=3600)).enqueue(1)
+    shop.app.control.pause_task("plain")
+    shop.plain.enqueue(1)
+    shop.consumer.show(snapshot("host:1", *(delivery for _, delivery in shop._holders.values())))
+
+
+@pytest.mark.parametrize("add_jobs", [fill, add_jobs_that_are_held_back])
+@pytest.mark.parametrize("path", ["/queues"])
+def test_each_count_leads_to_a_list_with_that_many_jobs(shared_world, add_jobs, path, monkeypatch):
+    monkeypatch.setattr("dibs.dashboard.caches._FRESH", 0.0)
+    monkeypatch.setattr("dibs.dashboard.caches._SHARE", 0.0)
+    app = Dibs(shared_world.url, namespace=getattr(shared_world, "namespace", ""))
+    with closing(app), closing(Shop(app)) as shop, client_of(app) as client:
+        add_jobs(shop)
+        pairs = {}
+
+        def agree():
+            pairs.clear()
+            for link in read(client, path).select("main a[href*='status='], main a[href^='/dead']"):
+                if count := re.match(r"\d+", link.text):
+                    pairs[link["href"]] = int(count[0]), len(read(client, link["href"]).select("tbody tr"))
+            return all(count == rows for count, rows in pairs.values())
+
+        until(agree)
+
+    assert {"/jobs?status=ready&queue=default", "/jobs?status=running&queue=default"} <= pairs.keys()
+    assert ("/jobs?status=pending&queue=other" in pairs) == (add_jobs is fill)
+
+
+def test_the_list_of_running_jobs_explains_the_prefetched_ones(scene):
+    scene.send("a"), scene.send("a")
+
+    with closing(scene.broker.consume(["a"], limit=2)) as consumer, client_of(scene.app) as client:
+        consumer.show(snapshot("host:1", receive(consumer, 2)[0]))
+
+        assert "2 running jobs. Workers report 1 in their slots." in total(read(client, "/jobs?status=running"))
+
+
+@pytest.mark.long
+def test_the_counts_refresh_with_the_page(browser, scene):
+    scene.send("mail")
+
+    with served(scene.app) as dashboard, eye(browser) as tab:
+        page = tab.open(dashboard.url + "/jobs?status=dead")
+        tab.wait_live()
+        scene.send("mail")
+
+        expect(page.get_by_role("link", name="ready 2")).to_be_visible()
