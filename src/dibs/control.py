@@ -17,6 +17,7 @@ from dibs.client.guard import guarded_methods
 from dibs.errors import BadOption, UnknownQueue
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.lazy_types import lazy_type
+from dibs.model.message import now_ms
 from dibs.model.names import check_queue_name, is_family
 from dibs.model.pauses import PausedTask
 from dibs.model.selection import EVERY, Selection
@@ -540,4 +541,4 @@ def _select_strictly(ids: Collection[object], filters: DeadFilters, *, is_all: o
         raise BadOption(f"Pass job ids or {wanted}, or all=True for every dead letter. Nothing was changed.")
     if is_all and selection != EVERY:
         raise BadOption("all=True cannot be combined with ids, or with filters other than queue=.")
-    return selection
+    return selection if ids else msgspec.structs.replace(selection, began=now_ms())

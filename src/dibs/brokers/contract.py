@@ -323,8 +323,10 @@ class Broker(Protocol):
         """
         ...
 
-    def purge(self, queue: str, *, state: PurgeState) -> int:
-        """Delete all messages of `queue` in that state, and return their number. Running jobs are never deleted.
+    def purge(self, queue: str, *, state: PurgeState | Literal["all"]) -> int:
+        """Delete the messages of `queue` in that state, and return their number.
+
+        "all" means each state that can be purged. Running jobs stay, and so do those that are enqueued meanwhile.
 
         Raises:
             UnknownQueue: there is no such queue.

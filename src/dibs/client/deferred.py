@@ -11,7 +11,7 @@ import functools
 from collections.abc import Awaitable, Callable, Collection, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
 
 from dibs.brokers.contract import READ_ON, Broker, CancelAnswer, Merged, PurgeState, QueueInfo, Reading, ignore_batch
 from dibs.client.guard import guarded
@@ -119,12 +119,13 @@ class DeferredBroker:
         self._transaction.defer(lambda: self._declared().drop(queue, selection, on_batch=on_batch), f"drop {queue}")
         return count
 
-    def purge(self, queue: str, *, state: PurgeState) -> int:
+    def purge(self, queue: str, *, state: PurgeState | Literal["all"]) -> int:
         """Delete jobs after the commit, and return the number that are in this state now."""
         info = next((info for info in self.queues([queue]) if info.name == queue), None)
         if info is None:
             raise UnknownQueue(f"There is no queue {queue!r} in {self._broker.location}.")
-        if (count := info.ready if state == "ready" else info.delayed) is None:
+        count = {"ready": info.ready, "delayed": info.delayed, "all": info.ready + (info.delayed or 0)}[state]
+        if count is None:
             return self._broker.purge(queue, state=state)  # a broker refuses to purge what it cannot count
         self._transaction.defer(lambda: self._declared().purge(queue, state=state), f"purge {queue}")
         return count

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from dibs.model.message import Message
+from dibs.model.message import Message, enqueue_time
 from dibs.outcome import DeadLetter, cause_of
 
 
@@ -62,6 +62,8 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
     tags: tuple[TagFilter, ...] = ()
     #: The id of a group of errors.
     error: str | None = None
+    #: When an action began, in ms since 1970. It leaves out the jobs that were enqueued and have died since.
+    began: int | None = None
 
     def fits(self, letter: DeadLetter) -> bool:
         """Tell whether this letter is selected."""
@@ -73,7 +75,14 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
             and (self.died_since is None or (letter.died is not None and letter.died >= self.died_since))
             and (not self.tags or match_all(self.tags, letter.tags))
             and (self.error is None or is_in_group(self.error, *cause_of(letter)[:3]))
+            and (self.began is None or not _is_later(letter, self.began))
         )
+
+
+def _is_later(letter: DeadLetter, time: int) -> bool:
+    """Both times must agree, so that one wrong clock cannot keep a letter from every action."""
+    enqueued = enqueue_time(letter.message)
+    return (letter.died or 0) > time and (enqueued is None or round(enqueued.timestamp() * 1000) > time)
 
 
 def is_in_group(group: str, task: str | None, reason: str | None, error: str | None) -> bool:

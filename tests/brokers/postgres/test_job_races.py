@@ -3,6 +3,7 @@
 import pytest
 
 from dibs.brokers.postgres import job_table
+from dibs.brokers.sql.job_table import Cutoff
 from dibs.errors import BrokerError
 from dibs.model.message import now_ms
 from dibs.outcome import Dead, Done, Released, RetryIn, Run
@@ -166,7 +167,7 @@ def test_a_purge_and_a_move_leave_a_job_that_is_being_claimed(postgres_world, ne
 
     with worker.uncommitted(lambda clerk: clerk.claim()), user.changing() as changing:
         moving = changing.hold_for_move([1, 2], 1)
-        purged = changing.purge("q", "ready", 10)
+        purged = changing.purge("q", "ready", 10, Cutoff(0, 3))
 
     assert ([row.id for row in moving], purged) == ([sent[1].id], 1)
     assert states(postgres_world) == dict.fromkeys(ids(sent[:2]), 2)

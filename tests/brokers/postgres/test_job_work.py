@@ -5,6 +5,7 @@ from contextlib import closing
 import pytest
 
 from dibs.brokers.sql import cancels
+from dibs.brokers.sql.job_table import Cutoff
 from dibs.brokers.sql.transitions import Transaction
 from dibs.brokers.tables import queries
 from dibs.ledger.job_info import JobSelection
@@ -90,7 +91,10 @@ def cost_of_each_step(clerk, doomed):
     measure("recover", lambda _: clerk.recover(doomed))
     measure("hold", lambda changing: changing.hold_for_move([lost.receipt[0]], 1))
     measure("return", lambda changing: changing.return_from_move([lost.receipt[0]]))
-    measure("purge", lambda changing: changing.purge("other", "ready", 10) + changing.purge("other", "delayed", 10))
+    cutoff = Cutoff(2**62, 0)  # each job's time is looked up
+    measure(
+        "purge", lambda changing: sum(changing.purge("other", state, 10, cutoff) for state in ("ready", "delayed"))
+    )
     return costs
 
 

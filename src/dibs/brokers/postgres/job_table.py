@@ -27,6 +27,7 @@ from dibs.brokers.sql.job_table import (
     MOVING,
     RESCHEDULABLE,
     WAITING,
+    Cutoff,
     JobTable,
     Place,
     QueueHead,
@@ -147,11 +148,12 @@ emptied AS (
     WHERE seq = ANY(ARRAY(SELECT seq FROM gone WHERE keep > 0)) AND private = 1),
 unkept AS (DELETE FROM dibs_calls WHERE seq = ANY(ARRAY(SELECT seq FROM gone WHERE keep <= 0)))
 {_REMOVED}"""
-# Served by dibs_ready and dibs_delayed, in their order.
+# Served by dibs_ready and dibs_delayed, in their order. Producers' clocks differ, so `seq` decides where it can.
 _PURGE = {
     state: [
         _DELETE.format(f"""seq = ANY(ARRAY(
-            SELECT seq FROM dibs_states WHERE {part} AND queue = :queue
+            SELECT seq FROM dibs_states WHERE {part} AND queue = :queue AND (+seq <= :seq OR :time >= (
+                SELECT coalesce(enqueued, 0) FROM dibs_calls AS call WHERE call.seq = dibs_states.seq))
             ORDER BY {"due" if "due" in part else "lane DESC, xid, seq"} LIMIT :most FOR UPDATE SKIP LOCKED))""")
         for part in parts
     ]
@@ -386,12 +388,14 @@ class PostgresJobTable(JobTable):
     def cancel_requested(self, connection: Connection) -> list[Removed]:
         return list(starmap(Removed, connection.execute(_CANCEL, (self.now(), PRIVATE_NOTE))))
 
-    def purge(self, connection: Connection, queue: str, state: PurgeState, most: int) -> list[Removed]:
+    def purge(
+        self, connection: Connection, queue: str, state: PurgeState, most: int, cutoff: Cutoff
+    ) -> list[Removed]:
         """See `JobTable.purge`. It skips the jobs that another transaction is changing."""
         purged: list[Removed] = []
         for statement in _PURGE[state]:
             if len(purged) < most:
-                values = {"queue": queue, "now": self.now(), "most": most - len(purged)}
+                values = {"queue": queue, "now": self.now(), "most": most - len(purged), **cutoff._asdict()}
                 purged += starmap(Removed, connection.execute(statement, values))
         return purged
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Generator, Iterator, Mapping, 
 from contextlib import closing
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 import msgspec
 from pika import exceptions
@@ -262,7 +262,7 @@ class RabbitBroker:
                 self._control.dead_scans[queue] = claim.at
         return True
 
-    def purge(self, queue: str, *, state: PurgeState) -> int:
+    def purge(self, queue: str, *, state: PurgeState | Literal["all"]) -> int:
         """Delete all messages of `queue` that are ready. See `Broker.purge`."""
         if state == "delayed":
             raise UsageError("RabbitMQ can't purge delayed messages: all queues share the same delay queues.")

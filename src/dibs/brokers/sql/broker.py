@@ -6,7 +6,7 @@ import json
 from bisect import insort
 from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 from msgspec.structs import replace
 
@@ -31,6 +31,7 @@ from dibs.brokers.sql.ledger import SqlLedger
 from dibs.brokers.sql.moving import SqlSink, SqlSource
 from dibs.brokers.sql.ownership import CLAIM, Ownership
 from dibs.brokers.sql.paused_jobs import set_pause
+from dibs.brokers.sql.purging import purge
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.schedules import SqlSchedules
 from dibs.brokers.sql.transitions import transaction
@@ -170,26 +171,9 @@ class SqlBroker:
         del queue, rest
         return True
 
-    def purge(self, queue: str, *, state: PurgeState) -> int:
-        """Delete all messages of `queue` in that state, in batches."""
-        backlogs: set[str] = set()
-        stored = self._check(queue)
-
-        def delete(session: Session, most: int) -> tuple[int, int]:
-            with transaction(session, self._prefix, size=most * 512) as changing:
-                purged = changing.purge(stored, state, most)
-            backlogs.update(changing.changes.cancel_backlogs)
-            return purged, most
-
-        count, deleted, most = 0, BATCH, BATCH
-        while deleted == most:
-            deleted, most = write_batch(self._engine, delete, min(2 * most, BATCH))
-            count += deleted
-        if count:
-            with self._engine.session() as session:
-                session.erase_deleted()
-        complete_cancels(self._engine, backlogs)
-        return count
+    def purge(self, queue: str, *, state: PurgeState | Literal["all"]) -> int:
+        """Delete the messages of `queue` in that state, in batches. See `Broker.purge`."""
+        return purge(self._engine, self._check(queue), state, prefix=self._prefix)
 
     @repeatable
     def pause(self, queue: str) -> None:

@@ -25,6 +25,7 @@ from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import DEAD
 from dibs.errors import UsageError
 from dibs.ledger.job_info import BODY_BYTES
+from dibs.model.message import now_ms
 from dibs.model.selection import Selection, is_in_group
 from dibs.outcome import Cause, DeadLetter, cause_of
 
@@ -35,11 +36,12 @@ _LETTERS_AT_ONCE = 50
 #: The largest stored integer, which is beyond every time and `seq`.
 _END = 2**63 - 1
 
-# Each of the next three queries returns a position, the job's id, whether task and reason match, the headers, and
-# the task, reason and error if the group must be computed.
+# Each of the next three queries returns a position, the job's id, whether task, reason and age match, the headers,
+# and the task, reason and error if the group must be computed.
 _CANDIDATE = f"""
 ended, seq, id,
-(CAST(:task AS TEXT) IS NULL OR task = :task) AND (CAST(:reason AS TEXT) IS NULL OR reason = :reason),
+(CAST(:task AS TEXT) IS NULL OR task = :task) AND (CAST(:reason AS TEXT) IS NULL OR reason = :reason)
+AND (ended <= :began OR coalesce(enqueued, ended) <= :began),
 CASE WHEN :tags > 0 THEN {queries.HEADERS} END,
 task, coalesce(reason, ''), CASE WHEN CAST(:error AS TEXT) IS NOT NULL THEN {queries.LETTER_ERROR} END
 """
@@ -58,7 +60,7 @@ WHERE id IN (SELECT value FROM json_each(:ids)) AND +state = {DEAD} AND queue ||
       AND (+ended, seq) > (:ended, :seq) AND +ended < :before
 """
 _PLACE = f"SELECT ended, seq FROM dibs_jobs WHERE id = ? AND queue || '' = ? AND +state = {DEAD}"
-_LAST = "SELECT coalesce((SELECT seq FROM dibs_jobs ORDER BY seq DESC LIMIT 1), 0)"
+LAST_SEQ = "SELECT coalesce((SELECT seq FROM dibs_jobs ORDER BY seq DESC LIMIT 1), 0)"
 # Served by the primary key. The id tells whether it is still the same job: a free seq is used again.
 _LETTER = f"SELECT {rows.columns(rows.JobRow)} FROM dibs_jobs WHERE seq = ? AND id || '' = ? AND +state = {DEAD}"
 SMALL_LETTERS = f"""
@@ -192,13 +194,19 @@ class DeadLetters:
             "error": selection.error,
             "tags": len(selection.tags),
             "before": _bounded(selection.died_before, _END),
+            "began": _END if selection.began is None else self._stored(selection.began),
             "ended": ended,
             "seq": seq,
         }
 
+    def _stored(self, time: int) -> int:
+        """Return a time of this machine as the database's clock has it."""
+        age = now_ms() - time
+        return self._engine.now() - age
+
     def _windows(self, query: str, parameters: dict[str, object]) -> Iterator[list[Any]]:
         """Yield the rows of a query in batches, and hold no connection in between."""
-        (last,) = self._fetch_one(_LAST)
+        (last,) = self._fetch_one(LAST_SEQ)
         window = parameters | {"last": last, "limit": BATCH}
         while True:
             found = self._fetch_all(query, window)

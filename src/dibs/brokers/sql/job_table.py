@@ -57,6 +57,15 @@ RESCHEDULABLE: dict[Rescheduling, str] = {
 Place = tuple[int, str]
 
 
+class Cutoff(NamedTuple):
+    """The start of a purge, which spares the jobs that are enqueued later."""
+
+    #: By `JobTable.now`.
+    time: int
+    #: The greatest `seq` at that time. A later one may be the retry of an earlier job.
+    seq: int
+
+
 class QueueHead(NamedTuple):
     """What a queue has to offer."""
 
@@ -228,8 +237,10 @@ class JobTable(Protocol):
         """Cancel the waiting jobs that `dibs_cancels` names, and delete those that are not kept."""
 
     @abstractmethod
-    def purge(self, connection: Connection, queue: str, state: PurgeState, most: int) -> list[Removed]:
-        """Delete at most `most` waiting jobs."""
+    def purge(
+        self, connection: Connection, queue: str, state: PurgeState, most: int, cutoff: Cutoff
+    ) -> list[Removed]:
+        """Delete at most `most` waiting jobs that were enqueued before the cutoff."""
 
     def reschedule(
         self, connection: Connection, change: Rescheduling, dues: Iterable[tuple[int, Sequence[str]]]

@@ -1,7 +1,7 @@
 """Every change of a job's state, each with all its consequences.
 
     with transaction(session, prefix) as changing:
-        changing.purge("mail", "ready", 1000)
+        changing.promote("mail", 1000)
 
 The methods of `Transaction` follow a job's life. The consequences are written once, after them:
 `_insert` for a new job, `line_up` for a job that waits, `_requeue` for a job that lost its holder, and `_end` for
@@ -28,7 +28,7 @@ from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.gate import covers, merges, ordering, parking
 from dibs.brokers.sql.gate.pace_table import UnusedStart
 from dibs.brokers.sql.gate.table import unindex
-from dibs.brokers.sql.job_table import JobTable, Place, Removed, Rescheduling
+from dibs.brokers.sql.job_table import Cutoff, JobTable, Place, Removed, Rescheduling
 from dibs.brokers.sql.settlement import Receipt, Settled, Settlement
 from dibs.brokers.tables import pruning, tags
 from dibs.brokers.tables.connection import Connection
@@ -340,10 +340,10 @@ class Transaction:
         self._jobs.lock_flows(self._connection, None)
         return self._reschedule("retry", ids, now_ms())
 
-    def purge(self, queue: str, state: PurgeState, most: int) -> int:
-        """Delete at most `most` waiting jobs, and return their number."""
+    def purge(self, queue: str, state: PurgeState, most: int, cutoff: Cutoff) -> int:
+        """Delete at most `most` waiting jobs from before the cutoff, and return their number."""
         self._jobs.lock_flows(self._connection, None)
-        purged = self._jobs.purge(self._connection, queue, state, most)
+        purged = self._jobs.purge(self._connection, queue, state, most, cutoff)
         unindex(self._connection, [job.seq for job in purged])
         self._delete(_events(purged, "purged"), [job.id for job in purged])
         return len(purged)

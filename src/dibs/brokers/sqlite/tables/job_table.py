@@ -21,6 +21,7 @@ from dibs.brokers.sql.job_table import (
     MOVING,
     RESCHEDULABLE,
     WAITING,
+    Cutoff,
     Exchange,
     JobTable,
     Place,
@@ -149,11 +150,13 @@ WHERE {_IS_CANCELLABLE} AND keep > 0
 """
 _CANCEL_UNKEPT = f"DELETE FROM dibs_jobs WHERE {_IS_CANCELLABLE} AND keep <= 0"
 # Served by the indexes of the states.
+# All processes have one clock, so the time decides alone. A free `seq` is used again.
+_TO_PURGE = (
+    "SELECT seq FROM dibs_jobs WHERE {} AND queue = :queue AND coalesce(enqueued, 0) NOT BETWEEN :later AND :now"
+)
 _PURGE = {
     state: f"""
-        DELETE FROM dibs_jobs WHERE seq IN (
-            {" UNION ALL ".join(f"SELECT seq FROM dibs_jobs WHERE {part} AND queue = :queue" for part in parts)}
-            LIMIT :most)
+        DELETE FROM dibs_jobs WHERE seq IN ({" UNION ALL ".join(map(_TO_PURGE.format, parts))} LIMIT :most)
         RETURNING {_REMOVED}"""
     for state, parts in WAITING.items()
 }
@@ -425,8 +428,10 @@ class SqliteJobTable(JobTable):
             connection.execute(_CANCEL_UNKEPT)
         return jobs
 
-    def purge(self, connection: Connection, queue: str, state: PurgeState, most: int) -> list[Removed]:
-        values = {"queue": queue, "now": now_ms(), "most": most}
+    def purge(
+        self, connection: Connection, queue: str, state: PurgeState, most: int, cutoff: Cutoff
+    ) -> list[Removed]:
+        values = {"queue": queue, "now": now_ms(), "most": most, "later": cutoff.time + 1}
         return list(starmap(Removed, connection.execute(_PURGE[state], values).fetchall()))
 
     def set_headers(self, connection: Connection, jobs: Mapping[int, rows.JobRow]) -> None:
