@@ -23,6 +23,7 @@ from dibs.operations.arguments import TOO_LARGE, ArgumentNames, as_tag
 
 #: The most jobs whose arguments a search reads, over all its pages.
 MOST_SEARCHED = 100_000
+NOT_INSIDE = "A search compares whole arguments, and does not look inside dicts and lists."
 #: The most tasks that a note names.
 _NAMED = 3
 
@@ -52,6 +53,8 @@ class ArgumentScan:
         #: The unknown tasks that have a wanted value in a positional argument, and in a keyword argument.
         self._unnamed: set[str] = set()
         self._unplaced: set[str] = set()
+        #: The arguments that are a dict or a list, and have a wanted value inside.
+        self._nested: set[str] = set()
 
     def run(self, ledger: Ledger, limit: float = math.inf, timeout: float | None = None) -> ArgumentScan:
         """Read until `limit` jobs are found, the time is over, or the search ends."""
@@ -91,7 +94,9 @@ class ArgumentScan:
                 continue
             arguments = arguments or self._name(task, body, stored)
             if term.name in arguments:
-                if not term.matches_text(as_tag(arguments[term.name])):
+                if not term.matches_text(text := as_tag(arguments[term.name])):
+                    if bytes(arguments[term.name]).startswith((b"[", b"{")) and term.text in (text or ""):
+                        self._nested.add(term.name)
                     return False
                 continue
             is_place = term.name.isdecimal()
@@ -136,6 +141,8 @@ class ArgumentScan:
                 f" Jobs of {_list(self._unplaced)} have such a value in a keyword argument, which has no position. "
                 "Search by its name, as in NAME=VALUE."
             )
+        if self._nested:
+            text += f" The argument {_list(self._nested)} is a dict or a list. {NOT_INSIDE}"
         return text
 
 

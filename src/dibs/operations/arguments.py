@@ -78,6 +78,11 @@ class ArgumentNames:
         """Return the names of all tasks' parameters."""
         return {name for task in self.tasks.values() for name in task.signature.shown.parameters}
 
+    def has_any_keywords(self) -> bool:
+        """Tell whether a task has `**kwargs`, whose names `parameters` lacks."""
+        found = (each for task in self.tasks.values() for each in task.signature.shown.parameters.values())
+        return any(each.kind is each.VAR_KEYWORD for each in found)
+
     def tasks_without(self, names: Collection[str]) -> list[str]:
         """Return the tasks whose jobs cannot be found by an argument with one of these names."""
         return [task for task in self.tasks if self._is_private(task) or not self._may_take(task, names)]

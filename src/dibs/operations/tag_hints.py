@@ -7,9 +7,10 @@ from collections.abc import Callable, Mapping
 
 from dibs.ledger.job_info import Page
 from dibs.model.selection import exact_pattern
+from dibs.operations.argument_scan import NOT_INSIDE
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.tag_search import format_tags
-from dibs.text.spelling import describe_unknown
+from dibs.text.spelling import describe_unknown, did_you_mean
 
 #: The newest jobs whose tags are compared with a search.
 _SAMPLE = 200
@@ -22,13 +23,12 @@ def explain_no_match(
 
     Pass `arguments` if the search has read arguments too.
     """
-    parameters = arguments.parameters() if arguments else set[str]()
 
     def search(name: str | None, pattern: str, limit: int = 1) -> Page:
         return jobs(tags=None if name is None else {name: pattern}, limit=limit, timeout=0)
 
     for name, pattern in tags.items():
-        if _finds_nothing(search(name, pattern)) and (hint := _explain(name, pattern, search, parameters)):
+        if _finds_nothing(search(name, pattern)) and (hint := _explain(name, pattern, search, arguments)):
             return hint
     return ""
 
@@ -37,12 +37,13 @@ def _finds_nothing(page: Page) -> bool:
     return not page.jobs and not page.is_cut
 
 
-def _explain(name: str, pattern: str, search: Callable[..., Page], parameters: set[str]) -> str:
+def _explain(name: str, pattern: str, search: Callable[..., Page], arguments: ArgumentNames | None) -> str:
     named = search(name, "*", _SAMPLE)
     if _finds_nothing(named):
         names = {each for job in search(None, "", _SAMPLE).jobs for each in job.tags}
+        parameters = arguments.parameters() if arguments else set[str]()
         if name not in parameters:
-            return describe_unknown("job has the tag", name, names | parameters)
+            return _explain_name(name, pattern, names | parameters, arguments)
         if pattern in {"True", "False"}:
             return f"Did you mean {name}={pattern.lower()}?"
     if pattern in {"None", "null"}:
@@ -55,6 +56,16 @@ def _explain(name: str, pattern: str, search: Callable[..., Page], parameters: s
     if re.search(r"(?<!\\)\*.|^%|%$", pattern):
         return "Only a final * is a wildcard: it searches for a prefix."
     return ""
+
+
+def _explain_name(name: str, pattern: str, known: set[str], arguments: ArgumentNames | None) -> str:
+    """Explain a name that no tag and no known parameter has. It may still be a keyword of other jobs."""
+    nearest = did_you_mean(name, known)
+    if arguments is not None and (arguments.has_any_keywords() or not (arguments.tasks or nearest)):
+        text = f"No job has {format_tags({name: pattern})} as a tag or an argument.{nearest}"
+    else:
+        text = describe_unknown("job has the tag", name, known)
+    return f"{text} {NOT_INSIDE}" if arguments is not None and re.search(r"[.\[]", name) else text
 
 
 def _plain(text: str) -> str:
