@@ -151,16 +151,16 @@ def status(value: str) -> Markup:
 
 
 def clip(text: str, limit: int = LONGEST) -> str:
-    """Shorten a long `text` in the middle: the start of a traceback has the place, and its end the error."""
-    if len(text) <= limit:
-        return text
-    half = limit // 2
-    return f"{text[:half]}\n\n[… {number(len(text) - 2 * half)} characters left out …]\n\n{text[-half:]}"
+    """Escape invisible characters, and shorten a long `text` in the middle: a traceback's ends matter most."""
+    if len(text) > limit:
+        half = limit // 2
+        text = f"{text[:half]}\n\n[… {number(len(text) - 2 * half)} characters left out …]\n\n{text[-half:]}"
+    return visible(text.replace("\r\n", "\n"))
 
 
 def gist_of(error: str | None) -> str:
     """Return the line of an error that names the exception."""
-    return " ".join(gist(error or "")[:300].split())
+    return visible(" ".join(gist(error or "")[:300].split()))
 
 
 def pretty(data: bytes) -> str:
@@ -174,12 +174,7 @@ def pretty(data: bytes) -> str:
             text = data.decode()
         except UnicodeDecodeError:
             text = repr(data)[2:-1]
-    return clip(whole(text))
-
-
-def whole(text: str) -> str:
-    """Return text from JSON in a form that can be encoded. Truncated text may end in half a surrogate pair."""
-    return text.encode("utf-8", "backslashreplace").decode()
+    return clip(text)
 
 
 def short_id(value: str) -> Markup:

@@ -8,11 +8,12 @@ from typing import Any
 from dibs.dashboard.job_timeline import draw
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
-from dibs.dashboard.wording import LONGEST, clip, pretty, whole
+from dibs.dashboard.wording import LONGEST, clip, pretty
 from dibs.model.flows import readable_body
 from dibs.model.message import now_ms
 from dibs.operations.flow_place import count_by_task
 from dibs.operations.limits import find_fanned_out, read_blockers
+from dibs.text.escaping import visible
 
 #: The most arguments of a long body that are shown one by one. Each may have `LONGEST` characters.
 _FEW = 10
@@ -54,7 +55,7 @@ def look(source: DataSource, query: JobQuery) -> Shown:
 
 
 def _by_name(values: dict[str, Any]) -> list[tuple[str, str]]:
-    return [(whole(name), pretty(json.dumps(value, default=str).encode())) for name, value in values.items()]
+    return [(visible(name), pretty(json.dumps(value, default=str).encode())) for name, value in values.items()]
 
 
 def name_arguments(source: DataSource, task: str | None, body: bytes | None) -> list[tuple[str, str]] | None:
@@ -62,7 +63,7 @@ def name_arguments(source: DataSource, task: str | None, body: bytes | None) -> 
     named = source.names.name(task, body)
     if named is None or (len(body or b"") > LONGEST and len(named) > _FEW):
         return None
-    return [(whole(name), pretty(bytes(value))) for name, value in named.items()]
+    return [(visible(name), pretty(bytes(value))) for name, value in named.items()]
 
 
 PAGE = PageSpec("/job", "Job", "Job", "job.html", JobQuery, look)
