@@ -19,6 +19,12 @@ from dibs.operations.status import StatusSnapshot
 START = 1_800_000_000_000 + 17_000
 
 
+def without_pauses(ledger):
+    """Return a broker with this ledger."""
+    gate, capabilities = SimpleNamespace(paused=lambda _: []), SimpleNamespace(is_ledger_exact=True)
+    return SimpleNamespace(ledger=ledger, gate=gate, capabilities=capabilities, paused_tasks=list)
+
+
 class Shop:
     """One queue and its worker, second by second. It is also their ledger."""
 
@@ -61,7 +67,7 @@ class Shop:
             executors=[executor],
         )  # fmt: skip
         status = StatusSnapshot(at=self.now, location="", queues=[QueueInfo(name="q", **counts)], workers=[worker])
-        return forecast_queues(SimpleNamespace(ledger=self), status)["q"]
+        return forecast_queues(without_pauses(self), status)["q"]
 
 
 @pytest.mark.parametrize(("arriving", "ending"), [(0, 20), (10, 20), (16, 20), (0.3, 1), (0, 0.05)])

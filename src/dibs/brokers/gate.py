@@ -25,7 +25,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from types import MappingProxyType
 from typing import Any, Literal, NamedTuple, Protocol
 
@@ -150,6 +150,14 @@ class Gate(Protocol):
 
     def report(self) -> GateReport:
         """Return what runs and what waits. The cost grows with the number of waiting jobs."""
+        ...
+
+    def paused(self, queues: Collection[str]) -> list[LimitInfo]:
+        """Return the limits that have paused keys, in a bounded time. Their terms may differ from those in `report`.
+
+        Only the waiting jobs at the front of these queues are sure to be included.
+        Held by `tests/conformance/test_stuck.py`.
+        """
         ...
 
     def blockers(self, job_id: str) -> list[Blocker]:

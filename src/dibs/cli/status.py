@@ -1,21 +1,26 @@
-"""`dibs status`: print a one-line health summary."""
+"""`dibs status`: print a one-line health summary, and what is stuck."""
 
 from __future__ import annotations
 
 import argparse
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Any
+
+from msgspec.structs import replace
 
 from dibs.app import Dibs
 from dibs.brokers.faults import STORAGE
 from dibs.cli.arguments import add_broker, add_json, open_app, print_json, read_queue, require_queues
-from dibs.cli.formatting import count
+from dibs.cli.formatting import clock_seconds, count, span
 from dibs.cli.location import describe_broker
 from dibs.errors import AccessRefused, BrokerError
 from dibs.model.names import check_queue_name
 from dibs.operations.status import StatusSnapshot, gather_app_status
+from dibs.operations.stuck import Stuck, find_stuck
 from dibs.system import sockets
+from dibs.text.commands import command
 from dibs.text.escaping import visible
 from dibs.text.spelling import did_you_mean
 
@@ -29,6 +34,10 @@ Print "ok" or "not ok", the numbers of workers and jobs, the paused queues and
 tasks, and the queues without a consumer. A pause is ok. A broker that cannot
 store jobs is not, nor is a worker whose storage errors have lasted 15 seconds.
 --check then exits with 1.
+
+Without --check and --json, further lines name what is stuck, each with the
+command that helps: paused keys, stalled flows, and the oldest waiting job. A
+wait of less than a minute is named only beside one of the others.
 
 The command checks the named queues, or else the app's queues, or else all
 queues with unfinished jobs. On RabbitMQ you must name the queues or the app.
@@ -71,6 +80,8 @@ def run(options: argparse.Namespace) -> int:
         require_queues(app, wanted)
         snapshot = gather_app_status(app, options.names)
         status = _summarize(app, snapshot, options.names, wanted)
+        # A probe prints one line, and asks for nothing that its result does not need.
+        stuck = Stuck() if options.check or options.json else _find_stuck(app, snapshot, wanted)
         can_store = _can_store(app)  # last: an alarm blocks the connection that asks
     can_store &= _can_workers_store(snapshot, wanted)
     status["ok"] = status["ok"] and can_store
@@ -78,9 +89,39 @@ def run(options: argparse.Namespace) -> int:
         print_json(status)
     else:
         print(_line(status | {"broker": describe_broker(app)}))
+        for line in _stuck_lines(stuck, snapshot.at, options):
+            print(visible(line))
     if status["ok"] or not options.check:
         return 0
     return UNATTENDED if can_store else 1
+
+
+def _find_stuck(app: Dibs, snapshot: StatusSnapshot, wanted: set[str]) -> Stuck:
+    """Return what is stuck, and print the cause if a part is unknown."""
+    queues = [queue for queue in snapshot.queues if not wanted or queue.name in wanted]
+    stuck = find_stuck(app.broker, replace(snapshot, queues=queues), tasks=app.tasks, timeout=_TIMEOUT)
+    if stuck.unknown is not None:
+        print(visible(f"dibs: Cannot tell what is stuck: {stuck.unknown}"), file=sys.stderr)
+    return stuck
+
+
+def _stuck_lines(stuck: Stuck, now: int, options: argparse.Namespace) -> Iterator[str]:
+    suggest = partial(command, app=options.app or None, url=options.url)
+    if stuck.oldest is not None and stuck.is_wait_notable(now):
+        queue = stuck.oldest.queue
+        waited = f"oldest waiting job: {span(now - stuck.oldest.since)}"
+        if queue.is_paused:
+            yield f"{waited}, in the paused queue {queue.name}. To resume it: {suggest('resume', queue.name)}"
+        else:
+            yield f"{waited}, in queue {queue.name}. To see why: {suggest('job', stuck.oldest.id)}"
+    for keys in stuck.paused_keys:
+        labels = ", ".join(keys.labels + ["…"] * (keys.number > len(keys.labels)))
+        yield (
+            f"paused keys: {keys.number:,} of limit {keys.limit}{f' ({labels})' if keys.labels else ''}, until "
+            f"{clock_seconds(keys.until)}. To resume now: {suggest('limits resume', keys.limit)}"
+        )
+    if stuck.stalled_flows:
+        yield f"stalled flows: {stuck.stalled_flows:,}. To list them: {suggest('flows', state='stalled')}"
 
 
 def _can_store(app: Dibs) -> bool:

@@ -9,6 +9,9 @@ from dibs.dashboard.wording import duration
 from dibs.ledger.periods import DAY, HOUR, Window, floor
 from dibs.ledger.statistics import MINUTE, Minute
 
+#: The fewest columns that `Axis.since` leaves. It leaves a multiple of four, so that the labels fall on minutes.
+_FEWEST = 8
+
 
 class Axis(NamedTuple):
     """The columns of a chart."""
@@ -28,6 +31,13 @@ class Axis(NamedTuple):
         """Return sixty minutes up to the present one."""
         end = floor(now, MINUTE) + MINUTE
         return cls(range(end - HOUR, end, MINUTE))
+
+    def since(self, first: int | None) -> Axis:
+        """Leave out the columns before the one that contains `first`, so that a short history fills the chart."""
+        if first is None:
+            return self
+        needed = max(-((first - self.end) // self.starts.step), _FEWEST)
+        return self._replace(starts=self.starts[-(needed + -needed % 4) :])
 
     @property
     def unit(self) -> str:

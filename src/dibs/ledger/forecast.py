@@ -15,7 +15,7 @@ class Forecast(msgspec.Struct, Value, frozen=True, kw_only=True):
     queue: str
     #: With measured rates: "shrinks", "grows" or "steady". Without: "empty", "paused", "no-worker" or "unknown".
     trend: Literal["shrinks", "grows", "steady", "empty", "paused", "no-worker", "unknown"]
-    #: The answer in words, such as "empty in 14 min". "" for an empty queue.
+    #: The answer in words, such as "empty in 14 min". "" for an empty queue without jobs of a paused task.
     text: str
     #: Seconds until no job is ready or pending. None unless the queue shrinks.
     empty_in: float | None = None

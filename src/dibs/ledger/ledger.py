@@ -102,6 +102,13 @@ class Ledger(Protocol):
         """
         ...
 
+    def oldest_waiting(self, queues: Collection[str]) -> dict[str, tuple[str, int]]:
+        """Do as `ready_since`, but include the due jobs at the gate. Return each job's id with its time.
+
+        Held by `tests/conformance/test_stuck.py`.
+        """
+        ...
+
     def counted_since(self) -> int:
         """Return the time before which counts are incomplete because the server has deleted entries, or else 0."""
         ...

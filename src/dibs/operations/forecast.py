@@ -6,10 +6,13 @@ and not the capacity. If either rate is unknown, there is no forecast. Pending j
 
 A job ends as done, dead (which includes an expiry) or cancelled. A retry, a snooze and a fan-out end nothing. Merged,
 stalled, purged and moved jobs count as neither arrivals nor ends.
+
+A paused key or task changes only the text of a forecast, because programs match on its trend.
 """
 
 from __future__ import annotations
 
+import contextlib
 import math
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
@@ -17,9 +20,10 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from dibs.brokers.contract import Broker, QueueInfo
-from dibs.errors import LedgerUnavailable
+from dibs.errors import BrokerError, LedgerUnavailable, UsageError
 from dibs.ledger import slots
 from dibs.ledger.forecast import Arrivals, Forecast
+from dibs.ledger.job_info import JobSelection
 from dibs.ledger.statistics import MINUTE, Minute
 from dibs.operations.status import StatusSnapshot
 
@@ -41,6 +45,8 @@ _CHANCE, _SHOWN = 2.0, 0.5
 _BACKLOG_WAIT = 1000
 #: Workers that spent less than this share of their slots' time in jobs are not short of slots.
 _BUSY = 0.7
+#: The newest jobs of a paused task that are read to find its queues.
+_PAUSED_JOBS = 100
 
 
 class _Count(NamedTuple):
@@ -60,7 +66,48 @@ class _Count(NamedTuple):
 
 
 def forecast_queues(broker: Broker, status: StatusSnapshot) -> dict[str, Forecast]:
-    """Return a forecast for each queue of a snapshot, by name. The ledger is read only if jobs wait for a worker."""
+    """Return a forecast for each queue of a snapshot, by name.
+
+    The ledger is read only if jobs wait for a worker, or if a task is paused.
+    """
+    forecasts = _estimate(broker, status)
+    # The other two trends already name what stops all jobs of their queue.
+    queues = [queue for queue in status.queues if forecasts[queue.name].trend not in {"paused", "no-worker"}]
+    if queues and status.can_ask_workers(broker):
+        with contextlib.suppress(BrokerError, UsageError):  # the forecast is still true without its cause
+            for name, cause in _find_paused_keys(broker, queues).items():
+                known = forecasts[name]
+                text = f"no forecast: {cause}" if known.trend == "unknown" else f"{known.text}; {cause}"
+                forecasts[name] = replace(known, text=text)
+            for name, cause in _find_paused_tasks(broker, status, queues).items():
+                known = forecasts[name]
+                forecasts[name] = replace(known, text=f"{known.text}; {cause}" if known.text else cause)
+    return forecasts
+
+
+def _find_paused_keys(broker: Broker, queues: Sequence[QueueInfo]) -> dict[str, str]:
+    """Name a limit for each queue in which due jobs wait for a paused key. The key itself may be private."""
+    names = [queue.name for queue in queues if queue.ready]
+    causes: dict[str, str] = {}
+    for limit in broker.gate.paused(names) if names else ():
+        if any(key.paused_until and key.waiting for key in limit.busiest):
+            keys = "a paused key" if limit.paused_keys == 1 else "paused keys"
+            causes |= {name: f"limit {limit.name} has {keys}" for name in names if name in limit.queues}
+    return causes
+
+
+def _find_paused_tasks(broker: Broker, status: StatusSnapshot, queues: Sequence[QueueInfo]) -> dict[str, str]:
+    """Name a paused task for each queue that has its jobs. They are not counted as ready."""
+    names = {queue.name for queue in queues if queue.ready or queue.delayed != 0}
+    causes: dict[str, str] = {}
+    for pause in broker.paused_tasks() if names and status.no_ledger is None else ():
+        waiting = JobSelection(statuses=frozenset({"ready", "delayed"}), task=pause.task)
+        jobs = broker.ledger.jobs(waiting, limit=_PAUSED_JOBS).jobs
+        causes |= {job.queue: f"task {pause.task} is paused" for job in jobs if job.queue in names}
+    return causes
+
+
+def _estimate(broker: Broker, status: StatusSnapshot) -> dict[str, Forecast]:
     evident = {queue.name: _evident(queue, status) for queue in status.queues}
     minutes: list[Minute] = []
     arrivals = Arrivals({}, status.at)

@@ -6,6 +6,7 @@ counted, and the snapshot says what is unknown, and why. Any other `BrokerError`
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Collection, Iterable
 from typing import Protocol
 
@@ -16,6 +17,7 @@ from dibs.brokers.faults import WorkersUnknown
 from dibs.client.connection import LazyBroker
 from dibs.errors import AccessRefused, BrokerBusy, LedgerUnavailable
 from dibs.ledger import slots
+from dibs.ledger.ledger import Ledger
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import now_ms
 
@@ -26,6 +28,15 @@ class _App(Protocol):
     @property
     def broker(self) -> Broker: ...
     def declared(self) -> list[Queue]: ...
+
+
+class LedgerUnread(Exception):
+    """Reading the ledger has timed out after `read` of `total` records."""
+
+    def __init__(self, read: int, total: int) -> None:
+        super().__init__(f"Only {read:,} of the ledger's {total:,} records are read so far.")
+        self.read = read
+        self.total = total
 
 
 class RollCall(msgspec.Struct, frozen=True, kw_only=True):
@@ -56,6 +67,10 @@ class StatusSnapshot(RollCall, frozen=True, kw_only=True):
     def dead(self) -> int:
         """The number of dead letters in all queues."""
         return sum(queue.dead for queue in self.queues)
+
+    def can_ask_workers(self, broker: Broker) -> bool:
+        """Tell whether the gate and the flows can answer. On RabbitMQ, an alarm or a reader's login prevents it."""
+        return broker.capabilities.is_ledger_exact or self.no_workers is None or self.no_ledger is not None
 
     def running(self, queue: QueueInfo) -> int | None:
         """Return the number of a queue's running jobs, or None if it is unknown.
@@ -135,3 +150,18 @@ def call_roll(broker: Broker) -> RollCall:
         return RollCall(no_workers=str(error), no_ledger=str(error))
     except (AccessRefused, BrokerBusy, WorkersUnknown) as error:  # on RabbitMQ, only this query must publish
         return RollCall(no_workers=str(error))
+
+
+def refresh_within(ledger: Ledger, timeout: float) -> None:
+    """Read the ledger to its end, or raise `LedgerUnread`. On RabbitMQ, the first read can take minutes."""
+    deadline = time.monotonic() + timeout
+
+    def check(read: int, total: int) -> None:
+        if read < total and time.monotonic() > deadline:
+            raise LedgerUnread(read, total)
+
+    try:
+        ledger.on_progress = check
+        ledger.refresh()
+    finally:
+        ledger.on_progress = None

@@ -107,6 +107,16 @@ class SqlLedger(TableLedger):
             }
 
     @repeatable
+    def oldest_waiting(self, queues: Collection[str]) -> dict[str, tuple[str, int]]:
+        """Return the job of each queue that has been due longest. See `Ledger.oldest_waiting`."""
+        with self._engine.snapshot() as connection:
+            now = self._engine.now()
+            found = {
+                queue: ready_times(connection, self._prefix + queue, now=now, with_parked=True) for queue in queues
+            }
+        return {queue: min(times.items(), key=lambda each: each[1]) for queue, times in found.items() if times}
+
+    @repeatable
     def ask_for_stack(self, id: str) -> None:  # noqa: A002
         """Store a request for a job's stack, and wake its worker as for a cancel. See `Ledger.ask_for_stack`."""
         with self._engine.session() as session, transaction(session, self._prefix) as changing:

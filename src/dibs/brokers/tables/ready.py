@@ -23,9 +23,21 @@ DUE = f"""
 SELECT id, enqueued, due FROM dibs_jobs
 WHERE state = {states.DELAYED} AND queue = ? AND due <= ? ORDER BY due LIMIT ?
 """
+# Served by dibs_delayed, in its order.
+PARKED = f"""
+SELECT id, enqueued, due - {states.PARKED} FROM dibs_jobs
+WHERE state = {states.DELAYED} AND queue = ? AND due BETWEEN ? AND ? ORDER BY due, seq LIMIT ?
+"""
 
 
-def ready_times(connection: Connection, queue: str, *, now: int, extra: int = 0) -> dict[str, int]:
+def parked_ranges(until: int) -> list[tuple[int, int]]:
+    """Return the ranges of `due` of the parked jobs without a time, and with one up to `until`."""
+    return [(states.PARKED, states.PARKED), (states.PARKED + 1, states.PARKED + until)]
+
+
+def ready_times(
+    connection: Connection, queue: str, *, now: int, extra: int = 0, with_parked: bool = False
+) -> dict[str, int]:
     """Return when each job at the front of a queue became ready, by id. Jobs without a time are left out.
 
     Args:
@@ -33,10 +45,13 @@ def ready_times(connection: Connection, queue: str, *, now: int, extra: int = 0)
         queue: the name, with the namespace.
         now: in ms since 1970.
         extra: how many of the jobs the caller may discard.
+        with_parked: include the due jobs at the gate.
     """
     limit = _FRONT + extra
     rows = connection.execute(DUE, (queue, now, limit)).fetchall()
     priority = 2**63 - 1
     while (priority := connection.execute(NEXT_PRIORITY, (queue, priority)).fetchone()[0]) is not None:
         rows += connection.execute(READY, (queue, priority, limit))
+    for low, high in parked_ranges(now) if with_parked else ():
+        rows += connection.execute(PARKED, (queue, low, high, limit))
     return {job_id: since for job_id, enqueued, due in rows if (since := max(enqueued or 0, due or 0)) > 0}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import heapq
+from functools import partial
 from typing import Annotated, Literal
 
 import msgspec
@@ -19,6 +20,7 @@ from dibs.ledger import periods, slots
 from dibs.ledger.statistics import MINUTE, Minute
 from dibs.model.ranges import Range
 from dibs.operations.status import StatusSnapshot
+from dibs.operations.stuck import Stuck, find_stuck
 
 _DEFAULT_RANGE = "1h"
 #: How far back the timeline goes, in ms.
@@ -46,7 +48,8 @@ def look(source: DataSource, query: OverviewQuery) -> Shown:
     minutes = source.minutes(now - 60 * MINUTE)
     hour = Columns(minutes, Axis.last_hour(now))
     if asked is None or board.no_ledger:
-        shown, drawn = Range(hour.axis.starts.start, hour.axis.end, shown_zone()), hour
+        drawn = Columns(minutes, hour.axis.since(minutes[0].start if minutes and asked is None else None))
+        shown = Range(drawn.axis.starts.start, drawn.axis.end, shown_zone())
     else:
         shown, drawn = source.history(
             ("queues", query.start, query.end, asked.zone), lambda: _read(source, asked, now)
@@ -69,7 +72,8 @@ def look(source: DataSource, query: OverviewQuery) -> Shown:
         "running": by_queue,
         "listed": sum(count or 0 for count in by_queue.values()),
         "busy": sum(map(slots.busy, board.workers)),
-        "default_range": _DEFAULT_RANGE,
+        # A shortened range is not the preset, whose link must then ask for the whole hour.
+        "default_range": _DEFAULT_RANGE if drawn.axis == hour.axis else None,
         "period": shown,
         "marks": marked,
         "counted_since": 0 if board.no_ledger else source.ledger.counted_since(),
@@ -79,6 +83,7 @@ def look(source: DataSource, query: OverviewQuery) -> Shown:
         "rows": _rows(board, drawn, marked),
         "forecasts": source.forecasts(board),
         "paused": source.paused_tasks(),
+        "stuck": _stuck(source, board),
         "timeline": timeline,
         "legend": LEGEND,
         "timeline_marks": marks(releases, timeline.since, timeline.until),
@@ -87,6 +92,16 @@ def look(source: DataSource, query: OverviewQuery) -> Shown:
         "actions": source.actions(asked, limit=query.actions + 1),
         "most_actions": _MOST_ACTIONS,
     }
+
+
+def _stuck(source: DataSource, board: StatusSnapshot) -> Stuck:
+    """Return what is stuck, without hidden keys."""
+    find = partial(find_stuck, source.broker, board, tasks=source.names.tasks)
+    states = tuple((queue.name, not queue.ready, queue.is_paused) for queue in board.queues)
+    found = find() if board.no_ledger else source.history(("stuck", states), find)
+    if not source.hides_arguments:
+        return found
+    return msgspec.structs.replace(found, paused_keys=[keys._replace(labels=[]) for keys in found.paused_keys])
 
 
 def _read(source: DataSource, asked: Range, now: int) -> tuple[Range, Columns]:

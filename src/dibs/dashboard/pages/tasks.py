@@ -50,6 +50,8 @@ def look(source: DataSource, query: TasksQuery) -> Shown:
     ]
     window = Window(report.start, report.end)
     axis = Axis.of(window, _step(report, now), now)
+    if not (query.start or query.end):
+        axis = axis.since(next((minute.start for minute in source.minutes(window.start)), None))
     names = [stats.task for stats in matches if stats.ran]
     last_page = max(len(matches) - 1, 0) // _ROWS + 1
     number = min(query.page, last_page)

@@ -50,10 +50,10 @@ SELECT count(*) FROM (
     WHERE own.place = (SELECT seq FROM dibs_calls WHERE id = :id) LIMIT 10000
 ) AS found
 """  # noqa: S608 -- of constants
-# Served by dibs_flows_over.
+# Served by dibs_flows_over and dibs_pictures_due.
 _LEFTOVERS = f"""
 SELECT (SELECT 1 FROM dibs_flows WHERE unfinished = 0 AND stalled = 0 AND changed <= ? ORDER BY changed LIMIT 1),
-       dibs_has_idle_paces_1(?), {ANY_FLOW}
+       dibs_has_idle_paces_1(?), {ANY_FLOW}, {pruner.ANY_PICTURE}
 """  # noqa: S608
 _LISTED = "ARRAY(SELECT json_array_elements_text(CAST(? AS json)))"
 
@@ -66,6 +66,7 @@ def _reading_keys(statement: str, jobs: str) -> str:
 REPLACED = {
     report.RUNNING: _reading_keys(report.RUNNING, _UNFINISHED),
     report.WAITING: _reading_keys(report.WAITING, _UNFINISHED),
+    report.FRONT: _reading_keys(report.FRONT, _UNFINISHED),
     report.ONE: _reading_keys(report.ONE, _BY_ID.format(":id")),
     scheduler.HEADERS_OF: swap(scheduler.HEADERS_OF, "dibs_jobs", _BY_ID.format("?1")),
     scheduler.QUEUE_OF: swap(scheduler.QUEUE_OF, "dibs_jobs", _BY_ID.format("?1")),

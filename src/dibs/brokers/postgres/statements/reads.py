@@ -120,7 +120,7 @@ AND CASE WHEN name = :name AND text BETWEEN :low AND :high AND number < :before 
 """
 
 _SELECTING_BY_STATE = (
-    *(queries.BY_SEQ, queries.FITTING_AMONG, calls.AMONG, ready.DUE),
+    *(queries.BY_SEQ, queries.FITTING_AMONG, calls.AMONG, ready.DUE, ready.PARKED),
     *(history.OVER, history.DEAD, history.DEAD_LAST, dead.SMALL_LETTERS),
     *(moving.NEXT["delayed"], moving.NEXT["dead"], moving.NEXT_PARKED, moving.NEXT_DUE),
     *(moving.MARKED, *moving.COUNT_STAYING),

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from dibs.brokers.gate import Blocker, GateReport, KeyChoice, make_report
+from dibs.brokers.gate import Blocker, GateReport, KeyChoice, LimitInfo, make_report
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, FlowQuery, FlowRead, Question, Topic, to_jobs
@@ -68,10 +68,19 @@ class RabbitGate:
 
     def report(self) -> GateReport:
         """Ask the owner what runs and what waits. See `Gate.report`."""
+        return self._report(self.context.timeout)
+
+    def paused(self, queues: Collection[str]) -> list[LimitInfo]:
+        """Wait briefly for the owner's report, which it reuses if it is large. See `Gate.paused`."""
+        del queues
+        report = self._report(min(_COUNT_TIMEOUT, self.context.timeout))
+        return [limit for limit in report.limits if limit.paused_keys]
+
+    def _report(self, timeout: float) -> GateReport:
         report = make_report((), {}, self.overrides(), rates=self.context.control.rates)
         if not self._is_in_use():
             return report
-        answer = self.ask("report")
+        answer = self._open_rpc_client().send(Question("", new_id(), "report"), timeout)
         if answer is not None and answer.report is not None:
             report = answer.report
             if not report.is_full:

@@ -224,9 +224,18 @@ class RabbitLedger(TableLedger):
 
     def ready_since(self, queues: Collection[str]) -> dict[str, int]:
         """Return when the oldest ready job of each queue became ready. See `Ledger.ready_since`."""
+        return {queue: since for queue, (_, since) in self._oldest(queues, with_parked=False).items()}
+
+    def oldest_waiting(self, queues: Collection[str]) -> dict[str, tuple[str, int]]:
+        """Return the job of each queue that has been due longest. See `Ledger.oldest_waiting`."""
+        return self._oldest(queues, with_parked=True)
+
+    def _oldest(self, queues: Collection[str], *, with_parked: bool) -> dict[str, tuple[str, int]]:
         running, _ = _running(self._replies().call_roll(self._timeout))
         self.refresh()
-        return self._follower().ask(lambda connection: _ready_since(connection, queues, running))
+        return self._follower().ask(
+            lambda connection: _find_oldest(connection, queues, running, with_parked=with_parked)
+        )
 
     def ask_for_stack(self, id: str) -> None:  # noqa: A002
         """Send the request to all workers, in a roll call. See `Ledger.ask_for_stack`."""
@@ -389,17 +398,19 @@ def _find(connection: sqlite3.Connection, ids: Collection[str]) -> dict[str, Job
     return {job.id: job for job in queries.find(connection, ids)}
 
 
-def _ready_since(connection: sqlite3.Connection, queues: Collection[str], running: Collection[str]) -> dict[str, int]:
+def _find_oldest(
+    connection: sqlite3.Connection, queues: Collection[str], running: Collection[str], *, with_parked: bool
+) -> dict[str, tuple[str, int]]:
     """The index lists running jobs as ready, and keeps the time of a replay outside the job's row."""
     from dibs.brokers.rabbitmq.ledger.rows import DECODER  # noqa: PLC0415 -- loaded with the index
 
     oldest = {}
     for queue in queues:
-        times = ready_times(connection, queue, now=now_ms(), extra=len(running))
+        times = ready_times(connection, queue, now=now_ms(), extra=len(running), with_parked=with_parked)
         for job_id, data in connection.execute(_BESIDE, (json.dumps(list(times)),)):
             times[job_id] = max(times[job_id], DECODER.decode(data).replayed)
-        if waiting := [since for job_id, since in times.items() if job_id not in running]:
-            oldest[queue] = min(waiting)
+        if waiting := [(job_id, since) for job_id, since in times.items() if job_id not in running]:
+            oldest[queue] = min(waiting, key=lambda each: each[1])
     return oldest
 
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Sequence
+from itertools import product
+from typing import Any
 
 from msgspec.structs import replace
 
-from dibs.brokers.gate import Blocker, GateReport, Group, KeyChoice, find_blockers, make_report
+from dibs.brokers.gate import Blocker, GateReport, Group, KeyChoice, LimitInfo, find_blockers, make_report
 from dibs.brokers.pacing import Pace
 from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.engine import Engine
@@ -19,6 +21,7 @@ from dibs.brokers.sql.ownership import Ownership
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.tables import states
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.ready import parked_ranges
 
 #: The most keys that one transaction resumes.
 _RESUMED_AT_ONCE = 500
@@ -44,6 +47,13 @@ SELECT {_COLUMNS}, min(id), count(*),
        min(CASE WHEN enqueued > due - {states.PARKED} THEN enqueued ELSE due - {states.PARKED} END)
 FROM dibs_jobs WHERE {states.IS_PARKED} AND {_IS_OURS}
 GROUP BY 1, 2, 3, 4, CASE WHEN id IN (SELECT value FROM json_each(:apart)) THEN id END
+"""  # noqa: S608
+# Served by dibs_delayed, in its order.
+FRONT = f"""
+SELECT {_COLUMNS}, min(id), count(*) FROM (
+    SELECT id, task, queue, state, headers, due FROM dibs_jobs
+    WHERE state = {states.DELAYED} AND queue = :queue AND due BETWEEN :low AND :high ORDER BY due, seq LIMIT 1000
+) AS front GROUP BY 1, 2, 3, 4
 """  # noqa: S608
 # Served by the index of the ids.
 ONE = f"SELECT {_COLUMNS}, id FROM dibs_jobs WHERE id = :id AND +{states.IS_PARKED} AND {_IS_OURS}"  # noqa: S608
@@ -77,6 +87,20 @@ class SqlGate:
             groups = self._holders(connection) + waiting
             paces = _find_paces(connection, groups, limits, self._paused(connection, now))
         return make_report(groups, limits.declared, limits.overrides, rates=limits.rates, paces=paces, now=now)
+
+    @repeatable
+    def paused(self, queues: Collection[str]) -> list[LimitInfo]:
+        """Return the limits that have paused keys. Without one, no job is read."""
+        with self._engine.snapshot() as connection:
+            now = self._engine.now()
+            if not (keys := self._paused(connection, now)):
+                return []
+            groups: list[Group] = []
+            for queue, (low, high) in product(queues, parked_ranges(states.PARKED // 2)):
+                values = {"prefix": self._prefix, "now": now, "queue": self._prefix + queue, "low": low, "high": high}
+                groups += _to_groups(connection.execute(FRONT, values))
+            paces = pace_table.read(connection, keys)
+        return [limit for limit in make_report(groups, {}, {}, paces=paces, now=now).limits if limit.paused_keys]
 
     @repeatable
     def blockers(self, job_id: str) -> list[Blocker]:
@@ -161,7 +185,11 @@ class SqlGate:
         rows = connection.execute(
             query, {"prefix": self._prefix, "hidden": hidden, "now": self._engine.now(), **values}
         )
-        return [Group(keys, *fields) for header, *fields in rows if (keys := decode_keys(header))]
+        return _to_groups(rows)
+
+
+def _to_groups(rows: Iterable[Sequence[Any]]) -> list[Group]:
+    return [Group(keys, *fields) for header, *fields in rows if (keys := decode_keys(header))]
 
 
 def _find_firsts(connection: Connection, groups: list[Group], limits: numbers.Numbers) -> dict[str, str]:

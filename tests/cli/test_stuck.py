@@ -1,0 +1,42 @@
+"""`dibs status` names what is stuck below its first line, with commands that work."""
+
+from contextlib import closing
+
+from dibs import Dibs
+from dibs.model.message import now_ms
+from tests.conformance.flowing import Mill
+from tests.conformance.gated import Shop
+from tests.conformance.test_stuck import pause_key
+from tests.support.waiting import job
+
+
+def test_each_line_ends_with_a_command_that_helps(shell):
+    with closing(Dibs(f"sqlite:///{shell.directory}/queue.db")) as app:
+        mill = Mill(app)
+        mill.broken = {1}
+        mill.serve("dead", flow := mill.total.enqueue([mill.number.prepare(1).output]))
+        with closing(Shop(app)) as shop:
+            first = pause_key(shop)
+
+            summary, oldest, keys, flows = shell.ok("status").out.splitlines()
+
+            assert shell.ok("status", "--check").out == f"{summary}\n"
+    assert oldest.startswith("oldest waiting job: ")
+    assert oldest.endswith(f"in queue default. To see why: dibs job {first.id}")
+    assert keys.startswith("paused keys: 1 of limit web (key=7), until ")
+    assert flows.startswith("stalled flows: 1. ")
+    assert flow.id in shell.paste(flows.rpartition(": ")[2])
+    shell.paste(keys.rpartition(": ")[2])
+    assert "paused keys" not in shell.ok("status").out
+
+
+def test_only_a_long_wait_in_a_checked_queue_is_named(shell):
+    shell.ok("send", "fresh", "x")
+    shell.ok("pause", "old")
+    with closing(shell.open()) as app:
+        app.broker.send([job("old", enqueued=now_ms() - 2 * 3_600_000)])
+
+    assert len(shell.ok("status", "fresh").out.splitlines()) == 1
+    (line,) = shell.ok("status").out.splitlines()[1:]
+    assert line.startswith("oldest waiting job: 2h ")
+    assert line.endswith("in the paused queue old. To resume it: dibs resume old")

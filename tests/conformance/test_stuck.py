@@ -1,0 +1,136 @@
+"""The oldest waiting job, paused keys and stalled flows, and the forecast's cause, on every broker."""
+
+from contextlib import closing
+
+import pytest
+
+from dibs import Dead, Limit
+from dibs.model.message import now_ms
+from dibs.operations.status import gather_app_status
+from dibs.operations.stuck import Stuck, find_stuck
+from tests.conformance.asking import snapshot
+from tests.conformance.flowing import Mill
+from tests.conformance.gated import Shop
+from tests.support.waiting import job, until
+
+HOUR = 3600.0
+WEB = Limit("web", running=1)
+
+
+@pytest.fixture
+def shop(app):
+    with closing(Shop(app)) as made:
+        yield made
+
+
+def stuck(app, **tasks):
+    return find_stuck(app.broker, gather_app_status(app), tasks=tasks or app.tasks)
+
+
+def oldest(app):
+    found = stuck(app).oldest
+    return found and found.id
+
+
+def forecast(app):
+    found = app.control.forecast("default")["default"]
+    return found.trend, found.text
+
+
+def pause_key(shop, **options):
+    """Pause the key 7, and return the older of two jobs that wait for it."""
+    call = shop.task("call", limit=WEB.by("key"), **options)
+    shop.start(refused := call.enqueue(7))
+    shop.end(refused, Dead("failed", "HTTP 429", pause=HOUR))
+    shop.until(lambda: stuck(shop.app).paused_keys)
+    first = call.enqueue(7)
+    after = now_ms()
+    until(lambda: now_ms() > after)
+    call.enqueue(7)
+    shop.has("web", waiting=2)
+    return first
+
+
+def test_running_and_delayed_jobs_are_not_stuck(shop):
+    shop.start(shop.limited.enqueue(1))
+    shop.limited.using(delay=HOUR).enqueue(1)
+    shop.plain.using(delay=HOUR).enqueue(1)
+
+    shop.until(lambda: stuck(shop.app) == Stuck())
+
+
+@pytest.mark.everyday
+def test_a_paused_key_is_named_with_its_oldest_job_and_in_the_forecast(shop):
+    first = pause_key(shop)
+
+    shop.until(lambda: oldest(shop.app) == first.id)
+    found = stuck(shop.app)
+
+    assert [(keys.limit, keys.number, keys.labels) for keys in found.paused_keys] == [("web", 1, ["key=7"])]
+    assert found.is_wait_notable(now_ms())
+    assert forecast(shop.app) == ("unknown", "no forecast: limit web has a paused key")
+
+
+def test_the_key_of_a_private_job_is_not_named(shop):
+    pause_key(shop, private=True)
+
+    assert [keys.labels for keys in stuck(shop.app, call=shop.plain).paused_keys] == [[]]
+
+
+def test_the_key_of_a_task_that_became_private_is_not_named(shop):
+    pause_key(shop)
+
+    assert [keys.labels for keys in stuck(shop.app, call=shop.task("secret", private=True)).paused_keys] == [[]]
+
+
+def test_a_job_behind_a_full_key_counts_but_a_short_wait_is_not_notable(shop):
+    shop.consumer.show(snapshot("host:1", shop.start(shop.limited.enqueue(1))))
+    waiting = shop.limited.enqueue(1)
+
+    shop.until(lambda: oldest(shop.app) == waiting.id)
+    found = stuck(shop.app)
+
+    assert not found.is_wait_notable(found.oldest.since + 59_000)
+    assert found.is_wait_notable(found.oldest.since + 60_000)
+
+
+def test_the_oldest_job_is_found_in_a_paused_queue_and_without_a_worker(app):
+    app.queue("other")
+    app.control.pause("other")
+    limited = app.task(name="limited", limit=WEB)(lambda: None).enqueue()
+    until(lambda: oldest(app) == limited.id)
+
+    app.broker.send([old := job("other", enqueued=now_ms() - 240_000)])
+
+    until(lambda: oldest(app) == old.id)
+    assert stuck(app).oldest.queue.is_paused
+
+
+def test_a_job_of_a_flow_waits_from_its_release(app):
+    mill = Mill(app)
+    first = mill.number.prepare(1)
+    app.queue("other")
+    last = mill.total.using(queue="other").enqueue([first.output])
+    enqueued = now_ms()
+    until(lambda: now_ms() > enqueued + 50)
+    mill.serve("done", app.job(first.id))
+
+    with mill.holding():
+        until(lambda: oldest(app) == last.id)
+        assert stuck(app).oldest.since > enqueued + 25
+
+
+def test_stalled_flows_are_counted(app):
+    mill = Mill(app)
+    mill.broken = {1}
+    mill.serve("dead", mill.total.enqueue([mill.number.prepare(1).output]))
+
+    with mill.holding():
+        until(lambda: stuck(app).stalled_flows == 1)
+
+
+def test_the_forecast_names_a_paused_task(shop):
+    shop.app.control.pause_task("plain")
+    shop.plain.enqueue(1)
+
+    until(lambda: shop.starts_nothing() and forecast(shop.app) == ("empty", "task plain is paused"))
