@@ -5,28 +5,33 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
+from dibs.ledger.periods import HOUR, floor
+from dibs.ledger.statistics import MINUTE
 from dibs.tools.doctor.finding import Finding, count
 from dibs.tools.doctor.snapshot import MOST_JOBS, DoctorSnapshot
 
-_HOUR = 3600 * 1000
-#: A warning needs at least `_MANY` dead letters in an hour, and more than `_TIMES` times those of the hour before.
+#: A warning needs `_MANY` dead letters of the last hour, and over `_TIMES` times the deaths of the hour before.
 _MANY, _TIMES = 10, 2
 
 
 def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
-    now = [job for job in scene.dead if (job.ended or 0) > scene.now - _HOUR]
-    before = len(scene.dead) - len(now)
-    is_cut = len(scene.dead) == MOST_JOBS  # older dead letters were not read
-    if len(now) >= _MANY and len(now) > _TIMES * before and not (is_cut and before):
+    start = floor(scene.now - HOUR, MINUTE)  # as `dibs errors` rounds it
+    letters = [job for job in scene.dead if (job.ended or 0) >= start]
+    # A letter that was moved here from another broker is not in the statistics.
+    died = max(sum(minute.dead for minute in scene.minutes if minute.start >= start), len(letters))
+    before = max(sum(minute.dead for minute in scene.minutes if minute.start < start), len(scene.dead) - len(letters))
+    is_cut = len(scene.dead) == MOST_JOBS > sum(minute.dead for minute in scene.minutes)  # neither count is whole
+    if len(letters) >= _MANY and died > _TIMES * before and not (is_cut and before):
         (reason, task, queue), most = Counter(
-            (job.reason or "unknown", job.task or "plain messages", job.queue) for job in now
+            (job.reason or "unknown", job.task or "plain messages", job.queue) for job in letters
         ).most_common(1)[0]
         yield Finding(
             name="dead-letters-grow",
             severity="warning",
-            what=f"{len(now)}{' or more' if is_cut else ''} jobs died in the last hour, "
-            f"{'' if is_cut else f'{before} in the hour before; '}{most} of them from {task} ({reason}).",
+            what=f"{died}{' or more' if is_cut else ''} jobs died in the last hour, "
+            f"{'' if is_cut else f'{before} in the hour before; '}"
+            f"{'at least ' if died > len(letters) else ''}{most} of them from {task} ({reason}).",
             why="A sudden rise usually means that a bug was deployed or a service is down.",
             mend=_inspect_and_replay(scene, queue, reason=reason, newer="1h"),
         )

@@ -15,12 +15,13 @@ from dibs.errors import AccessRefused, BrokerBusy, BrokerError
 from dibs.functions.annotations import BadAnnotation
 from dibs.ledger.job_info import Backlog, JobInfo, JobSelection, Status
 from dibs.ledger.snapshot import WorkerInfo
+from dibs.ledger.statistics import Minute
 from dibs.model.facts import Facts
 from dibs.model.headers import FLOW
 from dibs.model.names import family_of, is_family
 from dibs.model.pauses import PausedTask
 from dibs.operations.schedule_report import describe
-from dibs.operations.status import RollCall, call_roll, gather_status
+from dibs.operations.status import LedgerUnread, RollCall, call_roll, gather_status, refresh_within
 from dibs.schedules.info import ScheduleInfo
 from dibs.schedules.records import Definition, Record
 from dibs.text.commands import command
@@ -82,8 +83,10 @@ class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     stuck: list[JobInfo] = []
     #: Jobs that have been ready for a long time and are in no queue.
     overdue: list[MissingJobs] = []
-    #: Jobs that became dead letters in the last two hours.
+    #: The dead letters of the last two hours.
     dead: list[JobInfo] = []
+    #: The statistics of the last two hours. They also count the deaths whose letters were replayed or dropped.
+    minutes: list[Minute] = []
     #: Jobs that were started in the last two hours.
     started: list[JobInfo] = []
     #: Why the broker refused a trial job.
@@ -247,25 +250,17 @@ def _ask_jobs(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> Do
     del names
     if not scene.facts.has_jobs:
         return scene
-    deadline = time.monotonic() + _LONGEST_REFRESH
-
-    def check(read: int, total: int) -> None:
-        if read < total and time.monotonic() > deadline:
-            raise _TooLong(read, total)
-
     try:
-        broker.ledger.on_progress = check
-        broker.ledger.refresh()
-    except _TooLong as error:
+        refresh_within(broker.ledger, _LONGEST_REFRESH)
+    except LedgerUnread as error:
         return msgspec.structs.replace(scene, unread=(error.read, error.total))
-    finally:
-        broker.ledger.on_progress = None
     since = scene.now - _LOOK_BACK
     dead = _jobs(broker, JobSelection(statuses=frozenset({"dead"}), since=since))
     scene = msgspec.structs.replace(
         scene,
         backlog=broker.ledger.backlog(),
         dead=[job for job in dead if job.reason != "dependency"],
+        minutes=broker.ledger.minutes(since),
         started=_jobs(broker, JobSelection(statuses=_OVER, since=since)),
     )
     if not scene.facts.has_workers:
@@ -330,12 +325,3 @@ def has_idle(workers: Sequence[WorkerInfo], queue: str) -> bool:
         and sum(executor.held for executor in worker.executors) < worker.slots
         for worker in workers
     )
-
-
-class _TooLong(Exception):
-    """Reading the ledger has exceeded `_LONGEST_REFRESH`."""
-
-    def __init__(self, read: int, total: int) -> None:
-        super().__init__(f"{read} of {total}")
-        self.read = read
-        self.total = total
