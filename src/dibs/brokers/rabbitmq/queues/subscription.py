@@ -239,6 +239,8 @@ class Subscription:
                 self._background.begin(_close_when_empty(session))
                 _log.warning("A queue was deleted while it was consumed from, or its node died. queue=%s", self.queue)
                 raise BrokerUnavailable("the server cancelled the consumer")
+            elif self.is_paused and self.error is not None:
+                self._recover()  # it was declared again, and a paused queue gets no consumer that could show more
             elif (more := self._wanted - sum(self._consumers.values())) > 0:
                 if len(self._consumers) < self._receiver.most_consumers:
                     await self._subscribe(channel, arrivals, more)
@@ -268,6 +270,9 @@ class Subscription:
         finally:
             watchdog.cancel()
             self._needs_trial = not channel.connection.is_open  # the server does not always say why it closed it
+        self._recover()
+
+    def _recover(self) -> None:
         self._failures = 0
         if self.error is not None:
             _log.info("A queue is available again. queue=%s", self.queue)
