@@ -104,16 +104,19 @@ def test_a_flow_beyond_the_limit_has_counts_but_no_boxes(mill, monkeypatch):
     assert flow.note == "A flow of more than 2 jobs is not drawn."
 
 
-def test_a_flow_that_may_be_deleted_in_part_is_not_shown(mill, monkeypatch):
+def test_only_rabbitmq_hides_a_finished_flow_after_ten_minutes(mill, monkeypatch):
     job = mill.total.enqueue([mill.number.prepare(1).output])
     mill.result(job)
     monkeypatch.setattr(flow_report, "FLOW_KEEP", -60)
     monkeypatch.setattr(flow_state, "REMEMBER", -60_000)
 
     with asking(mill) as control:
-        assert control.flows() == []
-        with pytest.raises(UnknownJob, match="ten minutes"):
-            control.flow(job.id)
+        if mill.app.broker.capabilities.is_ledger_exact:
+            assert [flow.id for flow in control.flows()] == [control.flow(job.id).id] == [job.id]
+        else:
+            assert control.flows() == []
+            with pytest.raises(UnknownJob, match="ten minutes"):
+                control.flow(job.id)
 
 
 def test_an_app_without_flows_has_none_and_refuses_bad_options(mill):

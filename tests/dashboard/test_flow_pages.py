@@ -3,7 +3,7 @@
 import pytest
 from playwright.sync_api import expect
 
-from dibs.brokers.sql import flow_report
+from dibs.brokers.flows.table import FlowTable
 from tests.conformance.flowing import Mill
 from tests.dashboard.looking import eye
 from tests.dashboard.serving import served
@@ -51,7 +51,7 @@ def test_the_picture_is_live_and_works_in_every_mode(browser, scene):
         page.mouse.move(0, 0)
         mill.drain("dead", job)
 
-        expect(page.locator(".box.is-dead")).to_contain_text("1 of 3 dead")
+        expect(page.locator(".box.is-dead:visible")).to_contain_text("1 of 3 dead")
         expect(page.get_by_role("button", name="Replay")).to_be_visible()
         check(tab)
 
@@ -82,11 +82,12 @@ def test_a_read_only_dashboard_that_hides_arguments_shows_neither_a_button_nor_a
     assert "987654321" not in text
 
 
-def test_a_forgotten_flow_leads_to_its_jobs(scene, monkeypatch):
-    monkeypatch.setattr(flow_report, "FLOW_KEEP", -60)
+def test_a_forgotten_flow_leads_to_its_jobs(scene):
     mill = Mill(scene.app)
     job = mill.total.enqueue([mill.number.prepare(1).output])
     mill.result(job)
+    with scene.app.broker._engine.session() as session, session.write():
+        FlowTable(session.connection).forget([job.id], 2)  # as dibs 0.4 does
 
     with client_of(scene.app) as client:
         assert f"/jobs?tags=dibs-flow%3D{job.id}" in client.get("/flow", params={"id": job.id}).text

@@ -217,9 +217,12 @@ def test_only_the_summaries_read_a_whole_table(connection):
     scanning = set()
     for name, text in vars(statements).items():
         if name.isupper() and isinstance(text, str) and text.lstrip().startswith(("SELECT", "WITH", "DELETE")):
-            plan = connection.execute(f"EXPLAIN QUERY PLAN {text}", [None] * text.count("?"))
+            values = [None] * text.count("?") or {"namespace": "", "most": 1}
+            plan = connection.execute(f"EXPLAIN QUERY PLAN {text}", values)
             derived = {"json_each", "above", "below", *["edge"] * (") AS edge" in text)}
-            if any(row[3].startswith("SCAN") and row[3].split()[1] not in derived for row in plan):
+            derived |= {"held", "listed", "found"} if statements.HELD_UP in text else set()
+            scans = [row[3] for row in plan if row[3].startswith("SCAN") and "dibs_steps_held_up" not in row[3]]
+            if any(scan.split()[1] not in derived for scan in scans):
                 scanning.add(name)
 
     assert scanning == {"SUMMARY", "SOME_CAUSES", "COUNT_STEPS"}

@@ -84,9 +84,10 @@ class FlowSummary(msgspec.Struct, frozen=True, kw_only=True):
     unfinished_jobs: int = 0
     #: Those of the unfinished jobs that wait for inputs.
     pending_jobs: int = 0
-    #: The flows that have a stalled job, and the number of such jobs.
+    #: The flows in which a job needs a dead letter. It is stalled, or held up while it waits for other inputs too.
     stalled_flows: int = 0
     stalled_jobs: int = 0
+    held_up_jobs: int = 0
     #: At most `MOST_CAUSES`, from different flows.
     causes: list[Cause] = []
     #: RabbitMQ only: the messages in the log that no owner has read, and whether an owner reads it.

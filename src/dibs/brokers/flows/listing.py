@@ -11,20 +11,32 @@ from typing import Any
 from dibs.brokers.flows import reading
 from dibs.brokers.flows.contract import MOST_CAUSES, Member
 from dibs.brokers.flows.rules import SHOWN
-from dibs.brokers.flows.statements import IDS, OPEN, ORIGIN, OVER
+from dibs.brokers.flows.statements import HELD_UP, IDS, IS_HELD_UP, IS_NEEDED, OPEN, ORIGIN, OVER
 from dibs.brokers.tables.connection import Connection
 from dibs.ledger.flow_info import FLOW_STATUSES, JOB_STATES, FlowInfo, FlowStatus
 from dibs.ledger.job_info import JobInfo
 from dibs.model.flows import FIRST_VERSION
 
-_FLOWS = """
-SELECT flow, CASE WHEN stalled > 0 THEN 'stalled' WHEN unfinished > 0 THEN 'unfinished' ELSE 'finished' END, changed
-FROM dibs_flows WHERE namespace = coalesce(:namespace, namespace)
+# Served by dibs_steps_held_up.
+_STATUS = f"""
+CASE WHEN stalled > 0 THEN 'stalled' WHEN unfinished = 0 THEN 'finished' ELSE coalesce(
+    (SELECT 'stalled' FROM dibs_steps AS step WHERE step.flow = known.flow AND {IS_HELD_UP} LIMIT 1),
+    'unfinished') END
+"""
+_FLOWS = f"""
+SELECT flow, {_STATUS}, changed
+FROM dibs_flows AS known WHERE namespace = coalesce(:namespace, namespace)
+"""
+_STALLED = f"""
+SELECT flow, 'stalled', (SELECT changed FROM dibs_flows WHERE flow = found.flow) FROM (
+    SELECT flow FROM ({_FLOWS} AND {OPEN} AND stalled > 0 ORDER BY flow DESC LIMIT :most) AS newest
+    UNION SELECT flow FROM ({HELD_UP}) AS others ORDER BY flow DESC LIMIT :most
+) AS found ORDER BY flow DESC
 """
 # Served by dibs_flows_open and dibs_flows_over. Generated ids grow with time.
 _LISTS = {
-    "stalled": f"{_FLOWS} AND {OPEN} AND stalled > 0 ORDER BY flow DESC LIMIT :most",
-    "unfinished": f"{_FLOWS} AND {OPEN} AND stalled = 0 ORDER BY flow DESC LIMIT :most",
+    "stalled": _STALLED,
+    "unfinished": f"{_FLOWS} AND {OPEN} AND {_STATUS} = 'unfinished' ORDER BY flow DESC LIMIT :most",
     "finished": f"{_FLOWS} AND {OVER} AND changed > :since ORDER BY changed DESC LIMIT :most",
 }
 # Served by the primary key.
@@ -32,9 +44,8 @@ _ONE = f"{_FLOWS} AND flow = :flow AND ({OPEN} OR changed > :since)"
 # Served by dibs_steps_of.
 _COUNTS = f"SELECT flow, state, count(*) FROM dibs_steps WHERE flow {IDS} GROUP BY flow, state"
 # Served by dibs_steps_of and dibs_inputs_of.
-_LETTERS = """
-SELECT coalesce((SELECT 1 FROM dibs_inputs WHERE input = step.job AND must_succeed = 1 LIMIT 1), 0) AS is_needed,
-       job, task, queue, detail, changed
+_LETTERS = f"""
+SELECT {IS_NEEDED} AS is_needed, job, task, queue, detail, changed
 FROM dibs_steps AS step WHERE flow = ? AND state = 'dead' ORDER BY is_needed DESC, changed, job LIMIT ?
 """
 _INPUTS = "SELECT group_concat(input, '\n') FROM dibs_inputs AS edge WHERE edge.job = step.job"
@@ -71,7 +82,7 @@ class FlowList:
         rows: list[Any] = []
         for each in FLOW_STATUSES if status is None else (status,):
             rows += self._connection.execute(_LISTS[each], self._scope | {"most": most - len(rows)}).fetchall()
-        return self._describe(rows)
+        return self.describe(rows)
 
     def find(self, name: str) -> FlowInfo | None:
         """Return the flow with this id or member, and its causes."""
@@ -79,13 +90,14 @@ class FlowList:
         rows = self._connection.execute(_ONE, self._scope | {"flow": step.flow if step else name}).fetchall()
         if not rows:
             return None
-        (flow,) = self._describe(rows)
+        (flow,) = self.describe(rows)
         if "dead" in flow.counts:
             letters = self._connection.execute(_LETTERS, (flow.id, MOST_CAUSES)).fetchall()
             flow.causes.extend(_to_letter(*fields) for is_needed, *fields in letters if is_needed == letters[0][0])
         return flow
 
-    def _describe(self, rows: Sequence[tuple[str, FlowStatus, int]]) -> list[FlowInfo]:
+    def describe(self, rows: Sequence[tuple[str, FlowStatus, int]]) -> list[FlowInfo]:
+        """Return the flows with these ids, statuses and times, in this order."""
         counts = {flow: Counter[str]() for flow, _, _ in rows}
         for flow, state, count in self._connection.execute(_COUNTS, (reading.listed(counts),)):
             counts[flow][SHOWN[state]] += count

@@ -128,11 +128,15 @@ def _neighbours(rows: list[tuple[str, str, State]]) -> Neighbours:
 def summary(connection: Connection, prefix: str) -> FlowSummary:
     flows, jobs, pending, stalled_flows, stalled = connection.execute(statements.SUMMARY, (prefix,)).fetchone()
     letters = connection.execute(statements.SOME_CAUSES, (prefix, MOST_CAUSES)).fetchall() if stalled else []
+    scope = {"namespace": prefix, "most": MOST_CAUSES - len(letters)}
+    held_flows, held_up = connection.execute(statements.HELD_UP_SUMMARY, scope).fetchone() if pending else (0, 0)
+    letters += connection.execute(statements.HELD_UP_CAUSES, scope).fetchall() if held_flows else []
     return FlowSummary(
         unfinished_flows=flows,
         unfinished_jobs=jobs,
         pending_jobs=pending,
-        stalled_flows=stalled_flows,
+        stalled_flows=stalled_flows + held_flows,
         stalled_jobs=stalled,
+        held_up_jobs=held_up,
         causes=list(causes(connection, [job for (job,) in letters if job]).values()),
     )

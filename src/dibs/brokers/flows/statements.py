@@ -25,6 +25,16 @@ ORIGIN = "\n"
 _WAITING = "state IN ('pending', 'ready', 'stalled')"
 #: The conditions of dibs_flows_open and dibs_flows_over.
 OPEN, OVER = "(unfinished > 0 OR stalled > 0)", "unfinished = 0 AND stalled = 0"
+#: A step that needs a dead job, and will stall when its other inputs have ended. Its flow is stalled already.
+IS_HELD_UP = "needed_dead > 0 AND needed_cancelled = 0 AND state = 'pending'"
+#: The flows of a namespace that have such steps, with their number. Served by dibs_steps_held_up.
+HELD_UP = f"""
+SELECT flow, jobs, (SELECT stalled FROM dibs_flows WHERE flow = held.flow) AS stalled
+FROM (SELECT flow, count(*) AS jobs FROM dibs_steps WHERE {IS_HELD_UP} GROUP BY flow) AS held
+WHERE (SELECT namespace = coalesce(:namespace, namespace) FROM dibs_flows WHERE flow = held.flow)
+"""
+#: Whether a job must succeed for another. Served by dibs_inputs_of.
+IS_NEEDED = "coalesce((SELECT 1 FROM dibs_inputs WHERE input = step.job AND must_succeed = 1 LIMIT 1), 0)"
 
 
 def _following(*, edges: str = "TRUE", steps: str = "TRUE") -> str:
@@ -123,6 +133,12 @@ SUMMARY = f"""
 SELECT count(CASE WHEN unfinished > 0 THEN 1 END), coalesce(sum(unfinished), 0), coalesce(sum(pending), 0),
        count(CASE WHEN stalled > 0 THEN 1 END), coalesce(sum(stalled), 0)
 FROM dibs_flows WHERE {OPEN} AND namespace = ?
+"""
+HELD_UP_SUMMARY = f"SELECT count(CASE WHEN stalled = 0 THEN 1 END), coalesce(sum(jobs), 0) FROM ({HELD_UP}) AS found"
+HELD_UP_CAUSES = f"""
+SELECT (SELECT job FROM dibs_steps AS step
+        WHERE step.flow = found.flow AND state = 'dead' AND {IS_NEEDED} = 1 LIMIT 1)
+FROM (SELECT flow FROM ({HELD_UP}) AS listed WHERE stalled = 0 ORDER BY flow LIMIT :most) AS found
 """
 SOME_CAUSES = f"""
 SELECT (SELECT cause FROM dibs_steps AS step WHERE step.flow = known.flow AND cause IS NOT NULL LIMIT 1)

@@ -10,7 +10,7 @@ It begins no transaction and takes no lock: writers of one flow must take turns.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Literal
 
 import msgspec
@@ -110,14 +110,19 @@ class FlowTable:
         """Return at most `most` flows without an unfinished or stalled job since `before`, oldest first."""
         return [flow for (flow,) in self._connection.execute(statements.FINISHED, (before, most))]
 
-    def forget(self, flows: Collection[str], most: int) -> int:
+    def forget(
+        self, flows: Collection[str], most: int, copy: Callable[[Sequence[tuple[str, str]]], None] | None = None
+    ) -> int:
         """Delete at most `most` steps of these finished flows, and return their number.
 
         A step goes with its edges. If a replay revives the flow in between, no count misses a change.
+        `copy` gets the job and the flow of each step before that.
         """
         if not flows:
             return 0
         members = self._connection.execute(statements.MEMBERS, (listed(flows), most)).fetchall()
+        if copy is not None:
+            copy(members)
         jobs = (listed(job for job, _ in members),)
         for statement in (statements.DELETE_DEPENDENTS, statements.DELETE_INPUTS, statements.DELETE_STEPS):
             self._connection.execute(statement, jobs)

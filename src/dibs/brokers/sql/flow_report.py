@@ -10,11 +10,13 @@ from dibs.brokers.flows import listing
 from dibs.brokers.flows.contract import Change, FlowSummary, Links, Member
 from dibs.brokers.flows.reading import listed
 from dibs.brokers.flows.table import FlowTable
+from dibs.brokers.sql import pictures
 from dibs.brokers.sql.engine import Engine
 from dibs.brokers.sql.failover import repeatable
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.job_table import WAITING
 from dibs.brokers.sql.moving import ANY_OPEN_FLOW
+from dibs.brokers.sql.picture_list import PictureList
 from dibs.brokers.sql.rows import FLOW_KEEP
 from dibs.brokers.tables.connection import Connection
 from dibs.ledger.flow_info import FlowInfo, FlowStatus
@@ -79,21 +81,26 @@ class SqlFlows:
 
     @repeatable
     def newest(self, status: FlowStatus | None, most: int) -> list[FlowInfo]:
-        """List the unfinished and recent flows."""
+        """List the flows that have their steps or a picture."""
         with self._engine.snapshot() as connection:
-            return self._list(connection).newest(status, most)
+            flows = listing.FlowList(connection, self._listed, 0).newest(status, most)
+            has_finished = status in {None, "finished"}
+            return PictureList(connection, self._listed).add_to(flows, most) if has_finished else flows
 
     @repeatable
     def whole(self, job_id: str, most: int) -> tuple[FlowInfo, list[Member]] | None:
         """Return a job's flow and its members."""
         with self._engine.snapshot() as connection:
-            flow = self._list(connection).find(merges.resolve(connection, [job_id])[job_id])
-            if flow is None:
-                return None
+            job_id = merges.resolve(connection, [job_id])[job_id]
+            kept = PictureList(connection, self._listed)
+            flow = listing.FlowList(connection, self._listed, 0).find(job_id)
+            if flow is None or (self._may_lack_steps(flow) and not pictures.find_whole(connection, [flow.id])):
+                picture = (flow and kept.of_flow(flow)) or kept.of_job(job_id)
+                return kept.whole(picture, most) if picture else None
             return flow, listing.members(connection, flow.id) if sum(flow.counts.values()) <= most else []
 
-    def _list(self, connection: Connection) -> listing.FlowList:
-        return listing.FlowList(connection, self._listed, self._engine.now() - round(FLOW_KEEP * 1000))
+    def _may_lack_steps(self, flow: FlowInfo) -> bool:
+        return flow.status == "finished" and flow.changed <= self._engine.now() - round(FLOW_KEEP * 1000)
 
     def _own(self, connection: Connection, ids: Collection[str]) -> list[str]:
         """Return those of these jobs that are in a flow of this namespace."""

@@ -14,7 +14,7 @@ from typing import NamedTuple, Protocol
 from dibs.brokers.flows.cancellation import Cancellation
 from dibs.brokers.flows.rules import Step
 from dibs.brokers.flows.update import Effects
-from dibs.brokers.sql import cancel_backlog, workers
+from dibs.brokers.sql import cancel_backlog, pictures, workers
 from dibs.brokers.sql.cancel_backlog import Stage
 from dibs.brokers.sql.changes import ALL, Changes, JobEnded
 from dibs.brokers.sql.flows import FlowChanges, Rewritten
@@ -95,6 +95,7 @@ class FlowTransitions:
     def replay(self, ids: Collection[str]) -> None:
         """Revive the jobs that wait for these dead letters."""
         self._advance(self.records.replay(ids))
+        pictures.follow(self._connection, ids, self._jobs.now())
 
     def find_waiting(self, ids: Collection[str]) -> list[Step]:
         """Return the pending and stalled members among these jobs."""
@@ -110,6 +111,23 @@ class FlowTransitions:
     def drop(self, ids: Collection[str]) -> None:
         """Cancel the jobs that need these deleted dead letters."""
         self._begin([], self.records.letters(ids))
+        pictures.follow(self._connection, ids, self._jobs.now())
+
+    def prune(self, before: int, most: int) -> int:
+        """Lock flows that had finished at `before`, and move at most `most` steps into their pictures."""
+        found = self.table.finished(before, most)
+        self._jobs.lock_flows(self._connection, found)
+        flows = set(found).intersection(self.table.finished(before, most))  # a replay revives a flow
+        count = self.table.forget(flows, most, lambda steps: pictures.copy(self._connection, steps, self._jobs.now()))
+        if count < most:
+            covers.prune(self._connection)
+        return count
+
+    def prune_pictures(self, most: int) -> bool:
+        """Lock and review at most `most` pictures. Return whether more are due."""
+        due = pictures.find_due(self._connection, self._jobs.now(), most)
+        self._jobs.lock_flows(self._connection, due.values())
+        return pictures.review(self._connection, due, self._jobs.now(), most) or len(due) == most
 
     def lock(self, flow: str, *, waits: bool) -> bool:
         """Lock a flow for the next three methods. Return False if another transaction has it."""

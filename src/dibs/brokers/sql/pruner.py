@@ -1,4 +1,4 @@
-"""Paces the deletion of finished jobs whose `keep` has passed, of finished flows, and of idle keys' paces.
+"""Paces the deletion of finished jobs whose `keep` has passed, of finished flows and pictures, and of idle paces.
 
 The same check finds what is left of large cancels.
 """
@@ -20,12 +20,13 @@ _AT_ONCE, _EVERY = 500, 1.0
 #: An idle worker with more to delete rests this many times as long as the last transaction took.
 _REST = 4
 
-# Served by dibs_flows_over, dibs_rates_idle and dibs_timers_wake.
+# Served by dibs_flows_over, dibs_rates_idle, dibs_timers_wake and dibs_pictures_due.
+ANY_PICTURE = "(SELECT 1 FROM dibs_pictures WHERE due <= ?2 ORDER BY due LIMIT 1)"
 LEFTOVERS = f"""
 SELECT (SELECT 1 FROM dibs_flows WHERE unfinished = 0 AND stalled = 0 AND changed <= ? ORDER BY changed LIMIT 1),
        coalesce((SELECT 1 FROM dibs_rates WHERE idle_at <= ? ORDER BY idle_at LIMIT 1),
                 (SELECT 1 FROM {UNUSED_TIMERS} LIMIT 1)),
-       {ANY_FLOW}
+       {ANY_FLOW}, {ANY_PICTURE}
 """  # noqa: S608 -- of constants
 
 
@@ -56,9 +57,10 @@ class Pruner:
         with session.read():
             left = session.connection.execute(LEFTOVERS, (self._flows_before(), session.jobs.now()))
             has_jobs = session.jobs.has_forgettable(session.connection)  # in the same round trip
-            has_flows, has_paces, cancelled_flow = left.fetchall()[0]
+            has_flows, has_paces, cancelled_flow, has_pictures = left.fetchall()[0]
         self._is_behind = has_jobs and session.deleting(self._delete, _AT_ONCE)
         self._is_behind |= bool(has_flows) and session.deleting(self._delete_steps, _AT_ONCE)
+        self._is_behind |= bool(has_pictures) and session.deleting(self._delete_pictures, _AT_ONCE)
         self._is_behind |= bool(has_paces) and session.deleting(self._delete_paces, _AT_ONCE)
         if self._is_behind and is_idle:
             self._next_pruning = now + (1 + _REST) * (time.monotonic() - now)
@@ -81,6 +83,10 @@ class Pruner:
         with self._session.write(size=most * 256):
             changing = Transaction(self._session.connection, self._session.jobs)
             return changing.prune_flows(self._flows_before(), most) == most
+
+    def _delete_pictures(self, most: int) -> bool:
+        with self._session.write(size=most * 256):
+            return Transaction(self._session.connection, self._session.jobs).prune_pictures(most)
 
     def _delete_paces(self, most: int) -> bool:
         with self._session.write(size=most * 256):

@@ -25,7 +25,7 @@ from dibs.brokers.contract import CancelAnswer, PurgeState
 from dibs.brokers.sql import cancels, end_events, pauses, rows, runs, set_aside, snoozes, workers
 from dibs.brokers.sql.changes import ALL, Changes, EndStatus, JobEnded
 from dibs.brokers.sql.engine import Session
-from dibs.brokers.sql.gate import covers, merges, ordering, parking
+from dibs.brokers.sql.gate import merges, ordering, parking
 from dibs.brokers.sql.gate.pace_table import UnusedStart
 from dibs.brokers.sql.gate.table import unindex
 from dibs.brokers.sql.job_table import Cutoff, JobTable, Place, Removed, Rescheduling
@@ -378,13 +378,11 @@ class Transaction:
 
     def prune_flows(self, before: int, most: int) -> int:
         """Delete at most `most` steps of the flows that had finished at `before`, and return their number."""
-        table = self.flows().table
-        found = table.finished(before, most)
-        self._jobs.lock_flows(self._connection, found)
-        count = table.forget(set(found).intersection(table.finished(before, most)), most)  # a replay revives a flow
-        if count < most:
-            covers.prune(self._connection)
-        return count
+        return self.flows().prune(before, most)
+
+    def prune_pictures(self, most: int) -> bool:
+        """Review a batch of the pictures of finished flows, and return whether more are due."""
+        return self.flows().prune_pictures(most)
 
     def prune_paces(self, most: int) -> int:
         """Delete at most `most` rows of keys that have become idle, and return their number."""

@@ -59,6 +59,7 @@ FLOW_ADDITIONS = {
             PRIMARY KEY (job, place)
         ) STRICT, WITHOUT ROWID""",
     "dibs_inputs_of": "CREATE INDEX dibs_inputs_of ON dibs_inputs (input)",
+    "dibs_steps_held_up": "CREATE INDEX dibs_steps_held_up ON dibs_steps (flow) WHERE needed_dead > 0",
 }
 
 #: The statement that creates each table, index or `table.column`. Missing ones are run, in order, on opening a file.
@@ -309,6 +310,36 @@ ADDITIONS = {
             name      TEXT NOT NULL,
             PRIMARY KEY (namespace, worker, task)
         ) STRICT, WITHOUT ROWID""",
+    "dibs_pictures": """
+        CREATE TABLE dibs_pictures (       -- the finished flows whose steps are deleted
+            name      TEXT PRIMARY KEY,
+            flow      TEXT NOT NULL,
+            namespace TEXT NOT NULL,
+            task      TEXT NOT NULL,
+            counts    TEXT NOT NULL,       -- JSON
+            changed   INTEGER NOT NULL,
+            taken     INTEGER NOT NULL,    -- a job that was enqueued later is not a member, whatever its id
+            due       INTEGER NOT NULL     -- when a pruner must review it
+        ) STRICT""",
+    "dibs_pictures_due": "CREATE INDEX dibs_pictures_due ON dibs_pictures (due)",
+    "dibs_pictures_newest": "CREATE INDEX dibs_pictures_newest ON dibs_pictures (changed)",
+    "dibs_pictures_newest_in": "CREATE INDEX dibs_pictures_newest_in ON dibs_pictures (namespace, changed)",
+    "dibs_picture_steps": """
+        CREATE TABLE dibs_picture_steps (
+            picture    TEXT NOT NULL,
+            job        TEXT NOT NULL,
+            task       TEXT NOT NULL,
+            state      TEXT NOT NULL,
+            changed    INTEGER NOT NULL,
+            inputs     TEXT,               -- ids, one on each line
+            dependents TEXT,
+            origin_of  TEXT,               -- the fan-outs that are this job, or have waited for it
+            PRIMARY KEY (picture, job)
+        ) STRICT""",
+    "dibs_picture_steps_of": "CREATE INDEX dibs_picture_steps_of ON dibs_picture_steps (job)",
+    "dibs_picture_steps_open": """
+        CREATE INDEX dibs_picture_steps_open ON dibs_picture_steps (picture, state)
+        WHERE state IN ('dead', 'released')""",
 }
 
 _MISSING = """

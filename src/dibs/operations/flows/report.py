@@ -19,6 +19,12 @@ from dibs.operations.search import check_limit
 
 #: The most jobs of a flow with boxes. Each is read.
 MOST_DRAWN = 300_000
+HOW_LONG = (
+    "A finished flow is shown while its last job is kept or one of its jobs is a dead letter; "
+    "on RabbitMQ, for ten minutes."
+)
+#: A job that was enqueued this many ms after a flow's end has only reused an id. Clocks may differ by less.
+_MUCH_LATER = 60_000
 
 
 def list_flows(broker: Broker | None, status: FlowStatus | None, limit: int) -> list[FlowInfo]:
@@ -33,11 +39,14 @@ def read_flow(broker: Broker | None, job_id: str) -> FlowInfo:
     """See `Control.flow`. None is an empty broker."""
     found = None if broker is None else broker.flows.whole(job_id, MOST_DRAWN)
     if broker is None or found is None:
-        raise UnknownJob(f"No flow has the job {job_id!r}. A finished flow is shown for ten minutes.", id=job_id)
+        raise UnknownJob(f"No flow has the job {job_id!r}. {HOW_LONG}", id=job_id)
     flow, members = found
     timings: dict[str, Timing] = {}
     try:
         timings = broker.ledger.timings([member.job for member in members if has_begun(member)])
+        if flow.status == "finished":
+            last = max((member.changed for member in members), default=0) + _MUCH_LATER
+            timings = {job: timing for job, timing in timings.items() if (timing.enqueued or 0) <= last}
         if flow.causes:
             letters = broker.ledger.find([cause.id for cause in flow.causes])
             dead = {job: letter for job, letter in letters.items() if letter.status == "dead"}

@@ -18,10 +18,11 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     if flows.stalled_flows:
         causes = "; ".join(f"{cause.id} ({cause.task})" for cause in flows.causes)
         first = flows.causes[0].id if flows.causes else "ID"
+        jobs = flows.stalled_jobs + flows.held_up_jobs
         yield Finding(
             name="flows-stalled",
             severity="warning",
-            what=f"{count(flows.stalled_jobs, 'job')} in {count(flows.stalled_flows, 'flow')} cannot start because "
+            what=f"{count(jobs, 'job')} in {count(flows.stalled_flows, 'flow')} cannot start because "
             f"of dead letters{causes and f', such as {causes}'}.",
             why="A flow continues when its dead letter is replayed. Dropping the letter cancels these jobs.",
             mend=f"{scene.command('flows', first)}  # fix the cause, then: {scene.command('dead replay', first)}",

@@ -7,6 +7,7 @@ from dibs.brokers.flows import listing, statements
 from dibs.brokers.flows.statements import IDS, STEP_COLUMNS
 from dibs.brokers.postgres.binding import ByColumns
 from dibs.brokers.postgres.editing import swap
+from dibs.brokers.sql import picture_list, pictures
 
 _TEXTS = {"job", "flow", "namespace", "state", "task", "queue", "cause", "detail", "input"}
 _ENDED_COLUMNS = (*STEP_COLUMNS, "detail", "result")
@@ -60,6 +61,18 @@ _NEEDED_BY = f"""
 SELECT step.job, task, state FROM (SELECT job FROM dibs_inputs WHERE input = ? OFFSET 0) AS edge, {_OF_JOB}
 ORDER BY edge.job
 """
+_COPY = swap(
+    swap(pictures.COPY, "group_concat", "string_agg"),
+    "dibs_flows AS known CROSS JOIN dibs_pictures",
+    "LATERAL (SELECT * FROM dibs_flows WHERE flow = step.flow LIMIT 1) AS known CROSS JOIN "
+    f"LATERAL (SELECT name FROM dibs_pictures WHERE name = {pictures.NAME} LIMIT 1) AS picture",
+)
+_PICTURED_JOBS = swap(
+    pictures.JOBS,
+    f"dibs_jobs WHERE id {IDS}",
+    f"(SELECT seq FROM dibs_calls WHERE id {IDS} OFFSET 0) AS call, "
+    "LATERAL (SELECT * FROM dibs_jobs WHERE seq = call.seq OFFSET 0) AS job",
+)
 
 REPLACED = {
     statements.ADD_STEP: ByColumns(_ADD_STEPS),
@@ -74,5 +87,7 @@ REPLACED = {
     statements.BELOW: _BELOW,
     statements.WAITS_FOR: _WAITS_FOR,
     statements.NEEDED_BY: _NEEDED_BY,
-    listing.MEMBERS: swap(listing.MEMBERS, "group_concat", "string_agg"),
+    **{each: swap(each, "group_concat", "string_agg") for each in (listing.MEMBERS, picture_list.MEMBERS)},
+    pictures.COPY: _COPY,
+    pictures.JOBS: _PICTURED_JOBS,
 }
