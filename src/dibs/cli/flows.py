@@ -23,16 +23,17 @@ from dibs.ledger.flow_info import FLOW_STATUSES, MOST_FLOWS, FlowBox, FlowInfo
 from dibs.model.raised import gist
 from dibs.operations.flows.report import describe_counts, describe_depth, name_box
 from dibs.text.commands import command
-from dibs.text.escaping import visible
+from dibs.text.logformat import one_line
 from dibs.tools.harness.screen import Screen
 
 _LIMIT = 50
 _ASCII = str.maketrans("├└│─", "+`|-")
 _DESCRIPTION = """\
 List flows: the stalled ones, the other unfinished ones, and those that have
-finished in the last ten minutes. A flow is stalled if one of its jobs cannot
-start until a dead letter is replayed. In the list, "enqueued" jobs are delayed,
-ready or running.
+finished. A flow is stalled if one of its jobs cannot start until a dead letter
+is replayed. A finished flow is shown while its last job is kept or one of its
+jobs is a dead letter; on RabbitMQ, for ten minutes. In the list, "enqueued"
+jobs are delayed, ready or running.
 
 With the id of a flow or of one of its jobs, show that flow as a tree, from its
 first jobs to its last. Jobs of one task at the same depth are one line, and a
@@ -130,7 +131,7 @@ def _show(options: argparse.Namespace) -> None:
         print_json(_as_json(flow) | {"causes": causes, "note": flow.note, "boxes": msgspec.to_builtins(flow.boxes)})
         return
     for line in _as_page(flow, functools.partial(command, app=options.app, url=options.url)):
-        print(visible(line))
+        print(one_line(line))
 
 
 def _as_page(flow: FlowInfo, suggest: Callable[..., str]) -> Iterator[str]:

@@ -17,6 +17,7 @@ from dibs.cli.formatting import age, clock, count, cut, header_lines, iso, prett
 from dibs.ledger.job_info import JobInfo, Progress, RunInfo
 from dibs.model.raised import gist
 from dibs.operations.arguments import ArgumentNames
+from dibs.operations.flow_place import shown_status
 from dibs.operations.tag_search import format_tags
 from dibs.text.escaping import amount, visible
 from dibs.text.rates import format_rate
@@ -90,7 +91,7 @@ def as_row(info: JobInfo, now: float) -> dict[str, Any]:
     """Return a job as a row of a table."""
     return {
         "id": info.id,
-        "status": info.status,
+        "status": shown_status(info),
         "queue": info.queue,
         "task": info.task,
         "tags": cut(format_tags(info.tags), _MOST_DETAILS) or "-",
@@ -105,7 +106,9 @@ def as_step(info: JobInfo, width: int, arguments: str = "") -> str:
     """Return a job's line for `--follow`: the time, the status and the job."""
     last = _last(info)
     when = "-" if last is None else clock(last).partition(" ")[2]
-    head = visible(f"{when:12}  {info.status:9}  {info.id}  {info.queue}  {info.task or '-'}").replace("\n", " ")
+    head = visible(f"{when:12}  {shown_status(info):9}  {info.id}  {info.queue}  {info.task or '-'}").replace(
+        "\n", " "
+    )
     took = _took(info, 0) if info.status in {"done", "dead"} else "-"
     tail = "  ".join(
         part
@@ -146,7 +149,7 @@ def as_page(
         "worker": info.worker,
         "group": info.error_group and f"{info.error_group} (for --error)",
         "cancel": _cancel(info, now),
-        "progress": _progress(info.progress),
+        "progress": None if shown_status(info) == "stalled" else _progress(info.progress),
     }
     always = {"task", "enqueued"}
     lines = [
@@ -184,6 +187,7 @@ def format_arguments(names: ArgumentNames, task: str | None, body: bytes) -> str
 
 def _status(info: JobInfo) -> str:
     status = info.status if info.reason is None else f"{info.status}: {info.reason}"
+    status = f"stalled ({status})" if shown_status(info) == "stalled" else status
     return f"{status}, snoozed {count(info.snoozes, 'time', 'times')}" if info.snoozes else status
 
 

@@ -9,7 +9,7 @@ from typing import NamedTuple, cast
 
 from dibs.brokers.flows.contract import Change
 from dibs.control import RetryFilters
-from dibs.dashboard import job_actions
+from dibs.dashboard import flow_actions, job_actions
 from dibs.dashboard.forms import Confirmation, Form
 from dibs.dashboard.page import BadQuery
 from dibs.dashboard.pages.jobs import AGES
@@ -316,6 +316,14 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
             "Cancel jobs",
             subject="which",
             if_none="Nothing was cancelled: the jobs no longer match.",
+        ),
+        "cancel-flow": Action(
+            flow_actions.cancel,
+            "Cancel requested for the flow. A running job may still finish first.",
+            flow_actions.ask_cancel,
+            "Cancel flow",
+            subject="id",
+            if_none="Nothing was cancelled: the flow has finished.",
         ),
         "start-all": Action(
             job_actions.start,

@@ -14,6 +14,7 @@ from dibs.ledger.audit import describe_action, describe_source, describe_user
 from dibs.model.message import now_ms
 from dibs.model.raised import gist
 from dibs.model.selection import exact_pattern
+from dibs.operations.flow_place import shown_status
 from dibs.operations.tag_search import format_tags
 from dibs.schedules.records import to_ms
 from dibs.schedules.status import format_rule, format_time
@@ -210,6 +211,7 @@ FILTERS: dict[str, Any] = {
     "size": size,
     "megabytes": megabytes,
     "status": status,
+    "shown_status": shown_status,
     "clip": clip,
     "gist": gist_of,
     "pretty": pretty,

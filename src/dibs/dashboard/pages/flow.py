@@ -14,7 +14,7 @@ from dibs.ledger.flow_info import FlowBox
 from dibs.model.headers import FLOW
 from dibs.model.message import now_ms
 from dibs.model.selection import exact_pattern
-from dibs.operations.flows.report import describe_depth, name_box
+from dibs.operations.flows.report import HOW_LONG, describe_depth, name_box
 from dibs.operations.tag_search import format_tags
 
 _ROWS = 50
@@ -37,7 +37,8 @@ def look(source: DataSource, query: FlowQuery) -> Shown:
     board, flow = source.board(), source.flow(query.id)
     if flow is None:
         job = source.job(query.id)
-        return {"board": board, "flow": None, "search": _search(job.tags[FLOW]) if job and FLOW in job.tags else None}
+        search = _search(job.tags[FLOW]) if job and FLOW in job.tags else None
+        return {"board": board, "flow": None, "search": search, "how_long": HOW_LONG}
     chosen = next(
         (box for box in flow.boxes if query.box and any(query.box in ids for ids in box.ids.values())), None
     )
@@ -48,7 +49,8 @@ def look(source: DataSource, query: FlowQuery) -> Shown:
         "flow": flow,
         "search": None if source.hides_arguments else _search(flow.id),
         "layout": flow_layout.lay_out(flow.boxes) if flow.boxes else None,
-        "size": (flow_layout.WIDTH, flow_layout.HEIGHT),
+        "layout_down": flow_layout.lay_out_down(flow.boxes) if flow.boxes else None,
+        "height": flow_layout.HEIGHT,
         "boxes": [(box, _key(box), min(box.counts, key=_URGENCY.index)) for box in flow.boxes],
         "longest": max((box.waited + box.ran for box in flow.boxes), default=0),
         "chosen": chosen,

@@ -1,4 +1,4 @@
-"""The stalled, unfinished and recent flows."""
+"""The stalled, unfinished and finished flows."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
 from dibs.ledger.flow_info import FLOW_STATUSES, MOST_FLOWS, FlowStatus
 from dibs.model.message import now_ms
+from dibs.operations.flows.report import HOW_LONG
 
 
 class FlowsQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -22,6 +23,7 @@ def look(source: DataSource, query: FlowsQuery) -> Shown:
         "board": source.board(),
         "flows": source.flows(query.status, query.limit),
         "statuses": FLOW_STATUSES,
+        "how_long": HOW_LONG,
         "most": MOST_FLOWS,
         "divide_bar": divide_bar,
         "now": now_ms(),

@@ -11,7 +11,6 @@ from dibs.dashboard.source import DataSource
 from dibs.dashboard.wording import LONGEST, clip, pretty
 from dibs.model.flows import readable_body
 from dibs.model.message import now_ms
-from dibs.operations.flow_place import count_by_task
 from dibs.operations.limits import find_fanned_out, read_blockers
 from dibs.text.escaping import visible
 
@@ -42,7 +41,6 @@ def look(source: DataSource, query: JobQuery) -> Shown:
         "fanned_out": find_fanned_out(source.broker, blockers or ()),
         "pause": source.paused_tasks().get(job.task or "") if job.status in {"ready", "delayed", "pending"} else None,
         "place": source.place(job),
-        "count_by_task": count_by_task,
         "life": draw(job, now),
         "arguments": name_arguments(source, job.task, body),
         "body": None if body is None else pretty(body),

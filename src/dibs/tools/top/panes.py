@@ -9,6 +9,7 @@ import msgspec
 from dibs.brokers.contract import QueueInfo
 from dibs.ledger.slots import busy, running
 from dibs.ledger.snapshot import Running, WorkerInfo, total_memory
+from dibs.operations.flow_place import shown_status
 from dibs.operations.tag_search import format_tags
 from dibs.tools.top import wording
 from dibs.tools.top.cells import Span, StyledLine, cut, fit, left, one_line, right, width_of
@@ -226,14 +227,14 @@ def _search_result(found: FoundJob, width: int, now: int) -> Row:
     note = wording.far(job.progress) if job.progress and job.status in {"running", "pending"} else found.gist
     line = (
         (left(wording.moment(changed, now) if changed else "–", 11), "dim"),
-        (left(job.status, 10), {"dead": "bad", "running": "good"}.get(job.status, "")),
+        (left(shown_status(job), 10), {"dead": "bad", "running": "good"}.get(job.status, "")),
         (left(task, _column([task], 22 if width < _WIDE else 32, width)) + " ", ""),
         (f"{tags}  ", "dim"),
         (note, ""),
     )
     says = [f"job {one_line(job.id)}", f"queue {one_line(job.queue)}", f"attempt {job.attempt}", note]
     operation = Operation(
-        "replay" if job.status == "dead" else "cancel", job.id, job.queue, f"{task} {one_line(job.id)}"
+        "replay" if shown_status(job) == "dead" else "cancel", job.id, job.queue, f"{task} {one_line(job.id)}"
     )
     is_final = job.status in {"done", "cancelled"}
     return Row(job.id, fit(line, width), " · ".join(filter(None, says)), None if is_final else operation)
