@@ -37,7 +37,8 @@ store jobs is not, nor is a worker whose storage errors have lasted 15 seconds.
 
 Without --check and --json, further lines name what is stuck, each with the
 command that helps: paused keys, stalled flows, and the oldest waiting job. A
-wait of less than a minute is named only beside one of the others.
+wait of less than a minute is named only beside one of the others. Another line
+says how many of the delayed jobs are pending in flows.
 
 The command checks the named queues, or else the app's queues, or else all
 queues with unfinished jobs. On RabbitMQ you must name the queues or the app.
@@ -89,11 +90,22 @@ def run(options: argparse.Namespace) -> int:
         print_json(status)
     else:
         print(_line(status | {"broker": describe_broker(app)}))
+        if not options.check and (line := _pending_line(snapshot, wanted, options)):
+            print(visible(line))
         for line in _stuck_lines(stuck, snapshot.at, options):
             print(visible(line))
     if status["ok"] or not options.check:
         return 0
     return UNATTENDED if can_store else 1
+
+
+def _pending_line(snapshot: StatusSnapshot, wanted: set[str], options: argparse.Namespace) -> str:
+    """The number of delayed jobs includes the pending ones, which `dibs jobs --state delayed` does not list."""
+    pending = sum(
+        info.pending or 0 for info in snapshot.queues if info.delayed and (not wanted or info.name in wanted)
+    )
+    listing = command("jobs", state="pending", app=options.app or None, url=options.url)
+    return f"pending in flows: {pending:,} of the delayed jobs. To list them: {listing}" if pending else ""
 
 
 def _find_stuck(app: Dibs, snapshot: StatusSnapshot, wanted: set[str]) -> Stuck:
