@@ -38,6 +38,7 @@ from dibs.text.commands import command
 _NARROW_TAGS = 32
 #: The column "details" is left out if it would be narrower than this.
 _LEAST_DETAILS = 16
+_CANCEL_MARK = "cancel requested"
 #: Seconds between two looks with `--follow`, and how far each looks back: clocks differ.
 _INTERVAL, _OVERLAP = 1.0, 5.0
 #: The most jobs and seconds per check with `--follow`.
@@ -56,7 +57,8 @@ name, among the newest 100,000 jobs that the other filters select. Without
 range.
 
 "last" is the time of the job's last change. "took" is the duration of its
-current or last run. "details" is its progress or its last error.
+current or last run. "details" is its progress or its last error. On RabbitMQ, a
+cancelled job waits until a worker receives it, marked "cancel requested".
 """
 _EPILOG = """\
 examples:
@@ -148,6 +150,7 @@ def _print(app: Dibs, page: Page, note: str, options: argparse.Namespace, asked:
     now = time.time()
     arguments = ArgumentNames(app.tasks).read_lines(app.broker.ledger, page.jobs)
     rows = [job_format.as_row(info, now) | {"arguments": arguments[info.id] or "-"} for info in page.jobs]
+    _mark_cancels(rows, app.broker.ledger.awaiting_cancel(page.jobs))
     for name in ("tags", "arguments"):
         if all(row[name] == "-" for row in rows):
             for row in rows:
@@ -172,6 +175,15 @@ def _print(app: Dibs, page: Page, note: str, options: argparse.Namespace, asked:
             after=page.next,
         )
         print(f"{why}. Continue with: {next_page}", file=sys.stderr)
+
+
+def _mark_cancels(rows: list[dict[str, Any]], ids: frozenset[str]) -> None:
+    """A terminal may have no room for the details, and a script may rely on the status being one word."""
+    for row in (row for row in rows if row["id"] in ids):
+        if sys.stdout.isatty():
+            row["status"] += f", {_CANCEL_MARK}"
+        else:
+            row["details"] = _CANCEL_MARK if row["details"] == "-" else f"{_CANCEL_MARK}; {row['details']}"
 
 
 def _fit(rows: list[dict[str, Any]], width: int) -> list[dict[str, Any]]:

@@ -1,0 +1,51 @@
+"""On RabbitMQ a cancelled job waits until a worker receives it. Every tool marks it, and none offers it again."""
+
+import re
+from contextlib import closing
+
+import pytest
+
+from dibs import Dibs
+from tests.cli.conftest import Shell
+from tests.dashboard.test_schedules_and_limits import client_of
+from tests.operations.test_finding import add_tasks, send
+
+pytestmark = pytest.mark.parametrize("world", ["rabbitmq"], indirect=True)
+
+
+@pytest.fixture
+def app(world):
+    with closing(add_tasks(Dibs(world.url, namespace=world.namespace))) as app:
+        yield app
+
+
+@pytest.fixture
+def jobs(app):
+    """The ids of two delayed jobs. The first has a cancel request."""
+    ids = [send(app, "plain", 7, delay=3600) for _ in range(2)]
+    app.control.cancel(ids[0])
+    return ids
+
+
+@pytest.mark.everyday
+def test_the_list_marks_the_job_and_does_not_offer_it_again(app, jobs):
+    with client_of(app) as client:
+        page = client.get("/jobs")
+        cancelled, other = (client.get("/job", params={"id": job_id}).text for job_id in jobs)
+
+    assert page.text.count("cancel requested") == 1
+    assert re.findall('name="job" value="(.*?)"', page.text) == [jobs[1]]
+    assert ["This job will not run" in each for each in (cancelled, other)] == [True, False]
+    assert ["Cancel…" in each for each in (cancelled, other)] == [False, True]
+
+
+def test_the_commands_mark_the_job(app, jobs, world, tmp_path):
+    shell = Shell(tmp_path)
+    (tmp_path / "shop.py").write_text(
+        f"from dibs import Dibs\napp = Dibs({world.url!r}, namespace={world.namespace!r})\n"
+    )
+    shell.env["DIBS_APP"] = "shop:app"
+
+    for listed in (shell.ok("jobs").out, shell.on_screen("jobs", columns=80)):
+        assert [line.split()[0] for line in listed.splitlines() if "cancel requested" in line] == [jobs[0]]
+    assert re.search("cancel: +requested", shell.ok("job", jobs[0]).out)
