@@ -123,7 +123,10 @@ class Control:
     def flows(
         self, *, status: Literal["stalled", "unfinished", "finished"] | None = None, limit: int = 50
     ) -> list[FlowInfo]:
-        """Return the stalled flows, the other unfinished ones, and those that finished in the last ten minutes.
+        """Return the stalled flows, the other unfinished ones, and the finished ones.
+
+        A finished flow is shown while its last job is kept or one of its jobs is a dead letter; on RabbitMQ, for
+        ten minutes.
 
         Args:
             status: only one of these three groups.
@@ -137,7 +140,7 @@ class Control:
         """Return the flow with this id or job, with its graph, its times and its dead letters. It reads each job.
 
         Raises:
-            UnknownJob: the job is in no flow, or its flow finished more than ten minutes ago.
+            UnknownJob: the job is in no flow, or its finished flow is no longer shown. See `flows`.
         """
         from dibs.operations.flows.report import read_flow  # noqa: PLC0415 -- keeps `import dibs` light
 
