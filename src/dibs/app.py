@@ -42,6 +42,7 @@ from dibs.model.merging import HeaderWarnings, Merges, mark_follow_up, start_deb
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
 from dibs.model.names import check_id, check_queue_name, warn_if_too_long
 from dibs.model.options import Options, Policy, TaskOptions, split_options
+from dibs.model.privacy import PrivateTasks
 from dibs.operations.schedules import Schedules
 from dibs.operations.search import JobFilters, check_timeout, find_jobs
 from dibs.outcome import FannedOut, Outcome
@@ -134,6 +135,7 @@ class Dibs:
             locator=self._locator(url, password),
         )
         self._tasks: dict[str, AnyTask] = {}
+        self._private_tasks = PrivateTasks()
         #: The tasks that no worker can import, until their first job has had its warning.
         self._interactive: set[str] = set()
         self._listeners: dict[str, Listener] = {}
@@ -548,8 +550,14 @@ class Dibs:
         if self._transactions is not None and (transaction := self._transactions.current()) is not None:
             from dibs.client.deferred import DeferredBroker  # noqa: PLC0415 -- keeps `import dibs` light
 
-            return cast("Broker", DeferredBroker(self._connection.broker, self._declared_broker, transaction))
-        return self._declared_broker()
+            broker = cast("Broker", DeferredBroker(self._connection.broker, self._declared_broker, transaction))
+        else:
+            broker = self._declared_broker()
+        if not self._private_tasks.names:
+            return broker
+        from dibs.client.private_view import private_view  # noqa: PLC0415 -- keeps `import dibs` light
+
+        return private_view(broker, self._private_tasks)
 
     def _declared_broker(self) -> Broker:
         broker = self._connection.broker
@@ -837,6 +845,7 @@ class Dibs:
             find_task=self._find_task,
             default_policy=self._default_policy,
             unknown_task_limit=self.unknown_task_limit,
+            private_tasks=self._private_tasks,
         )
 
     def _add_death_handler(
@@ -874,6 +883,8 @@ class Dibs:
         if (rule := task._key_rule) is not None:  # noqa: SLF001 -- not part of the public interface
             is_unique, is_fair = rule.select_unique is not None, rule.select_fair is not None
             self._gating.add(task.name, rule.limit, is_unique=is_unique, is_fair=is_fair)
+        if task.options.private:
+            self._private_tasks.add(task.name)
         self._tasks[task.name] = task
         self._origins.record()
         if not is_named and is_interactive(task.function):  # a given name may be that of a worker's task

@@ -4,7 +4,8 @@ import traceback
 
 import pytest
 
-from dibs.cli.dead_letter_format import summarize
+from dibs.cli.dead_letter_format import as_summary
+from dibs.model.error_groups import group_letters
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Dead, cause_of, clip_error
 from tests.conformance.test_ledger import take
@@ -49,7 +50,7 @@ def test_letters_are_grouped_by_the_type_that_was_raised_last():
         text_of(OSError("refused")),
     ]
 
-    rows = summarize([("t", "failed", error, died) for died, error in enumerate(errors)], "a")
+    rows = as_summary(group_letters(("t", "failed", error, died) for died, error in enumerate(errors)), "a")
 
     assert [(row["exception"], row["count"], row["oldest"], row["newest"]) for row in rows] == [
         ("AttributeError", 4, 0, 3),

@@ -36,6 +36,8 @@ from dibs.cli.formatting import room_for, span
 from dibs.cli.location import describe_broker, print_broker
 from dibs.cli.parser import Parser
 from dibs.errors import AccessRefused, BadOption, LedgerUnavailable, UnknownQueue, UsageError
+from dibs.ledger.privacy import conceal_letters
+from dibs.model.error_groups import group_letters
 from dibs.model.names import check_queue_name
 from dibs.operations import audit, reach
 from dibs.operations.arguments import ArgumentNames
@@ -85,7 +87,8 @@ neither --older nor --newer.
 """
 _LIST_EPILOG = """\
 JSON output (an array):
-  dead letters  the fields of dibs dead show
+  dead letters  the fields of dibs dead show. Only that command has the error,
+                body and properties of a private job
   groups        group, queue, task, reason, exception, count, oldest, newest
                 and error of each; "group" is the id for --error
 """
@@ -318,7 +321,7 @@ def _print_page(
 ) -> None:
     page = islice(found, limit)
     if options.json:
-        print_json_list(dead_letter_format.as_json(letter) for letter in page)
+        print_json_list(dead_letter_format.as_listed(letter) for letter in page)
         return
     now, last = time.time(), None
     names = ArgumentNames(app.tasks)
@@ -362,11 +365,13 @@ def _next_page(options: argparse.Namespace, filters: DeadFilters, after: str) ->
 
 def _summarize(app: Dibs, options: argparse.Namespace, queues: list[str], filters: DeadFilters) -> None:
     rows, selection = [], select_dead((), filters)
+    private = app._private_tasks.names  # noqa: SLF001 -- not part of the public interface
     for queue in queues:
         if app.broker.capabilities.is_ledger_exact:
-            rows += dead_letter_format.as_summary(app.broker.ledger.letter_groups(queue, selection), queue)
+            groups = app.broker.ledger.letter_groups(queue, selection)
         else:
-            rows += dead_letter_format.summarize(_if_there(options, app.broker.dead_causes(queue, selection)), queue)
+            groups = group_letters(_if_there(options, app.broker.dead_causes(queue, selection)))
+        rows += dead_letter_format.as_summary((conceal_letters(group, private) for group in groups), queue)
     if options.json:
         print_json([dead_letter_format.dated(row) for row in rows])
         return

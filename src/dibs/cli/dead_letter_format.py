@@ -8,11 +8,11 @@ from collections.abc import Iterable
 from typing import Any
 
 from dibs.cli.formatting import age, count, header_lines, iso, pretty, room_for, text_of
-from dibs.model.error_groups import LetterGroup, group_letters
+from dibs.model.error_groups import LetterGroup
 from dibs.model.headers import user_headers
 from dibs.model.raised import gist
 from dibs.operations.tag_search import format_tags
-from dibs.outcome import Cause, DeadLetter
+from dibs.outcome import DeadLetter
 from dibs.text.escaping import visible
 
 #: The first fields of a detail page, in order.
@@ -48,14 +48,20 @@ def as_json(letter: DeadLetter) -> dict[str, Any]:
     }
 
 
+def as_listed(letter: DeadLetter) -> dict[str, Any]:
+    """Return a dead letter's JSON for a list, which has no data of a private job."""
+    if not letter.message.is_private:
+        return as_json(letter)
+    return as_json(letter) | {"properties": {}, "error": "", "body": None, "body_base64": None}
+
+
 def as_entry(letter: DeadLetter, now: float) -> str:
     """Return a dead letter's two lines for a list, truncated to the width of the terminal."""
     message = letter.message
     crashes = f", {count(message.crashes, 'crash', 'crashes')}" if message.crashes else ""
     head = f"{message.id}  {letter.reason or '-'}  {message.task or '-'}  {format_tags(letter.tags)}".rstrip()
-    tail = (
-        f"  {age(letter.died, now)}, {count(message.attempt, 'attempt', 'attempts')}{crashes}: {_gist(letter.error)}"
-    )
+    error = "private" if message.is_private else _gist(letter.error)
+    tail = f"  {age(letter.died, now)}, {count(message.attempt, 'attempt', 'attempts')}{crashes}: {error}"
     width = room_for()
     # The id is never truncated, so that it can be copied.
     return f"{visible(head).replace(chr(10), ' ')}\n{tail if len(tail) <= width else tail[: width - 1] + '…'}"
@@ -79,11 +85,6 @@ def as_page(letter: DeadLetter) -> str:
 def _gist(error: str) -> str:
     """Return a one-line summary of the error."""
     return " ".join(visible(gist(error)).split()) or "-"
-
-
-def summarize(causes: Iterable[Cause], queue: str) -> list[dict[str, Any]]:
-    """Group these dead letters, and return the rows of `as_summary`."""
-    return as_summary(group_letters(causes), queue)
 
 
 def as_summary(groups: Iterable[LetterGroup], queue: str) -> list[dict[str, Any]]:

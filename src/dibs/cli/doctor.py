@@ -15,6 +15,7 @@ from dibs.brokers import connect
 from dibs.brokers.contract import Queue
 from dibs.cli.arguments import add_broker, add_json, print_json, read_queue, require_shared
 from dibs.cli.padding import remove_padding
+from dibs.client.private_view import private_view
 from dibs.errors import BrokerError
 from dibs.model.names import check_queue_name
 from dibs.system.shell import user_shell
@@ -224,7 +225,7 @@ def _examine(options: argparse.Namespace) -> DoctorSnapshot:
         with suppress(BrokerError):  # the examination reports it
             remove_padding(options, broker)
         scene = gather(
-            broker,
+            private_view(broker, app._private_tasks),  # noqa: SLF001
             _queues(app, options.names),
             tasks=set(app.tasks) if options.app else None,
             version=VERSION,

@@ -14,6 +14,7 @@ from dibs.cli.arguments import add_broker, add_json, open_app, print_json
 from dibs.cli.catching_up import catching_up
 from dibs.cli.flow_format import flow_lines
 from dibs.cli.formatting import describe_pause
+from dibs.ledger.privacy import for_operator
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.flow_place import read_place
 from dibs.operations.limits import find_fanned_out, read_blockers
@@ -23,7 +24,8 @@ from dibs.text.commands import command
 _DESCRIPTION = """\
 Show one job: its tags, headers, runs, last error, progress, checkpoints, log,
 result and arguments. Times are in your time zone. The tags, headers,
-checkpoints, arguments, result and errors of a private job are not shown.
+checkpoints, arguments, progress note, log, result and errors of a private job
+are not shown.
 
 A job that has snoozed shows how often, and its last reason. A snooze adds no
 run. Long checkpoints are shortened; --json has them whole.
@@ -83,7 +85,7 @@ def run(options: argparse.Namespace) -> int:
     with open_app(options) as app:
         job = app.job(options.id)
         with catching_up(app.broker.ledger):
-            info = job.info()
+            info = for_operator(job.info())
         blockers = read_blockers(app.broker, info)
         fanned_out = find_fanned_out(app.broker, blockers or ())
         place = read_place(app.broker, info)

@@ -7,6 +7,7 @@ import math
 import sys
 from typing import Any
 
+from dibs.app import Dibs
 from dibs.brokers.contract import Broker
 from dibs.cli.amounts import LONGEST_WAIT, read_seconds
 from dibs.cli.arguments import add_broker, open_app
@@ -53,12 +54,23 @@ def run(options: argparse.Namespace) -> int:
             app.broker.ledger.job(options.id)
         try:
             result = job.result(None if options.wait > LONGEST_WAIT else options.wait)
-        except JobFailed as error:
+        except JobFailed as failure:
+            error = _conceal(failure, app) if failure.traceback else failure
             if error.type_name:
                 print(visible(error.traceback.rstrip()), file=sys.stderr)
-            raise
+            raise error from None
     print(visible(pretty(result)) if sys.stdout.isatty() else ascii_json(result.decode()))
     return 0
+
+
+def _conceal(error: JobFailed, app: Dibs) -> JobFailed:
+    """The handle of an unmarked job has its error, even if the app now says that the job or its cause is private."""
+    job = app.broker.ledger.job(error.id) if app._private_tasks.names else None  # noqa: SLF001
+    if job is None or not (job.is_private or job.reason == "dependency"):
+        return error
+    hidden = "; its error is hidden because the task is private" * (job.error is None)
+    text = f"Job {error.id} is dead ({error.reason}){hidden}"
+    return JobFailed(text, id=error.id, reason=error.reason, error=job.error or "")
 
 
 class _Plain:

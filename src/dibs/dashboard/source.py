@@ -23,6 +23,7 @@ from dibs.ledger.flow_info import FlowInfo, FlowStatus
 from dibs.ledger.forecast import Forecast
 from dibs.ledger.job_info import JobInfo, Page
 from dibs.ledger.ledger import Ledger
+from dibs.ledger.privacy import for_operator
 from dibs.ledger.releases import Release
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.metrics.schedules import measure_schedules
@@ -280,6 +281,7 @@ class DataSource:
         return set() if self._first_read.is_running else find_fanned_out(self.broker, keys)
 
     def _redact(self, job: JobInfo) -> JobInfo:
+        job = for_operator(job)
         if not self.hides_arguments:
             return job
         return msgspec.structs.replace(

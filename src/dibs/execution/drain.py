@@ -188,7 +188,7 @@ def _run(
 ) -> tuple[Message, Outcome]:
     """Run and settle a job. Return its message with the newest checkpoints, and its outcome."""
     outcome: Outcome = Released()
-    started, begun = now_ms(), None
+    started, begun, private = now_ms(), None, runner.private_tasks
     try:
         if any(asked.receipt == delivery.receipt for asked in consumer.cancelled()):
             outcome = Cancelled()
@@ -199,7 +199,7 @@ def _run(
         else:
             outcome = context.copy().run(begun.run, watch, passing=(KeyboardInterrupt,))
         if isinstance(outcome, Dead):
-            outcome = with_follow_ups(outcome, delivery.message, hooks.on_dead)
+            outcome = with_follow_ups(outcome, private.mark(delivery.message), hooks.on_dead)
         elif isinstance(outcome, Released):
             consumer.note([(delivery, Note(interrupted=Run(started, now_ms())))])
     except (KeyboardInterrupt, SystemExit):
@@ -207,9 +207,11 @@ def _run(
         raise
     finally:
         if isinstance(begun, Call) and begun.saver is not None:
-            delivery = msgspec.structs.replace(delivery, message=begun.saver.message)
+            saved = msgspec.structs.replace(begun.saver.message, is_private=delivery.message.is_private)
+            delivery = msgspec.structs.replace(delivery, message=saved)
+        delivery, outcome = private.to_store(delivery, outcome)
         consumer.settle([(delivery, outcome)])
-    return delivery.message, outcome
+    return private.mark(delivery.message), outcome
 
 
 def _report(broker: Broker, message: Message, outcome: Outcome) -> None:

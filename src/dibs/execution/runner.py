@@ -27,6 +27,7 @@ from dibs.model.headers import CHECKPOINT, FLOW, SNOOZE_REASON, STARTED
 from dibs.model.keys import KEYS
 from dibs.model.message import Message, now_ms
 from dibs.model.options import Policy
+from dibs.model.privacy import PrivateTasks
 from dibs.model.results import done_with
 from dibs.model.starts import bury_lost_run, has_start_mark
 from dibs.outcome import Dead, FannedOut, Outcome, RetryIn, clip_error
@@ -59,6 +60,7 @@ class Runner:
         find_task: Callable[[str], object] | None,
         default_policy: Policy,
         unknown_task_limit: float,
+        private_tasks: PrivateTasks,
     ) -> None:
         plain = [name for name, task in tasks.items() if not task.is_async and name not in hooks.integration_tasks]
         plain += [name_of(listener.function) for listener in listeners.values() if not listener.is_async]
@@ -70,6 +72,8 @@ class Runner:
         self._find_task = find_task
         self._default_policy = default_policy
         self._unknown_task_limit = unknown_task_limit
+        #: The message of a call has their mark, so pass its outcome through `to_store`.
+        self.private_tasks = private_tasks
         #: The tasks whose modules are completely imported.
         self._loaded = {name: (task, DecoratedBody.of(task.function)) for name, task in tasks.items()}
         #: Called with each task that is loaded later.
@@ -102,6 +106,8 @@ class Runner:
             if rule is not None or task._select_tags is not None or KEYS in message.headers:  # noqa: SLF001
                 newer = self.overruled.get((task.name, message.queue))
                 message, must_requeue = revise_delivered(message, task, (args, kwargs), newer)
+            if self.private_tasks.names:
+                message = self.private_tasks.mark(message)
             if task.signature.checkpoints:
                 if CHECKPOINT not in message.headers:  # a broker looks for saved values only if the job has it
                     message, must_requeue = start_over(message), True

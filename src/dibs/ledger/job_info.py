@@ -218,6 +218,8 @@ class JobSelection(msgspec.Struct, frozen=True, kw_only=True):
     until: int | None = None
     tags: tuple[TagFilter, ...] = ()
     ids: frozenset[str] | None = None
+    #: Only with `tags`: leaves out the jobs of these tasks, which may lack the mark of a private job.
+    private_tasks: frozenset[str] = frozenset()
 
 
 #: A job's position, id, task, headers as JSON, and body. The body is empty if it exceeds `BODY_BYTES` or was not

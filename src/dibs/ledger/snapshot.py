@@ -18,6 +18,8 @@ class Running(msgspec.Struct, Value, frozen=True, kw_only=True):
     #: When the executor got it.
     since: int
     progress: Progress | None = None
+    #: True for the note of a private job, which only its handle may get. `Ledger.workers` removes both.
+    _has_private_note: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class ExecutorInfo(msgspec.Struct, Value, frozen=True, kw_only=True):

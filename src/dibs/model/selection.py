@@ -62,6 +62,8 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
     tags: tuple[TagFilter, ...] = ()
     #: The id of a group of errors.
     error: str | None = None
+    #: Leaves out the letters of these tasks. A search by tag sets it, because they may lack the mark.
+    private_tasks: frozenset[str] = frozenset()
     #: When an action began, in ms since 1970. It leaves out the jobs that were enqueued and have died since.
     began: int | None = None
 
@@ -74,6 +76,7 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
             and (self.died_before is None or (letter.died is not None and letter.died < self.died_before))
             and (self.died_since is None or (letter.died is not None and letter.died >= self.died_since))
             and (not self.tags or match_all(self.tags, letter.tags))
+            and letter.message.task not in self.private_tasks
             and (self.error is None or is_in_group(self.error, *cause_of(letter)[:3]))
             and (self.began is None or not _is_later(letter, self.began))
         )

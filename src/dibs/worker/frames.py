@@ -95,6 +95,7 @@ class Ready(msgspec.Struct, frozen=True, tag=4, array_like=True):
     unknown_task_limit: float = 3600.0
     #: In seconds. None keeps dead letters for ever.
     keep_dead: float | None = None
+    private_tasks: list[str] = []
 
 
 class StartFailed(msgspec.Struct, frozen=True, tag=5, array_like=True):

@@ -229,7 +229,8 @@ class DeadLetters:
 def _fits(selection: Selection, headers: str | None, task: str | None, reason: str, error: str | None) -> bool:
     """Check the conditions that a query cannot."""
     group = selection.error
-    return tags.match(selection.tags, headers) and (group is None or is_in_group(group, task, reason, error))
+    has_tags = task not in selection.private_tasks and tags.match(selection.tags, headers)
+    return has_tags and (group is None or is_in_group(group, task, reason, error))
 
 
 def _bounded(time: int | None, default: int) -> int:

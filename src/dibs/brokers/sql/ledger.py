@@ -23,6 +23,7 @@ from dibs.brokers.tables.ledger import TableLedger
 from dibs.brokers.tables.ready import ready_times
 from dibs.brokers.tables.states import RUNNING
 from dibs.ledger.job_info import Ending, JobInfo, JobSelection, Page
+from dibs.ledger.privacy import conceal_worker
 from dibs.ledger.snapshot import WorkerInfo
 
 _T = TypeVar("_T")
@@ -150,7 +151,7 @@ class SqlLedger(TableLedger):
                 stored = [queue for queue in json.loads(worker.queues) if queue not in hidden]
                 ours = [queue.removeprefix(self._prefix) for queue in stored if queue.startswith(self._prefix)]
                 if ours and (status := session.read_status(worker)) is not None and session.is_alive(worker):
-                    found.append(msgspec.structs.replace(status, queues=ours))
+                    found.append(conceal_worker(msgspec.structs.replace(status, queues=ours)))
         return sorted(found, key=lambda status: status.worker)
 
     @repeatable

@@ -19,8 +19,8 @@ from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, DUE, PARK
 from dibs.ledger.job_info import STATUSES, JobCounts, JobSelection, Status
 from dibs.model.error_groups import kind_of
 
-#: The most rows that are read of one range of an index.
-MOST_READ = 200_000
+#: The most rows that are read of one range of an index: an incident of 100,000 jobs, and some others.
+MOST_READ = 120_000
 #: Seconds for the checks that SQL cannot make: of tags, and of errors without a stored group.
 _BUDGET = 3.0
 #: The jobs that one statement returns for those checks.
@@ -149,5 +149,9 @@ class _Checks:
         for state, due, headers, task, reason, error in rows:
             why = (reason or "") if state == DEAD else None  # as `JobInfo.error_group`
             is_in_group = group is None or (due != STALLED and kind_of(task, why, error).id == group)
-            if is_in_group and tags.match(self._selection.tags, headers):
+            if (
+                is_in_group
+                and task not in self._selection.private_tasks
+                and tags.match(self._selection.tags, headers)
+            ):
                 yield queries.to_status(state, due, self._wanted["now"])

@@ -31,6 +31,7 @@ from dibs.ledger.job_info import (
     Status,
     read_cursor,
 )
+from dibs.ledger.privacy import for_operator
 from dibs.model.body import as_written
 from dibs.model.checkpoints import count_snoozes, read_saved
 from dibs.model.headers import SNOOZE_REASON, read_tags, user_headers
@@ -160,7 +161,7 @@ AND CASE WHEN {FITS} THEN 1 END = 1 ORDER BY seq DESC
 # Served by the primary key, the index of the ids and dibs_tags_of. A job's position is its first row in dibs_tags,
 # so that the next page may be searched by another of its tags.
 FITTING_TAGGED = f"""
-SELECT (SELECT min(+number) FROM dibs_tags WHERE job = tag.job), seq, CASE WHEN {FITS} THEN {HEADERS} END
+SELECT (SELECT min(+number) FROM dibs_tags WHERE job = tag.job), seq, CASE WHEN {FITS} THEN {HEADERS} END, task
 FROM dibs_tags AS tag LEFT JOIN dibs_jobs ON id = job
 WHERE number IN (SELECT value FROM json_each(:numbers)) ORDER BY number DESC
 """
@@ -297,7 +298,7 @@ def jobs(
             is_cut = True
             break
     rows = {row.seq: row for row in starmap(_Summary, connection.execute(BY_SEQ, (json.dumps(found),)))}
-    infos = [_to_info(rows[seq], now=now, prefix=prefix) for seq in found if seq in rows]
+    infos = [for_operator(_to_info(rows[seq], now=now, prefix=prefix)) for seq in found if seq in rows]
     return Page(infos, str(position) if is_cut or len(found) == limit else None, is_cut)
 
 
@@ -468,8 +469,10 @@ def _tagged(
     few = _places(connection, wanted | {"before": _END}, selection, counts[rarest])
     numbers = tags.search(connection, rarest, wanted["before"], few)
     while batch := list(islice(numbers, _CHECKED_AT_ONCE)):
-        for position, seq, headers in connection.execute(FITTING_TAGGED, wanted | {"numbers": json.dumps(batch)}):
-            yield position, seq if headers and tags.match(selection.tags, headers) else None
+        rows = connection.execute(FITTING_TAGGED, wanted | {"numbers": json.dumps(batch)})
+        for position, seq, headers, task in rows:
+            is_shown = headers and task not in selection.private_tasks
+            yield position, seq if is_shown and tags.match(selection.tags, headers) else None
 
 
 def _places(connection: Connection, wanted: dict[str, Any], selection: JobSelection, most: int) -> list[int] | None:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from dibs.brokers.contract import Broker
 from dibs.errors import BadOption, LedgerUnavailable, UnknownJob
 from dibs.ledger.flow_info import FLOW_STATUSES, JOB_STATES, MOST_FLOWS, FlowBox, FlowInfo, FlowStatus
+from dibs.ledger.privacy import for_operator
 from dibs.ledger.timing import Timing
 from dibs.model.amounts import check_integer
 from dibs.model.message import now_ms
@@ -49,7 +50,7 @@ def read_flow(broker: Broker | None, job_id: str) -> FlowInfo:
             timings = {job: timing for job, timing in timings.items() if (timing.enqueued or 0) <= last}
         if flow.causes:
             letters = broker.ledger.find([cause.id for cause in flow.causes])
-            dead = {job: letter for job, letter in letters.items() if letter.status == "dead"}
+            dead = {job: for_operator(letter) for job, letter in letters.items() if letter.status == "dead"}
             flow = replace(flow, causes=[dead.get(cause.id, cause) for cause in flow.causes])
     except LedgerUnavailable as error:
         flow = replace(flow, note=f"Times are missing. {error}")

@@ -151,6 +151,7 @@ class Executor:
                 unknown_task_limit=app.unknown_task_limit,
                 keep_dead=app._keep_dead_seconds,  # noqa: SLF001
                 gating=app._gating,  # noqa: SLF001
+                private_tasks=sorted(self.runner.private_tasks.names),
             )
         )
 

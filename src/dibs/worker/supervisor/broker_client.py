@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker, Consumer, DrainCheck
 from dibs.brokers.faults import STORAGE, Faults, Rejected
@@ -18,12 +20,13 @@ from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.deaths import with_follow_ups
 from dibs.model.message import Delivery, now_ms
+from dibs.model.privacy import PrivateTasks
 from dibs.model.starts import MarkAnswer
 from dibs.model.url import Address
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn, Run
 from dibs.process.readable import is_readable
 from dibs.schedules.members import Member
-from dibs.worker.frames import Ready
+from dibs.worker.frames import Ready, Revised, TasksLoaded
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.child import Child
 from dibs.worker.supervisor.consuming import consume
@@ -75,6 +78,7 @@ class BrokerClient:
         self.queues: tuple[str, ...] = ()
         #: The names of the app's tasks.
         self.tasks: tuple[str, ...] = ()
+        self.private_tasks = PrivateTasks()
         #: An error that retrying cannot fix.
         self.failure: StoreGone | None = None
         #: The numbers of redeliveries that indicate a crash on this broker.
@@ -91,6 +95,7 @@ class BrokerClient:
         """Connect to the app's broker. Raises the same errors as `consume`."""
         self._broker, self._consumer, self.queues = consume(address, ready, options)
         self.tasks = tuple(ready.tasks)
+        self.private_tasks = PrivateTasks(ready.private_tasks)
         self.faults = self._consumer.faults
         self.faults.on_dead = ready.on_dead
         self.outcome_log.is_wanted = ready.logs_outcomes
@@ -116,6 +121,14 @@ class BrokerClient:
 
             own = connect(address, namespace=ready.namespace, may_declare=ready.may_declare, may_create=False)
             self._pruner = DeadPruner(own, self.queues, ready.keep_dead, is_burst=options.is_burst)
+
+    def hear(self, frame: Revised | TasksLoaded) -> None:
+        """Accept an executor's revised jobs, or the tasks that it has loaded after its start."""
+        for name, task in frame.tasks.items() if isinstance(frame, TasksLoaded) else ():
+            if task.is_private:
+                self.private_tasks.add(name)
+        if self.reconciling is not None:
+            self.reconciling.hear(frame)
 
     def withdraw(self) -> None:
         """Leave the schedules, the waiting jobs and the dead letters to other workers."""
@@ -181,15 +194,21 @@ class BrokerClient:
         if type(outcome) is not Done and self.reconciling is not None:
             outcome = self.reconciling.judge_unknown_task(delivery.message, outcome, self._passing)
         if type(outcome) is Dead:
-            outcome = with_follow_ups(outcome, delivery.message, self.faults.on_dead)
+            outcome = with_follow_ups(outcome, self.private_tasks.mark(delivery.message), self.faults.on_dead)
+        if self.private_tasks.names:
+            delivery, outcome = self.private_tasks.to_store(delivery, outcome)
         self._outcomes.append((delivery, outcome))
         if isinstance(outcome, Done):
             self.ended[Done] += 1
             return
-        report(delivery, outcome)
-        self.outcome_log.add(delivery.message, outcome)
+        self._log(delivery, outcome)
         if not isinstance(outcome, RetryIn) or (outcome.run is not None and not outcome.is_snooze):
             self.ended[type(outcome)] += 1
+
+    def _log(self, delivery: Delivery, outcome: Outcome) -> None:
+        message = self.private_tasks.mark(delivery.message)
+        report(replace(delivery, message=message), outcome)
+        self.outcome_log.add(message, outcome)
 
     def interrupt(self, delivery: Delivery, run: Run) -> None:
         """Record an interrupted run without an outcome, for the job's history."""
@@ -243,8 +262,7 @@ class BrokerClient:
         """Log and count the deaths with which the consumer has replaced outcomes."""
         while self.faults.buried:
             delivery, dead = self.faults.buried.popleft()
-            report(delivery, dead)
-            self.outcome_log.add(delivery.message, dead)
+            self._log(delivery, dead)
             self.ended[Dead] += 1
             if self.tally is not None:
                 self.tally.count([(delivery, dead)])

@@ -9,7 +9,7 @@ import socket
 import msgspec
 
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
-from dibs.model.message import now_ms
+from dibs.model.message import Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, RetryIn
 from dibs.system.processes import resident_bytes
 from dibs.version import VERSION
@@ -107,18 +107,21 @@ class SnapshotPublisher:
             memory_bytes=child.process.memory_bytes,
             finished=child.finished,
             state=_state(child),
-            running=[
-                Running(
-                    id=delivery.message.id,
-                    task=delivery.message.task,
-                    queue=delivery.message.queue,
-                    attempt=delivery.message.attempt,
-                    since=child.since[number],
-                    progress=self._collector.progress.get(number),
-                )
-                for number, delivery in shown
-            ],
+            running=[self._running(child, number, delivery.message) for number, delivery in shown],
             held=len(child.running),
+        )
+
+    def _running(self, child: Child, number: int, message: Message) -> Running:
+        progress = self._collector.progress.get(number)
+        has_private_note = progress and progress.note and self._client.private_tasks.mark(message).is_private
+        return Running(
+            id=message.id,
+            task=message.task,
+            queue=message.queue,
+            attempt=message.attempt,
+            since=child.since[number],
+            progress=progress,
+            _has_private_note=True if has_private_note else msgspec.UNSET,
         )
 
 

@@ -96,7 +96,7 @@ class StackTaker:
             for number, delivery in child.running.items():
                 if delivery.message.id != job_id:
                     continue
-                if delivery.message.is_private:
+                if self._client.private_tasks.mark(delivery.message).is_private:
                     self._answer(child, number, [], _PRIVATE, now, is_requested=True)
                 else:
                     self._ask(child, now).runs[number] = True
@@ -107,7 +107,7 @@ class StackTaker:
             for number in child.time_limits.deadlines.keys() & child.running.keys() - child.time_limits.stacks.keys():
                 if (at := _overrun_at(child, number)) > now:
                     self._next_overrun = min(self._next_overrun, at)
-                elif not child.running[number].message.is_private:
+                elif not self._client.private_tasks.mark(child.running[number].message).is_private:
                     child.time_limits.keep_stack(number, [])
                     self._ask(child, now).runs.setdefault(number, False)
 

@@ -342,8 +342,7 @@ class Supervisor:
             case Warned():
                 self._on_warned(frame)
             case Revised() | TasksLoaded():
-                if self._client.reconciling is not None:
-                    self._client.reconciling.hear(frame)
+                self._client.hear(frame)
             case _:
                 self._on_start_frame(child, frame)
 

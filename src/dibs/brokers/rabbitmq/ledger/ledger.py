@@ -24,6 +24,7 @@ from dibs.brokers.tables.states import DELAYED, PARKED, PENDING
 from dibs.errors import BrokerBusy
 from dibs.ledger.job_info import ENDED, Calls, Ending, JobCounts, JobInfo, JobSelection, Page, Status
 from dibs.ledger.periods import HOUR
+from dibs.ledger.privacy import conceal_worker, for_operator
 from dibs.ledger.snapshot import Running, WorkerInfo
 from dibs.ledger.statistics import MINUTE
 from dibs.model.message import now_ms
@@ -201,7 +202,7 @@ class RabbitLedger(TableLedger):
         wanted = _for_index(selection, running)
         page = ask(lambda connection: _page(connection, wanted, limit, after))
         shown = [_as_running(job, *running[job.id]) if job.id in running else job for job in page.jobs]
-        kept = [job for job in shown if statuses is None or job.status in statuses]
+        kept = [for_operator(job) for job in shown if statuses is None or job.status in statuses]
         if statuses == _RUNNING:
             times = range(selection.since or 0, queries.LAST_MS if selection.until is None else selection.until)
             kept = [job for job in kept if (job.enqueued or 0) in times or (job.started or 0) in times]
@@ -260,7 +261,7 @@ class RabbitLedger(TableLedger):
 
     def workers(self) -> list[WorkerInfo]:
         """Return the latest status of each worker. See `Ledger.workers`."""
-        return self._replies().call_roll(self._timeout)()
+        return list(map(conceal_worker, self._replies().call_roll(self._timeout)()))
 
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
         """Return the endings of the jobs among these that have ended. See `Ledger.endings`."""

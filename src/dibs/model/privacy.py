@@ -1,0 +1,43 @@
+"""Which jobs are private: those that were stored as such, and those whose task the app now declares as private.
+
+The stored mark decides what a broker keeps, so the handle of an unmarked job still gets its result or its error.
+Everything that is shown or logged follows `PrivateTasks`. See `dibs.ledger.privacy` for what that leaves out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from dibs.model.message import Delivery, Message
+from dibs.outcome import FannedOut, Outcome, RetryIn
+
+
+class PrivateTasks:
+    """The names of an app's private tasks."""
+
+    def __init__(self, names: Iterable[str] = ()) -> None:
+        #: Replaced, never changed, because other threads read it while a task is registered.
+        self.names = frozenset(names)
+
+    def add(self, name: str) -> None:
+        """Add a task."""
+        self.names |= {name}
+
+    def mark(self, message: Message) -> Message:
+        """Return a message as it must be shown and logged."""
+        return replace(message, is_private=True) if message.task in self.names else message
+
+    def to_store(self, delivery: Delivery, outcome: Outcome) -> tuple[Delivery, Outcome]:
+        """Return a delivery and its outcome with the mark that the broker must keep.
+
+        A job from another language has no handle and no record of its call, so it gets the mark here.
+        """
+        message = delivery.message
+        if message.task not in self.names or message.is_private:
+            return delivery, outcome
+        is_foreign = "type" in message.properties
+        if isinstance(outcome, RetryIn | FannedOut):
+            outcome = replace(outcome, message=replace(outcome.message, is_private=is_foreign))
+        return replace(delivery, message=replace(message, is_private=is_foreign)), outcome
