@@ -93,7 +93,7 @@ def add_jobs_that_are_held_back(shop):
 
 
 @pytest.mark.parametrize("add_jobs", [fill, add_jobs_that_are_held_back])
-@pytest.mark.parametrize("path", ["/queues"])
+@pytest.mark.parametrize("path", ["/queues", "/"])
 def test_each_count_leads_to_a_list_with_that_many_jobs(shared_world, add_jobs, path, monkeypatch):
     monkeypatch.setattr("dibs.dashboard.caches._FRESH", 0.0)
     monkeypatch.setattr("dibs.dashboard.caches._SHARE", 0.0)
@@ -134,3 +134,17 @@ def test_the_counts_refresh_with_the_page(browser, scene):
         scene.send("mail")
 
         expect(page.get_by_role("link", name="ready 2")).to_be_visible()
+
+
+@pytest.mark.long
+def test_arguments_use_the_room_of_the_table(browser, scene):
+    address = "https://hooks.example.com/v2/customers/4711/events/order-shipped"
+    send(add_tasks(scene.app), "plain", address, "last")
+
+    with served(scene.app) as dashboard, eye(browser) as tab:
+        call = tab.open(dashboard.url + "/jobs").locator(".call")
+
+        assert call.inner_text() == f'customer_id="{address}" text="last"'
+        assert call.evaluate("one => one.scrollHeight <= one.clientHeight && one.scrollWidth <= one.clientWidth")
+        assert call.bounding_box()["width"] > 400
+        tab.check_modes()

@@ -199,7 +199,7 @@ class DataSource:
 
     def arguments(self, jobs: list[JobInfo]) -> dict[str, str]:
         """Return the shortened arguments of a list's jobs by id, unless they are hidden."""
-        return self.names.read_lines(self.ledger, jobs) if jobs and not self.hides_arguments else {}
+        return self.names.read_lines(self.ledger, jobs, is_wide=True) if jobs and not self.hides_arguments else {}
 
     def parse_tags(self, search: str | None) -> dict[str, str]:
         """Return the patterns of a search by tag, or raise `BadOption`."""

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 TOO_LARGE = f"over {BODY_BYTES // 1024} KiB"
 #: The most characters of one value in a list, which fits a UUID, and of all arguments.
 _LONGEST_VALUE, _LONGEST_LINE, _SHORT_LINE = 40, 200, 78
+#: The most characters of all arguments on a page, which cuts them to the width of its table.
+_WIDE_LINE = 300
 
 
 class ArgumentNames:
@@ -51,28 +53,34 @@ class ArgumentNames:
         found = self.tasks[task].signature.shown_for(args, {}).parameters.values() if task in self.tasks else ()
         return [each.name for each in found if each.kind in (each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD)]
 
-    def as_line(self, task: str | None, body: bytes | None, tags: Mapping[str, str]) -> str:
-        """Return the shortened arguments for a list, without those that a tag beside them repeats."""
+    def as_line(self, task: str | None, body: bytes | None, tags: Mapping[str, str], *, is_wide: bool = False) -> str:
+        """Return the shortened arguments for a list, without those that a tag beside them repeats.
+
+        The long values of a wide line share half of it, so that none hides the arguments after it.
+        """
         if task is None or body is None or self._is_private(task):
             return ""
         if not 0 < len(body) <= BODY_BYTES:
             return f"({TOO_LARGE})"
-        words = [
-            f"{name}={_shorten(_compact(value), _LONGEST_VALUE)}"
+        values = {
+            name: _compact(value)
             for name, value in (self.name(task, body) or {}).items()
             if name not in tags or tags[name] != as_tag(value)
-        ]
-        return visible(_shorten(" ".join(words), _LONGEST_LINE))
+        }
+        long = sum(len(value) > _LONGEST_VALUE for value in values.values())
+        room = max(_LONGEST_VALUE, _WIDE_LINE // 2 // long) if is_wide and long else _LONGEST_VALUE
+        line = " ".join(f"{name}={_shorten(value, room)}" for name, value in values.items())
+        return visible(_shorten(line, _WIDE_LINE if is_wide else _LONGEST_LINE))
 
     def as_short_line(self, message: Message) -> str:
         """Return `as_line` for a dead letter, short enough for any terminal."""
         body = None if message.is_private else as_written(message.body, message.headers) or None
         return _shorten(self.as_line(message.task, body, message.tags), _SHORT_LINE)
 
-    def read_lines(self, ledger: Ledger, jobs: Sequence[JobInfo]) -> dict[str, str]:
+    def read_lines(self, ledger: Ledger, jobs: Sequence[JobInfo], *, is_wide: bool = False) -> dict[str, str]:
         """Return `as_line` for the jobs of a list, by id."""
         bodies = ledger.bodies([job.id for job in jobs]) if jobs else {}
-        return {job.id: self.as_line(job.task, bodies.get(job.id), job.tags) for job in jobs}
+        return {job.id: self.as_line(job.task, bodies.get(job.id), job.tags, is_wide=is_wide) for job in jobs}
 
     def parameters(self) -> set[str]:
         """Return the names of all tasks' parameters."""
