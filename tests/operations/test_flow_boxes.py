@@ -9,7 +9,7 @@ import pytest
 
 from dibs import Dibs
 from dibs.brokers.flows.contract import Member
-from dibs.dashboard.flow_layout import HEIGHT, WIDTH, divide_bar, lay_out
+from dibs.dashboard.flow_layout import HEIGHT, divide_bar, lay_out
 from dibs.ledger.timing import Timing
 from dibs.operations.flows.boxes import build_boxes
 from tests.conformance.flowing import Mill, shape
@@ -115,13 +115,13 @@ def test_depths_follow_the_edges_and_nothing_in_the_picture_covers_a_box(seed):
     for box in boxes:
         assert {int(boxes[place].tasks[0]) for place in box.after} == set(inputs[int(box.tasks[0])])
         assert box.depth == 1 + max((boxes[place].depth for place in box.after), default=0)
-    assert all(0 < x < layout.width - WIDTH and 0 < y < layout.height - HEIGHT for x, y in layout.corners)
+    assert all(0 < x < layout.width - layout.box_width and 0 < y < layout.height - HEIGHT for x, y in layout.corners)
     for (x, y), (left, top) in itertools.combinations(layout.corners, 2):
-        assert abs(x - left) > WIDTH or abs(y - top) > HEIGHT
+        assert abs(x - left) > layout.box_width or abs(y - top) > HEIGHT
     lanes = [tuple(map(int, lane)) for each in layout.arrows for lane in re.findall(r"(\d+) (\d+)h\d+C", each.path)]
     assert lanes
     for (x, y), (left, top) in itertools.product(lanes, layout.corners):
-        assert not (x < left < x + WIDTH and top <= y <= top + HEIGHT)
+        assert not (x < left < x + layout.box_width and top <= y <= top + HEIGHT)
 
 
 def test_one_dead_job_among_many_is_seen_in_the_bar():

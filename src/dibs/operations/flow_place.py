@@ -38,7 +38,7 @@ class FlowPlace(msgspec.Struct, frozen=True):
         """Return a text such as "2 dead, 7 done" for each task. Delayed, ready and running jobs are "enqueued"."""
         parts: dict[str, list[str]] = {}
         for count in jobs.counts:
-            counts = {"enqueued" if count.status == "ready" else count.status: count.jobs}
+            counts: dict[str, int] = {"enqueued" if count.status == "ready" else count.status: count.jobs}
             if count.status == "dead":  # the counts do not tell dead letters from stalled jobs, but the list does
                 known = Counter(
                     self.status_of(job) for job in jobs.first if (job.task, job.status) == (count.task, "dead")

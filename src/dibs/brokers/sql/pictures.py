@@ -139,7 +139,7 @@ def copy(connection: Connection, members: Sequence[tuple[str, str]], now: int) -
             Picture(name_of(flow.id, ended), flow.id, namespace, flow.task, json.dumps(flow.counts), ended, now, now)
             for flow, (_, namespace, ended) in zip(flows, whole, strict=True)
         ]
-        connection.executemany(ADD, list(map(astuple, new)))
+        connection.executemany(ADD, [astuple(picture) for picture in new])
     connection.execute(COPY, (listed(job for job, _ in members),))
 
 
