@@ -338,14 +338,11 @@ class Control:
             UnknownQueue: the queue does not exist.
             UsageError: the state is invalid, or it is "delayed" on RabbitMQ.
         """
-        from dibs.operations import audit, reach  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.purging import purge  # noqa: PLC0415 -- keeps `import dibs` light
 
         if check_text("state", state) not in {"ready", "delayed"}:
             raise BadOption(f'state={state!r}: must be "ready" or "delayed". To delete dead letters, use drop().')
-        broker, queue = self._app.broker, check_text("queue", queue)
-        with audit.as_one_action():
-            audit.count_others("purge", lambda: reach.of_purge(broker, queue, [state]))
-            return audit.counted(broker, "purge", [queue], lambda: broker.purge(queue, state=state), details=state)
+        return purge(self._app.broker, check_text("queue", queue), state)
 
     def audit(
         self, *, since: Moment | None = None, until: Moment | None = None, limit: int = 50

@@ -72,7 +72,7 @@ def test_a_place_that_no_list_leads_to_is_refused(tmp_path: Path, after: str) ->
         (b"do=drop&letter=without-tab&sure=1", 400),
         (b"\xff\xfe\x00", 400),
         (b"do=pause+x&" + b"a=1&" * 3000, 400),
-        (b"do=" + b"x" * 300_000, 413),
+        (b"do=" + b"x" * 1_100_000, 413),
     ],
 )
 def test_a_form_that_is_none_is_refused(scene: Scene, body: bytes, status: int) -> None:

@@ -50,14 +50,14 @@ def test_all_matches_are_cancelled_but_no_later_job(scene):
     assert (record.action, record.count, record.details.split(",")[0]) == ("cancel", 2, "tag customer_id")
 
 
-def test_nothing_is_done_if_more_match_than_were_counted(scene):
+def test_nothing_is_done_if_more_match_than_were_counted_and_the_form_does_not_name_them(scene):
     scene.send("mail")
 
     with client_of(scene.app) as client:
         question = submit(client, client.get("/jobs"), do="cancel-all matching")
         scene.send("mail", enqueued=1)
 
-        assert "more jobs match now" in submit(client, question, sure=1).text
+        assert "more jobs match now" in submit(client, question, sure=1, found="").text
         assert "No job is selected" in submit(client, client.get("/jobs"), do="cancel-all selected").text
     assert ids(scene.app, "cancelled") == set()
 

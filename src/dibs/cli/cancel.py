@@ -26,7 +26,7 @@ from dibs.header import name_of
 from dibs.ledger.job_info import ENDED, STATUSES, JobInfo, JobSelection
 from dibs.operations import audit
 from dibs.operations.arguments import ArgumentNames
-from dibs.operations.batches import read_batches, require_values
+from dibs.operations.batches import raise_if_gap, read_batches, require_values
 from dibs.operations.cancelling import Cancellation
 from dibs.operations.finding import JobSearch
 from dibs.operations.flow_place import find_pending
@@ -58,13 +58,15 @@ restarted.
 
 Name the jobs by id, or select unfinished jobs with the filters of dibs jobs.
 As there, TAG=VALUE also matches an argument of a job that has no such tag.
-With filters, the command shows the count and asks first. Jobs that are enqueued
-after the question are not cancelled.
+With filters, the command shows the count and asks first. It cancels the jobs
+that it has counted, even if they have failed or become due since, and no later
+job. If --state leaves out running, it spares those that have started.
 
 In a flow, this also cancels the unfinished jobs that the job waits for, and
 the jobs that need any of them. The command says how many those are.
 
-If an id is unknown, the other jobs are still cancelled and the exit code is 2.
+If an id is unknown, or the arguments of a job could not be checked, the other
+jobs are still cancelled and the exit code is 2.
 On RabbitMQ the answer is always "requested", even for an unknown id.
 """
 _EPILOG = """\
@@ -126,6 +128,7 @@ def _cancel_matching(app: Dibs, options: argparse.Namespace, tags: dict[str, str
         if tags and not app.broker.capabilities.counts_held:
             _warn_of_untagged(app, set(tags), found)
     if not found.jobs:
+        raise_if_gap(found.gap, 0)
         warn_of_tags(app, tags, ArgumentNames(app.tasks))
         print("No unfinished job matches.")
         print_broker(app, options)
@@ -143,6 +146,7 @@ def _cancel_matching(app: Dibs, options: argparse.Namespace, tags: dict[str, str
     if answers["over"]:
         print(f"skipped {answers['over']} that had finished or left the selected state")
     print_others("cancel", audit.others("cancel"))
+    raise_if_gap(found.gap, answers["cancelled"] + answers["requested"])
     return 0
 
 

@@ -14,9 +14,11 @@ from dibs.cli.flow_format import print_others
 from dibs.cli.formatting import count
 from dibs.cli.location import describe_broker, print_broker
 from dibs.errors import BrokerError, LedgerUnavailable, UsageError
-from dibs.ledger.job_info import JobSelection, Status
+from dibs.ledger.job_info import JobSelection, Matches, SelectedJob, Status
 from dibs.operations import audit, reach
 from dibs.operations.batches import read_batches
+from dibs.operations.cancelling import Cancellation
+from dibs.operations.purging import purge
 from dibs.text.commands import command
 from dibs.text.escaping import visible
 
@@ -61,9 +63,7 @@ def run(options: argparse.Namespace) -> int:
         kind = "queued" if is_all else options.state
         if not confirm(options, f"Delete every {kind} message of {queue} at {describe_broker(app)}?"):
             return DECLINED
-        cancelled = _cancel_delayed(app, queue) if must_cancel else 0  # first, because they may become ready
-        audit.count_others("purge", lambda: reach.of_purge(broker, queue, states))
-        purged = sum(app.control.purge(queue, state=state) for state in states)
+        purged, cancelled = _purge_and_cancel(app, queue) if must_cancel else (purge(broker, queue, options.state), 0)
         print(f"purged {purged}", flush=True)
         print_others("purge", audit.others("purge"))
         if cancelled:
@@ -78,10 +78,25 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def _cancel_delayed(app: Dibs, queue: str) -> int:
-    """Pending jobs are left, because a cancel would also stop their running inputs."""
-    with catching_up(app.broker.ledger):
-        return app.control.cancel(queue=queue, status="delayed")
+def _purge_and_cancel(app: Dibs, queue: str) -> tuple[int, int]:
+    """Return the numbers of purged and of cancelled jobs, for a broker that cannot purge delayed ones.
+
+    Pending jobs are left, because a cancel would also stop their running inputs.
+    """
+
+    def cancel(jobs: list[SelectedJob]) -> int:
+        answers = Cancellation(app.broker, {"queue": queue, "status": "delayed"}, lambda _: Matches(jobs)).carry_out()
+        return answers["cancelled"] + answers["requested"]
+
+    selection = JobSelection(queue=queue, statuses=frozenset({"ready", "delayed"}))
+    with catching_up(app.broker.ledger) as ledger:
+        waiting = ledger.unfinished(selection).jobs
+        cancelled = cancel([job for job in waiting if job.status == "delayed"])  # first, as they may become ready
+        purged = purge(app.broker, queue, "ready")
+        # A worker has taken these before the purge.
+        ready = {job.id for job in waiting if job.status == "ready"}
+        escaped = ledger.unfinished(JobSelection(queue=queue, statuses=frozenset({"delayed", "running"}))).jobs
+        return purged, cancelled + cancel([job for job in escaped if job.id in ready])
 
 
 def _tell_of_rest(app: Dibs, options: argparse.Namespace) -> None:

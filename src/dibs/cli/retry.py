@@ -16,8 +16,7 @@ from dibs.cli.formatting import count
 from dibs.cli.job_filters import add_ids_or_terms, raise_if_unknown, separate_ids
 from dibs.cli.location import print_broker
 from dibs.errors import UsageError
-from dibs.ledger.job_info import JobInfo
-from dibs.operations.batches import SelectedJob
+from dibs.ledger.job_info import JobInfo, SelectedJob
 from dibs.operations.limits import read_blockers
 from dibs.operations.retrying import retry
 from dibs.operations.waits import describe_remedy, find_pauses

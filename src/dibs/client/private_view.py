@@ -19,7 +19,7 @@ from dibs.brokers.schedules import ScheduleStore
 from dibs.ledger import privacy
 from dibs.ledger.error_report import ErrorReport
 from dibs.ledger.flow_info import FlowInfo
-from dibs.ledger.job_info import JobCounts, JobInfo, JobSelection, Page
+from dibs.ledger.job_info import JobCounts, JobInfo, JobSelection, Matches, Page
 from dibs.ledger.ledger import Ledger
 from dibs.ledger.periods import Window
 from dibs.ledger.snapshot import WorkerInfo
@@ -112,6 +112,9 @@ class _Ledger(_View[Ledger]):
         page = self._whole.jobs(self._narrow(selection), **options)
         jobs = [privacy.for_operator(privacy.for_handle(job, self._private.names)) for job in page.jobs]
         return replace(page, jobs=jobs)
+
+    def unfinished(self, selection: JobSelection) -> Matches:
+        return self._whole.unfinished(self._narrow(selection))
 
     def count(self, selection: JobSelection) -> JobCounts:
         return self._whole.count(self._narrow(selection))

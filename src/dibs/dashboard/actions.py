@@ -9,7 +9,7 @@ from typing import NamedTuple, cast
 
 from dibs.brokers.flows.contract import Change
 from dibs.control import RetryFilters
-from dibs.dashboard import flow_actions, job_actions
+from dibs.dashboard import confirmed, flow_actions, job_actions
 from dibs.dashboard.forms import Confirmation, Form
 from dibs.dashboard.page import BadQuery
 from dibs.dashboard.pages.jobs import AGES
@@ -209,12 +209,14 @@ def _asked_about(source: DataSource, form: Form) -> list[tuple[frozenset[str], D
     They are selected by ids and filters, because on RabbitMQ several letters may have one id.
 
     Raises:
-        BadQuery: they include a newer letter, whose worker's clock is behind or which has no time.
+        BadQuery: the form does not carry them, and they include a letter that was stored after the question.
     """
     asked, count = form.number("asked"), form.number("count")
-    found = _fitting(source, form, asked)
+    found = confirmed.read_found(form, dict[str, frozenset[str]])
+    if found is None:
+        found = _fitting(source, form, asked)
     if sum(map(len, found.values())) > count:
-        raise BadQuery("Nothing was done: more dead letters match now than you confirmed. Reload the list.")
+        raise confirmed.refuse_more("dead letters")
     filters = _filters(source, form, asked)
     return [(ids, filters | {"queue": queue}) for queue, ids in found.items()]
 
@@ -267,12 +269,18 @@ def _all_fitting(change: Change) -> Callable[[DataSource, Form], Confirmation]:
     def ask(source: DataSource, form: Form) -> Confirmation:
         asked = now_ms()
         filters = _filters(source, form, asked)
-        counts = {queue: source.count_dead_before(queue, filters, asked) for queue in _queues(source, form)}
+        counts = source.count_dead_before(_queues(source, form), filters, asked)
+        found = None
+        if counts is None or sum(counts.values()) <= confirmed.MOST_CARRIED:
+            found = _fitting(source, form, asked)
+            counts = {queue: len(ids) for queue, ids in found.items()}
         count, queues = sum(counts.values()), [queue for queue in counts if counts[queue]]
         text = f"{change.capitalize()} {_letters(count)} {_describe_filters(source, form)}?"
-        others = reach.of_search(source.broker, change, lambda: _united(_fitting(source, form, asked).values()))
-        warning = source.describe_namespaces(queues)
-        return Confirmation(text, {"asked": asked, "count": count}, warning, others=reach.as_sentence(change, others))
+        others = reach.of_search(
+            source.broker, change, lambda: _united((found or _fitting(source, form, asked)).values())
+        )
+        about, warning = confirmed.write_fields(asked, count, found), source.describe_namespaces(queues)
+        return Confirmation(text, about, warning, others=reach.as_sentence(change, others))
 
     return ask
 

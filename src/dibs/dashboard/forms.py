@@ -58,7 +58,7 @@ class Confirmation(NamedTuple):
 
     text: str
     #: Fields that the answer carries besides those of the form. They record the subject of the question.
-    about: Mapping[str, int] = MappingProxyType({})
+    about: Mapping[str, int | str] = MappingProxyType({})
     #: A side effect to know about before answering.
     warning: str = ""
     #: The label and the initial value of a number to enter. Without an initial value, the field may stay empty.

@@ -1,23 +1,19 @@
-"""Cancels or starts the jobs that the page of jobs shows: the selected ones, or all that match its filter.
-
-The question and its answer may reach different processes. So the answer carries the question's time and count, and
-the jobs are found again.
-"""
+"""Cancels or starts the jobs that the page of jobs shows: the selected ones, or all that match its filter."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import cast
+from typing import NamedTuple, cast
 from urllib.parse import parse_qsl
 
+from dibs.dashboard import confirmed
 from dibs.dashboard.forms import Confirmation, Form
 from dibs.dashboard.page import BadQuery, read_query
 from dibs.dashboard.pages.jobs import JobsQuery, select
 from dibs.dashboard.source import DataSource
-from dibs.ledger.job_info import JobInfo, JobSelection, Status
+from dibs.ledger.job_info import JobSelection, Matches, SelectedJob, Status
 from dibs.model.message import now_ms
 from dibs.operations import reach
-from dibs.operations.batches import read_batches
+from dibs.operations.batches import raise_if_gap
 from dibs.operations.cancelling import Cancellation
 from dibs.operations.finding import JobSearch
 from dibs.operations.retrying import start_now
@@ -27,6 +23,15 @@ _DELAYED: frozenset[Status] = frozenset({"delayed"})
 _CANCEL_WARNING = "If a job is running, other jobs of its executor may be restarted."
 
 
+class _Counted(NamedTuple):
+    """The `Matches` of a question, as its form carries them."""
+
+    ids: list[str]
+    #: Each job's time, which tells it from a later job with its id.
+    enqueued: list[int | None]
+    gap: str
+
+
 class _Chosen:
     """The jobs that a form meant at the time of its question."""
 
@@ -34,6 +39,7 @@ class _Chosen:
         self._ledger = source.ledger
         self._confirmed = form.number("count") if "sure" in form.fields else None
         self._asked = now_ms() if self._confirmed is None else min(form.number("asked"), now_ms())
+        self._counted = confirmed.read_found(form, _Counted)
         self._ids = form.fields.get("job", ())
         self._query: JobsQuery | None = None
         self.filters = JobFilters()
@@ -46,30 +52,39 @@ class _Chosen:
             raise BadQuery("No job is selected. Select at least one and try again.")
         self._search = JobSearch(source.broker, source.names, self.filters)
 
-    def find(self, statuses: frozenset[Status]) -> Iterator[JobInfo]:
-        """Yield those in these states. Read them all before acting, because too many raise `BadQuery`."""
-        found = self._read_selected() if self._query is None else self._search.read_all(statuses)
-        meant = (job for job in found if job.status in statuses and self._arrival(job) <= self._asked)
-        for count, job in enumerate(meant, 1):
-            if self._confirmed is not None and count > self._confirmed:
-                raise BadQuery("Nothing was done: more jobs match now than you confirmed. Reload the list.")
-            yield job
+    def find(self, statuses: frozenset[Status]) -> Matches:
+        """Return the jobs that were in these states at the question, and have not ended."""
+        if (counted := self._counted) is not None:
+            times = dict(zip(counted.ids, counted.enqueued, strict=False))
+            jobs = self._ledger.unfinished(JobSelection(ids=frozenset(times))).jobs
+            return Matches([job for job in jobs if job.enqueued == times[job.id]], counted.gap)
+        if self._query is None:
+            jobs, gap = self._ledger.unfinished(JobSelection(ids=frozenset(self._ids), statuses=statuses))
+        else:
+            jobs, gap = self._search.read_all(statuses)
+        if self._confirmed is not None:
+            jobs = [job for job in jobs if self._arrival(job) <= self._asked]
+            if len(jobs) > self._confirmed:
+                raise confirmed.refuse_more("jobs")
+        elif not jobs:
+            raise_if_gap(gap, 0)
+        return Matches(jobs, gap)
 
-    def _read_selected(self) -> Iterator[JobInfo]:
-        for batch in read_batches(self._ledger, JobSelection(ids=frozenset(self._ids))):
-            yield from batch
-
-    def _arrival(self, job: JobInfo) -> int:
+    def _arrival(self, job: SelectedJob) -> int:
         """Return the earliest time at which the job can have matched."""
         if "status" not in self.filters:
             return job.enqueued or 0
         due = job.due if job.status == "ready" else None
         return max(job.enqueued or 0, job.started or 0, due or 0)
 
-    def ask(self, text: str, count: int, warning: str, others: str = "") -> Confirmation:
+    def ask(self, text: str, found: Matches, warning: str, others: str = "") -> Confirmation:
         """Return the question, with the filter in words."""
         hint = f"{self._describe()} {self._search.note}".strip()
-        return Confirmation(text, {"asked": self._asked, "count": count}, warning, hint=hint, others=others)
+        counted = _Counted([job.id for job in found.jobs], [job.enqueued for job in found.jobs], found.gap)
+        about = confirmed.write_fields(self._asked, len(found.jobs), counted)
+        if found.gap:
+            warning = f"Other jobs may match too, and could not be checked. {warning}"
+        return Confirmation(text, about, warning, hint=hint, others=others, is_possible=bool(found.jobs))
 
     def _describe(self) -> str:
         if (query := self._query) is None:
@@ -92,35 +107,40 @@ def ask_cancel(source: DataSource, form: Form) -> Confirmation:
     chosen = _Chosen(source, form)
     found = Cancellation(source.broker, chosen.filters, chosen.find)
     if not found.jobs:
-        return chosen.ask("None of these jobs is unfinished.", 0, "")._replace(is_possible=False)
+        return chosen.ask("None of these jobs is unfinished.", Matches([]), "")
     warning = f"{_CANCEL_WARNING} {source.describe_namespaces(found.queues)}".strip()
     others = reach.as_sentence("cancel", found.count_others())
-    return chosen.ask(f"Cancel {found.describe()}?", len(found.jobs), warning, others)
+    return chosen.ask(f"Cancel {found.describe()}?", Matches(found.jobs, found.gap), warning, others)
 
 
 def cancel(source: DataSource, form: Form) -> int:
     """Cancel the jobs that were counted."""
     chosen = _Chosen(source, form)
-    answers = Cancellation(source.broker, chosen.filters, chosen.find).carry_out()
-    return answers["cancelled"] + answers["requested"]
+    found = Cancellation(source.broker, chosen.filters, chosen.find)
+    answers = found.carry_out()
+    count = answers["cancelled"] + answers["requested"]
+    raise_if_gap(found.gap, count)
+    return count
 
 
 def ask_start(source: DataSource, form: Form) -> Confirmation:
     """Count the jobs to start."""
     chosen = _Chosen(source, form)
-    queues = [job.queue for job in chosen.find(_DELAYED)]
-    if not queues:
-        return chosen.ask("None of these jobs is delayed.", 0, "")._replace(is_possible=False)
-    warning = source.describe_namespaces(set(queues))
+    found = chosen.find(_DELAYED)
+    if not found.jobs:
+        return chosen.ask("None of these jobs is delayed.", found, "")
+    warning = source.describe_namespaces({job.queue for job in found.jobs})
     if not source.broker.capabilities.counts_held:
         warning = "RabbitMQ can start a job early only if it has keys or is in a flow. The others stay delayed."
-    count = len(queues)
-    return chosen.ask(f"Start {count:,} delayed {'job' if count == 1 else 'jobs'} now?", count, warning)
+    count = len(found.jobs)
+    return chosen.ask(f"Start {count:,} delayed {'job' if count == 1 else 'jobs'} now?", found, warning)
 
 
 def start(source: DataSource, form: Form) -> int:
     """End the delays of the jobs that were counted."""
     chosen = _Chosen(source, form)
-    retries = start_now(source.broker, chosen.find(_DELAYED), chosen.filters)
+    found = chosen.find(_DELAYED)
+    retries = start_now(source.broker, found.jobs, chosen.filters)
     retries.raise_if_refused(source.broker)
+    raise_if_gap(found.gap, len(retries.changed))
     return len(retries.changed)

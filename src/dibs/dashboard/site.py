@@ -42,7 +42,7 @@ from dibs.process.threads import wrap_future
 from dibs.text.spelling import full_task_name
 
 #: The largest form in bytes: enough for some hundred selected dead letters.
-_FORM_BYTES = 256 * 1024
+_FORM_BYTES = 1024 * 1024
 _FORM_FIELDS = 2000
 #: Seconds that a page waits for the broker. It then shows the reason, and keeps trying.
 _TIMEOUT = 8.0

@@ -36,6 +36,7 @@ from dibs.operations.finding import Found, JobSearch
 from dibs.operations.flow_place import FlowPlace, read_place
 from dibs.operations.forecast import forecast_queues
 from dibs.operations.limits import find_fanned_out, read_limits
+from dibs.operations.purging import purge
 from dibs.operations.schedules import Schedules
 from dibs.operations.search import DeadFilters, JobFilters, select_dead, select_jobs
 from dibs.operations.status import StatusSnapshot, gather_app_status
@@ -290,8 +291,7 @@ class DataSource:
 
     def purge(self, queue: str) -> int:
         """Delete a queue's ready jobs, and its delayed jobs if the broker can."""
-        audit.count_others("purge", lambda: self.reach_of_purge(queue))
-        return sum(self.control.purge(queue, state=state) for state in reach.purgeable_states(self.broker))
+        return purge(self.broker, queue, "all")
 
     def reach_of_purge(self, queue: str) -> int | None:
         """Count the other jobs that `purge` would cancel."""
@@ -301,12 +301,12 @@ class DataSource:
         """Cancel jobs."""
         return audit.cancel(self.broker, ids)
 
-    def count_dead_before(self, queue: str, filters: DeadFilters, time: int) -> int:
-        """Return the length of `dead_before`, without reading the letters if the ledger can count them."""
+    def count_dead_before(self, queues: Iterable[str], filters: DeadFilters, time: int) -> dict[str, int] | None:
+        """Return the length of `dead_before` for each queue. None if only reading the letters can tell."""
         if "tags" in filters or not self.broker.capabilities.is_ledger_exact:
-            return len(self.dead_before(queue, filters, time))
+            return None
         selection = msgspec.structs.replace(select_dead((), filters), died_before=time)
-        return sum(group.count for group in self.ledger.letter_groups(queue, selection))
+        return {queue: sum(group.count for group in self.ledger.letter_groups(queue, selection)) for queue in queues}
 
     def dead_before(self, queue: str, filters: DeadFilters, time: int) -> frozenset[str]:
         """Return the ids of the matching dead letters that died before `time` (ms since 1970) or have no time.

@@ -21,6 +21,7 @@ Status = Literal["pending", "delayed", "ready", "running", "done", "dead", "canc
 #: All states, in the order of a job's life.
 STATUSES: tuple[Status, ...] = ("pending", "delayed", "ready", "running", "done", "dead", "cancelled")
 ENDED: frozenset[Status] = frozenset({"done", "dead", "cancelled"})
+UNFINISHED: frozenset[Status] = frozenset(STATUSES) - ENDED
 
 #: Stored in place of a private job's result.
 PRIVATE_NOTE = "The job is private: neither its arguments nor its result are kept."
@@ -220,6 +221,34 @@ class JobSelection(msgspec.Struct, frozen=True, kw_only=True):
     ids: frozenset[str] | None = None
     #: Only with `tags`: leaves out the jobs of these tasks, which may lack the mark of a private job.
     private_tasks: frozenset[str] = frozenset()
+
+
+class SelectedJob(NamedTuple):
+    """A job as it was when an action selected it. The fields are those of `JobInfo`."""
+
+    id: str
+    task: str | None
+    queue: str
+    status: Status
+    enqueued: int | None
+    attempt: int
+    #: Meaningless for a pending job.
+    due: int | None
+    started: int | None
+
+    @classmethod
+    def of(cls, job: JobInfo) -> SelectedJob:
+        """Return these fields of a job."""
+        return cls(job.id, job.task, job.queue, job.status, job.enqueued, job.attempt, job.due, job.started)
+
+
+class Matches(NamedTuple):
+    """The jobs that an action has selected."""
+
+    #: The last enqueued first.
+    jobs: list[SelectedJob]
+    #: Says which candidates could not be checked. Empty if all were.
+    gap: str = ""
 
 
 #: A job's position, id, task, headers as JSON, and body. The body is empty if it exceeds `BODY_BYTES` or was not

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from dibs.ledger.job_info import Backlog, Calls, Ending, JobCounts, JobInfo, JobSelection, Page
+from dibs.ledger.job_info import Backlog, Calls, Ending, JobCounts, JobInfo, JobSelection, Matches, Page
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 
@@ -61,6 +61,13 @@ class Ledger(Protocol):
         """
         ...
 
+    def unfinished(self, selection: JobSelection) -> Matches:
+        """Return all selected jobs that have not ended, as they were at one moment.
+
+        The time does not grow with the number of finished jobs. Held by `tests/operations/test_bulk.py`.
+        """
+        ...
+
     def count(self, selection: JobSelection) -> JobCounts:
         """Return how many jobs all pages of `jobs` have, at one moment. Takes a few seconds at most.
 
@@ -79,6 +86,7 @@ class Ledger(Protocol):
         """Yield the calls of the selected jobs, newest first, without the bodies of the `skipped` tasks.
 
         Each batch takes a bounded time. Tags are ignored, and only `jobs` is exact about errors and running jobs.
+        Only the first batch is certain to have a job that fails meanwhile.
         Held by `tests/operations/test_finding.py`.
         """
         ...

@@ -7,6 +7,9 @@ import msgspec
 from dibs.ledger.job_info import Progress
 from dibs.model.values import Value
 
+#: The most jobs of one executor that a report lists.
+MOST_RUNNING = 100
+
 
 class Running(msgspec.Struct, Value, frozen=True, kw_only=True):
     """A job that an executor runs or is about to run."""

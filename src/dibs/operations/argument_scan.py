@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import re
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from msgspec import Raw
@@ -20,6 +20,7 @@ from dibs.ledger.ledger import Ledger
 from dibs.model.body import as_written
 from dibs.model.headers import KEYWORDS, read_tags
 from dibs.operations.arguments import TOO_LARGE, ArgumentNames, as_tag
+from dibs.operations.batches import in_batches
 
 #: The most jobs whose arguments a search reads, over all its pages.
 MOST_SEARCHED = 100_000
@@ -42,6 +43,12 @@ class ArgumentScan:
     def __init__(self, names: ArgumentNames, selection: JobSelection, start: Place) -> None:
         self._names = names
         self._selection = selection
+        self._wanted = {term.name for term in selection.tags}
+        #: No JSON encoder escapes these characters, so a job without them needs no decoding.
+        self._word = max(
+            (part for term in selection.tags for part in re.findall(r"\w*", term.text, re.ASCII)), key=len
+        )
+        self._needle = self._word.encode()
         #: By id, newest first: the place from which a scan finds this job first.
         self.found: dict[str, Place] = {}
         #: None at the end of the search.
@@ -59,20 +66,13 @@ class ArgumentScan:
     def run(self, ledger: Ledger, limit: float = math.inf, timeout: float | None = None) -> ArgumentScan:
         """Read until `limit` jobs are found, the time is over, or the search ends."""
         deadline = math.inf if timeout is None else time.monotonic() + timeout
-        terms = self._selection.tags
-        wanted = {term.name for term in terms}
-        # No JSON encoder escapes these characters, so a job without them needs no decoding.
-        word = max((part for term in terms for part in re.findall(r"\w*", term.text, re.ASCII)), key=len)
-        needle = word.encode()
         before = self.next.before if self.next else None
-        for calls, position in ledger.calls(self._selection, before, self._names.tasks_without(wanted)):
+        for calls, position in ledger.calls(self._selection, before, self._names.tasks_without(self._wanted)):
             for seq, job_id, task, headers, body in calls:
                 if self.searched >= MOST_SEARCHED:
                     self.next, self._has_older = None, True
                     return self
-                if body == b"":
-                    self._too_large += not wanted <= _tags(headers).keys()
-                elif body and (body.find(needle) >= 0 or word in (headers or "")) and self._fits(task, headers, body):
+                if self._matches(task, headers, body):
                     self.next = Place(seq + 1, self.searched)
                     if len(self.found) >= limit:
                         return self
@@ -83,6 +83,23 @@ class ArgumentScan:
                 return self
         self.next = None
         return self
+
+    def check(self, ledger: Ledger, ids: Sequence[str]) -> None:
+        """Read these jobs instead of the selection, however many they are and whatever their state is now."""
+        for part in in_batches(ids):
+            for calls, _ in ledger.calls(JobSelection(ids=frozenset(part)), None, ()):
+                for _, job_id, task, headers, body in calls:
+                    if self._matches(task, headers, body):
+                        self.found[job_id] = Place()
+                self.searched += len(calls)
+        self.next = None
+
+    def _matches(self, task: str, headers: str | None, body: bytes | None) -> bool:
+        if body == b"":
+            self._too_large += not self._wanted <= _tags(headers).keys()
+        if not body or (body.find(self._needle) < 0 and self._word not in (headers or "")):
+            return False
+        return self._fits(task, headers, body)
 
     def _fits(self, task: str, headers: str | None, body: bytes) -> bool:
         stored = read_headers(headers) if headers else {}
@@ -120,7 +137,7 @@ class ArgumentScan:
     @property
     def is_complete(self) -> bool:
         """Whether it has read the arguments of every selected job that could match."""
-        return not (self.next or self._has_older or self._too_large or self._unnamed or self._unplaced)
+        return not (self.next or self._has_older or self.gap)
 
     def describe(self) -> str:
         """Say how far the search has looked, and which jobs it could not check."""
@@ -129,6 +146,16 @@ class ArgumentScan:
             text += ". To reach older jobs, narrow the filter. A tag would reach them all: add tags= to the task."
         else:
             text += " so far. A tag would reach all jobs at once." if self.next else ", which is the whole selection."
+        if self.gap:
+            text += f" {self.gap}"
+        if self._nested:
+            text += f" The argument {_list(self._nested)} is a dict or a list. {NOT_INSIDE}"
+        return text
+
+    @property
+    def gap(self) -> str:
+        """Names the jobs that it has read but could not check. Empty if there are none."""
+        text = ""
         if self._too_large:
             text += f" Not searched: {_jobs(self._too_large)} whose arguments are {TOO_LARGE} or not in the ledger."
         if self._unnamed:
@@ -141,9 +168,7 @@ class ArgumentScan:
                 f" Jobs of {_list(self._unplaced)} have such a value in a keyword argument, which has no position. "
                 "Search by its name, as in NAME=VALUE."
             )
-        if self._nested:
-            text += f" The argument {_list(self._nested)} is a dict or a list. {NOT_INSIDE}"
-        return text
+        return text.lstrip()
 
 
 def _tags(headers: str | None) -> dict[str, str]:

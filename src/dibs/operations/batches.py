@@ -1,33 +1,18 @@
-"""Selects any number of jobs for a change, in batches. Only a few fields of each job stay in memory."""
+"""Reads and changes any number of jobs in batches."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import NamedTuple, TypeVar
+from typing import TypeVar
 
-from dibs.errors import BadOption
-from dibs.ledger.job_info import JobInfo, JobSelection, Status
+from dibs.errors import BadOption, UsageError
+from dibs.ledger.job_info import JobInfo, JobSelection, SelectedJob
 from dibs.ledger.ledger import Ledger
 
 T = TypeVar("T")
 
 #: The jobs of one read or one change. Other threads wait for its connection.
 _BATCH = 500
-
-
-class SelectedJob(NamedTuple):
-    """A job as it was when it was selected. The fields are those of `JobInfo`."""
-
-    id: str
-    task: str | None
-    queue: str
-    status: Status
-    enqueued: int | None
-
-    @classmethod
-    def of(cls, job: JobInfo) -> SelectedJob:
-        """Return these fields of a job."""
-        return cls(job.id, job.task, job.queue, job.status, job.enqueued)
 
 
 def require_values(filters: Mapping[str, object]) -> None:
@@ -37,13 +22,29 @@ def require_values(filters: Mapping[str, object]) -> None:
             raise BadOption(f"{name}={value!r}: a filter must have a value. Nothing was changed.")
 
 
+def raise_if_gap(gap: str, changed: int) -> None:
+    """Raise `UsageError` after an action that could not check all candidates. See `Matches.gap`."""
+    if gap:
+        done = (
+            f"{changed:,} {'job was' if changed == 1 else 'jobs were'} changed" if changed else "Nothing was changed"
+        )
+        raise UsageError(f"{done}, but other jobs may match too, and could not be checked. {gap}")
+
+
 def read_batches(ledger: Ledger, selection: JobSelection) -> Iterator[list[JobInfo]]:
-    """Yield all selected jobs, newest first."""
+    """Yield the pages of a list, which skip a job that fails meanwhile. An action needs `Ledger.unfinished`."""
     page = ledger.jobs(selection, limit=_BATCH)
     yield page.jobs
     while page.next is not None:
         page = ledger.jobs(selection, limit=_BATCH, after=page.next)
         yield page.jobs
+
+
+def read_again(ledger: Ledger, jobs: Sequence[SelectedJob]) -> list[SelectedJob]:
+    """Return a batch of jobs as they are now. One that is gone is left out, even if a later job has its id."""
+    found = ledger.find([job.id for job in jobs]) if jobs else {}
+    same = (job for job in jobs if job.id in found and found[job.id].enqueued == job.enqueued)
+    return [SelectedJob.of(found[job.id])._replace(id=job.id) for job in same]
 
 
 def in_batches(items: Sequence[T]) -> Iterator[Sequence[T]]:

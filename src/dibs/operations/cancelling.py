@@ -1,23 +1,29 @@
 """Cancels the unfinished jobs that match filters. Finding and cancelling are two steps, so a tool can ask between.
 
-Only the jobs that were found are cancelled. A later job is spared, even if it has the id of one of them.
+The jobs that were found are cancelled, even if they fail, snooze or become due in between. A later job is spared,
+even if it has the id of one of them.
 """
 
 from __future__ import annotations
 
 import functools
+import time
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Sequence
-
-from msgspec.structs import replace
+from collections.abc import Callable, Collection, Sequence
 
 from dibs.brokers.contract import Broker, CancelAnswer
 from dibs.errors import BadOption
-from dibs.ledger.job_info import ENDED, STATUSES, JobInfo, Status
+from dibs.ledger.job_info import ENDED, STATUSES, UNFINISHED, Matches, SelectedJob, Status
 from dibs.model.names import check_id
 from dibs.operations import audit, reach
-from dibs.operations.batches import SelectedJob, in_batches, read_batches, require_values
+from dibs.operations.batches import in_batches, raise_if_gap, read_again, require_values
 from dibs.operations.search import JobFilters, select_ids, select_jobs
+
+_WAITING: frozenset[Status] = frozenset({"ready", "delayed"})
+_TAKEN: frozenset[CancelAnswer] = frozenset({"cancelled", "requested"})
+#: A job that has started and may not be stopped can fail at once, and wait again. It gets this many more looks, with
+#: a pause of this many seconds before each.
+_LOOKS, _PAUSE = 10, 0.1
 
 
 def cancel(broker: Broker, ids: Collection[object], filters: JobFilters) -> int:
@@ -27,24 +33,23 @@ def cancel(broker: Broker, ids: Collection[object], filters: JobFilters) -> int:
         if ids:
             answers = Counter(audit.cancel(broker, sorted(map(check_id, select_ids(ids)))).values())
         else:
-            answers = Cancellation(broker, filters).carry_out()
+            found = Cancellation(broker, filters)
+            answers = found.carry_out()
+            raise_if_gap(found.gap, answers["cancelled"] + answers["requested"])
     return answers["cancelled"] + answers["requested"]
 
 
 class Cancellation:
     """The unfinished jobs that match all filters now. Without a filter, those are all unfinished jobs.
 
-    A tool passes `find` to select the jobs that it shows. It gets the states that may be cancelled.
+    A tool passes `find` to select the jobs that it shows. It gets the selected states.
 
     Raises:
         BadOption: a filter is empty or invalid, or selects jobs that have ended.
     """
 
     def __init__(
-        self,
-        broker: Broker,
-        filters: JobFilters,
-        find: Callable[[frozenset[Status]], Iterable[JobInfo]] | None = None,
+        self, broker: Broker, filters: JobFilters, find: Callable[[frozenset[Status]], Matches] | None = None
     ) -> None:
         selection = select_jobs(filters)
         require_values(filters)
@@ -53,15 +58,15 @@ class Cancellation:
             raise BadOption("Only unfinished jobs can be cancelled; drop dead letters instead. Nothing was changed.")
         self._broker = broker
         self._has_filter = bool(filters)
-        self._statuses: frozenset[Status] = frozenset(STATUSES) - ENDED
+        statuses = UNFINISHED
         self._details = audit.describe_filters(filters)
         if selection.statuses is not None:
-            self._statuses = selection.statuses
-            self._details = audit.describe_filters({"state": " or ".join(sorted(self._statuses)), **filters})
-        batches = read_batches(broker.ledger, replace(selection, statuses=self._statuses))
-        found = find(self._statuses) if find else (job for batch in batches for job in batch)
-        #: Newest first, so that cancelling the first job of an ordered key does not start the next.
-        self.jobs = [SelectedJob.of(job) for job in found]
+            statuses = selection.statuses
+            self._details = audit.describe_filters({"state": " or ".join(sorted(statuses)), **filters})
+        #: The states in which a job that was found can be cancelled.
+        self._statuses = statuses | _WAITING
+        #: The last enqueued first, so that cancelling the first job of an ordered key does not start the next.
+        self.jobs, self.gap = find(statuses) if find else broker.ledger.unfinished(selection)
         self.queues = sorted({job.queue for job in self.jobs})
 
     def describe(self) -> str:
@@ -75,32 +80,33 @@ class Cancellation:
         return reach.of_search(self._broker, "cancel", lambda: [job.id for job in self.jobs])
 
     def carry_out(self) -> Counter[CancelAnswer]:
-        """Cancel the jobs, inside `audit.acting`. A job that has left the selected states counts as "over"."""
-        answers: Counter[CancelAnswer] = Counter()
+        """Cancel the jobs, inside `audit.acting`. A job that has ended, or may not be stopped, counts as "over"."""
+        answers: dict[str, CancelAnswer] = {}
+        audit.count_others("cancel", self.count_others)
+        started = self._cancel_all(self.jobs, answers)
+        for _ in range(_LOOKS):
+            if started:
+                time.sleep(_PAUSE)
+                started = self._cancel_all(started, answers)
+        return Counter(answers.get(job.id, "over") for job in self.jobs)
+
+    def _cancel_all(self, jobs: Sequence[SelectedJob], answers: dict[str, CancelAnswer]) -> list[SelectedJob]:
+        """Add to the answers, and return the jobs that are spared because they are running."""
+        started: list[SelectedJob] = []
 
         def cancel_batch(batch: Sequence[SelectedJob]) -> int:
-            counts = self._cancel(batch)
-            answers.update(counts)
-            return counts["cancelled"] + counts["requested"]
+            present = read_again(self._broker.ledger, batch)
+            started.extend(job for job in present if job.status == "running" and job.status not in self._statuses)
+            ids = [job.id for job in present if job.status in self._statuses]
+            taken = {job_id: answer for job_id, answer in self._broker.cancel(ids).items() if answer in _TAKEN}
+            # Another selected job of its flow may have taken a job along.
+            rest = read_again(self._broker.ledger, [job for job in batch if job.id not in taken])
+            taken.update((job.id, "cancelled") for job in rest if job.status == "cancelled")
+            answers.update(taken)
+            return len(taken)
 
-        audit.count_others("cancel", self.count_others)
-        for batch in in_batches(self.jobs):
+        for batch in in_batches(jobs):
             act = functools.partial(cancel_batch, batch)
             targets = self.queues if self._has_filter else [job.id for job in batch]
             audit.counted(self._broker, "cancel", targets, act, details=self._details)
-        return answers
-
-    def _cancel(self, batch: Sequence[SelectedJob]) -> Counter[CancelAnswer]:
-        ids = [job_id for job_id, status in self._read_statuses(batch).items() if status in self._statuses]
-        answers = self._broker.cancel(ids)
-        rest = [job for job in batch if answers.get(job.id) not in {"cancelled", "requested"}]
-        statuses = self._read_statuses(rest) if rest else {}
-        for job in rest:  # another selected job of its flow may have taken it along
-            answers[job.id] = "cancelled" if statuses.get(job.id) == "cancelled" else "over"
-        return Counter(answers.values())
-
-    def _read_statuses(self, jobs: Sequence[SelectedJob]) -> dict[str, Status]:
-        found = self._broker.ledger.find([job.id for job in jobs])
-        return {
-            job.id: found[job.id].status for job in jobs if job.id in found and found[job.id].enqueued == job.enqueued
-        }
+        return [job for job in started if job.id not in answers]

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from dibs.brokers.contract import Broker
-from dibs.ledger.job_info import JobInfo, JobSelection, Page, Status, read_cursor
+from dibs.ledger.job_info import JobInfo, JobSelection, Matches, Page, Status, read_cursor
 from dibs.model.headers import FLOW
 from dibs.operations.argument_scan import ArgumentScan, Place
 from dibs.operations.arguments import ArgumentNames
@@ -80,19 +80,23 @@ class JobSearch:
         page = replace(tagged, jobs=jobs, next=cursor, is_cut=cursor is not None and len(jobs) < limit)
         return Found(page, "" if jobs and not others and scan.is_complete else scan.describe() + self._caveat)
 
-    def read_all(self, statuses: frozenset[Status]) -> Iterator[JobInfo]:
-        """Yield the jobs of all pages that are in these states, newest first."""
+    def read_all(self, statuses: frozenset[Status]) -> Matches:
+        """Return all matches in these unfinished states. Unlike a page, it searches any number of arguments."""
         narrow = replace(self._selection, statuses=statuses & (self._selection.statuses or statuses))
-        ids: Collection[str] = ()
-        if self._needs_scan:  # of the whole selection, because a narrower one would reach jobs that no page shows
-            scan = ArgumentScan(self._names, self._selection, Place()).run(self._ledger)
-            ids = scan.found
-            self.note = scan.describe() + self._caveat if ids or not scan.is_complete else ""
-            private = self._names.private_with({term.name for term in narrow.tags})
-            for task in (task for task in private if narrow.task in (None, task)):
-                self.note = f"{self.note} Jobs of the private task {task} never match.".strip()
-        tagged = (job for batch in read_batches(self._ledger, narrow) for job in batch if job.id not in ids)
-        yield from _merge(tagged, self._read(narrow, ids))
+        if not self._needs_scan:
+            return self._ledger.unfinished(narrow)
+        # Only this read depends on states, so a job that changes its state afterwards is still found.
+        jobs, gap = self._ledger.unfinished(replace(narrow, tags=()))
+        with_tags = JobSelection(queue=narrow.queue, task=narrow.task, tags=narrow.tags)
+        tagged = {job.id for job in self._ledger.unfinished(with_tags).jobs}
+        names = {term.name for term in narrow.tags}
+        skipped = set(self._names.tasks_without(names))
+        scan = ArgumentScan(self._names, narrow, Place())
+        scan.check(self._ledger, [job.id for job in jobs if job.id not in tagged and job.task not in skipped])
+        self.note = scan.describe() + self._caveat if scan.found or not scan.is_complete else ""
+        for task in (task for task in self._names.private_with(names) if narrow.task in (None, task)):
+            self.note = f"{self.note} Jobs of the private task {task} never match.".strip()
+        return Matches([job for job in jobs if job.id in tagged or job.id in scan.found], f"{gap} {scan.gap}".strip())
 
     def _read(self, selection: JobSelection, ids: Collection[str]) -> Iterator[JobInfo]:
         for part in in_batches(list(ids)):

@@ -38,8 +38,7 @@ def of_purge(broker: Broker, queue: str, states: Collection[PurgeState]) -> int 
 
 
 def purgeable_states(broker: Broker) -> list[PurgeState]:
-    """Return the states that the broker can purge, in the order that empties a queue."""
-    # Pending jobs count as delayed. They go first, or the purge of their inputs would cancel or release them.
+    """Return the states that the broker can purge."""
     return ["delayed", "ready"] if broker.capabilities.counts_held else ["ready"]
 
 

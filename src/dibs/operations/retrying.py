@@ -5,15 +5,15 @@ A job whose delay has ended may still wait for a pause or a limit. `dibs.operati
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, cast
 
 from dibs.brokers.contract import Broker
 from dibs.errors import BadOption, UsageError
-from dibs.ledger.job_info import JobInfo
+from dibs.ledger.job_info import SelectedJob
 from dibs.model.message import now_ms
 from dibs.operations import audit
-from dibs.operations.batches import SelectedJob, in_batches, read_batches, require_values
+from dibs.operations.batches import in_batches, read_again, require_values
 from dibs.operations.search import JobFilters, select_ids, select_jobs
 
 _FILTERS = ("queue", "task", "tags", "error")
@@ -47,34 +47,32 @@ def retry(broker: Broker, ids: Collection[object], filters: Mapping[str, Any], *
         raise BadOption(
             "Pass either job ids, a filter, or all=True for every job that waits for a retry. Nothing was changed."
         )
-    batches: Iterator[list[JobInfo]]
     if ids:
         targets = sorted(select_ids(ids))
-        batches = (list(broker.ledger.find(batch).values()) for batch in in_batches(targets))
+        named = (job for batch in in_batches(targets) for job in broker.ledger.find(batch).values())
+        jobs = list({job.id: SelectedJob.of(job) for job in named}.values())
     else:
         selection = select_jobs(cast("JobFilters", {**filters, "status": "delayed"}))
         targets = [filters["queue"]] if "queue" in filters else []
-        # Newest first, so a job that fails again meanwhile is not met again.
-        batches = ([job for job in batch if job.attempt > 1] for batch in read_batches(broker.ledger, selection))
-    retries, details = Retries(), audit.describe_filters(filters)
-    audit.counted(broker, "retry", targets, lambda: _end_delays(broker, batches, retries), details=details)
-    return retries
+        jobs = [job for job in broker.ledger.unfinished(selection).jobs if job.attempt > 1]
+    return _end_delays(broker, jobs, targets, audit.describe_filters(filters))
 
 
-def start_now(broker: Broker, jobs: Iterable[JobInfo], filters: JobFilters) -> Retries:
+def start_now(broker: Broker, jobs: Sequence[SelectedJob], filters: JobFilters) -> Retries:
     """End any delay of the jobs that a tool has found with these filters, and record it."""
-    queues = {job.id: job.queue for job in jobs}
-    batches = (list(broker.ledger.find(batch).values()) for batch in in_batches(list(queues)))
-    retries, details = Retries(), audit.describe_filters(filters)
-    targets = sorted(set(queues.values()) if filters else queues)
-    audit.counted(broker, "retry", targets, lambda: _end_delays(broker, batches, retries), details=details)
+    targets = sorted({job.queue if filters else job.id for job in jobs})
+    return _end_delays(broker, jobs, targets, audit.describe_filters(filters))
+
+
+def _end_delays(broker: Broker, jobs: Sequence[SelectedJob], targets: list[str], details: str) -> Retries:
+    retries = Retries()
+
+    def act() -> int:
+        for batch in in_batches(jobs):
+            if left := {job.id: job for job in read_again(broker.ledger, batch) if job.status == "delayed"}:
+                retries.changed += [left.pop(job_id) for job_id in broker.retry(list(left))]
+                retries.delayed += [job for job in left.values() if job.due is None or job.due > now_ms()]
+        return len(retries.changed)
+
+    audit.counted(broker, "retry", targets, act, details=details)
     return retries
-
-
-def _end_delays(broker: Broker, batches: Iterable[list[JobInfo]], retries: Retries) -> int:
-    for batch in batches:
-        jobs = {job.id: job for job in batch if job.status == "delayed"}
-        if jobs:
-            retries.changed += [SelectedJob.of(jobs.pop(job_id)) for job_id in broker.retry(list(jobs))]
-            retries.delayed += [SelectedJob.of(job) for job in jobs.values() if job.due is None or job.due > now_ms()]
-    return len(retries.changed)

@@ -9,8 +9,8 @@ from typing import Literal, NamedTuple
 from dibs.brokers.contract import Broker
 from dibs.brokers.gate import Blocker
 from dibs.errors import BrokerError
+from dibs.ledger.job_info import SelectedJob
 from dibs.model.keys import PRIVATE
-from dibs.operations.batches import SelectedJob
 
 
 class Pause(NamedTuple):

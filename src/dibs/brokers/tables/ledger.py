@@ -10,11 +10,11 @@ import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, TypedDict, TypeVar
 
 from dibs.brokers.tables import history, queries, releases, task_sums
 from dibs.brokers.tables.connection import Connection
-from dibs.ledger.job_info import Backlog, Calls, JobCounts, JobInfo, JobSelection
+from dibs.ledger.job_info import Backlog, Calls, JobCounts, JobInfo, JobSelection, Matches
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.model.message import now_ms
 
@@ -68,6 +68,15 @@ class TableLedger(ABC):
         """Return the prefix whose actions the audit shows, or None for all."""
         return self._prefix
 
+    def unfinished(self, selection: JobSelection) -> Matches:
+        """Return all selected jobs that have not ended."""
+        from dibs.brokers.tables.unfinished import read  # noqa: PLC0415
+
+        return self._read(
+            lambda connection: Matches(read(connection, selection, now=self._now(), **self._scope(connection))),
+            needs_queue_list=True,
+        )
+
     def count(self, selection: JobSelection) -> JobCounts:
         """Return the number of selected jobs in each status."""
         from dibs.brokers.tables.job_counts import count  # noqa: PLC0415
@@ -85,17 +94,16 @@ class TableLedger(ABC):
         """Yield the calls of the selected jobs, newest first."""
         from dibs.brokers.tables.calls import read  # noqa: PLC0415
 
-        wanted, few = self._read(
-            lambda connection: queries.plan_scan(
-                connection, selection, before, now=self._now(), **self._scope(connection)
-            ),
-            needs_queue_list=True,
-        )
-        wanted["skipped"] = json.dumps(list(skipped))
-        while wanted["before"] is not None:
-            batch = self._read_more(partial(read, wanted=wanted, few=few))
+        def start(connection: Connection) -> tuple[dict[str, Any], list[int] | None, Calls]:
+            wanted, few = queries.plan_scan(connection, selection, before, now=self._now(), **self._scope(connection))
+            wanted["skipped"] = json.dumps(list(skipped))
+            return wanted, few, read(connection, wanted, few)
+
+        wanted, few, batch = self._read(start, needs_queue_list=True)
+        yield batch
+        while batch.next is not None:
+            batch = self._read_more(partial(read, wanted=wanted | {"before": batch.next}, few=few))
             yield batch
-            wanted["before"] = batch.next
 
     def bodies(self, ids: Collection[str]) -> dict[str, bytes]:
         """Return the bodies of the jobs in a list."""

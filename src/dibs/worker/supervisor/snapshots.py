@@ -8,7 +8,7 @@ import socket
 
 import msgspec
 
-from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
+from dibs.ledger.snapshot import MOST_RUNNING, ExecutorInfo, Running, WorkerInfo
 from dibs.model.message import Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, RetryIn
 from dibs.system.processes import resident_bytes
@@ -22,8 +22,6 @@ from dibs.worker.supervisor.slots import Slots
 #: Seconds between two snapshots, and between a change and its snapshot. Without the second delay, a slot would look
 #: free between two jobs.
 _INTERVAL, _SETTLED = 1.0, 0.05
-#: The maximum number of jobs per executor that a snapshot lists.
-_MOST_RUNNING = 100
 #: The characters of `DIBS_RELEASE` that are reported.
 _LONGEST_RELEASE = 200
 #: The kinds of outcomes that are counted, as the snapshot names them.
@@ -100,7 +98,7 @@ class SnapshotPublisher:
         )
 
     def _executor(self, child: Child) -> ExecutorInfo:
-        shown = list(child.running.items())[:_MOST_RUNNING]
+        shown = list(child.running.items())[:MOST_RUNNING]
         return ExecutorInfo(
             pid=child.process.pid,
             started=child.process.started,

@@ -8,7 +8,7 @@ import re
 from dibs.brokers.postgres.editing import swap
 from dibs.brokers.sql import dead, moving, ownership, snoozes
 from dibs.brokers.sql.gate import covers
-from dibs.brokers.tables import calls, history, letter_groups, queries, ready, tags, timings
+from dibs.brokers.tables import calls, history, letter_groups, queries, ready, tags, timings, unfinished
 from dibs.brokers.tables.queries import FITS, IN_SCOPE
 from dibs.brokers.tables.schema import select_list
 from dibs.brokers.tables.states import CANCELLED, DONE, READY
@@ -120,7 +120,7 @@ AND CASE WHEN name = :name AND text BETWEEN :low AND :high AND number < :before 
 """
 
 _SELECTING_BY_STATE = (
-    *(queries.BY_SEQ, queries.FITTING_AMONG, calls.AMONG, ready.DUE, ready.PARKED),
+    *(queries.BY_SEQ, queries.FITTING_AMONG, calls.AMONG, unfinished.AMONG, ready.DUE, ready.PARKED),
     *(history.OVER, history.DEAD, history.DEAD_LAST, dead.SMALL_LETTERS),
     *(moving.NEXT["delayed"], moving.NEXT["dead"], moving.NEXT_PARKED, moving.NEXT_DUE),
     *(moving.MARKED, *moving.COUNT_STAYING),

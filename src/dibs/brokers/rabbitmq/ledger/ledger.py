@@ -22,10 +22,10 @@ from dibs.brokers.tables.ledger import TableLedger
 from dibs.brokers.tables.ready import ready_times
 from dibs.brokers.tables.states import DELAYED, PARKED, PENDING
 from dibs.errors import BrokerBusy
-from dibs.ledger.job_info import ENDED, Calls, Ending, JobCounts, JobInfo, JobSelection, Page, Status
+from dibs.ledger.job_info import ENDED, Calls, Ending, JobCounts, JobInfo, JobSelection, Matches, Page, Status
 from dibs.ledger.periods import HOUR
 from dibs.ledger.privacy import conceal_worker, for_operator
-from dibs.ledger.snapshot import Running, WorkerInfo
+from dibs.ledger.snapshot import MOST_RUNNING, Running, WorkerInfo
 from dibs.ledger.statistics import MINUTE
 from dibs.model.message import now_ms
 from dibs.model.url import Address
@@ -204,9 +204,25 @@ class RabbitLedger(TableLedger):
         shown = [_as_running(job, *running[job.id]) if job.id in running else job for job in page.jobs]
         kept = [for_operator(job) for job in shown if statuses is None or job.status in statuses]
         if statuses == _RUNNING:
-            times = range(selection.since or 0, queries.LAST_MS if selection.until is None else selection.until)
-            kept = [job for job in kept if (job.enqueued or 0) in times or (job.started or 0) in times]
+            kept = [job for job in kept if _is_in_range(selection, job.enqueued, job.started)]
         return msgspec.structs.replace(page, jobs=kept, no_workers=no_workers)
+
+    def unfinished(self, selection: JobSelection) -> Matches:
+        """Return all selected jobs that have not ended. See `Ledger.unfinished`."""
+        running, no_workers = _running(self._replies().call_roll(self._timeout))
+        statuses = selection.statuses
+        jobs = [
+            job._replace(status="running", started=running[job.id][0].since)
+            if job.id in running and job.status in _WAITING
+            else job
+            for job in super().unfinished(_for_index(selection, running)).jobs
+        ]
+        jobs = [job for job in jobs if statuses is None or job.status in statuses]
+        if statuses == _RUNNING:
+            jobs = [job for job in jobs if _is_in_range(selection, job.enqueued, job.started)]
+        # An unreported job is listed as ready.
+        misses_running = statuses is not None and "running" in statuses and "ready" not in statuses
+        return Matches(jobs, (no_workers or _describe_unreported(running)) if misses_running else "")
 
     def count(self, selection: JobSelection) -> JobCounts:
         """Return the number of selected jobs in each status. See `Ledger.count`."""
@@ -432,6 +448,18 @@ def _for_index(selection: JobSelection, running: Collection[str]) -> JobSelectio
     return selection
 
 
+def _is_in_range(selection: JobSelection, *times: int | None) -> bool:
+    selected = range(selection.since or 0, queries.LAST_MS if selection.until is None else selection.until)
+    return any((each or 0) in selected for each in times)
+
+
+def _describe_unreported(running: dict[str, tuple[Running, WorkerInfo]]) -> str:
+    executors = (executor for _, worker in running.values() for executor in worker.executors)
+    if any(executor.held > len(executor.running) >= MOST_RUNNING for executor in executors):
+        return f"On RabbitMQ, an executor reports only {MOST_RUNNING} of its running jobs."
+    return ""
+
+
 def _page(connection: sqlite3.Connection, selection: JobSelection, limit: int, after: str | None) -> Page:
     return queries.jobs(connection, selection, limit=limit, after=after, budget=_BUDGET, has_tasks=True)
 
@@ -449,8 +477,7 @@ def _count(
         return job_counts.count(connection, changed, prefix="", hidden=(), now=now)
 
     ids = frozenset(running) if selection.ids is None else selection.ids.intersection(running)
-    times = range(selection.since or 0, queries.LAST_MS if selection.until is None else selection.until)
-    started = frozenset(job_id for job_id in ids if running[job_id][0].since in times)
+    started = frozenset(job_id for job_id in ids if _is_in_range(selection, running[job_id][0].since))
     listed = count()
     numbers = listed.numbers - count(statuses=_WAITING, ids=ids).numbers
     if selection.statuses is None or "running" in selection.statuses:

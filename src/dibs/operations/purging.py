@@ -1,0 +1,17 @@
+"""Deletes the waiting jobs of a queue, and records it."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from dibs.brokers.contract import Broker, PurgeState
+from dibs.operations import audit, reach
+
+
+def purge(broker: Broker, queue: str, state: PurgeState | Literal["all"]) -> int:
+    """See `Broker.purge`."""
+    states = reach.purgeable_states(broker) if state == "all" else [state]
+    with audit.as_one_action():
+        audit.count_others("purge", lambda: reach.of_purge(broker, queue, states))
+        details = "; ".join(states)
+        return audit.counted(broker, "purge", [queue], lambda: broker.purge(queue, state=state), details=details)
