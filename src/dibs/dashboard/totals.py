@@ -35,12 +35,13 @@ def count_states(
     """
     selection = select_jobs(filters)
     counts = source.history(("states", key), lambda: count_by_status(source.ledger, source.names, selection))
-    totals = {status: _total(counts, status) for status in STATUSES}
+    totals: dict[Status | None, Total] = {status: _total(counts, status) for status in STATUSES}
     if whole is not None:
         listed = Counter(job.status for job in whole.jobs)
-        totals |= {status: Total(listed[status]) for status in selection.statuses or STATUSES}
-    every = Total(sum(each.number for each in totals.values()), any(each.is_cut for each in totals.values()))
-    return {None: every} | {status: totals[status] for status in STATUSES}
+        for status in selection.statuses or STATUSES:
+            totals[status] = Total(listed[status])
+    totals[None] = Total(sum(each.number for each in totals.values()), any(each.is_cut for each in totals.values()))
+    return totals
 
 
 def count_letters(source: DataSource, key: Hashable, filters: JobFilters, whole: Page | None) -> Total:

@@ -19,12 +19,17 @@ from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, DUE, PARK
 from dibs.ledger.job_info import STATUSES, JobCounts, JobSelection, Status
 from dibs.model.error_groups import kind_of
 
+Statements = dict[Status, list[str]]
+
 #: The most rows that are read of one range of an index: an incident of 100,000 jobs, and some others.
 MOST_READ = 120_000
 #: Seconds for the checks that SQL cannot make: of tags, and of errors without a stored group.
 _BUDGET = 3.0
 #: The jobs that one statement returns for those checks.
 _CHECKED_AT_ONCE = 2000
+
+#: These jobs are in no group of errors.
+_FINISHED: frozenset[Status] = frozenset({"done", "cancelled"})
 
 #: With this condition, a range of `due` is one lookup for each queue.
 EACH_QUEUE = "queue IN (SELECT name FROM dibs_queues WHERE name BETWEEN :low AND :high)"
@@ -50,15 +55,17 @@ _COUNT = """
 SELECT count(*), count(fits) FROM (SELECT CASE WHEN {} THEN 1 END AS fits FROM dibs_jobs WHERE {} LIMIT :most) AS seen
 """
 #: Each returns the number of rows that it has read, and of selected jobs.
-IN_QUEUES = {status: [_COUNT.format(IN_SCOPE, part) for part in parts] for status, parts in _RANGES.items()}
-FITTING = {status: [_COUNT.format(FITS, part) for part in parts] for status, parts in _RANGES.items()}
+IN_QUEUES: Statements = {
+    status: [_COUNT.format(IN_SCOPE, part) for part in parts] for status, parts in _RANGES.items()
+}
+FITTING: Statements = {status: [_COUNT.format(FITS, part) for part in parts] for status, parts in _RANGES.items()}
 _CANDIDATE = f"""
 SELECT CASE WHEN {FITS} THEN
     CASE WHEN state = {DEAD} AND :has_tags = 0 AND {LETTER_GROUP} = :error THEN '' ELSE id END
 END FROM dibs_jobs WHERE {{}} LIMIT :most
 """
 #: Each returns a row for each job: its id if it must be checked, '' if it is selected, and NULL if it is not.
-CANDIDATES = {status: [_CANDIDATE.format(part) for part in parts] for status, parts in _RANGES.items()}
+CANDIDATES: Statements = {status: [_CANDIDATE.format(part) for part in parts] for status, parts in _RANGES.items()}
 BY_IDS = "FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(:ids))"
 # Served by the index of the ids. CASE rules out the indexes of the queues.
 CHECKED = f"""
@@ -74,15 +81,15 @@ def count(
     """See `Ledger.count`, and `queries.scope` for the arguments."""
     wanted = queries.parameters(selection, prefix, hidden if selection.queue is None else (), now, None)
     wanted |= {"most": MOST_READ + 1, "has_tags": int(bool(selection.tags))}
-    statuses = [status for status in STATUSES if selection.statuses is None or status in selection.statuses]
+    statuses = frozenset[Status](STATUSES if selection.statuses is None else selection.statuses)
     if selection.error is not None:
-        statuses = [status for status in statuses if status not in ("done", "cancelled")]
+        statuses -= _FINISHED
     if queries.lacks_queue(connection, selection, prefix):
         return JobCounts(Counter())
     ids = _tagged(connection, selection) if selection.ids is None else list(selection.ids)
     if ids is not None:
         found, is_cut = _Checks(connection, selection, wanted).count(ids)
-        return JobCounts(Counter({each: found[each] for each in statuses}), frozenset(statuses if is_cut else ()))
+        return JobCounts(Counter({each: found[each] for each in statuses}), statuses if is_cut else frozenset())
     if selection.tags or selection.error is not None:
         return _count_checked(connection, selection, wanted, statuses)
     is_plain = selection == JobSelection(statuses=selection.statuses, queue=selection.queue)
@@ -105,7 +112,7 @@ def _tagged(connection: Connection, selection: JobSelection) -> list[str] | None
 
 
 def _count_checked(
-    connection: Connection, selection: JobSelection, wanted: dict[str, Any], statuses: Sequence[Status]
+    connection: Connection, selection: JobSelection, wanted: dict[str, Any], statuses: frozenset[Status]
 ) -> JobCounts:
     numbers, cut = Counter[Status](), set[Status]()
     unsure: dict[Status, list[str]] = {status: [] for status in statuses}

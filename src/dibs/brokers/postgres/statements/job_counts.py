@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from dibs.brokers.postgres.editing import swap
 from dibs.brokers.tables import job_counts
 from dibs.brokers.tables.queries import LETTER_GROUP
-from dibs.ledger.job_info import Status
 
 _EACH_QUEUE = "queue = ANY (ARRAY(SELECT name FROM dibs_queues WHERE name BETWEEN :low AND :high))"
 #: The table of the done and cancelled jobs, with the columns that it lacks.
@@ -23,7 +22,7 @@ LATERAL (SELECT queue, state, due, started, ended, reason, death_error, error_gr
 """
 
 
-def _replace(statements: dict[Status, list[str]], join: str) -> Iterator[tuple[str, str]]:
+def _replace(statements: job_counts.Statements, join: str) -> Iterator[tuple[str, str]]:
     for status, parts in statements.items():
         table = _FINISHED if status in ("done", "cancelled") else "dibs_states"
         for shared in parts:
