@@ -35,3 +35,14 @@ def test_an_error_of_several_lines_stays_on_the_line_of_its_letter(shell):
 
     assert "ValueError: first\\nsecond\n    To replay it" in shell.ok("flows", job.id).out
     assert "ValueError: first\\nsecond\n  To continue" in shell.ok("job", job.id).out
+
+
+def test_a_cancel_by_the_tag_of_a_stalled_flow_ends_it(shell):
+    with closing(shell.open()) as app:
+        mill = Mill(app)
+        mill.broken.add(1)
+        job = mill.total.enqueue([mill.number.prepare(1).output])
+        mill.drain("dead", job)
+
+        assert shell.ok("cancel", f"dibs-flow={job.id}", "--yes").out.startswith(("cancelled 1", "requested 1"))
+        mill.drain("cancelled", job)

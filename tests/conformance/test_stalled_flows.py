@@ -2,6 +2,7 @@
 
 import pytest
 
+from dibs.operations.cancelling import Cancellation
 from dibs.operations.flows.cancelling import cancel_flow
 from tests.conformance.flowing import Mill
 from tests.conformance.test_flow_reports import asking
@@ -61,3 +62,28 @@ def test_a_cancel_of_the_flow_takes_all_last_jobs_and_starts_no_cleanup(mill):
         until(lambda: control.flow(letter.id).counts == {"cancelled": 4, "dead": 1})
         assert not cancel_flow(mill.app.broker, letter.id)
     assert mill.runs == [("number", 1)]
+
+
+def test_a_filter_that_names_a_flow_cancels_its_stalled_jobs_and_no_other_filter_does(mill):
+    jobs = [mill.total.enqueue([mill.total.prepare([mill.number.prepare(1).output]).output]) for _ in range(2)]
+    mill.drain("dead", *jobs)
+    control, tags = mill.app.control, {"dibs-flow": jobs[0].id}
+
+    assert control.cancel(task="total") == control.cancel(tags=tags, status="pending") == 0
+    assert Cancellation(mill.app.broker, {"tags": tags}).describe() == "2 jobs (2 stalled)"
+    assert control.cancel(tags=tags) == 2
+
+    mill.drain("cancelled", jobs[0])
+    assert (jobs[1].status(), len(mill.letters())) == ("dead", 2)
+
+
+def test_a_pending_job_that_stalls_after_the_question_is_cancelled(mill):
+    job = mill.total.enqueue([mill.part(1).output])
+    with asking(mill):
+        mill.has("pending", job)
+    found = Cancellation(mill.app.broker, {"task": "total"})
+    mill.drain("dead", job)
+
+    found.carry_out()
+
+    mill.drain("cancelled", job)

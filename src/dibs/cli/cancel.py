@@ -64,6 +64,7 @@ job. If --state leaves out running, it spares those that have started.
 
 In a flow, this also cancels the unfinished jobs that the job waits for, and
 the jobs that need any of them. The command says how many those are.
+dibs-flow=ID cancels a whole flow, including its stalled jobs.
 
 If an id is unknown, or the arguments of a job could not be checked, the other
 jobs are still cancelled and the exit code is 2.

@@ -11,12 +11,15 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 
+from msgspec.structs import replace
+
 from dibs.brokers.contract import Broker, CancelAnswer
 from dibs.errors import BadOption
-from dibs.ledger.job_info import ENDED, STATUSES, UNFINISHED, Matches, SelectedJob, Status
+from dibs.ledger.job_info import ENDED, STATUSES, UNFINISHED, JobSelection, Matches, SelectedJob, Status
+from dibs.model.headers import FLOW
 from dibs.model.names import check_id
 from dibs.operations import audit, reach
-from dibs.operations.batches import in_batches, raise_if_gap, read_again, require_values
+from dibs.operations.batches import in_batches, raise_if_gap, read_again, read_batches, require_values
 from dibs.operations.search import JobFilters, select_ids, select_jobs
 
 _WAITING: frozenset[Status] = frozenset({"ready", "delayed"})
@@ -41,6 +44,8 @@ def cancel(broker: Broker, ids: Collection[object], filters: JobFilters) -> int:
 
 class Cancellation:
     """The unfinished jobs that match all filters now. Without a filter, those are all unfinished jobs.
+
+    A filter that names a flow, and no state, also selects its stalled jobs.
 
     A tool passes `find` to select the jobs that it shows. It gets the selected states.
 
@@ -67,12 +72,16 @@ class Cancellation:
         self._statuses = statuses | _WAITING
         #: The last enqueued first, so that cancelling the first job of an ordered key does not start the next.
         self.jobs, self.gap = find(statuses) if find else broker.ledger.unfinished(selection)
+        if selection.statuses is None and any(tag.name == FLOW for tag in selection.tags):
+            jobs = {job.id: job for job in (*self.jobs, *self._find_stalled(selection))}
+            self.jobs = sorted(jobs.values(), key=lambda job: job.enqueued or 0, reverse=True)
         self.queues = sorted({job.queue for job in self.jobs})
 
     def describe(self) -> str:
         """Return the count for a question, such as "3 jobs (1 delayed, 2 ready)"."""
         counts = Counter(job.status for job in self.jobs)
-        states = ", ".join(f"{counts[status]:,} {status}" for status in STATUSES if counts[status])
+        names = {status: "stalled" if status == "dead" else status for status in STATUSES if counts[status]}
+        states = ", ".join(f"{counts[status]:,} {name}" for status, name in names.items())
         return f"{len(self.jobs):,} {'job' if len(self.jobs) == 1 else 'jobs'} ({states})"
 
     def count_others(self) -> int | None:
@@ -98,6 +107,9 @@ class Cancellation:
             present = read_again(self._broker.ledger, batch)
             started.extend(job for job in present if job.status == "running" and job.status not in self._statuses)
             ids = [job.id for job in present if job.status in self._statuses]
+            if "pending" in self._statuses and (dead := frozenset(job.id for job in present if job.status == "dead")):
+                ids += [job.id for job in self._find_stalled(JobSelection(ids=dead))]
+            taken: dict[str, CancelAnswer]
             taken = {job_id: answer for job_id, answer in self._broker.cancel(ids).items() if answer in _TAKEN}
             # Another selected job of its flow may have taken a job along.
             rest = read_again(self._broker.ledger, [job for job in batch if job.id not in taken])
@@ -110,3 +122,7 @@ class Cancellation:
             targets = self.queues if self._has_filter else [job.id for job in batch]
             audit.counted(self._broker, "cancel", targets, act, details=self._details)
         return [job for job in started if job.id not in answers]
+
+    def _find_stalled(self, selection: JobSelection) -> list[SelectedJob]:
+        stalled = replace(selection, statuses=frozenset({"dead"}), reason="dependency")
+        return [SelectedJob.of(job) for batch in read_batches(self._broker.ledger, stalled) for job in batch]
