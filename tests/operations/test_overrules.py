@@ -37,8 +37,8 @@ def test_a_cancel_works_in_batches_and_spares_later_jobs(world, monkeypatch):
         assert [(each.action, each.count) for each in app.control.audit()] == [("cancel", 4)]
 
 
-@pytest.mark.parametrize(("filters", "status"), [({"task": "last"}, "cancelled"), ({"status": "pending"}, "ready")])
-def test_a_job_that_changes_its_state_after_the_count_is_spared_only_by_a_filter_on_states(shop, filters, status):
+@pytest.mark.parametrize("filters", [{"task": "last"}, {"status": "pending"}])
+def test_a_job_that_becomes_ready_after_the_count_is_cancelled(shop, filters):
     first = shop.plain.prepare(1)
     job = shop.task("last").enqueue(first.output)
     found = Cancellation(shop.app.broker, filters)
@@ -48,7 +48,7 @@ def test_a_job_that_changes_its_state_after_the_count_is_spared_only_by_a_filter
 
     found.carry_out()
 
-    assert job.status() == status
+    assert job.status() == "cancelled"
 
 
 @pytest.mark.parametrize(
