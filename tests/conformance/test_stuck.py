@@ -4,13 +4,13 @@ from contextlib import closing
 
 import pytest
 
-from dibs import Dead, Limit
+from dibs import Dead, Dibs, Limit
 from dibs.model.message import now_ms
 from dibs.operations.status import gather_app_status
 from dibs.operations.stuck import Stuck, find_stuck
 from tests.conformance.asking import snapshot
 from tests.conformance.flowing import Mill
-from tests.conformance.gated import Shop
+from tests.conformance.gated import Shop, work
 from tests.support.waiting import job, until
 
 HOUR = 3600.0
@@ -23,8 +23,8 @@ def shop(app):
         yield made
 
 
-def stuck(app, **tasks):
-    return find_stuck(app.broker, gather_app_status(app), tasks=tasks or app.tasks)
+def stuck(app):
+    return find_stuck(app.broker, gather_app_status(app))
 
 
 def oldest(app):
@@ -74,13 +74,17 @@ def test_a_paused_key_is_named_with_its_oldest_job_and_in_the_forecast(shop):
 def test_the_key_of_a_private_job_is_not_named(shop):
     pause_key(shop, private=True)
 
-    assert [keys.labels for keys in stuck(shop.app, call=shop.plain).paused_keys] == [[]]
+    assert [keys.labels for keys in stuck(shop.app).paused_keys] == [[]]
 
 
-def test_the_key_of_a_task_that_became_private_is_not_named(shop):
+@pytest.mark.parametrize("world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
+def test_the_key_of_a_task_that_became_private_is_not_named(shop, world):
     pause_key(shop)
 
-    assert [keys.labels for keys in stuck(shop.app, call=shop.task("secret", private=True)).paused_keys] == [[]]
+    with closing(Dibs(world.url, namespace=getattr(world, "namespace", ""))) as deployed:
+        deployed.task(name="call", limit=WEB.by("key"), private=True)(work)
+
+        assert [keys.labels for keys in stuck(deployed).paused_keys] == [[]]
 
 
 def test_a_job_behind_a_full_key_counts_but_a_short_wait_is_not_notable(shop):

@@ -51,26 +51,18 @@ def test_the_default_chart_begins_with_the_history_and_a_chosen_one_stays(scene,
     scene.ran("default", Done(b"1", None, a_run()))
 
     with served(scene.app) as dashboard:
-        default, chosen = (read(dashboard.url + path + query).select_one(".chart") for query in ("", "?from=1h"))
+        default, chosen = (read(dashboard.url + path + query) for query in ("", "?from=1h"))
 
-    assert len(default.select("rect.column")) < 20
-    assert len(chosen.select("rect.column")) >= 60
-
-
-def test_a_shortened_overview_offers_the_whole_hour(scene):
-    with served(scene.app) as dashboard:
-        scene.ran("default", Done(b"1", None, a_run()))
-
-        link = read(dashboard.url).select_one(".range .choice a")
-
-    assert (link.text, link["href"], link.get("aria-current")) == ("1h", "/?from=1h", None)
+    assert len(default.select_one(".chart").select("rect.column")) < 20
+    assert len(chosen.select_one(".chart").select("rect.column")) >= 60
+    assert default.select_one(".range .choice a")["href"] == f"{path}?from=1h"
 
 
 @pytest.mark.parametrize(("minutes", "columns"), [(0, 8), (7, 8), (8, 12), (58, 60), (90, 60)])
 def test_an_axis_keeps_the_first_minute_of_the_history(minutes, columns):
     now = 1_800_000_030_000
 
-    axis = Axis.last_hour(now).since(now - minutes * MINUTE)
+    axis = Axis.last_hour(now).since([now - minutes * MINUTE])
 
     assert (len(axis.starts), axis.end) == (columns, Axis.last_hour(now).end)
 

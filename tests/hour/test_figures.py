@@ -122,7 +122,7 @@ def queues(hour):
     yield "forecast", [found[name]["forecast"]["trend"] for name in QUEUES], ["empty", "paused"]
     ready, running, delayed, dead = (sum(hour.left[name, state] for name in QUEUES) for state in STATES)
     later, status = [delayed] * hour.counts_held, data(hour, "status")
-    yield "status", numbers(text(hour, "status")), [1, 2, ready, running, *later, dead]
+    yield "status", numbers(text(hour, "status").splitlines()[0]), [1, 2, ready, running, *later, dead]
     yield "status --json", [status[state] for state in STATES], [ready, running, *(later or [None]), dead]
     yield "top's summary", numbers(top.splitlines()[1]), [ready, running, 2, dead]
     yield "Waiting now", fact(overview, "Waiting now"), [ready, *later]

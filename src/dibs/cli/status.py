@@ -111,7 +111,7 @@ def _pending_line(snapshot: StatusSnapshot, wanted: set[str], options: argparse.
 def _find_stuck(app: Dibs, snapshot: StatusSnapshot, wanted: set[str]) -> Stuck:
     """Return what is stuck, and print the cause if a part is unknown."""
     queues = [queue for queue in snapshot.queues if not wanted or queue.name in wanted]
-    stuck = find_stuck(app.broker, replace(snapshot, queues=queues), tasks=app.tasks, timeout=_TIMEOUT)
+    stuck = find_stuck(app.broker, replace(snapshot, queues=queues), timeout=_TIMEOUT)
     if stuck.unknown is not None:
         print(visible(f"dibs: Cannot tell what is stuck: {stuck.unknown}"), file=sys.stderr)
     return stuck

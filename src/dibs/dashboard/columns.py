@@ -32,10 +32,9 @@ class Axis(NamedTuple):
         end = floor(now, MINUTE) + MINUTE
         return cls(range(end - HOUR, end, MINUTE))
 
-    def since(self, first: int | None) -> Axis:
-        """Leave out the columns before the one that contains `first`, so that a short history fills the chart."""
-        if first is None:
-            return self
+    def since(self, times: Iterable[int]) -> Axis:
+        """Leave out the columns before the first that has one of these times, so that a short history is readable."""
+        first = min((at for at in times if at >= self.starts.start), default=self.starts.start)
         needed = max(-((first - self.end) // self.starts.step), _FEWEST)
         return self._replace(starts=self.starts[-(needed + -needed % 4) :])
 

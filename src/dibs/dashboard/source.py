@@ -156,7 +156,8 @@ class DataSource:
         """Return the forecast of each queue."""
         if self._first_read.is_running:  # the page of queues must work while the ledger is read
             board = msgspec.structs.replace(board, no_ledger=self.why_late(0))
-        if board.no_ledger or not any(queue.ready and queue.consumers for queue in board.queues):
+        has_backlog = any(queue.ready and queue.consumers for queue in board.queues)
+        if board.no_ledger or not (has_backlog or self.paused_tasks()):
             return forecast_queues(self.broker, board)
         states = tuple(
             (queue.name, not queue.ready, not queue.pending, queue.is_paused, not queue.consumers)

@@ -5,8 +5,8 @@ A query that fails is not an error here, because the queues must still be shown.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -15,9 +15,6 @@ from dibs.brokers.gate import LimitInfo
 from dibs.errors import BrokerError, UsageError
 from dibs.model.keys import PRIVATE
 from dibs.operations.status import LedgerUnread, StatusSnapshot, refresh_within
-
-if TYPE_CHECKING:
-    from dibs.task import AnyTask
 
 #: A wait of this many ms is reported although nothing else is stuck.
 _LONG_WAIT = 60_000
@@ -61,15 +58,12 @@ class Stuck(msgspec.Struct, frozen=True, kw_only=True):
         return now - self.oldest.since >= _LONG_WAIT or bool(self.paused_keys or self.stalled_flows)
 
 
-def find_stuck(
-    broker: Broker, status: StatusSnapshot, *, tasks: Mapping[str, AnyTask], timeout: float | None = None
-) -> Stuck:
+def find_stuck(broker: Broker, status: StatusSnapshot, *, timeout: float | None = None) -> Stuck:
     """Return the oldest job of the snapshot's queues, and the paused keys and stalled flows of the whole app.
 
     Args:
         broker: the broker to query.
         status: its queues and workers.
-        tasks: the app's tasks. The keys of a private one are not shown, even if its jobs were stored as public.
         timeout: the most seconds for catching up with the ledger. None: the caller has done that.
     """
     stuck = Stuck()
@@ -77,7 +71,7 @@ def find_stuck(
         return stuck
     try:
         limits = broker.gate.paused([queue.name for queue in status.queues if queue.ready or queue.delayed])
-        stuck = msgspec.structs.replace(stuck, paused_keys=[_describe(limit, tasks) for limit in limits])
+        stuck = msgspec.structs.replace(stuck, paused_keys=list(map(_describe, limits)))
         stuck = msgspec.structs.replace(stuck, stalled_flows=broker.flows.summary().stalled_flows)
     except (BrokerError, UsageError) as error:  # under gevent there is no thread for a question
         stuck = msgspec.structs.replace(stuck, unknown=str(error))
@@ -88,10 +82,8 @@ def find_stuck(
         return msgspec.structs.replace(stuck, unknown=str(error))
 
 
-def _describe(limit: LimitInfo, tasks: Mapping[str, AnyTask]) -> PausedKeys:
-    is_private = any(tasks[name].options.private for name in limit.tasks if name in tasks)
-    keys = [] if is_private else limit.busiest
-    labels = [key.label for key in keys if key.paused_until and key.label not in {"", PRIVATE}]
+def _describe(limit: LimitInfo) -> PausedKeys:
+    labels = [key.label for key in limit.busiest if key.paused_until and key.label not in {"", PRIVATE}]
     return PausedKeys(limit.name, limit.paused_keys, limit.paused_until or 0, labels[:_LABELS])
 
 

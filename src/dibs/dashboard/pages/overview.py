@@ -47,8 +47,10 @@ def look(source: DataSource, query: OverviewQuery) -> Shown:
     asked = query.read(now, _DEFAULT_RANGE) if query.start or query.end else None
     minutes = source.minutes(now - 60 * MINUTE)
     hour = Columns(minutes, Axis.last_hour(now))
+    releases = source.releases()
     if asked is None or board.no_ledger:
-        drawn = Columns(minutes, hour.axis.since(minutes[0].start if minutes and asked is None else None))
+        recorded = [*(minute.start for minute in minutes), *(release.at for release in releases)]
+        drawn = Columns(minutes, hour.axis.since(recorded)) if asked is None else hour
         shown = Range(drawn.axis.starts.start, drawn.axis.end, shown_zone())
     else:
         shown, drawn = source.history(
@@ -56,7 +58,6 @@ def look(source: DataSource, query: OverviewQuery) -> Shown:
         )
     totals = hour.totals()
     rate = totals.failures / totals.outcomes if totals.outcomes else 0.0
-    releases = source.releases()
     marked = marks(releases, drawn.axis.starts.start, drawn.axis.end)
     timeline = _timeline(source, board, query, minutes)
     by_queue = board.running_in_slots()
@@ -96,7 +97,7 @@ def look(source: DataSource, query: OverviewQuery) -> Shown:
 
 def _stuck(source: DataSource, board: StatusSnapshot) -> Stuck:
     """Return what is stuck, without hidden keys."""
-    find = partial(find_stuck, source.broker, board, tasks=source.names.tasks)
+    find = partial(find_stuck, source.broker, board)
     states = tuple((queue.name, not queue.ready, queue.is_paused) for queue in board.queues)
     found = find() if board.no_ledger else source.history(("stuck", states), find)
     if not source.hides_arguments:

@@ -14,7 +14,7 @@ from dibs.dashboard.ranges import RangeQuery
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.wording import duration
 from dibs.ledger.periods import DAY, SPANS, Window
-from dibs.ledger.task_sums import OTHER, TaskReport, TaskStats
+from dibs.ledger.task_sums import OTHER, SumsByStart, TaskReport, TaskStats
 from dibs.model.message import now_ms
 
 _DEFAULT_RANGE = "1h"
@@ -49,18 +49,26 @@ def look(source: DataSource, query: TasksQuery) -> Shown:
         if query.search.casefold() in stats.task.casefold()
     ]
     window = Window(report.start, report.end)
-    axis = Axis.of(window, _step(report, now), now)
-    if not (query.start or query.end):
-        axis = axis.since(next((minute.start for minute in source.minutes(window.start)), None))
+    axis = whole = Axis.of(window, _step(report, now), now)
     names = [stats.task for stats in matches if stats.ran]
+    sums = (
+        source.history(("sums", key, whole), lambda: source.ledger.task_sums(window, whole.starts.step))
+        if names
+        else {}
+    )
+    if not (query.start or query.end):
+        axis = whole.since([*sums, *(release.at for release in report.releases)])
     last_page = max(len(matches) - 1, 0) // _ROWS + 1
     number = min(query.page, last_page)
     return shown | {
         "report": report,
+        # A shortened chart is not the preset, whose link must then ask for the whole hour.
+        "default_range": _DEFAULT_RANGE if axis == whole else None,
+        "counted_range": _DEFAULT_RANGE,
         "counted_since": source.ledger.counted_since(),
         "period": asked._replace(start=report.start, end=report.end),
         "marks": marks(report.releases, axis.starts.start, axis.end),
-        "chart": source.history(("chart", key, query.search, axis), lambda: _chart(source, window, axis, names)),
+        "chart": source.history(("chart", key, query.search, axis), lambda: _chart(sums, axis, names)),
         "colours": dict(zip(names, _COLOURS, strict=False)),
         "rows": matches[(number - 1) * _ROWS : number * _ROWS],
         "paused": paused,
@@ -80,8 +88,7 @@ def _step(report: TaskReport, now: int) -> int:
     return max(Window(report.start, report.end).step(now), shortest)
 
 
-def _chart(source: DataSource, window: Window, axis: Axis, names: Sequence[str]) -> Chart:
-    sums = source.ledger.task_sums(window, axis.starts.step) if names else {}
+def _chart(sums: SumsByStart, axis: Axis, names: Sequence[str]) -> Chart:
     columns = [sums.get(start, {}) for start in axis.starts]
 
     def ran(tasks: Sequence[str]) -> list[int]:
