@@ -16,7 +16,8 @@ def test_pages_escape_invisible_characters_in_arguments_checkpoints_and_errors(s
     dead = scene.ran("mail", Dead("failed", f"ValueError: {OVERRIDE}", run=a_run()), body=body, headers=headers)
 
     with served(scene.app) as dashboard:
-        page, *lists = (httpx.get(dashboard.url + path).text for path in (f"/job?id={dead}", "/jobs", "/dead"))
+        paths = (f"/job?id={dead}", "/", "/jobs", "/dead", "/errors")
+        page, *lists = (httpx.get(dashboard.url + path).text for path in paths)
 
     assert not any("\u202e" in text for text in (page, *lists))
     assert page.count("\\u202egnp.exe") >= 4
