@@ -883,8 +883,7 @@ class Dibs:
         if (rule := task._key_rule) is not None:  # noqa: SLF001 -- not part of the public interface
             is_unique, is_fair = rule.select_unique is not None, rule.select_fair is not None
             self._gating.add(task.name, rule.limit, is_unique=is_unique, is_fair=is_fair)
-        if task.options.private:
-            self._private_tasks.add(task.name)
+        self._private_tasks.declare(task.name, is_private=bool(task.options.private))
         self._tasks[task.name] = task
         self._origins.record()
         if not is_named and is_interactive(task.function):  # a given name may be that of a worker's task

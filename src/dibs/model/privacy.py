@@ -21,9 +21,10 @@ class PrivateTasks:
         #: Replaced, never changed, because other threads read it while a task is registered.
         self.names = frozenset(names)
 
-    def add(self, name: str) -> None:
-        """Add a task."""
-        self.names |= {name}
+    def declare(self, name: str, *, is_private: bool) -> None:
+        """Record the option of a task that has been registered."""
+        if is_private != (name in self.names):
+            self.names ^= {name}
 
     def mark(self, message: Message) -> Message:
         """Return a message as it must be shown and logged."""

@@ -113,6 +113,7 @@ def test_a_new_debounce_keeps_the_newest_arguments(shop, monkeypatch, is_called_
 
 def test_new_tags_can_be_searched_unless_the_job_is_private(shop):
     public, private = shop.produce().enqueue(7), shop.produce(private=True).enqueue(7)
+    shop.produce()  # in the app that searches, the task is not private
 
     shop.deploy(tags="key", limit=WIDE.by("key")).catch_up()
 

@@ -125,8 +125,7 @@ class BrokerClient:
     def hear(self, frame: Revised | TasksLoaded) -> None:
         """Accept an executor's revised jobs, or the tasks that it has loaded after its start."""
         for name, task in frame.tasks.items() if isinstance(frame, TasksLoaded) else ():
-            if task.is_private:
-                self.private_tasks.add(name)
+            self.private_tasks.declare(name, is_private=task.is_private)
         if self.reconciling is not None:
             self.reconciling.hear(frame)
 
