@@ -125,13 +125,13 @@ _NAMED = defaultdict(lambda: 1)
         (counts._ALL, {"now": 1}, "COVERING INDEX dibs_dead (state=? AND queue=?)"),
         (
             job_table._PURGE["ready"],
-            {"queue": "a", "now": 1, "most": 1},
-            "COVERING INDEX dibs_ready (state=? AND queue=?)",
+            {"queue": "a", "now": 1, "most": 1, "later": 1},
+            "INDEX dibs_ready (state=? AND queue=?)",
         ),
         (
             job_table._PURGE["delayed"],
-            {"queue": "a", "now": 1, "most": 1},
-            "COVERING INDEX dibs_delayed (state=? AND queue=? AND due>? AND due<?)",
+            {"queue": "a", "now": 1, "most": 1, "later": 1},
+            "INDEX dibs_delayed (state=? AND queue=? AND due>? AND due<?)",
         ),
     ],
 )
