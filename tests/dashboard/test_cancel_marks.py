@@ -7,6 +7,7 @@ import pytest
 
 from dibs import Dibs
 from tests.cli.conftest import Shell
+from tests.dashboard.test_job_actions import submit
 from tests.dashboard.test_schedules_and_limits import client_of
 from tests.operations.test_finding import add_tasks, send
 
@@ -49,3 +50,19 @@ def test_the_commands_mark_the_job(app, jobs, world, tmp_path):
     for listed in (shell.ok("jobs").out, shell.on_screen("jobs", columns=80)):
         assert [line.split()[0] for line in listed.splitlines() if "cancel requested" in line] == [jobs[0]]
     assert re.search("cancel: +requested", shell.ok("job", jobs[0]).out)
+    asked = shell.at_terminal("cancel", "--task", "plain", answer="n")
+    assert "Cancel 1 job (1 delayed)" in asked.out + asked.err
+    assert "requested 2:" in shell.ok("cancel", "--task", "plain", "--yes").out
+
+
+def test_the_question_leaves_the_job_out(app, jobs):
+    with client_of(app) as client:
+        question = submit(client, client.get("/jobs"), do="cancel-all matching")
+        answer = submit(client, question, sure=1)
+        again = submit(client, answer, do="cancel-all matching")
+
+    assert "Cancel 1 job (1 delayed)?" in question.text
+    assert "Left out: 1 job whose cancel is already requested." in question.text
+    assert "Cancel requested for 1." in answer.text
+    assert "No job is left to cancel." in again.text
+    assert app.control.cancel(task="plain") == len(jobs)

@@ -30,6 +30,7 @@ from dibs.operations.batches import raise_if_gap, read_batches, require_values
 from dibs.operations.cancelling import Cancellation
 from dibs.operations.finding import JobSearch
 from dibs.operations.flow_place import find_pending
+from dibs.operations.requested_cancels import leave_out_requested
 from dibs.text.escaping import visible
 
 _SAID: dict[CancelAnswer, str] = {
@@ -135,6 +136,12 @@ def _cancel_matching(app: Dibs, options: argparse.Namespace, tags: dict[str, str
         print_broker(app, options)
         return 0
     if not options.yes:
+        found.jobs, left_out = leave_out_requested(app.broker.ledger, found.jobs)
+        print_note(left_out)
+        if not found.jobs:
+            raise_if_gap(found.gap, 0)
+            print("No job is left to cancel.")
+            return 0
         print_others("cancel", found.count_others())
     question = f"Cancel {found.describe()} at {app.broker.location}?"
     if not confirm_removal(options, question, app.broker, found.queues):

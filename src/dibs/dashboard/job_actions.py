@@ -16,6 +16,7 @@ from dibs.operations import reach
 from dibs.operations.batches import raise_if_gap
 from dibs.operations.cancelling import Cancellation
 from dibs.operations.finding import JobSearch
+from dibs.operations.requested_cancels import leave_out_requested
 from dibs.operations.retrying import start_now
 from dibs.operations.search import JobFilters
 
@@ -37,6 +38,8 @@ class _Chosen:
 
     def __init__(self, source: DataSource, form: Form) -> None:
         self._ledger = source.ledger
+        #: Names the jobs that `find` has left out.
+        self.left_out = ""
         self._confirmed = form.number("count") if "sure" in form.fields else None
         self._asked = now_ms() if self._confirmed is None else min(form.number("asked"), now_ms())
         self._counted = confirmed.read_found(form, _Counted)
@@ -62,6 +65,7 @@ class _Chosen:
             jobs, gap = self._ledger.unfinished(JobSelection(ids=frozenset(self._ids), statuses=statuses))
         else:
             jobs, gap = self._search.read_all(statuses)
+        jobs, self.left_out = leave_out_requested(self._ledger, jobs)
         if self._confirmed is not None:
             jobs = [job for job in jobs if self._arrival(job) <= self._asked]
             if len(jobs) > self._confirmed:
@@ -79,7 +83,7 @@ class _Chosen:
 
     def ask(self, text: str, found: Matches, warning: str, others: str = "") -> Confirmation:
         """Return the question, with the filter in words."""
-        hint = f"{self._describe()} {self._search.note}".strip()
+        hint = " ".join(filter(None, (self._describe(), self._search.note, self.left_out)))
         counted = _Counted([job.id for job in found.jobs], [job.enqueued for job in found.jobs], found.gap)
         about = confirmed.write_fields(self._asked, len(found.jobs), counted)
         if found.gap:
@@ -107,7 +111,8 @@ def ask_cancel(source: DataSource, form: Form) -> Confirmation:
     chosen = _Chosen(source, form)
     found = Cancellation(source.broker, chosen.filters, chosen.find)
     if not found.jobs:
-        return chosen.ask("None of these jobs is unfinished.", Matches([]), "")
+        text = "No job is left to cancel." if chosen.left_out else "None of these jobs is unfinished."
+        return chosen.ask(text, Matches([]), "")
     warning = f"{_CANCEL_WARNING} {source.describe_namespaces(found.queues)}".strip()
     others = reach.as_sentence("cancel", found.count_others())
     return chosen.ask(f"Cancel {found.describe()}?", Matches(found.jobs, found.gap), warning, others)
@@ -128,7 +133,9 @@ def ask_start(source: DataSource, form: Form) -> Confirmation:
     chosen = _Chosen(source, form)
     found = chosen.find(_DELAYED)
     if not found.jobs:
-        return chosen.ask("None of these jobs is delayed.", found, "")
+        return chosen.ask(
+            "No job is left to start." if chosen.left_out else "None of these jobs is delayed.", found, ""
+        )
     warning = source.describe_namespaces({job.queue for job in found.jobs})
     if not source.broker.capabilities.counts_held:
         warning = "RabbitMQ can start a job early only if it has keys or is in a flow. The others stay delayed."

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from dibs.ledger.job_info import Backlog, Calls, Ending, JobCounts, JobInfo, JobSelection, Matches, Page
+from dibs.ledger.job_info import Backlog, Calls, Ending, JobCounts, JobInfo, JobSelection, Matches, Page, SelectedJob
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 
@@ -75,7 +75,7 @@ class Ledger(Protocol):
         """
         ...
 
-    def awaiting_cancel(self, jobs: Collection[JobInfo]) -> frozenset[str]:
+    def awaiting_cancel(self, jobs: Collection[JobInfo | SelectedJob]) -> frozenset[str]:
         """Return the ids of the waiting jobs among these that a worker will cancel when it gets them (RabbitMQ).
 
         Held by `tests/dashboard/test_cancel_marks.py`.

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypedDict, TypeVar
 
 from dibs.brokers.tables import history, queries, releases, task_sums
 from dibs.brokers.tables.connection import Connection
-from dibs.ledger.job_info import Backlog, Calls, JobCounts, JobInfo, JobSelection, Matches
+from dibs.ledger.job_info import Backlog, Calls, JobCounts, JobInfo, JobSelection, Matches, SelectedJob
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.model.message import now_ms
 
@@ -86,7 +86,7 @@ class TableLedger(ABC):
             needs_queue_list=True,
         )
 
-    def awaiting_cancel(self, jobs: Collection[JobInfo]) -> frozenset[str]:  # noqa: ARG002
+    def awaiting_cancel(self, jobs: Collection[JobInfo | SelectedJob]) -> frozenset[str]:  # noqa: ARG002
         """Return no id: a waiting job in the tables is cancelled without a worker."""
         return frozenset()
 

@@ -22,7 +22,18 @@ from dibs.brokers.tables.ledger import TableLedger
 from dibs.brokers.tables.ready import ready_times
 from dibs.brokers.tables.states import DELAYED, PARKED, PENDING
 from dibs.errors import BrokerBusy
-from dibs.ledger.job_info import ENDED, Calls, Ending, JobCounts, JobInfo, JobSelection, Matches, Page, Status
+from dibs.ledger.job_info import (
+    ENDED,
+    Calls,
+    Ending,
+    JobCounts,
+    JobInfo,
+    JobSelection,
+    Matches,
+    Page,
+    SelectedJob,
+    Status,
+)
 from dibs.ledger.periods import HOUR
 from dibs.ledger.privacy import conceal_worker, for_operator
 from dibs.ledger.snapshot import MOST_RUNNING, Running, WorkerInfo
@@ -229,7 +240,7 @@ class RabbitLedger(TableLedger):
         running, _ = _running(self._replies().call_roll(self._timeout))
         return self._read(lambda connection: _count(connection, selection, running))
 
-    def awaiting_cancel(self, jobs: Collection[JobInfo]) -> frozenset[str]:
+    def awaiting_cancel(self, jobs: Collection[JobInfo | SelectedJob]) -> frozenset[str]:
         """Return the waiting jobs that the control stream has a request for. See `Ledger.awaiting_cancel`."""
         waiting = {job.id: job.enqueued for job in jobs if job.status not in ENDED | _RUNNING}
         return frozenset(self._follower().cancel_asked(waiting) if waiting else ())
