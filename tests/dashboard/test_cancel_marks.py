@@ -50,7 +50,7 @@ def test_the_commands_mark_the_job(app, jobs, world, tmp_path):
     for listed in (shell.ok("jobs").out, shell.on_screen("jobs", columns=80)):
         assert [line.split()[0] for line in listed.splitlines() if "cancel requested" in line] == [jobs[0]]
     assert re.search("cancel: +requested", shell.ok("job", jobs[0]).out)
-    asked = shell.at_terminal("cancel", "--task", "plain", answer="n")
+    asked = shell.at_terminal("cancel", "--task", "plain", answer="n\n")
     assert "Cancel 1 job (1 delayed)" in asked.out + asked.err
     assert "requested 2:" in shell.ok("cancel", "--task", "plain", "--yes").out
 
