@@ -228,6 +228,19 @@ def test_a_confirmation_takes_the_counted_jobs_although_states_change_before_the
 
 
 @sql_only
+def test_a_confirmation_takes_a_pending_job_that_has_stalled_before_the_click(mill):
+    task = mill.app.get_task("plain")
+    last = task.enqueue(task.prepare(7).output)
+
+    with client_of(mill.app) as client:
+        question = submit(client, client.get("/jobs?status=pending"), do="cancel-all matching")
+        mill.bury()
+        submit(client, question, sure=1)
+
+    assert last.status() == "cancelled"
+
+
+@sql_only
 def test_a_confirmation_takes_the_counted_letters_although_one_is_stored_late(mill):
     _, late = mill.send(2)
     mill.bury()

@@ -13,7 +13,7 @@ from dibs.dashboard.source import DataSource
 from dibs.ledger.job_info import JobSelection, Matches, SelectedJob, Status
 from dibs.model.message import now_ms
 from dibs.operations import reach
-from dibs.operations.batches import raise_if_gap
+from dibs.operations.batches import in_batches, raise_if_gap, read_stalled
 from dibs.operations.cancelling import Cancellation
 from dibs.operations.finding import JobSearch
 from dibs.operations.requested_cancels import leave_out_requested
@@ -56,10 +56,12 @@ class _Chosen:
         self._search = JobSearch(source.broker, source.names, self.filters)
 
     def find(self, statuses: frozenset[Status]) -> Matches:
-        """Return the jobs that were in these states at the question, and have not ended."""
+        """Return the jobs that were in these states at the question, and can still be cancelled."""
         if (counted := self._counted) is not None:
             times = dict(zip(counted.ids, counted.enqueued, strict=False))
             jobs = self._ledger.unfinished(JobSelection(ids=frozenset(times))).jobs
+            for ended in in_batches(sorted(times.keys() - {job.id for job in jobs})):
+                jobs += read_stalled(self._ledger, JobSelection(ids=frozenset(ended)))
             return Matches([job for job in jobs if job.enqueued == times[job.id]], counted.gap)
         if self._query is None:
             jobs, gap = self._ledger.unfinished(JobSelection(ids=frozenset(self._ids), statuses=statuses))

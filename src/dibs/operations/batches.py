@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from dibs.errors import BadOption, UsageError
 from dibs.ledger.job_info import JobInfo, JobSelection, SelectedJob
 from dibs.ledger.ledger import Ledger
@@ -38,6 +40,12 @@ def read_batches(ledger: Ledger, selection: JobSelection) -> Iterator[list[JobIn
     while page.next is not None:
         page = ledger.jobs(selection, limit=_BATCH, after=page.next)
         yield page.jobs
+
+
+def read_stalled(ledger: Ledger, selection: JobSelection) -> list[SelectedJob]:
+    """Return the selected jobs that are stalled. They count as dead, but can be cancelled."""
+    stalled = replace(selection, statuses=frozenset({"dead"}), reason="dependency")
+    return [SelectedJob.of(job) for batch in read_batches(ledger, stalled) for job in batch]
 
 
 def read_again(ledger: Ledger, jobs: Sequence[SelectedJob]) -> list[SelectedJob]:

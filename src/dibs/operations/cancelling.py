@@ -11,15 +11,13 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 
-from msgspec.structs import replace
-
 from dibs.brokers.contract import Broker, CancelAnswer
 from dibs.errors import BadOption
 from dibs.ledger.job_info import ENDED, STATUSES, UNFINISHED, JobSelection, Matches, SelectedJob, Status
 from dibs.model.headers import FLOW
 from dibs.model.names import check_id
 from dibs.operations import audit, reach
-from dibs.operations.batches import in_batches, raise_if_gap, read_again, read_batches, require_values
+from dibs.operations.batches import in_batches, raise_if_gap, read_again, read_stalled, require_values
 from dibs.operations.search import JobFilters, select_ids, select_jobs
 
 _WAITING: frozenset[Status] = frozenset({"ready", "delayed"})
@@ -73,7 +71,7 @@ class Cancellation:
         #: The last enqueued first, so that cancelling the first job of an ordered key does not start the next.
         self.jobs, self.gap = find(statuses) if find else broker.ledger.unfinished(selection)
         if selection.statuses is None and any(tag.name == FLOW for tag in selection.tags):
-            jobs = {job.id: job for job in (*self.jobs, *self._find_stalled(selection))}
+            jobs = {job.id: job for job in (*self.jobs, *read_stalled(broker.ledger, selection))}
             self.jobs = sorted(jobs.values(), key=lambda job: job.enqueued or 0, reverse=True)
         self.queues = sorted({job.queue for job in self.jobs})
 
@@ -108,7 +106,7 @@ class Cancellation:
             started.extend(job for job in present if job.status == "running" and job.status not in self._statuses)
             ids = [job.id for job in present if job.status in self._statuses]
             if "pending" in self._statuses and (dead := frozenset(job.id for job in present if job.status == "dead")):
-                ids += [job.id for job in self._find_stalled(JobSelection(ids=dead))]
+                ids += [job.id for job in read_stalled(self._broker.ledger, JobSelection(ids=dead))]
             taken: dict[str, CancelAnswer]
             taken = {job_id: answer for job_id, answer in self._broker.cancel(ids).items() if answer in _TAKEN}
             # Another selected job of its flow may have taken a job along.
@@ -122,7 +120,3 @@ class Cancellation:
             targets = self.queues if self._has_filter else [job.id for job in batch]
             audit.counted(self._broker, "cancel", targets, act, details=self._details)
         return [job for job in started if job.id not in answers]
-
-    def _find_stalled(self, selection: JobSelection) -> list[SelectedJob]:
-        stalled = replace(selection, statuses=frozenset({"dead"}), reason="dependency")
-        return [SelectedJob.of(job) for batch in read_batches(self._broker.ledger, stalled) for job in batch]
