@@ -99,7 +99,8 @@ def line(output, start):
 
 
 def row(soup, key):
-    return numbers(" ".join(cell.text for cell in soup.select(f'tr[data-key="{key}"] td')))
+    cells = soup.select(f'tr[data-key="{key}"] td')
+    return numbers(" ".join("\N{EN DASH}" if cell.text == "list" else cell.text for cell in cells))  # it has no count
 
 
 def fact(soup, name):

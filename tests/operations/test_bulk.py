@@ -9,9 +9,12 @@ from dibs.brokers.sql import purging
 from dibs.brokers.tables.ledger import TableLedger
 from dibs.model.message import now_ms
 from dibs.operations import audit, cancelling
+from dibs.operations.argument_scan import ArgumentScan
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.cancelling import Cancellation
+from dibs.operations.counting import count_by_status
 from dibs.operations.finding import JobSearch
+from dibs.operations.search import select_jobs
 from dibs.outcome import Dead, Done, RetryIn
 from tests.dashboard.test_job_actions import submit
 from tests.dashboard.test_schedules_and_limits import client_of
@@ -147,6 +150,15 @@ def test_a_cancel_by_argument_reads_all_unfinished_jobs_and_no_finished_one(mill
 
     assert ([job.id for job in jobs], gap) == (meant[::-1], "")
     assert "the newest 3 jobs, which is the whole selection" in search.note
+
+
+@sql_only
+def test_a_count_by_argument_has_the_jobs_that_fail_during_it(mill, monkeypatch):
+    mill.send(5)
+    after_first(monkeypatch, ArgumentScan, "_matches", mill.fail)
+    selection = select_jobs({"tags": {"customer_id": "7"}})
+
+    assert count_by_status(mill.app.broker.ledger, ArgumentNames(mill.app.tasks), selection).numbers.total() == 5
 
 
 def test_a_cancel_that_could_not_check_a_job_takes_the_others_and_fails(mill):

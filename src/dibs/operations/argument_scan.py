@@ -9,13 +9,13 @@ from __future__ import annotations
 import math
 import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 from msgspec import Raw
 
 from dibs.brokers.tables.tags import read_headers
-from dibs.ledger.job_info import JobSelection
+from dibs.ledger.job_info import JobSelection, SelectedJob
 from dibs.ledger.ledger import Ledger
 from dibs.model.body import as_written
 from dibs.model.headers import KEYWORDS, read_tags
@@ -84,9 +84,10 @@ class ArgumentScan:
         self.next = None
         return self
 
-    def check(self, ledger: Ledger, ids: Sequence[str]) -> None:
+    def check(self, ledger: Ledger, jobs: Iterable[SelectedJob]) -> None:
         """Read these jobs instead of the selection, however many they are and whatever their state is now."""
-        for part in in_batches(ids):
+        skipped = set(self._names.tasks_without(self._wanted))
+        for part in in_batches([job.id for job in jobs if job.task not in skipped]):
             for calls, _ in ledger.calls(JobSelection(ids=frozenset(part)), None, ()):
                 for _, job_id, task, headers, body in calls:
                     if self._matches(task, headers, body):

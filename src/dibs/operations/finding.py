@@ -90,9 +90,8 @@ class JobSearch:
         with_tags = JobSelection(queue=narrow.queue, task=narrow.task, tags=narrow.tags)
         tagged = {job.id for job in self._ledger.unfinished(with_tags).jobs}
         names = {term.name for term in narrow.tags}
-        skipped = set(self._names.tasks_without(names))
         scan = ArgumentScan(self._names, narrow, Place())
-        scan.check(self._ledger, [job.id for job in jobs if job.id not in tagged and job.task not in skipped])
+        scan.check(self._ledger, (job for job in jobs if job.id not in tagged))
         self.note = scan.describe() + self._caveat if scan.found or not scan.is_complete else ""
         for task in (task for task in self._names.private_with(names) if narrow.task in (None, task)):
             self.note = f"{self.note} Jobs of the private task {task} never match.".strip()
