@@ -136,6 +136,8 @@ class Dibs:
         )
         self._tasks: dict[str, AnyTask] = {}
         self._private_tasks = PrivateTasks()
+        #: An operator's command uses this app, so `broker` is the same as `_view`.
+        self._is_in_command = False
         #: The tasks that no worker can import, until their first job has had its warning.
         self._interactive: set[str] = set()
         self._listeners: dict[str, Listener] = {}
@@ -516,7 +518,7 @@ class Dibs:
         self, *, limit: int, after: str | None = None, timeout: float | None, **filters: Unpack[JobFilters]
     ) -> Page:
         """Do as `jobs`, but wait for a slow broker. An operator needs the list most when the broker is overloaded."""
-        ledger = None if self._connection.is_default_missing() else self.broker.ledger
+        ledger = None if self._connection.is_default_missing() else self._view.ledger
         return find_jobs(ledger, filters, limit=limit, after=after, timeout=timeout)
 
     async def ajobs(
@@ -553,6 +555,14 @@ class Dibs:
             broker = cast("Broker", DeferredBroker(self._connection.broker, self._declared_broker, transaction))
         else:
             broker = self._declared_broker()
+        return self._conceal(broker) if self._is_in_command else broker
+
+    @property
+    def _view(self) -> Broker:
+        """The broker for everything that shows a job, or selects by tag. See `dibs.client.private_view`."""
+        return self.broker if self._is_in_command else self._conceal(self.broker)
+
+    def _conceal(self, broker: Broker) -> Broker:
         if not self._private_tasks.names:
             return broker
         from dibs.client.private_view import private_view  # noqa: PLC0415 -- keeps `import dibs` light

@@ -59,7 +59,7 @@ class _App(Protocol):
     _connection: LazyBroker
 
     @property
-    def broker(self) -> Broker: ...
+    def _view(self) -> Broker: ...
     @property
     def tasks(self) -> Mapping[str, object]: ...
     def declared(self) -> list[Queue]: ...
@@ -93,11 +93,11 @@ class Control:
             return []
         wanted = {queue.name for queue in self._app.declared()}.union(check_text("queue", name) for name in names)
         roll_call = None if workers is None else RollCall(workers=list(workers))
-        return gather_status(self._app.broker, wanted, roll_call=roll_call).queues
+        return gather_status(self._broker, wanted, roll_call=roll_call).queues
 
     def workers(self) -> list[WorkerInfo]:
         """Return the latest report of each live worker, sorted by name."""
-        workers = [] if self._is_empty() else self._app.broker.ledger.workers()
+        workers = [] if self._is_empty() else self._broker.ledger.workers()
         return [msgspec.structs.replace(worker, _stacks=msgspec.UNSET) for worker in workers]
 
     def forecast(self, *names: str) -> dict[str, Forecast]:
@@ -106,7 +106,7 @@ class Control:
         from dibs.operations.status import gather_app_status  # noqa: PLC0415
 
         status = gather_app_status(self._app, [check_text("queue", name) for name in names])
-        return forecast_queues(self._app.broker, status)
+        return forecast_queues(self._broker, status)
 
     def stack(self, id: str | UUID) -> JobStack:  # noqa: A002 -- the word of the API
         """Return the Python stack of a running job. If it has no `frames`, its `note` says why.
@@ -118,7 +118,7 @@ class Control:
         """
         from dibs.operations.stack import read_stack  # noqa: PLC0415 -- keeps `import dibs` light
 
-        return read_stack(self._app.broker, self._app.job(id).info())
+        return read_stack(self._broker, self._app.job(id).info())
 
     def flows(
         self, *, status: Literal["stalled", "unfinished", "finished"] | None = None, limit: int = 50
@@ -134,7 +134,7 @@ class Control:
         """
         from dibs.operations.flows.report import list_flows  # noqa: PLC0415 -- keeps `import dibs` light
 
-        return list_flows(None if self._is_empty() else self._app.broker, status, limit)
+        return list_flows(None if self._is_empty() else self._broker, status, limit)
 
     def flow(self, id: str | UUID) -> FlowInfo:  # noqa: A002 -- the word of the API
         """Return the flow with this id or job, with its graph, its times and its dead letters. It reads each job.
@@ -144,7 +144,7 @@ class Control:
         """
         from dibs.operations.flows.report import read_flow  # noqa: PLC0415 -- keeps `import dibs` light
 
-        return read_flow(None if self._is_empty() else self._app.broker, self._app.job(id).id)
+        return read_flow(None if self._is_empty() else self._broker, self._app.job(id).id)
 
     def errors(
         self,
@@ -168,7 +168,7 @@ class Control:
         """
         from dibs.operations.errors import find_errors  # noqa: PLC0415 -- keeps `import dibs` light
 
-        ledger = None if self._is_empty() else self._app.broker.ledger
+        ledger = None if self._is_empty() else self._broker.ledger
         return find_errors(ledger, since, until, task=task, error=error, limit=limit)
 
     def tasks(self, *, since: Moment | None = None, until: Moment | None = None) -> TaskReport:
@@ -180,7 +180,7 @@ class Control:
         """
         from dibs.operations.task_report import report_tasks  # noqa: PLC0415 -- keeps `import dibs` light
 
-        return report_tasks(None if self._is_empty() else self._app.broker.ledger, since, until)
+        return report_tasks(None if self._is_empty() else self._broker.ledger, since, until)
 
     def dead(
         self,
@@ -213,7 +213,7 @@ class Control:
         if self._is_empty():
             return []
         most = min(limit or sys.maxsize, sys.maxsize)
-        pages = self._in_each(queue, lambda name: self._app.broker.dead(name, selection, limit=most, after=after))
+        pages = self._in_each(queue, lambda name: self._broker.dead(name, selection, limit=most, after=after))
         if queue is not None:
             return pages[0]  # in the broker's order, on which `after` relies
         return sorted((letter for page in pages for letter in page), key=lambda letter: letter.died or 0)[:most]
@@ -241,7 +241,7 @@ class Control:
         selection, starts = _select_strictly(ids, filters, is_all=all), spread(per_second)
         note = "" if per_second is None else f"{float(per_second):g} per second"
         return self._change_dead(
-            "replay", selection, filters, lambda name: self._app.broker.replay(name, selection, starts=starts), note
+            "replay", selection, filters, lambda name: self._broker.replay(name, selection, starts=starts), note
         )
 
     def retry(
@@ -263,8 +263,8 @@ class Control:
         """
         from dibs.operations.retrying import retry  # noqa: PLC0415 -- keeps `import dibs` light
 
-        retries = retry(self._app.broker, ids, filters, is_all=all)
-        retries.raise_if_refused(self._app.broker)
+        retries = retry(self._broker, ids, filters, is_all=all)
+        retries.raise_if_refused(self._broker)
         return len(retries.changed)
 
     def cancel(self, *ids: str | UUID | Iterable[str | UUID], **filters: Unpack[JobFilters]) -> int:
@@ -279,21 +279,21 @@ class Control:
         """
         from dibs.operations.cancelling import cancel  # noqa: PLC0415 -- keeps `import dibs` light
 
-        return cancel(self._app.broker, ids, filters)
+        return cancel(self._broker, ids, filters)
 
     def drop(self, *ids: str | UUID | Iterable[str | UUID], all: bool = False, **filters: Unpack[DeadFilters]) -> int:  # noqa: A002
         """Delete dead letters permanently, and return their number. They are selected as in `replay`."""
         selection = _select_strictly(ids, filters, is_all=all)
-        return self._change_dead("drop", selection, filters, lambda name: self._app.broker.drop(name, selection))
+        return self._change_dead("drop", selection, filters, lambda name: self._broker.drop(name, selection))
 
     def pause(self, queue: str) -> None:
         """Stop all workers from starting jobs of this queue. Running jobs finish. The pause survives restarts."""
-        self._app.broker.pause(check_queue_name(queue))
+        self._broker.pause(check_queue_name(queue))
         self._record("pause", queue)
 
     def resume(self, queue: str) -> None:
         """End the pause of this queue, if it is paused."""
-        self._app.broker.resume(check_queue_name(queue))
+        self._broker.resume(check_queue_name(queue))
         self._record("resume", queue)
 
     def pause_task(self, task: str, *, duration: float | dt.timedelta | None = None) -> None:
@@ -305,13 +305,13 @@ class Control:
         """
         from dibs.operations.rescheduling import pause_task  # noqa: PLC0415 -- keeps `import dibs` light
 
-        pause_task(self._app.broker, task, duration, known=self._app.tasks, has_app=self._has_app())
+        pause_task(self._broker, task, duration, known=self._app.tasks, has_app=self._has_app())
 
     def resume_task(self, task: str) -> None:
         """End the pause of this task, if it is paused. On RabbitMQ, its jobs can take 30 seconds to start."""
         from dibs.operations.rescheduling import resume_task  # noqa: PLC0415 -- keeps `import dibs` light
 
-        resume_task(self._app.broker, task, has_app=self._has_app())
+        resume_task(self._broker, task, has_app=self._has_app())
 
     def resume_limit(self, name: str, *, key: str | None = None) -> int:
         """End the pauses that `Retry(pause_limit=True)` has put on a limit's keys, and return their number.
@@ -325,11 +325,11 @@ class Control:
         """
         from dibs.operations.limits import resume_limit  # noqa: PLC0415 -- keeps `import dibs` light
 
-        return resume_limit(self._app.broker, name, key)
+        return resume_limit(self._broker, name, key)
 
     def paused_tasks(self) -> list[PausedTask]:
         """Return the paused tasks, sorted by name."""
-        return [] if self._is_empty() else self._app.broker.paused_tasks()
+        return [] if self._is_empty() else self._broker.paused_tasks()
 
     def purge(self, queue: str, state: Literal["ready", "delayed"] = "ready") -> int:
         """Delete the ready or the delayed jobs of a queue, and return their number.
@@ -342,7 +342,7 @@ class Control:
 
         if check_text("state", state) not in {"ready", "delayed"}:
             raise BadOption(f'state={state!r}: must be "ready" or "delayed". To delete dead letters, use drop().')
-        return purge(self._app.broker, check_text("queue", queue), state)
+        return purge(self._broker, check_text("queue", queue), state)
 
     def audit(
         self, *, since: Moment | None = None, until: Moment | None = None, limit: int = 50
@@ -355,7 +355,7 @@ class Control:
         """
         from dibs.operations.audit import read_audit  # noqa: PLC0415 -- keeps `import dibs` light
 
-        return read_audit(None if self._is_empty() else self._app.broker.ledger, since, until, limit)
+        return read_audit(None if self._is_empty() else self._broker.ledger, since, until, limit)
 
     async def aqueues(self, *names: str, workers: Collection[WorkerInfo] | None = None) -> list[QueueInfo]:
         """Call `queues` without blocking the event loop."""
@@ -475,10 +475,14 @@ class Control:
         """Call `audit` without blocking the event loop."""
         return await in_thread(self.audit, since=since, until=until, limit=limit)
 
+    @property
+    def _broker(self) -> Broker:
+        return self._app._view  # noqa: SLF001 -- not part of the public interface
+
     def _record(self, action: str, target: str) -> None:
         from dibs.operations.audit import record  # noqa: PLC0415 -- keeps `import dibs` light
 
-        record(self._app.broker, action, [target])
+        record(self._broker, action, [target])
 
     def _change_dead(
         self,
@@ -491,7 +495,7 @@ class Control:
         """Call `change` for each selected queue, and return the sum. The audit gets one record, with the `note`."""
         from dibs.operations import audit, reach  # noqa: PLC0415 -- keeps `import dibs` light
 
-        broker = self._app.broker
+        broker = self._broker
         details = ", ".join(filter(None, [audit.describe_filters(filters, selection.ids), note]))
 
         def change_one(name: str) -> int:
@@ -517,7 +521,7 @@ class Control:
         """Return the result of `call` for this queue, or for each of the app's queues that may have dead letters."""
         if queue is not None:
             return [call(queue)]
-        broker = self._app.broker
+        broker = self._broker
         results = []
         named = {queue.name for queue in self._app.declared() if not is_family(queue.name)}
         for info in broker.queues(named | known_queues(broker, ())):

@@ -63,8 +63,8 @@ class Source(Protocol):
     """The part of an app that a job needs."""
 
     @property
-    def broker(self) -> Broker:
-        """The app's broker."""
+    def _view(self) -> Broker:
+        """The app's broker, without the data of private jobs."""
         ...
 
     def read_result(self, task: str | None, result: bytes) -> Any:
@@ -101,6 +101,10 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         handed_over = (PID.get(), time.monotonic()) if is_ours else None
         return [cls(each.id, source, each.task or "", each.queue, handed_over) for each in messages]
 
+    @property
+    def _broker(self) -> Broker:
+        return self._source._view  # noqa: SLF001 -- not part of the public interface
+
     def __repr__(self) -> str:
         """Never shows the arguments."""
         return f"Job(id={self.id!r}, task={self.task!r}, queue={self.queue!r})"
@@ -123,7 +127,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         Raises:
             UnknownJob, BrokerError: see `status`.
         """
-        broker = self._source.broker
+        broker = self._broker
         while (found := broker.ledger.job(self.id)) is None:
             # What was handed over just now is known, though the ledger may not say so yet (RabbitMQ).
             if broker.capabilities.is_ledger_exact or not self._is_fresh:
@@ -179,7 +183,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
             UnknownJob: the job does not exist, or its record was removed. Never raised on RabbitMQ.
             BrokerError: the request could not be stored.
         """
-        answer = self._source.broker.cancel([self.id])[self.id]
+        answer = self._broker.cancel([self.id])[self.id]
         if answer == "unknown":
             raise self._unknown()
         return answer
@@ -270,12 +274,12 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
     @guarded
     def _report(self) -> bool:
         with suppress(BrokerError):  # the wait for the result reports a broken broker
-            return unserved.report(self._source.broker, self.id, self.queue)
+            return unserved.report(self._broker, self.id, self.queue)
         return False
 
     @guarded
     def _explain(self) -> str:
-        return unserved.explain(self._source.broker, self.id, self.queue)
+        return unserved.explain(self._broker, self.id, self.queue)
 
     async def _aexplain(self) -> str:
         import asyncio  # noqa: PLC0415 -- see `_await_end`
@@ -287,7 +291,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
 
     @guarded
     def _watch(self, timeout: float | None) -> Future[Ending | None]:
-        waiting = self._source.broker.ledger.watch(self.id, is_ours=self._is_ours)
+        waiting = self._broker.ledger.watch(self.id, is_ours=self._is_ours)
         if timeout is None and not waiting.done() and (run := watch_here()) is not None:
             try:
                 run.wait_for(self.id, waiting)
@@ -309,10 +313,10 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
     @guarded
     def _look(self) -> Ending | None:
         """Return how it ended, without waiting for it."""
-        ledger = self._source.broker.ledger
+        ledger = self._broker.ledger
         ending = ledger.endings([self.id]).get(self.id)
         if ending is None and (found := ledger.job(self.id)) is not None:
-            raise self._pending(0, unserved.explain(self._source.broker, self.id, found.queue))
+            raise self._pending(0, unserved.explain(self._broker, self.id, found.queue))
         return Ending(status="forgotten") if ending is None and self._is_ours else ending
 
     @guarded
@@ -327,7 +331,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
     def _decode(self, result: bytes) -> R_co:
         task = self.task
         if not task:
-            found = self._source.broker.ledger.job(self.id)
+            found = self._broker.ledger.job(self.id)
             task = "" if found is None else found.task or ""
         try:
             value: R_co = self._source.read_result(task, result)
@@ -347,10 +351,10 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         cause = "It was never enqueued there, or its record was removed."
         if self.task and self._handed_over is None:  # only a job from a transaction has no time of handover
             cause = "Its transaction has not committed, or its record was removed."
-            cause += getattr(self._source.broker, "commit_advice", "")  # only the broker of a sandbox has it
+            cause += getattr(self._broker, "commit_advice", "")  # only the broker of a sandbox has it
         elif 8 <= len(self.id) < 32 and not self.id.strip("0123456789abcdef-"):
             cause += " If this is part of an id, give the whole id."
-        return UnknownJob(f"No job {self.id!r} in {self._source.broker.location}. {cause}", id=self.id)
+        return UnknownJob(f"No job {self.id!r} in {self._broker.location}. {cause}", id=self.id)
 
     def _name(self) -> str:
         return f"Job {self.id}" + (f" of task {self.task}" if self.task else "")

@@ -124,8 +124,6 @@ def test_a_cancel_by_tag_names_the_jobs_that_may_not_have_got_it_yet(shared_worl
         shop.produce(tags="key").enqueue("acme")
         shop.until(lambda: app.jobs(tags={"key": "acme"}).jobs)
 
-        ran = shell.dibs("cancel", "key=acme", "--yes")
+        ran = shell.ok("cancel", "key=acme", "--yes")
 
-        assert ran.code == 2
-        assert "1 job was changed, but other jobs may match too" in ran.err
         assert "Not selected: 1 queued job of sync without tag key." in ran.err

@@ -9,7 +9,7 @@ import httpx
 import pika
 import pytest
 
-from dibs import Every, JobFailed, ResultNotKept
+from dibs import Every, JobFailed
 from dibs.dashboard.pages import PAGES
 from tests.dashboard.serving import served
 from tests.support.waiting import until
@@ -216,7 +216,7 @@ def test_the_handle_of_an_unmarked_job_still_gets_its_result_and_its_error(shell
 
 @pytest.mark.slow
 @pytest.mark.parametrize("shared_world", ["rabbitmq"], indirect=True)
-def test_a_job_from_another_language_gets_the_mark(shell, shared_world, deploy):
+def test_a_job_from_another_language_is_hidden_and_keeps_its_result(shell, shared_world, deploy):
     with deploy(shared_world, is_private=True) as vault, start_worker(shell) as worker:
         worker.wait_ready()
         with pika.BlockingConnection(pika.URLParameters(shared_world.url)) as connection:
@@ -228,14 +228,14 @@ def test_a_job_from_another_language_gets_the_mark(shell, shared_world, deploy):
                 channel.basic_publish("", f"{shared_world.namespace}.default", body, properties, mandatory=True)
         until(lambda: len(vault.app.broker.ledger.endings(["return", "raise"])) == 2)
 
-        with pytest.raises(ResultNotKept):
-            vault.app.job("return").result(0)
-
-    with deploy(shared_world, is_private=False) as unaware:
-        jobs = [unaware.app.job(job_id).info() for job_id in ("return", "raise")]
-        assert [(job.is_private, job.result, job.error, job.tags, job.log) for job in jobs] == [
-            (True, None, None, {}, [])
-        ] * 2
-        assert [group.message for group in unaware.app.control.errors().groups] == [None]
-        until(lambda: [letter.message.is_private for letter in unaware.app.control.dead()] == [True])
+        assert vault.app.job("return").result(0) == SECRET
+        for command in (("job", "return"), ("job", "raise"), ("jobs",), ("errors",), ("dead", "list", "default")):
+            assert SECRET not in shell.ok(*command).out
         assert SECRET not in worker.log
+
+
+@pytest.mark.parametrize("shared_world", ["sqlite"], indirect=True)
+def test_a_private_task_leaves_the_broker_of_its_app_as_it_is(shared_world, deploy):
+    with deploy(shared_world, is_private=True) as vault, deploy(shared_world, is_private=False) as unaware:
+        assert vault.app.broker is vault.app.broker
+        assert type(vault.app.broker) is type(unaware.app.broker)

@@ -15,10 +15,10 @@ def test_a_stalled_job_is_called_so_and_has_no_percentage(shell):
 
     page = shell.ok("job", job.id).out
 
-    assert "status:     stalled (dead: dependency)\n" in page
+    assert "status:     dead: dependency (stalled)\n" in page
     assert f"  stalled    {middle.id}" in page
     assert "100%" not in page
-    assert shell.ok("jobs", "--task", "total").out.count("  stalled  ") == 2
+    assert shell.ok("jobs", "--task", "total").out.count("  dependency (stalled): ") == 2
     assert shell.ok("job", job.id, "--json").json()["status"] == "dead"
 
 

@@ -90,6 +90,19 @@ def test_a_worker_runs_the_jobs(site, postgres_world):
 
 
 @pytest.mark.long
+def test_a_cancel_by_filter_finds_the_jobs_of_its_own_transaction(site):
+    found = site.shell("""
+        double.enqueue(1).cancel()
+        with transaction.atomic():
+            job = double.enqueue(2)
+            count = app.control.cancel(task=job.task)
+        print(count, job.status())
+    """)
+
+    assert found == "1 cancelled"
+
+
+@pytest.mark.long
 def test_a_test_run_uses_memory_or_the_test_database_and_drops_it(site, postgres_world):
     site.configure("database['USER'] = 'postgres'")
     site.append(

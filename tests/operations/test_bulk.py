@@ -58,7 +58,7 @@ class Mill:
 
 @pytest.fixture
 def mill(shared_world, monkeypatch):
-    for name in ("operations.batches._BATCH", "brokers.tables.unfinished._AT_ONCE", "brokers.tables.calls.AT_ONCE"):
+    for name in ("operations.batches._BATCH", "brokers.tables.calls.AT_ONCE"):
         monkeypatch.setattr(f"dibs.{name}", 2)
     with closing(Dibs(shared_world.url, namespace=getattr(shared_world, "namespace", ""))) as app:
         yield Mill(add_tasks(app))
@@ -221,6 +221,43 @@ def test_dead_letters_of_jobs_that_were_enqueued_after_the_start_stay(mill, monk
 
     assert getattr(app.control, verb)(all=True) == 2
     assert [letter.id for letter in app.control.dead()] == later
+
+
+@pytest.mark.parametrize("shared_world", ["sqlite", "rabbitmq"], indirect=True)
+def test_a_replay_takes_the_letters_from_before_the_clock_was_set_back(mill, monkeypatch):
+    mill.send(1)
+    mill.bury()
+    for module in ("control", "model.selection", "brokers.sql.dead", "brokers.sql.engine"):
+        monkeypatch.setattr(f"dibs.{module}.now_ms", lambda: 1000)
+
+    assert mill.app.control.replay(all=True) == 1
+
+
+@sql_only
+@pytest.mark.parametrize("do", ["purge default", "retry"])
+def test_a_purge_and_a_retry_spare_the_jobs_from_after_their_question(mill, do):
+    mill.send(1), mill.fail()
+
+    with client_of(mill.app) as client:
+        question = submit(client, client.get("/queues"), do=do)
+        later = mill.send(1)
+        mill.fail()
+        submit(client, question, sure=1)
+
+    assert [job.id for job in mill.app.jobs(status="delayed").jobs] == later
+
+
+@sql_only
+def test_the_jobs_of_unknown_tasks_fail_only_a_cancel_by_a_name_that_is_not_a_tag(mill):
+    def gap():
+        search = JobSearch(mill.app.broker, ArgumentNames({}), {"tags": {"customer_id": "7"}})
+        return search.read_all(frozenset({"ready"})).gap
+
+    mill.send(1)
+    assert "only their app knows" in gap()
+
+    mill.send(1, "tagged")
+    assert gap() == ""
 
 
 def test_a_confirmation_takes_the_counted_jobs_although_states_change_before_the_click(mill):

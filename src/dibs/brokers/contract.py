@@ -323,10 +323,11 @@ class Broker(Protocol):
         """
         ...
 
-    def purge(self, queue: str, *, state: PurgeState | Literal["all"]) -> int:
+    def purge(self, queue: str, *, state: PurgeState | Literal["all"], before: int | None = None) -> int:
         """Delete the messages of `queue` in that state, and return their number.
 
         "all" means each state that can be purged. Running jobs stay, and so do those that are enqueued meanwhile.
+        `before` is an earlier start, in ms since 1970. It needs `counts_held`, and is ignored otherwise.
 
         Raises:
             UnknownQueue: there is no such queue.

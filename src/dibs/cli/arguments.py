@@ -121,6 +121,7 @@ def open_app(options: argparse.Namespace, *, timeout: float = _TIMEOUT, enqueues
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # a failure is raised, so it needs no log line
     app = load_app(options.app) if options.app else Dibs()
     app._connection.shows_all_apps = not options.app  # noqa: SLF001 -- not part of the public interface
+    app._is_in_command = True  # noqa: SLF001
     app.use(options.url, may_create=None if enqueues else False, patience=timeout)
     warnings = logging.StreamHandler()
     warnings.setFormatter(logging.Formatter("dibs: %(message)s"))

@@ -91,7 +91,7 @@ def as_row(info: JobInfo, now: float) -> dict[str, Any]:
     """Return a job as a row of a table."""
     return {
         "id": info.id,
-        "status": shown_status(info),
+        "status": info.status,
         "queue": info.queue,
         "task": info.task,
         "tags": cut(format_tags(info.tags), _MOST_DETAILS) or "-",
@@ -106,9 +106,7 @@ def as_step(info: JobInfo, width: int, arguments: str = "") -> str:
     """Return a job's line for `--follow`: the time, the status and the job."""
     last = _last(info)
     when = "-" if last is None else clock(last).partition(" ")[2]
-    head = visible(f"{when:12}  {shown_status(info):9}  {info.id}  {info.queue}  {info.task or '-'}").replace(
-        "\n", " "
-    )
+    head = visible(f"{when:12}  {info.status:9}  {info.id}  {info.queue}  {info.task or '-'}").replace("\n", " ")
     took = _took(info, 0) if info.status in {"done", "dead"} else "-"
     tail = "  ".join(
         part
@@ -187,7 +185,7 @@ def format_arguments(names: ArgumentNames, task: str | None, body: bytes) -> str
 
 def _status(info: JobInfo) -> str:
     status = info.status if info.reason is None else f"{info.status}: {info.reason}"
-    status = f"stalled ({status})" if shown_status(info) == "stalled" else status
+    status = f"{status} (stalled)" if shown_status(info) == "stalled" else status
     return f"{status}, snoozed {count(info.snoozes, 'time', 'times')}" if info.snoozes else status
 
 
@@ -254,7 +252,8 @@ def _details(info: JobInfo) -> str:
         return _progress(info.progress) or ""
     if info.status in {"done", "cancelled"} or not info.error:
         return info.reason or ""
-    return f"{info.reason}: {gist(info.error)}" if info.reason else gist(info.error)
+    reason = f"{info.reason} (stalled)" if shown_status(info) == "stalled" else info.reason
+    return f"{reason}: {gist(info.error)}" if reason else gist(info.error)
 
 
 def _progress(progress: Progress | None) -> str | None:

@@ -15,8 +15,9 @@ from dibs.cli.formatting import count
 from dibs.cli.location import describe_broker, print_broker
 from dibs.errors import BrokerError, LedgerUnavailable, UsageError
 from dibs.ledger.job_info import JobSelection, Matches, SelectedJob, Status
+from dibs.model.message import now_ms
 from dibs.operations import audit, reach
-from dibs.operations.batches import read_batches
+from dibs.operations.batches import in_batches, read_batches
 from dibs.operations.cancelling import Cancellation
 from dibs.operations.purging import purge
 from dibs.text.commands import command
@@ -61,9 +62,13 @@ def run(options: argparse.Namespace) -> int:
         if not options.yes:
             print_others("purge", reach.of_purge(broker, queue, states))
         kind = "queued" if is_all else options.state
+        asked = None if options.yes else now_ms()
         if not confirm(options, f"Delete every {kind} message of {queue} at {describe_broker(app)}?"):
             return DECLINED
-        purged, cancelled = _purge_and_cancel(app, queue) if must_cancel else (purge(broker, queue, options.state), 0)
+        if must_cancel:
+            purged, cancelled = _purge_and_cancel(app, queue)
+        else:
+            purged, cancelled = purge(broker, queue, options.state, asked), 0
         print(f"purged {purged}", flush=True)
         print_others("purge", audit.others("purge"))
         if cancelled:
@@ -88,15 +93,17 @@ def _purge_and_cancel(app: Dibs, queue: str) -> tuple[int, int]:
         answers = Cancellation(app.broker, {"queue": queue, "status": "delayed"}, lambda _: Matches(jobs)).carry_out()
         return answers["cancelled"] + answers["requested"]
 
-    selection = JobSelection(queue=queue, statuses=frozenset({"ready", "delayed"}))
     with catching_up(app.broker.ledger) as ledger:
-        waiting = ledger.unfinished(selection).jobs
+        unfinished = functools.partial(ledger.unfinished, JobSelection(queue=queue))
+        waiting = unfinished().jobs
         cancelled = cancel([job for job in waiting if job.status == "delayed"])  # first, as they may become ready
-        purged = purge(app.broker, queue, "ready")
-        # A worker has taken these before the purge.
         ready = {job.id for job in waiting if job.status == "ready"}
-        escaped = ledger.unfinished(JobSelection(queue=queue, statuses=frozenset({"delayed", "running"}))).jobs
-        return purged, cancelled + cancel([job for job in escaped if job.id in ready])
+        # A job that is due may still be in a delay queue. The ledger then takes it for purged.
+        due = [job.id for job in unfinished().jobs if job.id in ready and job.status != "running" and job.due]
+        purged = purge(app.broker, queue, "ready")
+        for batch in in_batches(due):
+            app.broker.cancel(batch)
+        return purged, cancelled + cancel([job for job in unfinished().jobs if job.id in ready])
 
 
 def _tell_of_rest(app: Dibs, options: argparse.Namespace) -> None:

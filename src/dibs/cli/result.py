@@ -77,7 +77,7 @@ class _Plain:
     """Asks for results as they are stored, whatever the app knows of their tasks."""
 
     def __init__(self, broker: Broker) -> None:
-        self.broker = broker
+        self._view = broker
         self._in_thread = in_thread
 
     def read_result(self, task: str | None, result: bytes) -> Any:

@@ -119,7 +119,7 @@ class DeferredBroker:
         self._transaction.defer(lambda: self._declared().drop(queue, selection, on_batch=on_batch), f"drop {queue}")
         return count
 
-    def purge(self, queue: str, *, state: PurgeState | Literal["all"]) -> int:
+    def purge(self, queue: str, *, state: PurgeState | Literal["all"], before: int | None = None) -> int:
         """Delete jobs after the commit, and return the number that are in this state now."""
         info = next((info for info in self.queues([queue]) if info.name == queue), None)
         if info is None:
@@ -127,7 +127,7 @@ class DeferredBroker:
         count = {"ready": info.ready, "delayed": info.delayed, "all": info.ready + (info.delayed or 0)}[state]
         if count is None:
             return self._broker.purge(queue, state=state)  # a broker refuses to purge what it cannot count
-        self._transaction.defer(lambda: self._declared().purge(queue, state=state), f"purge {queue}")
+        self._transaction.defer(lambda: self._declared().purge(queue, state=state, before=before), f"purge {queue}")
         return count
 
     def pause(self, queue: str) -> None:
@@ -224,7 +224,8 @@ class _Ledger:
 
     def __getattr__(self, name: str) -> Any:
         member = getattr(self._broker().ledger, name)
-        return _reading_in(self._transaction, member) if name in {"job", "find", "jobs", "workers"} else member
+        is_lent = name in {"job", "find", "jobs", "unfinished", "workers"}
+        return _reading_in(self._transaction, member) if is_lent else member
 
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._broker().ledger, name, value)

@@ -28,7 +28,7 @@ LAG = 2.0
 
 class _App(Protocol):
     @property
-    def broker(self) -> Broker: ...
+    def _view(self) -> Broker: ...
 
 
 class Watcher:
@@ -156,7 +156,7 @@ def _poll(app: _App, requests: Sequence[_Request]) -> None:
     for request in requests:
         request.is_urgent = False
     try:
-        broker = app.broker
+        broker = app._view  # noqa: SLF001 -- not part of the public interface
         lag = 0.0 if broker.capabilities.is_ledger_exact else LAG
         found = broker.ledger.find({request.id for request in requests})
     except Exception as error:  # noqa: BLE001 -- each watcher raises it

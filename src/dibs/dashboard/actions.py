@@ -5,19 +5,21 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 from dibs.brokers.flows.contract import Change
-from dibs.control import RetryFilters
 from dibs.dashboard import confirmed, flow_actions, job_actions
 from dibs.dashboard.forms import Confirmation, Form
 from dibs.dashboard.page import BadQuery
 from dibs.dashboard.pages.jobs import AGES
 from dibs.dashboard.source import DataSource
+from dibs.errors import UnknownQueue
+from dibs.ledger.job_info import Matches
 from dibs.model.message import now_ms
 from dibs.model.typed_amounts import parse_rate, parse_seconds
 from dibs.operations import audit, reach
 from dibs.operations.limits import reset_limit, set_limit
+from dibs.operations.retrying import find_retries, retry
 from dibs.operations.search import DeadFilters
 from dibs.text.rates import format_period
 
@@ -74,14 +76,23 @@ def _pause_task(source: DataSource, form: Form) -> int:
 
 
 def _ask_retry(source: DataSource, form: Form) -> Confirmation:
-    return Confirmation(f"Start the waiting retries {_describe_filters(source, form)} now?")
+    jobs = find_retries(source.broker, _retry_filters(source, form))
+    text = f"Start the waiting retries {_describe_filters(source, form)} now?"
+    hint = f"{len(jobs):,} {'job waits' if len(jobs) == 1 else 'jobs wait'} for a retry."
+    return Confirmation(text, confirmed.write_jobs(now_ms(), Matches(jobs)), hint=hint)
 
 
 def _retry(source: DataSource, form: Form) -> int:
+    filters = _retry_filters(source, form)
+    counted = confirmed.read_jobs(form, source.ledger)
+    retries = retry(source.broker, (), filters, is_all=not filters, found=counted and counted.jobs)
+    retries.raise_if_refused(source.broker)
+    return len(retries.changed)
+
+
+def _retry_filters(source: DataSource, form: Form) -> DeadFilters:
     filters = _filters(source, form, now_ms())
-    if queue := form.optional("queue"):
-        filters["queue"] = queue
-    return source.control.retry(all=not filters, **cast("RetryFilters", filters))  # it refuses any other filter
+    return filters | {"queue": queue} if (queue := form.optional("queue")) else filters
 
 
 def _by_name(change: Callable[[DataSource, str], object], message: str, question: str = "", verb: str = "") -> Action:
@@ -148,7 +159,13 @@ def _find_rate(source: DataSource, name: str) -> tuple[float, int | None]:
 def _ask_purge(source: DataSource, form: Form) -> Confirmation:
     queue = form.one("queue")
     others = reach.as_sentence("purge", source.reach_of_purge(queue))
-    return Confirmation(f"Delete all queued jobs in queue {queue} permanently?", others=others)
+    later = "spared" if source.broker.capabilities.counts_held else "deleted too, until you answer"
+    text, hint = f"Delete all queued jobs in queue {queue} permanently?", f"Jobs that arrive from now on are {later}."
+    return Confirmation(text, {"asked": now_ms()}, hint=hint, others=others)
+
+
+def _purge(source: DataSource, form: Form) -> int:
+    return source.purge(form.one("queue"), min(form.number("asked"), now_ms()) if "asked" in form.fields else None)
 
 
 def _ask_cancel(source: DataSource, form: Form) -> Confirmation:
@@ -244,14 +261,22 @@ def _filters(source: DataSource, form: Form, now: int) -> DeadFilters:
 def _fitting(source: DataSource, form: Form, asked: int) -> dict[str, frozenset[str]]:
     """Return the letters that fit the page's filters and were dead at that time, by queue."""
     filters = _filters(source, form, asked)
-    found = {queue: source.dead_before(queue, filters, asked) for queue in _queues(source, form)}
+    found: dict[str, frozenset[str]] = {}
+    for queue in _queues(source, form):
+        try:
+            found[queue] = source.dead_before(queue, filters, asked)
+        except UnknownQueue:  # deleted just now, or another program's queue without dead letters
+            if form.optional("queue"):
+                raise
     return {queue: ids for queue, ids in found.items() if ids}
 
 
 def _queues(source: DataSource, form: Form) -> list[str]:
-    """Return the selected queue, or else all queues that have dead letters."""
-    named = form.optional("queue")
-    return [named] if named else [queue.name for queue in source.board().queues if queue.dead]
+    """Return the selected queue, or else all that may have dead letters. RabbitMQ's count omits those being read."""
+    if named := form.optional("queue"):
+        return [named]
+    is_exact = source.broker.capabilities.is_ledger_exact
+    return [queue.name for queue in source.board().queues if queue.dead or not is_exact]
 
 
 def _ask_drop(source: DataSource, form: Form) -> Confirmation:
@@ -305,7 +330,7 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
         "pause": Action(_pause, "Paused. No job of this queue starts until you resume it."),
         "resume": Action(_resume, "Resumed."),
         "purge": Action(
-            lambda source, form: source.purge(form.one("queue")),
+            _purge,
             "{n} queued jobs deleted.",
             _ask_purge,
             "Delete jobs",
@@ -335,7 +360,7 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
         ),
         "start-all": Action(
             job_actions.start,
-            "{n} can start now. Pauses and limits still apply.",
+            "{n} can start now; any others were no longer delayed. Pauses and limits still apply.",
             job_actions.ask_start,
             "Start now",
             subject="which",

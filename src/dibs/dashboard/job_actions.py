@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, cast
+from typing import cast
 from urllib.parse import parse_qsl
 
 from dibs.dashboard import confirmed
@@ -13,7 +13,7 @@ from dibs.dashboard.source import DataSource
 from dibs.ledger.job_info import JobSelection, Matches, SelectedJob, Status
 from dibs.model.message import now_ms
 from dibs.operations import reach
-from dibs.operations.batches import in_batches, raise_if_gap, read_stalled
+from dibs.operations.batches import raise_if_gap
 from dibs.operations.cancelling import Cancellation
 from dibs.operations.finding import JobSearch
 from dibs.operations.requested_cancels import leave_out_requested
@@ -22,15 +22,6 @@ from dibs.operations.search import JobFilters
 
 _DELAYED: frozenset[Status] = frozenset({"delayed"})
 _CANCEL_WARNING = "If a job is running, other jobs of its executor may be restarted."
-
-
-class _Counted(NamedTuple):
-    """The `Matches` of a question, as its form carries them."""
-
-    ids: list[str]
-    #: Each job's time, which tells it from a later job with its id.
-    enqueued: list[int | None]
-    gap: str
 
 
 class _Chosen:
@@ -42,7 +33,7 @@ class _Chosen:
         self.left_out = ""
         self._confirmed = form.number("count") if "sure" in form.fields else None
         self._asked = now_ms() if self._confirmed is None else min(form.number("asked"), now_ms())
-        self._counted = confirmed.read_found(form, _Counted)
+        self._form = form
         self._ids = form.fields.get("job", ())
         self._query: JobsQuery | None = None
         self.filters = JobFilters()
@@ -57,12 +48,8 @@ class _Chosen:
 
     def find(self, statuses: frozenset[Status]) -> Matches:
         """Return the jobs that were in these states at the question, and can still be cancelled."""
-        if (counted := self._counted) is not None:
-            times = dict(zip(counted.ids, counted.enqueued, strict=False))
-            jobs = self._ledger.unfinished(JobSelection(ids=frozenset(times))).jobs
-            for ended in in_batches(sorted(times.keys() - {job.id for job in jobs})):
-                jobs += read_stalled(self._ledger, JobSelection(ids=frozenset(ended)))
-            return Matches([job for job in jobs if job.enqueued == times[job.id]], counted.gap)
+        if (counted := confirmed.read_jobs(self._form, self._ledger)) is not None:
+            return counted
         if self._query is None:
             jobs, gap = self._ledger.unfinished(JobSelection(ids=frozenset(self._ids), statuses=statuses))
         else:
@@ -86,8 +73,7 @@ class _Chosen:
     def ask(self, text: str, found: Matches, warning: str, others: str = "") -> Confirmation:
         """Return the question, with the filter in words."""
         hint = " ".join(filter(None, (self._describe(), self._search.note, self.left_out)))
-        counted = _Counted([job.id for job in found.jobs], [job.enqueued for job in found.jobs], found.gap)
-        about = confirmed.write_fields(self._asked, len(found.jobs), counted)
+        about = confirmed.write_jobs(self._asked, found)
         if found.gap:
             warning = f"Other jobs may match too, and could not be checked. {warning}"
         return Confirmation(text, about, warning, hint=hint, others=others, is_possible=bool(found.jobs))

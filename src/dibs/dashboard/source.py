@@ -68,15 +68,15 @@ class DataSource:
         self._recorded_tasks = TaskNames()
         self._answers = CachedByKey(size=_ANSWERS)
         self._flows = CountsByKey(self.why_late, size=_FLOWS)
-        self.limits = Cached(lambda: read_limits(app.broker, app._gating.limits))  # noqa: SLF001
+        self.limits = Cached(lambda: read_limits(self.broker, app._gating.limits))  # noqa: SLF001
         #: The time of the read, and all schedules.
         self.schedule_list = Cached(lambda: (now_ms(), list(app.schedules)))
-        self.schedule_metrics = Cached(lambda: measure_schedules(app.broker))
+        self.schedule_metrics = Cached(lambda: measure_schedules(self.broker))
 
     @property
     def broker(self) -> Broker:
-        """The app's broker."""
-        return self._app.broker
+        """The app's broker, without the data of private jobs."""
+        return self._app._view  # noqa: SLF001 -- not part of the public interface
 
     @property
     def control(self) -> Control:
@@ -290,9 +290,9 @@ class DataSource:
             job, body=None, result=None, tags={}, headers={}, checkpoints={}, snooze_reason=None
         )
 
-    def purge(self, queue: str) -> int:
+    def purge(self, queue: str, before: int | None) -> int:
         """Delete a queue's ready jobs, and its delayed jobs if the broker can."""
-        return purge(self.broker, queue, "all")
+        return purge(self.broker, queue, "all", before)
 
     def reach_of_purge(self, queue: str) -> int | None:
         """Count the other jobs that `purge` would cancel."""

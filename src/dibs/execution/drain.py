@@ -209,7 +209,7 @@ def _run(
         if isinstance(begun, Call) and begun.saver is not None:
             saved = msgspec.structs.replace(begun.saver.message, is_private=delivery.message.is_private)
             delivery = msgspec.structs.replace(delivery, message=saved)
-        delivery, outcome = private.to_store(delivery, outcome)
+        outcome = private.to_store(delivery.message, outcome)
         consumer.settle([(delivery, outcome)])
     return private.mark(delivery.message), outcome
 

@@ -78,14 +78,13 @@ def _without_note(progress: Progress | None) -> Progress | None:
 
 def conceal_worker(worker: WorkerInfo, private: Collection[str] = ()) -> WorkerInfo:
     """Return a worker's report without the progress notes of private jobs."""
+    ids = set(worker._private or ())  # noqa: SLF001 -- not part of the public interface
 
     def conceal(job: Running) -> Running:
-        if job._has_private_note is True or job.task in private:  # noqa: SLF001 -- not part of the public interface
-            return replace(job, progress=_without_note(job.progress), _has_private_note=msgspec.UNSET)
-        return job
+        return replace(job, progress=_without_note(job.progress)) if job.id in ids or job.task in private else job
 
     executors = [replace(each, running=list(map(conceal, each.running))) for each in worker.executors]
-    return replace(worker, executors=executors)
+    return replace(worker, executors=executors, _private=msgspec.UNSET)
 
 
 def conceal_failure(failure: Failure, private: Collection[str]) -> Failure:

@@ -21,8 +21,6 @@ class Running(msgspec.Struct, Value, frozen=True, kw_only=True):
     #: When the executor got it.
     since: int
     progress: Progress | None = None
-    #: True for the note of a private job, which only its handle may get. `Ledger.workers` removes both.
-    _has_private_note: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class ExecutorInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
@@ -75,6 +73,8 @@ class WorkerInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     errors: dict[str, str] = {}
     #: The answers to recent requests for stacks: a `JobStack` as JSON, by the job's id.
     _stacks: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
+    #: The ids of the private jobs with a progress note, which only their handles may get. See `conceal_worker`.
+    _private: list[str] | msgspec.UnsetType = msgspec.UNSET
 
 
 def total_memory(worker: WorkerInfo) -> int:

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from dibs.model.message import Delivery, Message
+from dibs.model.message import Message
 from dibs.outcome import FannedOut, Outcome, RetryIn
 
 
@@ -30,15 +30,8 @@ class PrivateTasks:
         """Return a message as it must be shown and logged."""
         return replace(message, is_private=True) if message.task in self.names else message
 
-    def to_store(self, delivery: Delivery, outcome: Outcome) -> tuple[Delivery, Outcome]:
-        """Return a delivery and its outcome with the mark that the broker must keep.
-
-        A job from another language has no handle and no record of its call, so it gets the mark here.
-        """
-        message = delivery.message
-        if message.task not in self.names or message.is_private:
-            return delivery, outcome
-        is_foreign = "type" in message.properties
-        if isinstance(outcome, RetryIn | FannedOut):
-            outcome = replace(outcome, message=replace(outcome.message, is_private=is_foreign))
-        return replace(delivery, message=replace(message, is_private=is_foreign)), outcome
+    def to_store(self, message: Message, outcome: Outcome) -> Outcome:
+        """Return the outcome of a delivered message without the mark that `mark` has added for its run."""
+        if isinstance(outcome, RetryIn | FannedOut) and message.task in self.names and not message.is_private:
+            return replace(outcome, message=replace(outcome.message, is_private=False))
+        return outcome

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from dibs.model.message import Message, enqueue_time
+from dibs.model.message import Message, enqueue_time, now_ms
 from dibs.outcome import DeadLetter, cause_of
 
 
@@ -83,9 +83,10 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _is_later(letter: DeadLetter, time: int) -> bool:
-    """Both times must agree, so that one wrong clock cannot keep a letter from every action."""
-    enqueued = enqueue_time(letter.message)
-    return (letter.died or 0) > time and (enqueued is None or round(enqueued.timestamp() * 1000) > time)
+    """Both times must agree, so that one wrong clock cannot keep a letter from every action. Nor can the future."""
+    exact = enqueue_time(letter.message)
+    died = letter.died or 0
+    return died > time and time < (died if exact is None else round(exact.timestamp() * 1000)) <= now_ms()
 
 
 def is_in_group(group: str, task: str | None, reason: str | None, error: str | None) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 import re
 import time
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
@@ -56,7 +57,7 @@ class ArgumentScan:
         self.searched = start.searched
         #: The selection has more than `MOST_SEARCHED` jobs.
         self._has_older = False
-        self._too_large = 0
+        self._too_large = Counter[str]()
         #: The unknown tasks that have a wanted value in a positional argument, and in a keyword argument.
         self._unnamed: set[str] = set()
         self._unplaced: set[str] = set()
@@ -97,7 +98,7 @@ class ArgumentScan:
 
     def _matches(self, task: str, headers: str | None, body: bytes | None) -> bool:
         if body == b"":
-            self._too_large += not self._wanted <= _tags(headers).keys()
+            self._too_large.update([] if self._wanted <= _tags(headers).keys() else [task])
         if not body or (body.find(self._needle) < 0 and self._word not in (headers or "")):
             return False
         return self._fits(task, headers, body)
@@ -154,11 +155,17 @@ class ArgumentScan:
         return text
 
     @property
+    def has_skipped_known_task(self) -> bool:
+        """Whether `gap` is about a task of the app, which is certain to take such an argument."""
+        return not self._too_large.keys().isdisjoint(self._names.tasks)
+
+    @property
     def gap(self) -> str:
         """Names the jobs that it has read but could not check. Empty if there are none."""
         text = ""
         if self._too_large:
-            text += f" Not searched: {_jobs(self._too_large)} whose arguments are {TOO_LARGE} or not in the ledger."
+            jobs = _jobs(self._too_large.total())
+            text += f" Not searched: {jobs} whose arguments are {TOO_LARGE} or not in the ledger."
         if self._unnamed:
             text += (
                 f" Jobs of {_list(self._unnamed)} have such a value, but only their app knows the names of "

@@ -95,7 +95,13 @@ class JobSearch:
         self.note = scan.describe() + self._caveat if scan.found or not scan.is_complete else ""
         for task in (task for task in self._names.private_with(names) if narrow.task in (None, task)):
             self.note = f"{self.note} Jobs of the private task {task} never match.".strip()
-        return Matches([job for job in jobs if job.id in tagged or job.id in scan.found], f"{gap} {scan.gap}".strip())
+        if scan.gap and (scan.has_skipped_known_task or not all(map(self._is_tag, names))):
+            gap = f"{gap} {scan.gap}".strip()
+        return Matches([job for job in jobs if job.id in tagged or job.id in scan.found], gap)
+
+    def _is_tag(self, name: str) -> bool:
+        """Tell whether some job has this tag. The jobs of unknown tasks are then candidates only by their tags."""
+        return bool(find_jobs(self._ledger, {"tags": {name: "*"}}, limit=1, after=None, timeout=0).jobs)
 
     def _read(self, selection: JobSelection, ids: Collection[str]) -> Iterator[JobInfo]:
         for part in in_batches(list(ids)):

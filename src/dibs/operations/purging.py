@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import functools
 from typing import Literal
 
 from dibs.brokers.contract import Broker, PurgeState
 from dibs.operations import audit, reach
 
 
-def purge(broker: Broker, queue: str, state: PurgeState | Literal["all"]) -> int:
+def purge(broker: Broker, queue: str, state: PurgeState | Literal["all"], before: int | None = None) -> int:
     """See `Broker.purge`."""
     states = reach.purgeable_states(broker) if state == "all" else [state]
     with audit.as_one_action():
         audit.count_others("purge", lambda: reach.of_purge(broker, queue, states))
-        details = "; ".join(states)
-        return audit.counted(broker, "purge", [queue], lambda: broker.purge(queue, state=state), details=details)
+        act = functools.partial(broker.purge, queue, state=state, before=before)
+        return audit.counted(broker, "purge", [queue], act, details="; ".join(states))

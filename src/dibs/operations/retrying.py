@@ -37,12 +37,16 @@ class Retries:
             )
 
 
-def retry(broker: Broker, ids: Collection[object], filters: Mapping[str, Any], *, is_all: object) -> Retries:
-    """End the selected jobs' delays, and record it. See `Control.retry`."""
-    for name in filters:
-        if name not in _FILTERS:
-            raise BadOption(f"Unknown filter {name!r}. The filters are {', '.join(_FILTERS)}.")
-    require_values(filters)
+def retry(
+    broker: Broker,
+    ids: Collection[object],
+    filters: Mapping[str, Any],
+    *,
+    is_all: object,
+    found: Sequence[SelectedJob] | None = None,
+) -> Retries:
+    """End the selected jobs' delays, and record it. See `Control.retry`. `found` is an earlier `find_retries`."""
+    _check_filters(filters)
     if [bool(ids), bool(filters), is_all is True].count(True) != 1:
         raise BadOption(
             "Pass either job ids, a filter, or all=True for every job that waits for a retry. Nothing was changed."
@@ -50,12 +54,25 @@ def retry(broker: Broker, ids: Collection[object], filters: Mapping[str, Any], *
     if ids:
         targets = sorted(select_ids(ids))
         named = (job for batch in in_batches(targets) for job in broker.ledger.find(batch).values())
-        jobs = list({job.id: SelectedJob.of(job) for job in named}.values())
+        found = list({job.id: SelectedJob.of(job) for job in named}.values())
     else:
-        selection = select_jobs(cast("JobFilters", {**filters, "status": "delayed"}))
         targets = [filters["queue"]] if "queue" in filters else []
-        jobs = [job for job in broker.ledger.unfinished(selection).jobs if job.attempt > 1]
-    return _end_delays(broker, jobs, targets, audit.describe_filters(filters))
+        found = find_retries(broker, filters) if found is None else found
+    return _end_delays(broker, found, targets, audit.describe_filters(filters))
+
+
+def find_retries(broker: Broker, filters: Mapping[str, Any]) -> list[SelectedJob]:
+    """Return the jobs that match the filters and wait for a retry."""
+    _check_filters(filters)
+    selection = select_jobs(cast("JobFilters", {**filters, "status": "delayed"}))
+    return [job for job in broker.ledger.unfinished(selection).jobs if job.attempt > 1]
+
+
+def _check_filters(filters: Mapping[str, Any]) -> None:
+    for name in filters:
+        if name not in _FILTERS:
+            raise BadOption(f"Unknown filter {name!r}. The filters are {', '.join(_FILTERS)}.")
+    require_values(filters)
 
 
 def start_now(broker: Broker, jobs: Sequence[SelectedJob], filters: JobFilters) -> Retries:

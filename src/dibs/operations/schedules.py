@@ -9,6 +9,7 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
+from dibs.brokers.contract import Broker
 from dibs.client.guard import guarded_methods
 from dibs.errors import BadName, BadOption, BadTask, MessageTooLarge, UnknownSchedule
 from dibs.functions.origins import Origins
@@ -51,6 +52,10 @@ class Schedules:
         self._app = app
         self._in_thread = app._in_thread  # noqa: SLF001
         self._declared = declared
+
+    @property
+    def _broker(self) -> Broker:
+        return self._app._view  # noqa: SLF001 -- not part of the public interface
 
     def declare(self, name: str, rule: Cron | Every, call: Prepared[Any]) -> None:
         """Declare a schedule at import. Workers store it when they start, and end it when the code no longer has it.
@@ -114,7 +119,7 @@ class Schedules:
         distance = time_after(definition.rule(), following) - following
         message = definition.make_job(new_id(now), tick=now, distance=distance, now=now)
         self._change(Ran(name, message.id, now))  # first, so that its end finds it in the history
-        if merged := self._app.broker.send([message]):
+        if merged := self._broker.send([message]):
             self._change(TickEnded(name, message.id, "skipped", now))
             message = replace(message, id=merged[message.id])
         self._record("run-schedule", name)
@@ -217,7 +222,7 @@ class Schedules:
             self._app._create_default()  # noqa: SLF001
             first.append(Restore(change.name, Record.new(define(), now_ms())))
         try:
-            self._app.broker.schedules.change([*first, change])
+            self._broker.schedules.change([*first, change])
         except UnknownSchedule:
             raise changes.unknown_error(change.name, self._declared) from None
 
@@ -226,10 +231,10 @@ class Schedules:
         from dibs.operations import audit  # noqa: PLC0415 -- keeps `import dibs` light
 
         if audit.is_operator():
-            audit.record(self._app.broker, action, [name])
+            audit.record(self._broker, action, [name])
 
     def _read(self, name: str | None) -> list[Record]:
-        records = {record.name: record for record in self._app.broker.schedules.read(name)}
+        records = {record.name: record for record in self._broker.schedules.read(name)}
         for each in self._declared if name is None else self._declared.keys() & {name}:
             if each not in records:
                 records[each] = Record.new(self._declared[each](), now_ms())
@@ -240,7 +245,7 @@ class Schedules:
 
         catalog = self._catalog(filter(None, map(self._app.tasks.get, {each.task for each in records})))
         records = [replace(each, definition=follow(each.definition, catalog)) for each in records]
-        return describe(self._app.broker, records, self._app.tasks)
+        return describe(self._broker, records, self._app.tasks)
 
 
 def _check_name(name: str) -> str:

@@ -26,7 +26,7 @@ class _App(Protocol):
     _connection: LazyBroker
 
     @property
-    def broker(self) -> Broker: ...
+    def _view(self) -> Broker: ...
     def declared(self) -> list[Queue]: ...
 
 
@@ -99,8 +99,9 @@ def gather_app_status(
 ) -> StatusSnapshot:
     """Call `gather_status` for an app's queues and these. A default file that does not exist yet counts as empty."""
     if app._connection.is_default_missing():  # noqa: SLF001 -- not part of the public interface
-        return StatusSnapshot(at=now_ms(), location=app.broker.location, queues=[])
-    return gather_status(app.broker, {queue.name for queue in app.declared()}.union(names), read_ledger=read_ledger)
+        return StatusSnapshot(at=now_ms(), location=app._view.location, queues=[])  # noqa: SLF001
+    queues = {queue.name for queue in app.declared()}.union(names)
+    return gather_status(app._view, queues, read_ledger=read_ledger)  # noqa: SLF001
 
 
 def gather_status(

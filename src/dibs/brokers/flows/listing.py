@@ -17,7 +17,7 @@ from dibs.ledger.flow_info import FLOW_STATUSES, JOB_STATES, FlowInfo, FlowStatu
 from dibs.ledger.job_info import JobInfo
 from dibs.model.flows import FIRST_VERSION
 
-# Served by dibs_steps_held_up.
+# Served by dibs_steps_held_up, or else by dibs_steps_of.
 _STATUS = f"""
 CASE WHEN stalled > 0 THEN 'stalled' WHEN unfinished = 0 THEN 'finished' ELSE coalesce(
     (SELECT 'stalled' FROM dibs_steps AS step WHERE step.flow = known.flow AND {IS_HELD_UP} LIMIT 1),

@@ -27,7 +27,8 @@ _WAITING = "state IN ('pending', 'ready', 'stalled')"
 OPEN, OVER = "(unfinished > 0 OR stalled > 0)", "unfinished = 0 AND stalled = 0"
 #: A step that needs a dead job, and will stall when its other inputs have ended. Its flow is stalled already.
 IS_HELD_UP = "needed_dead > 0 AND needed_cancelled = 0 AND state = 'pending'"
-#: The flows of a namespace that have such steps, with their number. Served by dibs_steps_held_up.
+#: The flows of a namespace that have such steps, with their number. Served by dibs_steps_held_up. PostgreSQL reads
+#: all steps instead, because adding an index must wait for every open transaction that has enqueued a flow.
 HELD_UP = f"""
 SELECT flow, jobs, (SELECT stalled FROM dibs_flows WHERE flow = held.flow) AS stalled
 FROM (SELECT flow, count(*) AS jobs FROM dibs_steps WHERE {IS_HELD_UP} GROUP BY flow) AS held

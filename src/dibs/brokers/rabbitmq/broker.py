@@ -262,8 +262,9 @@ class RabbitBroker:
                 self._control.dead_scans[queue] = claim.at
         return True
 
-    def purge(self, queue: str, *, state: PurgeState | Literal["all"]) -> int:
+    def purge(self, queue: str, *, state: PurgeState | Literal["all"], before: int | None = None) -> int:
         """Delete all messages of `queue` that are ready. See `Broker.purge`."""
+        del before  # the server empties the whole queue
         if state == "delayed":
             raise UsageError("RabbitMQ can't purge delayed messages: all queues share the same delay queues.")
         count = self.gate.purge(queue) + self._purge(queue, self._names.stored(queue))

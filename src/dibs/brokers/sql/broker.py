@@ -171,9 +171,9 @@ class SqlBroker:
         del queue, rest
         return True
 
-    def purge(self, queue: str, *, state: PurgeState | Literal["all"]) -> int:
+    def purge(self, queue: str, *, state: PurgeState | Literal["all"], before: int | None = None) -> int:
         """Delete the messages of `queue` in that state, in batches. See `Broker.purge`."""
-        return purge(self._engine, self._check(queue), state, prefix=self._prefix)
+        return purge(self._engine, self._check(queue), state, before=before, prefix=self._prefix)
 
     @repeatable
     def pause(self, queue: str) -> None:

@@ -41,7 +41,7 @@ _END = 2**63 - 1
 _CANDIDATE = f"""
 ended, seq, id,
 (CAST(:task AS TEXT) IS NULL OR task = :task) AND (CAST(:reason AS TEXT) IS NULL OR reason = :reason)
-AND (ended <= :began OR coalesce(enqueued, ended) <= :began),
+AND (ended <= :began OR coalesce(enqueued, ended) NOT BETWEEN :began + 1 AND :now),
 CASE WHEN :tags > 0 THEN {queries.HEADERS} END,
 task, coalesce(reason, ''), CASE WHEN CAST(:error AS TEXT) IS NOT NULL THEN {queries.LETTER_ERROR} END
 """
@@ -194,7 +194,8 @@ class DeadLetters:
             "error": selection.error,
             "tags": len(selection.tags),
             "before": _bounded(selection.died_before, _END),
-            "began": _END if selection.began is None else self._stored(selection.began),
+            "began": self._stored(now_ms() if selection.began is None else selection.began),
+            "now": 0 if selection.began is None else self._engine.now(),
             "ended": ended,
             "seq": seq,
         }

@@ -62,7 +62,7 @@ class Cutoff(NamedTuple):
 
     #: By `JobTable.now`.
     time: int
-    #: The greatest `seq` at that time. A later one may be the retry of an earlier job.
+    #: The greatest `seq` at that time, or 0 if it is unknown. A later one may be the retry of an earlier job.
     seq: int
 
 

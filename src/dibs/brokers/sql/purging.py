@@ -12,11 +12,12 @@ from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.sql.failover import repeatable
 from dibs.brokers.sql.job_table import Cutoff
 from dibs.brokers.sql.transitions import transaction
+from dibs.model.message import now_ms
 
 
-def purge(engine: Engine, queue: str, state: PurgeState | Literal["all"], *, prefix: str) -> int:
+def purge(engine: Engine, queue: str, state: PurgeState | Literal["all"], *, before: int | None, prefix: str) -> int:
     """See `Broker.purge`. `queue` is the stored name."""
-    cutoff = _read_cutoff(engine)
+    cutoff = _read_cutoff(engine) if before is None else Cutoff(before - now_ms() + engine.now(), 0)
     backlogs: set[str] = set()
 
     def delete_batch(state: PurgeState, session: Session, most: int) -> tuple[int, int]:

@@ -313,7 +313,7 @@ def plan_scan(
 ) -> tuple[dict[str, Any], list[int] | None]:
     """Return the parameters of `FITS`, and the `seq` of each candidate, downwards, if there are few."""
     wanted = parameters(selection, prefix, hidden if selection.queue is None else (), now, before)
-    return wanted, [] if lacks_queue(connection, selection, prefix) else places(connection, wanted, selection, _FEW)
+    return wanted, [] if lacks_queue(connection, selection, prefix) else _places(connection, wanted, selection, _FEW)
 
 
 def parameters(
@@ -409,7 +409,7 @@ def _candidates(
     if selection.tags:
         yield from _tagged(connection, wanted, selection)
         return
-    few = places(connection, wanted, selection, _FEW)
+    few = _places(connection, wanted, selection, _FEW)
     if few is None:
         if has_tasks and selection.task is not None:
             yield from _scan(connection, _FITTING_OF_TASK, wanted)
@@ -466,7 +466,7 @@ def _tagged(
     has_choice = len(selection.tags) > 1 or selection.statuses is not None
     counts = {tag: tags.count(connection, tag, _FEW) if has_choice else 0 for tag in selection.tags}
     rarest = min(counts, key=counts.__getitem__)
-    few = places(connection, wanted | {"before": _END}, selection, counts[rarest])
+    few = _places(connection, wanted | {"before": _END}, selection, counts[rarest])
     numbers = tags.search(connection, rarest, wanted["before"], few)
     while batch := list(islice(numbers, _CHECKED_AT_ONCE)):
         rows = connection.execute(FITTING_TAGGED, wanted | {"numbers": json.dumps(batch)})
@@ -475,7 +475,7 @@ def _tagged(
             yield position, seq if is_shown and tags.match(selection.tags, headers) else None
 
 
-def places(connection: Connection, wanted: dict[str, Any], selection: JobSelection, most: int) -> list[int] | None:
+def _places(connection: Connection, wanted: dict[str, Any], selection: JobSelection, most: int) -> list[int] | None:
     """Return each `seq` of the selected ids or states, downwards. None if the states have more than `most` jobs."""
     if selection.ids is not None:
         named = json.dumps(list(selection.ids))

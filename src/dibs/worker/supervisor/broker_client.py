@@ -195,7 +195,7 @@ class BrokerClient:
         if type(outcome) is Dead:
             outcome = with_follow_ups(outcome, self.private_tasks.mark(delivery.message), self.faults.on_dead)
         if self.private_tasks.names:
-            delivery, outcome = self.private_tasks.to_store(delivery, outcome)
+            outcome = self.private_tasks.to_store(delivery.message, outcome)
         self._outcomes.append((delivery, outcome))
         if isinstance(outcome, Done):
             self.ended[Done] += 1

@@ -5,11 +5,12 @@ from __future__ import annotations
 import math
 import os
 import socket
+from itertools import islice
 
 import msgspec
 
 from dibs.ledger.snapshot import MOST_RUNNING, ExecutorInfo, Running, WorkerInfo
-from dibs.model.message import Message, now_ms
+from dibs.model.message import now_ms
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, RetryIn
 from dibs.system.processes import resident_bytes
 from dibs.version import VERSION
@@ -95,6 +96,7 @@ class SnapshotPublisher:
             is_ending=is_ending,
             errors=self._client.errors,
             _stacks=dict(self.stacks) or msgspec.UNSET,
+            _private=self._find_private_notes() or msgspec.UNSET,
         )
 
     def _executor(self, child: Child) -> ExecutorInfo:
@@ -105,22 +107,28 @@ class SnapshotPublisher:
             memory_bytes=child.process.memory_bytes,
             finished=child.finished,
             state=_state(child),
-            running=[self._running(child, number, delivery.message) for number, delivery in shown],
+            running=[
+                Running(
+                    id=delivery.message.id,
+                    task=delivery.message.task,
+                    queue=delivery.message.queue,
+                    attempt=delivery.message.attempt,
+                    since=child.since[number],
+                    progress=self._collector.progress.get(number),
+                )
+                for number, delivery in shown
+            ],
             held=len(child.running),
         )
 
-    def _running(self, child: Child, number: int, message: Message) -> Running:
-        progress = self._collector.progress.get(number)
-        has_private_note = progress and progress.note and self._client.private_tasks.mark(message).is_private
-        return Running(
-            id=message.id,
-            task=message.task,
-            queue=message.queue,
-            attempt=message.attempt,
-            since=child.since[number],
-            progress=progress,
-            _has_private_note=True if has_private_note else msgspec.UNSET,
-        )
+    def _find_private_notes(self) -> list[str]:
+        progress, private = self._collector.progress, self._client.private_tasks
+        return [
+            delivery.message.id
+            for child in self._slots.children
+            for number, delivery in islice(child.running.items(), MOST_RUNNING)
+            if number in progress and progress[number].note and private.mark(delivery.message).is_private
+        ]
 
 
 def _read_release() -> str | None:

@@ -176,6 +176,3 @@ BEGIN
            queue, state, started, ended, worker, reason, death_error
     FROM gone, LATERAL (SELECT * FROM dibs_calls WHERE seq = gone.seq LIMIT 1) AS call ORDER BY gone.seq;
 END $$;
-
--- The members that need a dead job. The count rarely changes, so other updates still write no index entry.
-CREATE INDEX dibs_steps_held_up ON dibs_steps (flow) WHERE needed_dead > 0;

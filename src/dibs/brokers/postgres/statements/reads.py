@@ -57,6 +57,8 @@ FROM dibs_jobs WHERE seq = ANY(ARRAY(SELECT seq {swap(dead.RANGE, "dibs_jobs", "
 AND lane IS NOT NULL ORDER BY ended, seq
 """
 
+_UNFINISHED = f"= ANY(ARRAY({swap(unfinished.PLACES, 'dibs_jobs', 'dibs_states')})) AND lane IS NOT NULL"
+
 _TOTALS = history.TOTALS | {"start": "minute", "queue": "substr(queue, length(:low) + 1)"}
 # Served by dibs_minutes_in_order. A minute of a queue may have many rows.
 _MINUTES = f"""
@@ -120,7 +122,7 @@ AND CASE WHEN name = :name AND text BETWEEN :low AND :high AND number < :before 
 """
 
 _SELECTING_BY_STATE = (
-    *(queries.BY_SEQ, queries.FITTING_AMONG, calls.AMONG, unfinished.AMONG, ready.DUE, ready.PARKED),
+    *(queries.BY_SEQ, queries.FITTING_AMONG, calls.AMONG, ready.DUE, ready.PARKED),
     *(history.OVER, history.DEAD, history.DEAD_LAST, dead.SMALL_LETTERS),
     *(moving.NEXT["delayed"], moving.NEXT["dead"], moving.NEXT_PARKED, moving.NEXT_DUE),
     *(moving.MARKED, *moving.COUNT_STAYING),
@@ -129,7 +131,7 @@ _SELECTING_BY_STATE = (
 _SELECTING_BY_ID = (
     *(queries.BY_ID, queries.BY_IDS, queries.DETAILS, queries.PLACES_OF_IDS, queries.ENDINGS, queries.EXISTING),
     *(queries.FITTING_TAGGED, calls.BODIES, history.RUNS, history.FAILED_LAST, dead.NAMED, ownership.JOBS_IN),
-    *(moving.PARKED_AMONG, snoozes.SNOOZED, covers.JOBS, timings.JOBS),
+    *(moving.PARKED_AMONG, snoozes.SNOOZED, covers.JOBS, timings.JOBS, unfinished.NAMED),
 )
 
 _OWN = {
@@ -144,6 +146,7 @@ _OWN = {
     **{each: _by_state(swap(each, dead.RANGE, _DEAD_RANGE)) for each in (dead.WINDOW, dead.CAUSES)},
     queries.FITTING: _by_state(_FITTING),
     calls.NEWEST: _by_state(_CALLS),
+    unfinished.IN_STATES: _by_state(swap(unfinished.IN_STATES, f"IN ({unfinished.PLACES})", _UNFINISHED)),
     queries.TASKS: _TASKS,
     ready.NEXT_PRIORITY: _NEXT_PRIORITY,
     ready.READY: _by_state(_READY),
