@@ -8,9 +8,11 @@ from bs4 import BeautifulSoup
 from playwright.sync_api import expect
 
 from dibs import Dibs, Unique
+from dibs.ledger.job_info import BODY_BYTES
 from dibs.outcome import Dead
 from tests.cli.test_rates import hold_back
 from tests.conformance.asking import snapshot
+from tests.conformance.flowing import Mill
 from tests.conformance.gated import Shop
 from tests.conformance.test_job_counts import fill
 from tests.dashboard.looking import eye
@@ -149,3 +151,54 @@ def test_arguments_use_the_room_of_the_table(browser, scene):
         assert call.evaluate("one => one.scrollHeight <= one.clientHeight && one.scrollWidth <= one.clientWidth")
         assert call.bounding_box()["width"] > 400
         tab.check_modes()
+
+
+@pytest.mark.long
+def test_arguments_wrap_between_values(browser, scene):
+    send(add_tasks(scene.app), "plain", 7, "t2")
+
+    with served(scene.app) as dashboard, eye(browser) as tab:
+        call = tab.open(dashboard.url + "/jobs").locator(".call")
+        lines = call.evaluate(
+            """one => {
+                one.style.cssText = "min-width: 0; width: 21ch";
+                const range = new Range(), text = one.firstChild;
+                range.setStart(text, text.data.indexOf("text="));
+                range.setEnd(text, text.length);
+                return range.getClientRects().length;
+            }"""
+        )
+
+    assert lines == 1
+
+
+@pytest.mark.parametrize("rows", [1, 50])
+def test_the_total_of_dead_jobs_says_if_it_includes_stalled_ones(scene, monkeypatch, rows):
+    monkeypatch.setattr("dibs.dashboard.pages.jobs._ROWS", rows)
+    mill = Mill(scene.app)
+    mill.broken = {1}
+    stalled = scene.app.task(name="last")(lambda value, customer_id: None).enqueue(mill.number.prepare(1).output, 7)
+    mill.serve("dead", stalled)
+    for _ in range(2):
+        scene.ran("mail", Dead("failed", "no"), "a")
+    remark = " This includes stalled jobs, which are not dead letters."
+
+    with client_of(scene.app) as client:
+        assert total(read(client, "/jobs?status=dead")) == f"4 dead jobs.{remark}"
+        assert total(read(client, "/jobs?status=dead&tags=customer_id=7")) == f"1 dead job.{remark}"
+        assert total(read(client, "/jobs?status=dead&task=a")) == "2 dead jobs."
+
+
+@pytest.mark.usefixtures("short_pages")
+@pytest.mark.parametrize(
+    ("arguments", "note"), [((7,), None), ((7, "x" * BODY_BYTES), "Not searched"), (([7],), "does not look inside")]
+)
+def test_a_full_page_with_an_exact_total_has_a_note_only_if_something_was_not_searched(scene, arguments, note):
+    app = add_tasks(scene.app)
+    for each in ((7,), (7,), (7,), arguments):
+        send(app, "plain", *each)
+
+    with client_of(app) as client:
+        shown = read(client, "/jobs?tags=customer_id=7").select_one("[data-key=note]")
+
+    assert note in shown.text if note else shown is None

@@ -44,6 +44,17 @@ def count_states(
     return totals
 
 
+def has_stalled(source: DataSource, key: Hashable, filters: JobFilters, whole: Page | None) -> bool:
+    """Tell whether a list of dead jobs has a stalled one on any page. See `count_states` for the arguments."""
+    if whole is not None:
+        return any(job.reason == "dependency" for job in whole.jobs)
+    stalled: JobFilters = {**filters, "reason": "dependency"}
+    if source.history(("stalled", key), lambda: source.ledger.count(select_jobs(stalled))).numbers["dead"]:
+        return True
+    # The ledger counts only tags, but the list also matches arguments.
+    return "tags" in filters and bool(source.search(("stalled search", key), stalled, limit=1, after=None).page.jobs)
+
+
 def count_letters(source: DataSource, key: Hashable, filters: JobFilters, whole: Page | None) -> Total:
     """Return the total of `DataSource.letters`. See `count_states` for the arguments."""
     if whole is not None or source.board().no_ledger:

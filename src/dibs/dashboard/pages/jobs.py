@@ -10,10 +10,11 @@ from dibs.dashboard.filters import resolve
 from dibs.dashboard.page import PageSpec, Shown
 from dibs.dashboard.ranges import RangeQuery
 from dibs.dashboard.source import DataSource
-from dibs.dashboard.totals import Total, count_states
+from dibs.dashboard.totals import Total, count_states, has_stalled
 from dibs.dashboard.zones import shown_zone
 from dibs.ledger.job_info import ENDED, STATUSES, Page, Status
 from dibs.model.message import now_ms, to_datetime
+from dibs.operations.argument_scan import NOT_INSIDE
 from dibs.operations.finding import Found
 from dibs.operations.search import JobFilters
 from dibs.operations.status import StatusSnapshot
@@ -49,19 +50,26 @@ def look(source: DataSource, query: JobsQuery) -> Shown:
     filters = resolve(source, query.queue, query.task)
     found, note = Found(Page([], None))
     totals: dict[Status | None, Total] = {}
+    includes_stalled = is_note_outdated = False
     if not query.missing:
         wanted = select(source, query, now)
         found, note = source.search((query, shown_zone()), wanted, limit=_ROWS, after=query.after)
         if not board.no_ledger:
             # All tabs share one count, except in a search, whose reach depends on the state.
             key = replace(query, after=None, status=query.status if query.tags else None), shown_zone()
-            totals = count_states(source, key, wanted, None if query.after or found.next or note else found)
+            whole = None if query.after or found.next or note else found
+            totals = count_states(source, key, wanted, whole)
+            includes_stalled = query.status == "dead" and has_stalled(source, key, wanted, whole)
+            # The search stopped at a full page, but the count has read all jobs. Neither looks inside a value.
+            is_note_outdated = len(found.jobs) == _ROWS and not totals[query.status].is_cut and NOT_INSIDE not in note
     return {
         "board": board,
         "filters": filters,
         "found": found,
         "note": note,
+        "is_note_outdated": is_note_outdated,
         "totals": totals,
+        "includes_stalled": includes_stalled,
         "in_slots": _count_in_slots(board, query),
         "is_ledger_exact": source.broker.capabilities.is_ledger_exact,
         "cancelling": source.ledger.awaiting_cancel(found.jobs) if found.jobs else (),
