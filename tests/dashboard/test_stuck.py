@@ -6,7 +6,7 @@ import httpx
 import pytest
 from bs4 import BeautifulSoup
 
-from dibs import Done
+from dibs import Dead, Done
 from dibs.dashboard.columns import Axis
 from dibs.ledger.statistics import MINUTE
 from tests.conformance.flowing import Mill
@@ -56,6 +56,18 @@ def test_the_default_chart_begins_with_the_history_and_a_chosen_one_stays(scene,
     assert len(default.select_one(".chart").select("rect.column")) < 20
     assert len(chosen.select_one(".chart").select("rect.column")) >= 60
     assert default.select_one(".range .choice a")["href"] == f"{path}?from=1h"
+
+
+def test_the_default_chart_of_errors_begins_with_the_history_but_the_range_stays(scene):
+    scene.ran("default", Dead("failed", "ValueError: no"))
+
+    with served(scene.app) as dashboard:
+        default, chosen = (read(f"{dashboard.url}/errors{query}") for query in ("", "?from=24h"))
+
+    assert len(default.select(".chart rect.column")) < 20 < len(chosen.select(".chart rect.column"))
+    assert "1 in all, at most 1 per minute" in str(default.select_one(".chart"))
+    assert default.select_one(".range .choice a[href='/errors?from=24h']")
+    assert len(default.select(".group")) == 1
 
 
 @pytest.mark.parametrize(("minutes", "columns"), [(0, 8), (7, 8), (8, 12), (58, 60), (90, 60)])

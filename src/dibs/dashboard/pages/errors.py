@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Annotated
 
 import msgspec
@@ -15,7 +17,8 @@ from dibs.dashboard.source import DataSource
 from dibs.dashboard.wording import number
 from dibs.ledger.error_report import ErrorReport
 from dibs.ledger.periods import Window
-from dibs.model.message import now_ms
+from dibs.ledger.statistics import MINUTE
+from dibs.model.message import now_ms, to_datetime
 
 _DEFAULT_RANGE = "24h"
 _ROWS, _MOST_ROWS = 25, 200
@@ -38,25 +41,37 @@ def look(source: DataSource, query: ErrorsQuery) -> Shown:
     shown["default_range"] = _DEFAULT_RANGE
     if board.no_ledger:
         return shown
-    report = source.history(
-        (query, asked.zone),
-        lambda: source.control.errors(
-            since=asked.since, until=asked.until, task=filters.task, error=query.error, limit=query.rows
-        ),
-    )
-    axis = Axis.of(Window(report.start, report.end), round(report.step * 1000), now)
+    find = partial(source.control.errors, task=filters.task, error=query.error, limit=query.rows)
+
+    def read() -> tuple[ErrorReport, ErrorReport]:
+        whole = find(since=asked.since, until=asked.until)
+        if query.start or query.end or not whole.groups:
+            return whole, whole
+        times = [*(group.first for group in whole.groups), *(release.at for release in source.releases())]
+        if _axis(whole, now).since(times) == _axis(whole, now):
+            return whole, whole
+        # A short history is read again, because a column of the whole range could hold all of it.
+        minutes = Axis(range(whole.start, whole.end, MINUTE)).since(times)
+        return whole, find(since=to_datetime(minutes.starts.start), until=to_datetime(whole.end))
+
+    report, drawn = source.history((query, asked.zone), read)
+    axis = _axis(drawn, now)
+    series = {group.id: group.counts for group in drawn.groups}
+    counts = {group.id: series.get(group.id, [0] * len(axis.starts)) for group in report.groups}
     releases = marks(source.releases(), axis.starts.start, axis.end)
     return shown | {
         "report": report,
+        # A shortened chart is not the preset, whose link must then ask for the whole day.
+        "default_range": _DEFAULT_RANGE if drawn is report else None,
         "counted_since": source.ledger.counted_since(),
         "period": asked._replace(start=report.start, end=report.end),
         "marks": releases,
-        "chart": _chart(report, axis),
+        "chart": _chart(counts.values(), axis),
         "sparks": {
             group.id: spark(
-                group.counts,
+                counts[group.id],
                 "dead",
-                summary=f"At most {number(max(group.counts, default=0))} at once",
+                summary=f"At most {number(max(counts[group.id], default=0))} at once",
                 marks=releases,
             )
             for group in report.groups
@@ -67,8 +82,12 @@ def look(source: DataSource, query: ErrorsQuery) -> Shown:
     }
 
 
-def _chart(report: ErrorReport, axis: Axis) -> Chart:
-    counts = [sum(column) for column in zip([0] * len(axis.starts), *(g.counts for g in report.groups), strict=True)]
+def _axis(report: ErrorReport, now: int) -> Axis:
+    return Axis.of(Window(report.start, report.end), round(report.step * 1000), now)
+
+
+def _chart(groups: Iterable[Sequence[int]], axis: Axis) -> Chart:
+    counts = [sum(column) for column in zip([0] * len(axis.starts), *groups, strict=True)]
     return bars(
         axis,
         [Series("dead", "failures", counts)],
