@@ -71,6 +71,32 @@ def test_a_paused_key_is_named_with_its_oldest_job_and_in_the_forecast(shop):
     assert forecast(shop.app) == ("unknown", "no forecast: limit web has a paused key")
 
 
+@pytest.mark.parametrize("most", ["a", "b"])
+def test_the_forecast_names_the_limit_that_holds_most_jobs(shop, most):
+    calls = {name: shop.task(name, limit=Limit(name, running=1).by("key")) for name in "ab"}
+    for name, call in calls.items():
+        shop.start(refused := call.enqueue(7))
+        shop.end(refused, Dead("failed", "HTTP 429", pause=HOUR))
+        shop.until(lambda name=name: name in [keys.limit for keys in stuck(shop.app).paused_keys])
+    for name in ("a", "b", most):
+        calls[name].enqueue(7)
+    for name in calls:
+        shop.has(name, waiting=1 + (name == most))
+
+    assert forecast(shop.app) == ("unknown", f"no forecast: limit {most} has a paused key")
+
+
+@pytest.mark.parametrize("most", ["a", "b"])
+def test_the_forecast_names_the_paused_task_with_most_jobs(shop, most):
+    calls = {name: shop.task(name) for name in "ab"}
+    for name in calls:
+        shop.app.control.pause_task(name)
+    for name in ("a", "b", most):
+        calls[name].enqueue(7)
+
+    until(lambda: shop.starts_nothing() and forecast(shop.app) == ("empty", f"task {most} is paused"))
+
+
 def test_the_key_of_a_private_job_is_not_named(shop):
     pause_key(shop, private=True)
 

@@ -14,12 +14,14 @@ from __future__ import annotations
 
 import contextlib
 import math
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from dibs.brokers.contract import Broker, QueueInfo
+from dibs.brokers.gate import LimitInfo
 from dibs.errors import BrokerError, LedgerUnavailable, UsageError
 from dibs.ledger import slots
 from dibs.ledger.forecast import Arrivals, Forecast
@@ -86,25 +88,29 @@ def forecast_queues(broker: Broker, status: StatusSnapshot) -> dict[str, Forecas
 
 
 def _find_paused_keys(broker: Broker, queues: Sequence[QueueInfo]) -> dict[str, str]:
-    """Name a limit for each queue in which due jobs wait for a paused key. The key itself may be private."""
+    """Name for each queue the limit whose paused keys hold most due jobs. The keys themselves may be private."""
     names = [queue.name for queue in queues if queue.ready]
     causes: dict[str, str] = {}
-    for limit in broker.gate.paused(names) if names else ():
-        if any(key.paused_until and key.waiting for key in limit.busiest):
+    for limit in sorted(broker.gate.paused(names) if names else (), key=_count_held):
+        if _count_held(limit):
             keys = "a paused key" if limit.paused_keys == 1 else "paused keys"
             causes |= {name: f"limit {limit.name} has {keys}" for name in names if name in limit.queues}
     return causes
 
 
+def _count_held(limit: LimitInfo) -> int:
+    return sum(key.waiting for key in limit.busiest if key.paused_until)
+
+
 def _find_paused_tasks(broker: Broker, status: StatusSnapshot, queues: Sequence[QueueInfo]) -> dict[str, str]:
-    """Name a paused task for each queue that has its jobs. They are not counted as ready."""
+    """Name for each queue the paused task with most jobs in it. They are not counted as ready."""
     names = {queue.name for queue in queues if queue.ready or queue.delayed != 0}
-    causes: dict[str, str] = {}
+    held = Counter[tuple[str, str]]()
     for pause in broker.paused_tasks() if names and status.no_ledger is None else ():
         waiting = JobSelection(statuses=frozenset({"ready", "delayed"}), task=pause.task)
         jobs = broker.ledger.jobs(waiting, limit=_PAUSED_JOBS).jobs
-        causes |= {job.queue: f"task {pause.task} is paused" for job in jobs if job.queue in names}
-    return causes
+        held.update((job.queue, pause.task) for job in jobs if job.queue in names)
+    return {queue: f"task {task} is paused" for (queue, task), _ in reversed(held.most_common())}
 
 
 def _estimate(broker: Broker, status: StatusSnapshot) -> dict[str, Forecast]:
