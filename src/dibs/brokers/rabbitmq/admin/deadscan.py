@@ -3,6 +3,10 @@
 A scan holds all that it reads. At the end it puts the letters back in order, without using up a delivery limit
 (`copier.py`). If it is killed, the server requeues them and counts one delivery. A concurrent scan would see only
 some letters, so it waits for the first.
+
+Jobs may die during a scan, so it cannot wait until no letter arrives. It reads in rounds, each of the letters that
+the server counts at its start. One round is not enough: the count can lag, and requeued letters and those of a higher
+priority overtake the others. So a scan ends when it has once emptied the queue, or else after `_ROUNDS`.
 """
 
 from __future__ import annotations
@@ -10,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import time
 from collections import Counter
 from collections.abc import Collection, Iterator
 from functools import partial
@@ -42,6 +47,12 @@ _WINDOW_BYTES = 16 * 1024 * 1024
 _DOUBLED = 4000
 #: The same limit for a scan that deletes.
 _DELETED = 1000
+#: The most rounds of a scan that cannot keep up with new letters.
+_ROUNDS = 8
+#: Later rounds have room for this many more letters than were counted, doubled each time, so as to empty the queue.
+_ROOM = 8
+#: Seconds after which new letters no longer keep a window open, if the queue is empty.
+_PATIENCE = 1.0
 #: Seconds between attempts to get the lock.
 _PAUSE = 0.05
 
@@ -65,8 +76,12 @@ class DeadScan(contextlib.AbstractContextManager["DeadScan"]):
         #: A scan that deletes has one channel per window, because the server searches all of a channel's messages for
         #: each acknowledgement. Its windows may be requeued out of order.
         self._channels: list[Channel] = []
+        self._is_channel_unused = True
         self._deletes = deletes
         self._browser = Browser(self._name)
+        #: The browser's count at which the current round is complete, and the number of complete rounds.
+        self._round_end = self._rounds = 0
+        self._has_emptied = False
         self._is_over = False
         self._nameless: Counter[str] = Counter()
         #: Digests of the letters that dibs published, by which a duplicate is recognised.
@@ -89,8 +104,9 @@ class DeadScan(contextlib.AbstractContextManager["DeadScan"]):
         try:
             if kind is None or kind is GeneratorExit:  # the latter: the caller has seen enough
                 with contextlib.suppress(BrokerError):  # only the order is at stake
-                    while not self._link.run(self._may_end, self._timeout, self._doing):
-                        pass
+                    while not self._may_end():
+                        self._read_window()
+                        self._link.run(self._skip_arrived, self._timeout, self._doing)
         finally:
             try:
                 self._put_back()
@@ -99,7 +115,7 @@ class DeadScan(contextlib.AbstractContextManager["DeadScan"]):
 
     def batches(self) -> Iterator[list[tuple[Receipt, wire.Received]]]:
         """Yield the letters with their receipts, oldest first. At the end, all deletions are confirmed."""
-        while batch := self._link.run(self._take, self._timeout, self._doing):
+        while batch := self._next_batch():
             letters = {arrival.receipt: self._decode(arrival) for arrival in batch}
             duplicates = {hold for hold, received in letters.items() if self._is_duplicate(received)}
             self.delete(duplicates)
@@ -111,6 +127,28 @@ class DeadScan(contextlib.AbstractContextManager["DeadScan"]):
         if holds:
             self._has_unconfirmed_deletions = True
             self._link.run(partial(self._acknowledge, holds), self._timeout, self._doing)
+
+    def _next_batch(self) -> list[Browsed]:
+        while not self._browser.arrived and not self._is_over:
+            self._read_window()
+        return self._link.run(self._take, self._timeout, self._doing)
+
+    def _read_window(self) -> None:
+        """Read the next window in short steps, so that the timeout ends only a wait in which nothing arrives."""
+        enough = self._link.run(self._open_window, self._timeout, self._doing)
+        if enough is not None:
+            fill = partial(self._fill, enough, time.monotonic() + _PATIENCE)
+            while self._link.run(fill, self._timeout, self._doing):
+                pass
+            self._link.run(partial(self._close_window, enough), self._timeout, self._doing)
+
+    def _may_end(self) -> bool:
+        """Tell whether ending now keeps the order.
+
+        The server keeps requeued messages in a separate line at the front and appends to it, so a scan must read that
+        whole line. Copies go to the end of the queue, so a scan that copies must read every letter.
+        """
+        return self._is_over or not self._browser.count or (self._browser.is_fresh and self._copier is None)
 
     def _finish_deleting(self) -> None:
         if self._has_unconfirmed_deletions:
@@ -197,8 +235,6 @@ class DeadScan(contextlib.AbstractContextManager["DeadScan"]):
         self._channels.append(await Channel.open(connection))
 
     async def _take(self, _: Connection) -> list[Browsed]:
-        if not self._browser.arrived and not self._is_over:
-            await self._fill()
         return self._pop(_BATCH)
 
     async def _skip_arrived(self, _: Connection) -> None:
@@ -211,35 +247,58 @@ class DeadScan(contextlib.AbstractContextManager["DeadScan"]):
                 self._copier.add(arrival)
         return batch
 
-    async def _may_end(self, _: Connection) -> bool:
-        """Tell whether ending now keeps the order. If not, read another window.
-
-        The server keeps requeued messages in a separate line at the front and appends to it, so a scan must read that
-        whole line. Copies go to the end of the queue, so a scan that copies must read every letter.
-        """
-        if self._is_over or not self._browser.consumers or (self._browser.is_fresh and self._copier is None):
-            return True
-        await self._fill()
-        self._pop(len(self._browser.arrived))
-        return False
-
-    async def _fill(self) -> None:
-        """Read the next window, then cancel its consumer.
-
-        An active consumer would receive more after each deletion, and would disturb the order of the final requeue.
-        """
-        browser, channel = self._browser, self._channels[-1]
-        channel.check()
-        if self._deletes and browser.consumers:
-            channel = await Channel.open(channel.connection)
-            self._channels.append(channel)
-        window = self._next_window()
+    async def _open_window(self, connection: Connection) -> int | None:
+        """Start a consumer, and return the browser's count at which it is full, or None if no letter is counted."""
+        browser = self._browser
+        self._channels[-1].check()
+        if browser.count >= self._round_end:
+            waiting = await self._channels[-1].count(self._name)
+            if not waiting:
+                self._is_over = not await self._poll(connection)  # only this proves it
+                return None
+            self._round_end = browser.count + waiting + (_ROOM << self._rounds if self._rounds else 0)
+        if self._deletes:
+            await self._ensure_unused_channel(connection)
+        window = min(self._next_window(), self._round_end - browser.count)
         enough = browser.count + window
-        await browser.subscribe(channel, window)
-        while browser.count < enough and not self._is_over:
-            if not await browser.wait(channel, enough - browser.count) and not await browser.has_more(channel):
-                self._is_over = not await browser.wait(channel, 1)  # a delivery may still come from another node
-        browser.unsubscribe(channel)
+        self._is_channel_unused = False
+        await browser.subscribe(self._channels[-1], window)
+        if self._rounds and not await self._channels[-1].count(self._name):
+            self._has_emptied = True
+        return enough
+
+    async def _poll(self, connection: Connection) -> bool:
+        """Fetch one letter, if there is one. It will be requeued ahead of those of its channel's consumers."""
+        await self._ensure_unused_channel(connection)
+        return await self._browser.poll(self._channels[-1])
+
+    async def _ensure_unused_channel(self, connection: Connection) -> None:
+        if not self._is_channel_unused:
+            self._channels.append(await Channel.open(connection))
+            self._is_channel_unused = True
+
+    async def _fill(self, enough: int, patient_until: float, _: Connection) -> bool:
+        """Wait for some letters of the window, and return False once it is full or the queue was empty."""
+        browser, channel = self._browser, self._channels[-1]
+        while browser.count < enough and not await browser.wait(channel, enough - browser.count):
+            # A delivery may still come from another node.
+            if not await browser.has_more(channel) and not await browser.wait(channel, 1):
+                return False
+        if browser.count >= enough:
+            return False
+        return time.monotonic() < patient_until or await channel.count(self._name) > 0 or await browser.poll(channel)
+
+    async def _close_window(self, enough: int, connection: Connection) -> None:
+        """Cancel the consumer. It would receive more after each deletion, and disturb the order of the requeue."""
+        browser = self._browser
+        browser.unsubscribe(self._channels[-1])
+        if browser.count < enough:  # the server requeues the letters that were on their way
+            await self._channels[-1].round_trip()
+            self._is_over = not await self._poll(connection) or browser.is_fresh
+            self._round_end = 0
+        elif browser.count >= self._round_end and browser.is_fresh:  # else more requeued letters may follow
+            self._rounds += 1
+            self._is_over = self._has_emptied or self._rounds == _ROUNDS
 
     def _next_window(self) -> int:
         count = self._browser.count
