@@ -6,7 +6,7 @@ from collections import Counter
 
 from msgspec.structs import replace
 
-from dibs.ledger.job_info import ENDED, STATUSES, UNFINISHED, JobCounts, JobSelection
+from dibs.ledger.job_info import ENDED, STATUSES, UNFINISHED, JobCounts, JobSelection, Status
 from dibs.ledger.ledger import Ledger
 from dibs.model.headers import FLOW
 from dibs.operations.argument_scan import ArgumentScan, Place
@@ -44,7 +44,7 @@ def _count_unfinished(ledger: Ledger, names: ArgumentNames, selection: JobSelect
     jobs = ledger.unfinished(candidates).jobs
     scan = ArgumentScan(names, selection, Place())
     scan.check(ledger, jobs)
-    found = Counter(job.status for job in jobs if job.id in scan.found)
+    found = Counter[Status](job.status for job in jobs if job.id in scan.found)
     return JobCounts(found, frozenset() if scan.is_complete else UNFINISHED)
 
 

@@ -11,7 +11,7 @@ from dibs.operations import audit, reach
 
 def purge(broker: Broker, queue: str, state: PurgeState | Literal["all"], before: int | None = None) -> int:
     """See `Broker.purge`."""
-    states = reach.purgeable_states(broker) if state == "all" else [state]
+    states: list[PurgeState] = reach.purgeable_states(broker) if state == "all" else [state]
     with audit.as_one_action():
         audit.count_others("purge", lambda: reach.of_purge(broker, queue, states))
         act = functools.partial(broker.purge, queue, state=state, before=before)
