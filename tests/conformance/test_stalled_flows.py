@@ -25,7 +25,7 @@ def test_a_flow_is_stalled_while_other_inputs_still_wait(mill):
 
     with asking(mill) as control:
         until(lambda: all("dead" in flow.counts for flow in control.flows()))
-        summary = mill.app.broker.flows.summary()
+        summary = mill.app.broker.flows.summary(is_thorough=True)
         assert [(flow.id, flow.status) for flow in control.flows()] == [
             (stalled.id, "stalled"),
             (unfinished.id, "unfinished"),
@@ -41,7 +41,7 @@ def test_a_flow_with_a_stalled_job_and_a_held_up_one_counts_once(mill):
     mill.serve("dead", middle)
 
     with asking(mill) as control:
-        summary = mill.app.broker.flows.summary()
+        summary = mill.app.broker.flows.summary(is_thorough=True)
         assert [flow.id for flow in control.flows()] == [job.id]
         assert (summary.stalled_flows, summary.stalled_jobs, summary.held_up_jobs) == (1, 1, 1)
 

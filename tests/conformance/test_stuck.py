@@ -24,7 +24,7 @@ def shop(app):
 
 
 def stuck(app):
-    return find_stuck(app.broker, gather_app_status(app))
+    return find_stuck(app._view, gather_app_status(app))
 
 
 def oldest(app):

@@ -174,8 +174,8 @@ class _Flows(_View[Flows]):
         flow, members = found
         return replace(flow, causes=[privacy.for_handle(job, self._private.names) for job in flow.causes]), members
 
-    def summary(self) -> FlowSummary:
-        summary = self._whole.summary()
+    def summary(self, *, is_thorough: bool = False) -> FlowSummary:
+        summary = self._whole.summary(is_thorough=is_thorough)
         return replace(summary, causes=list(map(self._conceal, summary.causes)))
 
     def _conceal(self, cause: Cause) -> Cause:

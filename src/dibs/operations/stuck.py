@@ -72,7 +72,7 @@ def find_stuck(broker: Broker, status: StatusSnapshot, *, timeout: float | None 
     try:
         limits = broker.gate.paused([queue.name for queue in status.queues if queue.ready or queue.delayed])
         stuck = msgspec.structs.replace(stuck, paused_keys=list(map(_describe, limits)))
-        stuck = msgspec.structs.replace(stuck, stalled_flows=broker.flows.summary().stalled_flows)
+        stuck = msgspec.structs.replace(stuck, stalled_flows=broker.flows.summary(is_thorough=True).stalled_flows)
     except (BrokerError, UsageError) as error:  # under gevent there is no thread for a question
         stuck = msgspec.structs.replace(stuck, unknown=str(error))
     try:

@@ -31,7 +31,7 @@ def answers(table, jobs):
     ends = {job: sorted(each, key=repr) for job, each in table.ends_of(jobs).items()}
     reach = [table.reach(change, jobs[2:5]) for change in ("cancel", "purge", "drop", "replay")]
     walks = sorted(table.unfinished(jobs[-2:])), sorted(table.waiting_for(jobs[:2])), table.awaited(jobs[-1])
-    return ends, reach, walks, table.links(jobs[5]), table.summary()
+    return ends, reach, walks, table.links(jobs[5]), table.summary(is_thorough=True)
 
 
 def test_random_flows_have_the_same_effects_and_answers_as_on_sqlite(new_clerk):

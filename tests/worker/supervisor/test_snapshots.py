@@ -11,6 +11,7 @@ import pytest
 from dibs.ledger.job_info import Progress
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.model.message import Delivery, Message
+from dibs.model.privacy import PrivateTasks
 from dibs.outcome import Done, Outcome, RetryIn
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.broker_client import BrokerClient
@@ -28,6 +29,7 @@ class FakeClient:
 
     queues = ("mail",)
     tasks = ("send", "t")
+    private_tasks = PrivateTasks()
 
     def __init__(self) -> None:
         self.is_connected = True

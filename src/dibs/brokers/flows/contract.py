@@ -138,6 +138,9 @@ class Flows(Protocol):
         """Return the flow with this id or job, without boxes, and its members unless it has more than `most`."""
         ...
 
-    def summary(self) -> FlowSummary:
-        """Count the flows that have not finished."""
+    def summary(self, *, is_thorough: bool = False) -> FlowSummary:
+        """Count the flows that have not finished.
+
+        With `is_thorough`, the stalled flows include those without a stalled job yet. That may read every member.
+        """
         ...

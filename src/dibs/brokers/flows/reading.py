@@ -125,11 +125,13 @@ def _neighbours(rows: list[tuple[str, str, State]]) -> Neighbours:
     )
 
 
-def summary(connection: Connection, prefix: str) -> FlowSummary:
+def summary(connection: Connection, prefix: str, *, is_thorough: bool) -> FlowSummary:
     flows, jobs, pending, stalled_flows, stalled = connection.execute(statements.SUMMARY, (prefix,)).fetchone()
     letters = connection.execute(statements.SOME_CAUSES, (prefix, MOST_CAUSES)).fetchall() if stalled else []
     scope = {"namespace": prefix, "most": MOST_CAUSES - len(letters)}
-    held_flows, held_up = connection.execute(statements.HELD_UP_SUMMARY, scope).fetchone() if pending else (0, 0)
+    held_flows, held_up = 0, 0
+    if pending and is_thorough:
+        held_flows, held_up = connection.execute(statements.HELD_UP_SUMMARY, scope).fetchone()
     letters += connection.execute(statements.HELD_UP_CAUSES, scope).fetchall() if held_flows else []
     return FlowSummary(
         unfinished_flows=flows,

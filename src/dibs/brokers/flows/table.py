@@ -103,8 +103,8 @@ class FlowTable:
     def awaited(self, job_id: str) -> list[tuple[str, str]]:
         return reading.awaited(self._connection, job_id)
 
-    def summary(self) -> FlowSummary:
-        return reading.summary(self._connection, self._prefix)
+    def summary(self, *, is_thorough: bool = False) -> FlowSummary:
+        return reading.summary(self._connection, self._prefix, is_thorough=is_thorough)
 
     def finished(self, before: int, most: int) -> list[str]:
         """Return at most `most` flows without an unfinished or stalled job since `before`, oldest first."""

@@ -74,10 +74,10 @@ class SqlFlows:
             return FlowTable(connection).reach("purge", jobs)
 
     @repeatable
-    def summary(self) -> FlowSummary:
+    def summary(self, *, is_thorough: bool = False) -> FlowSummary:
         """Count the flows that have not finished."""
         with self._engine.snapshot() as connection:
-            return FlowTable(connection, self._prefix).summary()
+            return FlowTable(connection, self._prefix).summary(is_thorough=is_thorough)
 
     @repeatable
     def newest(self, status: FlowStatus | None, most: int) -> list[FlowInfo]:

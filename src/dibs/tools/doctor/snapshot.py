@@ -226,7 +226,9 @@ def _ask_gate(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> Do
 
 def _ask_flows(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     del names
-    return msgspec.structs.replace(scene, flows=broker.flows.summary()) if scene.facts.has_queues else scene
+    if not scene.facts.has_queues:
+        return scene
+    return msgspec.structs.replace(scene, flows=broker.flows.summary(is_thorough=True))
 
 
 def _ask_schedules(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:

@@ -144,7 +144,7 @@ class FlowState:
         return find_names(self._database, ids)
 
     def summary(self) -> FlowSummary:
-        summary = self.table.summary()
+        summary = self.table.summary(is_thorough=True)
         return replace(summary, causes=list(map(plain_cause, summary.causes)), has_reader=self.log.is_ready)
 
     def describe(self, read: FlowRead, now: int) -> FlowPage:

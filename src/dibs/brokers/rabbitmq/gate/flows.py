@@ -47,8 +47,9 @@ class RabbitFlows:
         """See `Flows.reach_of_purge`. Delayed jobs cannot be purged."""
         return self._reach(FlowQuery("purge", [queue])) if "ready" in states else 0
 
-    def summary(self) -> FlowSummary:
+    def summary(self, *, is_thorough: bool = False) -> FlowSummary:
         """Ask the owner for its counts. Without an owner, only `unread` is known. See `Flows.summary`."""
+        del is_thorough  # the owner has an index, and always is
         unread, readers = self._look_at_log()
         if not (unread or readers):
             return FlowSummary()
