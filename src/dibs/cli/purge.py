@@ -97,13 +97,14 @@ def _purge_and_cancel(app: Dibs, queue: str) -> tuple[int, int]:
         unfinished = functools.partial(ledger.unfinished, JobSelection(queue=queue))
         waiting = unfinished().jobs
         cancelled = cancel([job for job in waiting if job.status == "delayed"])  # first, as they may become ready
-        ready = {job.id for job in waiting if job.status == "ready"}
+        ready = {job.id: job for job in waiting if job.status == "ready"}
         # A job that is due may still be in a delay queue. The ledger then takes it for purged.
         due = [job.id for job in unfinished().jobs if job.id in ready and job.status != "running" and job.due]
         purged = purge(app.broker, queue, "ready")
         for batch in in_batches(due):
             app.broker.cancel(batch)
-        return purged, cancelled + cancel([job for job in unfinished().jobs if job.id in ready])
+        # A worker has taken these since. An unchanged job may be a running one that no worker has reported.
+        return purged, cancelled + cancel([job for job in unfinished().jobs if ready.get(job.id, job) != job])
 
 
 def _tell_of_rest(app: Dibs, options: argparse.Namespace) -> None:
