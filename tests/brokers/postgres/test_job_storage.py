@@ -22,8 +22,8 @@ ODD, ESCAPED = "a\0\udc80é\\u0000", "a\\x00\\udc80é\\u0000"
 def test_the_job_table_inherits_no_statement():
     methods = {name for name, _ in inspect.getmembers(JobTable, inspect.isfunction) if name[0] != "_"}
 
-    # `reschedule` runs the engine's own statements, and `claim_plain` has none.
-    assert methods - vars(PostgresJobTable).keys() == {"now", "claim_plain", "reschedule"}
+    # `reschedule` runs the engine's own statements.
+    assert methods - vars(PostgresJobTable).keys() == {"now", "reschedule"}
     assert "rescheduling" in vars(PostgresJobTable)
 
 

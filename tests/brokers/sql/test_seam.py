@@ -62,7 +62,7 @@ def test_an_engine_inherits_no_statement_and_cannot_forget_a_method(protocol):
     methods = {name for name, member in vars(protocol).items() if inspect.isfunction(member) and name[0] != "_"}
 
     # `reschedule` runs the engine's own statements, and the other two have none.
-    shared = {"now", "claim_plain", "reschedule"} if protocol is JobTable else set()
+    shared = {"now", "reschedule"} if protocol is JobTable else set()
     assert methods - protocol.__abstractmethods__ == shared
     with pytest.raises(TypeError, match="abstract"):
         type("Forgetful", (protocol,), {})()

@@ -18,7 +18,7 @@ from dibs.brokers.sql import consumer as consumers
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sqlite import depths
 from dibs.brokers.sqlite.tables import job_table
-from dibs.brokers.sqlite.tables.job_table import _FINISH_TOGETHER, _READY_PLAIN, JOBS
+from dibs.brokers.sqlite.tables.job_table import _FINISH_TOGETHER, _READY, JOBS
 from dibs.brokers.tables import pruning, queries, tags
 from dibs.errors import BrokerError, ReceiptLost
 from dibs.model.keys import KEYS
@@ -57,7 +57,7 @@ _NAMED = defaultdict(lambda: 1)
     ("statement", "values", "index"),
     [
         (job_table._READY, ("a", 1), "INDEX dibs_ready (state=? AND queue=?)"),
-        (_READY_PLAIN, ("a", 1), "INDEX dibs_ready (state=? AND queue=?)"),
+        (_READY, ("a", 1), "INDEX dibs_ready (state=? AND queue=?)"),
         (job_table._HOLD, (1, 1, "[]"), "INTEGER PRIMARY KEY (rowid=?)"),
         (job_table._HOLD_RANGE, (1, 1, 1, 2), "INTEGER PRIMARY KEY (rowid>? AND rowid<?)"),
         (_FINISH_TOGETHER, (1, 1, "w", None, 1, "[]"), "INTEGER PRIMARY KEY (rowid=?)"),
@@ -231,7 +231,7 @@ def test_a_hundred_jobs_with_results_of_their_own_are_recorded_by_one_statement(
 
 
 @pytest.mark.parametrize("column", [name for name in rows.ClaimedRow.__struct_fields__ if name not in {"id", "seq"}])
-def test_the_shortcut_for_plain_jobs_drops_no_column(broker: SqlBroker, column: str) -> None:
+def test_a_claim_drops_no_column(broker: SqlBroker, column: str) -> None:
     broker.send([job("a"), job("a")])
     consumer = broker.consume(["a"], limit=2)
     connection = consumer._connection
@@ -248,7 +248,9 @@ def test_the_shortcut_for_plain_jobs_drops_no_column(broker: SqlBroker, column: 
 
     got = consumer.receive(2)
 
-    assert got == rows.to_deliveries(read, "a", got[0].receipt[1])
+    assert {each.receipt[0]: (each.message, each.returns) for each in got} == {
+        row.seq: (rows.to_message(row, "a"), row.returns) for row in read
+    }
 
 
 def test_a_claim_takes_no_job_between_those_that_it_chose(broker: SqlBroker) -> None:

@@ -5,11 +5,12 @@ import sqlite3
 from contextlib import closing
 
 import pytest
+from msgspec.structs import astuple
 
 from dibs import Dibs, Done
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.index import Index
-from dibs.brokers.sql import rows
+from dibs.brokers.sql import claims, rows
 from dibs.brokers.sqlite import repairs
 from dibs.brokers.tables import pruning, queries, schema, tags
 from dibs.ledger.job_info import JobSelection
@@ -66,13 +67,14 @@ def test_enqueue_in_adds_the_table_inside_the_callers_transaction(app, work, fil
     assert found(app, tags={"order": 1}) == [added.id]
 
 
-def test_rows_that_differ_only_in_their_headers_share_one_conversion(monkeypatch):
+def test_rows_that_differ_only_in_their_headers_are_one_group():
     messages = [job("q", headers=each) for each in ({"a": 1}, {}, {"dibs-tags": {"b": "2"}}, {"a": 1})]
-    convert, calls = rows.to_message, []
-    monkeypatch.setattr(rows, "to_message", lambda *args: calls.append(args) or convert(*args))
+    stored = [astuple(rows.to_row(each, ""))[: len(rows.MessageRow.__struct_fields__)] for each in messages]
 
-    assert rows.to_messages([rows.to_row(each, "") for each in messages], "q") == messages
-    assert len(calls) == 1
+    groups = claims.to_groups(rows.ClaimedRow(*row, seq, 0) for seq, row in enumerate(stored))
+
+    assert [each.message for each in claims.to_deliveries(groups, "q", 1)] == messages
+    assert len(groups) == 1
 
 
 def test_tags_are_removed_with_their_job(app, work, file):

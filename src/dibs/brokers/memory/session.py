@@ -59,10 +59,6 @@ class OrderedJobTable(SqliteJobTable):
         """Make all due jobs ready, because any of them may be the next."""
         super().promote(connection, queue, sys.maxsize)
 
-    def claim_plain(self, connection: Connection, queue: str, receipt: int, limit: int, *, name: str) -> None:  # noqa: ARG002
-        """Take no shortcut, because `read_ready` decides."""
-        return
-
     def read_ready(self, connection: Connection, queue: str, limit: int) -> list[Any]:
         is_next = self._queues is None or connection.execute(_NEXT_QUEUE, (self._queues,)).fetchone() == (queue,)
         return super().read_ready(connection, queue, limit) if is_next else []

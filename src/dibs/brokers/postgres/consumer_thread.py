@@ -22,8 +22,9 @@ from dibs.brokers.postgres.mailbox import Mailbox, Requests
 from dibs.brokers.postgres.pipelining import PipeliningConsumer
 from dibs.brokers.postgres.wakeups import Polling
 from dibs.brokers.postgres.worker_session import PostgresWorkerSession
+from dibs.brokers.sql.batch import to_batch
 from dibs.brokers.sql.scheduler import SqlScheduler
-from dibs.brokers.sql.settlement import Receipt, is_plain
+from dibs.brokers.sql.settlement import Receipt
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, ReceiptLost, StoreGone
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.backoff import Backoff
@@ -206,7 +207,7 @@ class ConsumerThread:
         """Record the outcomes. If they are few and plain, claim in the same round trip."""
         mailbox, consumer = self._mailbox, self._consumer
         consumer.settles_at_once = mailbox.is_in_background
-        if not is_plain(self._requests.outcomes):
+        if not to_batch(self._requests.outcomes).is_plain:
             self._record()
             self._polling.hurry()  # an outcome may have freed a key, or made a job ready
             self._read_news()  # the settle's own notification names the queues, so the claim needs no look

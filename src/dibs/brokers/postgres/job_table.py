@@ -21,7 +21,7 @@ from dibs.brokers.postgres import enqueueing, timeouts
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.errors import Refused
 from dibs.brokers.postgres.gate_table import PostgresGateTable
-from dibs.brokers.sql import pauses, rows
+from dibs.brokers.sql import claims, pauses, rows
 from dibs.brokers.sql.job_table import (
     MARK_FOR_MOVE,
     MOVING,
@@ -321,14 +321,14 @@ class PostgresJobTable(JobTable):
         values = queue, limit, receipt, self.now(), self._bookmarks.get(queue)
         self._sent[_Claim(queue, receipt, limit)] = connection.execute(_CLAIM, values)
 
-    def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> list[rows.ClaimedRow]:
+    def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> claims.Claim:
         """See `JobTable.claim`. It needs no transaction. A worker without a row gets SQLSTATE P0002."""
         if (claim := _Claim(queue, receipt, limit)) not in self._sent:
             self.claim_next(connection, *claim)
         found = self._sent.pop(claim).fetchall()
         self._bookmarks[queue], self.has_pauses, *_ = found.pop()
-        claimed = list(starmap(rows.ClaimedRow, found))
-        return [rows.shift(row, -skew) for row in claimed] if (skew := self.skew) else claimed
+        groups = claims.to_groups(starmap(rows.ClaimedRow, found))
+        return claims.Claim([claims.shift(group, -skew) for group in groups] if (skew := self.skew) else groups)
 
     def restart(self, connection: Connection, receipt: Receipt, started: int) -> None:
         connection.execute(_RESTART, (started + self.skew, *receipt))
@@ -458,7 +458,9 @@ class PostgresJobTable(JobTable):
 def _finish_one(connection: Connection, settlement: Settlement) -> bool:
     """Do as `_settle_batch` for one job that is done and kept, without the cost of arrays."""
     ((minute, _, sums),) = settlement.sums.rows()
-    values = *astuple(settlement.finished[0]), minute, sums.runs, sums.ran, sums.waits, sums.waited
+    (seq,), (receipt,), (started,), (ended,), (note,), (result,) = astuple(settlement.finished)
+    own = started, ended, settlement.worker, note, result, seq, receipt
+    values = *own, minute, sums.runs, sums.ran, sums.waits, sums.waited
     return bool(connection.execute(_FINISH, values).fetchone()[0])
 
 
@@ -467,8 +469,8 @@ def _settle_batch(connection: Connection, settlement: Settlement) -> bool:
     staying = [*settlement.released, *(each[-2:] for each in settlement.buried)]
     outcomes = [
         *[
-            (each.seq, each.receipt, DONE, each.started, each.ended, each.note, each.result)
-            for each in settlement.finished
+            (seq, receipt, DONE, started, ended, note, result)
+            for seq, receipt, started, ended, note, result in zip(*astuple(settlement.finished), strict=True)
         ],
         *[
             (seq, receipt, CANCELLED, started, ended, note, None)

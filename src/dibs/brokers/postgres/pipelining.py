@@ -16,8 +16,8 @@ from contextlib import AbstractContextManager, contextmanager
 from dibs.brokers.postgres import timeouts
 from dibs.brokers.postgres.connection import Reading
 from dibs.brokers.postgres.worker_session import PostgresWorkerSession
+from dibs.brokers.sql.batch import Batch
 from dibs.brokers.sql.consumer import SqlConsumer
-from dibs.brokers.sql.settlement import Settled, is_plain
 from dibs.brokers.sql.transitions import Transaction
 from dibs.errors import BrokerError
 from dibs.model.headers import FLOW
@@ -39,7 +39,7 @@ class PipeliningConsumer(SqlConsumer):
         #: The queues that probably have plain jobs, in the order of their turns.
         self._promising: list[str] = []
         self._next_look = 0.0
-        #: Plain outcomes need no transaction. Their end events then come after the commit, and must store nothing.
+        #: Plain batch.rest need no transaction. Their end events then come after the commit, and must store nothing.
         self.settles_at_once = False
         #: The queue, receipt and limit of each claim that is queued.
         self._sent: list[tuple[str, int, int]] = []
@@ -115,17 +115,17 @@ class PipeliningConsumer(SqlConsumer):
         del size
         return self._without_transaction()
 
-    def _settling(self, outcomes: Settled) -> AbstractContextManager[Transaction]:
-        if self.settles_at_once and is_plain(outcomes):
+    def _settling(self, batch: Batch) -> AbstractContextManager[Transaction]:
+        if self.settles_at_once and batch.is_plain:
             self._session.announce_ends()
             return self._without_transaction()
-        return self._settling_in_transaction(outcomes)
+        return self._settling_in_transaction(batch)
 
     @contextmanager
-    def _settling_in_transaction(self, outcomes: Settled) -> Iterator[Transaction]:
-        with super()._settling(outcomes) as changing:
-            fan_outs = [outcome for _, outcome in outcomes if isinstance(outcome, FannedOut)]
-            if has_flows := bool(fan_outs) or any(FLOW in each.message.headers for each, _ in outcomes):
+    def _settling_in_transaction(self, batch: Batch) -> Iterator[Transaction]:
+        with super()._settling(batch) as changing:
+            fan_outs = [outcome for _, outcome in batch.rest if isinstance(outcome, FannedOut)]
+            if has_flows := bool(fan_outs) or any(FLOW in each.message.headers for each, _ in batch.rest):
                 self._connection.execute(_KEEP_WORKER, (self._session.id,))
                 timeouts.extend(self._connection, sum(len(each.children) for each in fan_outs))
             yield changing

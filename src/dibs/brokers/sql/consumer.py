@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager, suppress
 
 from dibs.brokers.faults import Faults
 from dibs.brokers.sql import cancels
+from dibs.brokers.sql.batch import Batch, to_batch
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.gate import numbers
 from dibs.brokers.sql.gate.claimer import Claimer
@@ -22,7 +23,7 @@ from dibs.brokers.sql.reconciling.reconciler import SqlReconciler
 from dibs.brokers.sql.recorder import Recorder
 from dibs.brokers.sql.rejections import Rejections
 from dibs.brokers.sql.scheduler import SqlScheduler
-from dibs.brokers.sql.settlement import Receipt, Settled, is_plain
+from dibs.brokers.sql.settlement import Receipt, Settled
 from dibs.brokers.sql.stack_requests import StackRequests
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, first_claim, own_name
@@ -34,7 +35,6 @@ from dibs.model.headers import CHECKPOINT
 from dibs.model.keys import Declared
 from dibs.model.message import Delivery
 from dibs.model.starts import MarkAnswer
-from dibs.outcome import ERROR_BYTES, Dead, Done, FannedOut, RetryIn
 from dibs.schedules.members import Member
 
 #: Seconds between two checks for jobs whose producer woke no worker: it crashed first, or it is not dibs.
@@ -42,8 +42,7 @@ _POLL = 1.0
 #: The due jobs that one claim makes ready, which takes 1 ms. The next claim continues. Promoting a million at once
 #: would block every writer for more than a second.
 _PROMOTED_AT_ONCE = 1000
-#: The outcomes that store an error.
-_FAILED = (RetryIn, Dead)
+_NO_OUTCOMES = to_batch(())
 
 
 class SqlConsumer:
@@ -147,11 +146,11 @@ class SqlConsumer:
         expects_jobs = limit > 0 and outlook.is_plain and not session.is_idle()
         if expects_jobs and outlook.was_idle:
             self._read_wakeups()
-            if woken_for := self._exchange((), limit):
+            if woken_for := self._exchange(_NO_OUTCOMES, limit):
                 return woken_for  # these jobs start before any other upkeep
             expects_jobs = False
         self.keep_house()
-        if expects_jobs and (backlog := self._exchange((), limit)) is not None:
+        if expects_jobs and (backlog := self._exchange(_NO_OUTCOMES, limit)) is not None:
             return backlog
         if outlook.is_unsure and limit > 0:
             session.set_idle(is_idle=True)
@@ -210,16 +209,16 @@ class SqlConsumer:
 
     def exchange(self, outcomes: Settled, limit: int) -> list[Delivery] | None:
         check_owner(self._pid, is_open=self._session.is_open)
-        if limit <= 0 or self._is_settling or not (self._outlook.is_plain and is_plain(outcomes)):
+        if limit <= 0 or self._is_settling or not self._outlook.is_plain:
             return None
-        for delivery, _ in outcomes:
-            if delivery.receipt not in self._held:
-                return None
+        batch = to_batch(outcomes)
+        if batch.rest or not self._has_made(batch):
+            return None
         self._outlook.is_plain = False  # so that upkeep which keeps failing cannot hold back the outcomes
         if self._reconciler is not None:
             self._reconciler.join()
         self.keep_house()
-        got = self._exchange(outcomes, limit)
+        got = self._exchange(batch, limit)
         return got and self.inspect(got)
 
     @property
@@ -287,21 +286,21 @@ class SqlConsumer:
                 self._stack_requests.read(self._connection, self._session.id)
         self._cancelled = {receipt: self._held[receipt] for receipt in found if receipt in self._held}
 
-    def _exchange(self, outcomes: Settled, limit: int) -> list[Delivery] | None:
-        """Try the engine's shortcut. The outcomes are plain, and their deliveries are held."""
+    def _exchange(self, batch: Batch, limit: int) -> list[Delivery] | None:
+        """Try the engine's shortcut. The batch has no rest, and this consumer made its receipts."""
         self._outlook.is_plain = False
         if self._undeclared:
             return None
-        size = _size(outcomes) + limit * 256
-        request = Exchange(outcomes, self._name, self._queues, self._prefix, self._new_receipt(), limit, size)
+        size = batch.size + limit * 256
+        request = Exchange(batch, self._name, self._queues, self._prefix, self._new_receipt(), limit, size)
         got = self._session.exchange(request)
         if got is None:
             return None
-        if outcomes:
-            self._let_go(outcomes, ())
+        if batch:
+            self._let_go(batch, ())
         for delivery in got:
             self._held[delivery.receipt] = delivery
-        self._outlook.on_exchange(has_room=len(got) < limit, due=request.due)
+        self._outlook.on_exchange(has_room=len(got) < limit, due=request.due, is_cut=request.is_cut)
         return got
 
     def _claim(self, limit: int) -> list[Delivery]:
@@ -347,15 +346,19 @@ class SqlConsumer:
             for queue in list(queues):
                 taken = changing.claim(queue, receipt, min(share, limit - len(got)))
                 got += taken
+                if changing.is_full:
+                    return got
                 if len(taken) < share:
                     queues.remove(queue)
         return got
 
     def _settle(self, outcomes: Settled) -> list[Delivery]:
         """Record outcomes in one transaction, and return the lost deliveries."""
-        session, me = self._session, self._session.id
-        mine = [each for each in outcomes if each[0].receipt[1] >> CLAIM_BITS == me]  # `_is_mine` without a call
-        lost = [each for each, _ in outcomes if not self._is_mine(each)] if len(mine) < len(outcomes) else []
+        session, mine = self._session, to_batch(outcomes)
+        lost: list[Delivery] = []
+        if not self._has_made(mine):
+            lost = [each for each, _ in outcomes if not self._is_mine(each)]
+            mine = to_batch([each for each in outcomes if self._is_mine(each[0])])
         if not mine:
             return lost
         with self._settling(mine) as changing:
@@ -383,13 +386,14 @@ class SqlConsumer:
         self._recorder.count(outcomes, lost)
 
     def _rehearse(self, outcomes: Settled) -> None:
-        with suppress(_RollBack), self._settling(outcomes) as changing:
-            changing.settle(outcomes, self._name, self._claimer.ordered)
+        batch = to_batch(outcomes)
+        with suppress(_RollBack), self._settling(batch) as changing:
+            changing.settle(batch, self._name, self._claimer.ordered)
             self._session.connection.execute("SELECT 1").fetchall()  # an engine may send statements only for a result
             raise _RollBack
 
-    def _settling(self, outcomes: Settled) -> AbstractContextManager[Transaction]:
-        return transaction(self._session, self._prefix, size=_size(outcomes))
+    def _settling(self, batch: Batch) -> AbstractContextManager[Transaction]:
+        return transaction(self._session, self._prefix, size=batch.size)
 
     def _saving(self, size: int) -> AbstractContextManager[Transaction]:
         return transaction(self._session, self._prefix, size=size)
@@ -401,6 +405,13 @@ class SqlConsumer:
     def _is_mine(self, delivery: Delivery) -> bool:
         """Tell whether this consumer made the receipt. Another consumer's receipt would match the job's row."""
         return bool(delivery.receipt[1] >> CLAIM_BITS == self._session.id)
+
+    def _has_made(self, batch: Batch) -> bool:
+        """Tell whether `_is_mine` holds for a whole batch."""
+        receipts = set(batch.finished.receipts)
+        for delivery, _ in batch.rest:
+            receipts.add(delivery.receipt[1])
+        return not receipts or min(receipts) >> CLAIM_BITS == max(receipts) >> CLAIM_BITS == self._session.id
 
     def _check_owner(self) -> None:
         check_owner(self._pid, is_open=self._session.is_open)
@@ -423,16 +434,3 @@ def check_owner(pid: int, *, is_open: bool) -> None:
 
 def _size_of_save(delivery: Delivery) -> int:
     return 512 + len(delivery.message.body) + len(delivery.message.headers[CHECKPOINT])
-
-
-def _size(outcomes: Settled) -> int:
-    size = 0
-    for delivery, outcome in outcomes:
-        size += 512 + len(delivery.message.body)
-        if type(outcome) is Done:
-            size += len(outcome.result or b"")
-        elif type(outcome) is FannedOut:
-            size += sum([512 + len(each.body) for each in (outcome.message, *outcome.children)])
-        elif isinstance(outcome, _FAILED):
-            size += ERROR_BYTES
-    return size

@@ -15,6 +15,7 @@ from dibs.brokers.flows.cancellation import Cancellation
 from dibs.brokers.flows.rules import Step
 from dibs.brokers.flows.update import Effects
 from dibs.brokers.sql import cancel_backlog, pictures, workers
+from dibs.brokers.sql.batch import to_batch
 from dibs.brokers.sql.cancel_backlog import Stage
 from dibs.brokers.sql.changes import ALL, Changes, JobEnded
 from dibs.brokers.sql.flows import FlowChanges, Rewritten
@@ -242,7 +243,7 @@ class FlowTransitions:
         """Settle fan-outs as a worker would, so that their ends are stored and counted as any other."""
         receipts = self._jobs.hold(self._connection, [message.id for message, _ in finished])
         outcomes = [(Delivery(message=message, receipt=receipts[message.id]), done) for message, done in finished]
-        settlement = Settlement(outcomes, prefix="", worker=workers.own_name(), skew=self._jobs.skew)
+        settlement = Settlement(to_batch(outcomes), prefix="", worker=workers.own_name(), skew=self._jobs.skew)
         self._jobs.settle(self._connection, settlement)
         self._changing.changes.uncounted += self._jobs.tally(self._connection, settlement.sums)
         self._changing.changes.has_private_end |= settlement.has_private

@@ -15,13 +15,15 @@ import msgspec
 
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.sql import rows
+from dibs.brokers.sql.batch import Batch
+from dibs.brokers.sql.claims import Claim
 from dibs.brokers.sql.gate.table import GateTable
-from dibs.brokers.sql.settlement import Receipt, Settled, Settlement
+from dibs.brokers.sql.settlement import Receipt, Settlement
 from dibs.brokers.tables import history
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import DELAYED, DUE, PARKED, READY, RUNNING, STALLED
 from dibs.ledger.tally import MinuteSums
-from dibs.model.message import Delivery, Message, now_ms
+from dibs.model.message import Message, now_ms
 
 #: The index ranges of the ready and of the delayed jobs. A job that is due counts as ready, also if it is parked
 #: or no worker has promoted it. A pending job counts as delayed, and a stalled job as neither.
@@ -81,8 +83,8 @@ class QueueHead(NamedTuple):
 class Exchange(msgspec.Struct):
     """A request for `WorkerSession.exchange`."""
 
-    #: `is_plain` holds for them. There may be none.
-    outcomes: Settled
+    #: It has no rest, and may be empty.
+    batch: Batch
     #: The worker's name, its queues, and their namespace with its dot, or "".
     worker: str
     queues: Sequence[str]
@@ -92,8 +94,9 @@ class Exchange(msgspec.Struct):
     limit: int
     #: An estimate of the bytes to write.
     size: int
-    #: Set by the engine: the earliest `QueueHead.due`, and the result of `JobTable.tally`.
+    #: Set by the engine: the earliest `QueueHead.due`, `Claim.is_cut`, and the result of `JobTable.tally`.
     due: int | None = None
+    is_cut: bool = False
     uncounted: Sequence[history.Begun] = ()
 
 
@@ -185,16 +188,9 @@ class JobTable(Protocol):
     def promote(self, connection: Connection, queue: str, limit: int) -> None:
         """Make at most `limit` due jobs ready."""
 
-    def claim_plain(
-        self, connection: Connection, queue: str, receipt: int, limit: int, *, name: str
-    ) -> list[Delivery] | None:
-        """Do as `claim` by a shortcut. None: not all of its jobs are plain, or there is no shortcut."""
-        del connection, queue, receipt, limit, name
-        return None
-
     @abstractmethod
-    def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> list[rows.ClaimedRow]:
-        """Make at most `limit` ready jobs running, and return them."""
+    def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> Claim:
+        """Make at most `limit` ready jobs running, and return them. See `claims.MOST_BYTES` for the other bound."""
 
     @abstractmethod
     def restart(self, connection: Connection, receipt: Receipt, started: int) -> None:

@@ -75,10 +75,10 @@ class Outlook:
         self.is_unsure = has_room and (not is_idle or has_more)
         self.was_idle = has_room and is_idle
 
-    def on_exchange(self, *, has_room: bool, due: int | None) -> None:
+    def on_exchange(self, *, has_room: bool, due: int | None, is_cut: bool = False) -> None:
         """Record an exchange that the engine has accepted. It includes a look, and misses no wake-up."""
         self.has_room = self.was_idle = has_room
-        self.is_plain, self.is_unsure, self.due = True, False, due
+        self.is_plain, self.is_unsure, self.due = True, has_room and is_cut, due
 
     def on_more_upkeep(self) -> None:
         """Record that history is left to delete. A worker with room continues at once."""

@@ -1,14 +1,14 @@
 """A message as a row of `dibs_jobs`, and back. Reading never fails, whichever program wrote the row.
 
-This is the only module that lists a message's columns. Statements take their lists from the row classes.
+Only this module and `claims.py` list a message's columns. Statements take their lists from the row classes.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from itertools import chain, groupby
-from operator import attrgetter, itemgetter
+from operator import itemgetter
 from typing import Any, TypeVar
 
 import msgspec
@@ -21,7 +21,7 @@ from dibs.errors import JobExists, MessageTooLarge
 from dibs.ledger.job_info import BODY_BYTES
 from dibs.model.codec import ENCODER
 from dibs.model.headers import FLOW
-from dibs.model.message import Delivery, Message, now_ms
+from dibs.model.message import Message, now_ms
 from dibs.model.sizes import HEADER_DEPTH
 from dibs.outcome import DeadLetter
 
@@ -91,14 +91,6 @@ _BODY = slice(OWN.index("body"), None, len(OWN))
 _own_values = itemgetter(*map(_FIELDS.index, OWN))
 #: The fields that a job usually shares with its neighbours.
 _shared_values = itemgetter(*(place for place, name in enumerate(_FIELDS) if name not in OWN))
-_common_columns = attrgetter(*(name for name in MessageRow.__struct_fields__ if name not in {*OWN, "headers"}))
-#: The result columns for `to_plain_deliveries`. The first is NULL unless the others hold a whole, valid message.
-PLAIN = f"""
-iif(attempt = 1 AND crashes | suspect | private | returns = 0 AND length(body) > 0 AND keep BETWEEN 0 AND {LAST_MS}
-    AND ifnull(enqueued, 0) BETWEEN 0 AND {LAST_MS}
-    AND coalesce(due, expires, unknown_since, headers, properties, error) ISNULL, seq, NULL),
-id, enqueued, body, priority, keep, task, content_type
-"""
 
 #: White space beside JSON that pushes a private job's headers, errors and body onto overflow pages. SQLite erases
 #: those when it frees them, but leaves stale copies in a table's own pages when it moves rows between them.
@@ -266,15 +258,14 @@ def is_apart(message: Message) -> bool:
 
 def to_message(row: MessageRow, queue: str) -> Message:
     """Return the message in a row. `queue` is the name without the namespace."""
-    # This runs for every job, so it avoids calls.
     return Message(
         body=row.body,
         queue=queue,
         id=row.id,
         task=row.task,
         content_type=row.content_type,
-        headers=_read_object(row.headers) if row.headers else {},
-        properties=_read_object(row.properties) if row.properties else {},
+        headers=read_object(row.headers) if row.headers else {},
+        properties=read_object(row.properties) if row.properties else {},
         priority=row.priority,
         attempt=row.attempt if row.attempt > 0 else 1,
         crashes=max(0, row.crashes),
@@ -289,65 +280,6 @@ def to_message(row: MessageRow, queue: str) -> Message:
     )
 
 
-def to_messages(taken: Sequence[MessageRow], queue: str) -> list[Message]:
-    """Return the messages of many rows, in their order.
-
-    Most neighbours differ only in id, time, body and headers. A copy with these takes a third of the time.
-    """
-    messages: list[Message] = []
-    for _, alike in groupby(taken, _common_columns):
-        first, *others = alike
-        message = to_message(first, queue)
-        messages.append(message)
-        messages += [
-            replace(message, id=row.id, enqueued=read_time(row.enqueued), body=row.body)
-            if row.headers == first.headers
-            else replace(
-                message,
-                id=row.id,
-                enqueued=read_time(row.enqueued),
-                body=row.body,
-                headers=_read_object(row.headers) if row.headers else {},
-            )
-            for row in others
-        ]
-    return messages
-
-
-def to_deliveries(claimed: Sequence[ClaimedRow], queue: str, receipt: int) -> list[Delivery]:
-    """Return the deliveries of a claim, in order. `queue` is the name without the namespace."""
-    if len(claimed) == 1:  # sorting and grouping save time only with many
-        row = claimed[0]
-        return [Delivery(message=to_message(row, queue), receipt=(row.seq, receipt), returns=row.returns)]
-    # RETURNING promises no order, so sort by priority and then by `seq`.
-    taken = sorted(claimed, key=attrgetter("seq"))
-    taken.sort(key=attrgetter("priority"), reverse=True)
-    return [
-        Delivery(message=message, receipt=(row.seq, receipt), returns=row.returns)
-        for message, row in zip(to_messages(taken, queue), taken, strict=True)
-    ]
-
-
-def to_plain_deliveries(plain: Iterable[Any], queue: str, receipt: int) -> list[Delivery]:
-    """Do as `to_deliveries` for the columns `PLAIN`, which are in order."""
-    return [
-        Delivery(
-            message=Message(
-                body=body,
-                queue=queue,
-                id=job_id,
-                task=task,
-                content_type=content_type,
-                priority=priority,
-                enqueued=enqueued,
-                keep=keep / 1000,
-            ),
-            receipt=(seq, receipt),
-        )
-        for seq, job_id, enqueued, body, priority, keep, task, content_type in plain
-    ]
-
-
 def to_letter(row: JobRow, queue: str) -> DeadLetter:
     """Return the dead letter in a row."""
     return DeadLetter(
@@ -359,7 +291,7 @@ def to_letter(row: JobRow, queue: str) -> DeadLetter:
     )
 
 
-def _read_object(text: str) -> dict[str, Any]:
+def read_object(text: str) -> dict[str, Any]:
     """Decode a JSON object. If it is not usable, return the text under the key `dibs-unreadable`."""
     try:
         value = _OBJECT.decode(text)

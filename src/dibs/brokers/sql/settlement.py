@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import Any, assert_never
+from typing import TYPE_CHECKING, Any, assert_never
 
-import msgspec
 from msgspec.structs import replace
 
 from dibs.brokers.sql import rows
@@ -15,64 +14,30 @@ from dibs.brokers.sql.runs import RunRow
 from dibs.brokers.tables.states import DELAYED, READY
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE, body_note
 from dibs.ledger.tally import MinuteSums
-from dibs.model.headers import CHECKPOINT, FLOW, SCHEDULE, STARTED
-from dibs.model.keys import KEYS
+from dibs.model.headers import CHECKPOINT, STARTED
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.starts import with_void_mark
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, Released, RetryIn, Run
+
+if TYPE_CHECKING:
+    from dibs.brokers.sql.batch import Batch
 
 #: `Delivery.receipt`: the job's `seq`, and the number that identifies its claim.
 Receipt = tuple[int, int]
 Settled = Sequence[tuple[Delivery, Outcome]]
 
 
-class FinishedRow(msgspec.Struct, gc=False):
-    """A job that is done and kept."""
-
-    started: int | None
-    ended: int
-    worker: str
-    note: str | None
-    result: bytes | None
-    seq: int
-    receipt: int
-
-
-def is_plain(outcomes: Settled) -> bool:
-    """Tell whether `Transaction.settle` has nothing to do for these outcomes but one `JobTable.settle`."""
-    for delivery, outcome in outcomes:
-        message = delivery.message
-        if not isinstance(outcome, Done) or (outcome.run is not None and outcome.run.log):
-            return False
-        if message.keep <= 0 or message.is_private or len(message.body) > BODY_BYTES:
-            return False
-        if message.headers and (KEYS in message.headers or SCHEDULE in message.headers or FLOW in message.headers):
-            return False
-    return True
-
-
-def to_finished(plain: Settled, worker: str, now: int) -> list[FinishedRow]:
-    """Return `Settlement.finished` for plain outcomes on this machine's clock, without the rest of a settlement."""
-    finished = []
-    for delivery, outcome in plain:
-        assert isinstance(outcome, Done)
-        run, (seq, receipt) = outcome.run, delivery.receipt
-        started, ended = (None, now) if run is None else (run.started, run.ended)
-        finished.append(FinishedRow(started, ended, worker, outcome.note, outcome.result, seq, receipt))
-    return finished
-
-
 class Settlement:
     """One batch of outcomes, sorted by what must be written. See `JobTable.skew` for `skew`."""
 
-    def __init__(self, outcomes: Settled, *, prefix: str, worker: str, skew: int = 0) -> None:
+    def __init__(self, batch: Batch, *, prefix: str, worker: str, skew: int = 0) -> None:
         self._prefix = prefix
         self.worker = worker
         self._skew = skew
         self._now = now_ms() + skew
-        self.count = len(outcomes)
+        self.count = len(batch)
         # For `JobTable.settle`. Each delivery is in exactly one of these five.
-        self.finished: list[FinishedRow] = []
+        self.finished = batch.finished.shifted(skew)
         #: Start, end, worker, note and receipt.
         self.cancelled: list[tuple[Any, ...]] = []
         #: Start, end, worker, reason, error, crashes and receipt.
@@ -85,7 +50,7 @@ class Settlement:
         #: The ids of the jobs that are done or have fanned out, and had a large body that is not private.
         self.large: list[str] = []
         # For `Transaction.settle`.
-        self.ended: list[JobEnded] = []
+        self.ended = [JobEnded(each.id, prefix + each.queue, "done", each.headers, False) for each in batch.messages]
         self.forgotten: list[str] = []
         self.follow_ups: list[Message] = []
         self.retries: list[tuple[Message, rows.JobRow]] = []
@@ -99,31 +64,15 @@ class Settlement:
         self.runs: list[RunRow] = []
         #: Each death and failed run: its delivery, its reason if it is a death, its visible error and its time.
         self.failed: list[tuple[Delivery, str | None, str | None, int]] = []
-        self.logs: list[tuple[str, Sequence[str]]] = []
+        self.logs = list(batch.logs)
         #: A private job is done or cancelled.
         self.has_private = False
         #: `JobTable.settle` clears this if it has resolved the cancel requests for these jobs.
         self.may_have_cancels = True
-        #: All jobs are done and kept, and have no headers and no log. Only their ends and their sums follow.
-        self.is_simple = True
         self.sums = MinuteSums()
-        self.sums.add_all(outcomes, prefix=prefix, now=self._now)
-        if skew:
-            outcomes = [(delivery, _shift(outcome, skew)) for delivery, outcome in outcomes]
-        finish, end = self.finished.append, self.ended.append
-        for delivery, outcome in outcomes:
-            # A shortcut for the most common case.
-            if isinstance(outcome, Done) and (run := outcome.run) is not None and not run.log:
-                message = delivery.message
-                if message.keep > 0 and not message.is_private and len(message.body) <= BODY_BYTES:
-                    seq, receipt = delivery.receipt
-                    finish(FinishedRow(run.started, run.ended, worker, outcome.note, outcome.result, seq, receipt))
-                    end(JobEnded(message.id, prefix + message.queue, "done", message.headers, False))
-                    if message.headers:
-                        self.is_simple = False
-                    continue
-            self.is_simple = False
-            self._add(delivery, outcome)
+        self.sums.add_all(batch, prefix=prefix, now=self._now)
+        for delivery, outcome in batch.rest:
+            self._add(delivery, _shift(outcome, skew) if skew else outcome)
 
     def _add(self, delivery: Delivery, outcome: Outcome) -> None:
         message = delivery.message
@@ -172,7 +121,9 @@ class Settlement:
         elif len(message.body) > BODY_BYTES:
             note = note or body_note(len(message.body))
             self.emptied.append(delivery)
-        self.finished.append(FinishedRow(*self._times(run), note, result, *delivery.receipt))
+        started, ended, _ = self._times(run)
+        seq, receipt = delivery.receipt
+        self.finished.add(seq, receipt, started, ended, note, result)
 
     def _is_kept(self, delivery: Delivery, run: Run | None) -> bool:
         """Tell whether a done or cancelled job is kept, and list the parts of it that are not."""

@@ -22,7 +22,8 @@ from msgspec.structs import replace
 
 from dibs.brokers import pacing
 from dibs.brokers.contract import CancelAnswer, PurgeState
-from dibs.brokers.sql import cancels, end_events, pauses, rows, runs, set_aside, snoozes, workers
+from dibs.brokers.sql import cancels, claims, end_events, pauses, rows, runs, set_aside, snoozes, workers
+from dibs.brokers.sql.batch import Batch, to_batch
 from dibs.brokers.sql.changes import ALL, Changes, EndStatus, JobEnded
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.gate import merges, ordering, parking
@@ -88,13 +89,16 @@ class Transaction:
         prefix: the namespace of the messages with its dot, or "".
     """
 
-    __slots__ = ("_connection", "_jobs", "_prefix", "changes")
+    __slots__ = ("_claimed_bytes", "_claimed_jobs", "_connection", "_jobs", "_prefix", "changes", "is_full")
 
     def __init__(self, connection: Connection, jobs: JobTable, prefix: str = "") -> None:
         self._connection = connection
         self._jobs = jobs
         self._prefix = prefix
         self.changes = Changes()
+        self._claimed_jobs = self._claimed_bytes = 0
+        #: The claims have reached their bound in bytes. The queues may have more, for another transaction.
+        self.is_full = False
 
     def add_queues(self, queues: Iterable[str]) -> None:
         """Create the missing queues."""
@@ -174,15 +178,18 @@ class Transaction:
 
     def claim(self, queue: str, receipt: int, limit: int) -> list[Delivery]:
         """Claim at most `limit` ready jobs, in order."""
-        name = queue.removeprefix(self._prefix)
-        if (plain := self._jobs.claim_plain(self._connection, queue, receipt, limit, name=name)) is not None:
-            return plain
-        return rows.to_deliveries(self._jobs.claim(self._connection, queue, receipt, limit), name, receipt)
+        claim = self._jobs.claim(self._connection, queue, receipt, limit)
+        for group in claim.groups:
+            self._claimed_jobs += len(group.bodies)
+            self._claimed_bytes += sum(map(len, group.bodies))
+        is_over = self._claimed_jobs >= claims.FREE_JOBS and self._claimed_bytes > claims.MOST_BYTES
+        self.is_full |= claim.is_cut or is_over
+        return claims.to_deliveries(claim.groups, queue.removeprefix(self._prefix), receipt)
 
     def claim_parked(self, seqs: Sequence[int], queue: str, receipt: int, now: int) -> list[Delivery]:
         """Claim the parked jobs that the gate chose for this queue at `now`."""
         claimed = self._jobs.gate.hold(self._connection, seqs, queue, receipt, now)
-        deliveries = rows.to_deliveries(claimed, queue.removeprefix(self._prefix), receipt)
+        deliveries = claims.to_deliveries(claims.to_groups(claimed), queue.removeprefix(self._prefix), receipt)
         return [replace(delivery, granted=now) for delivery in deliveries]
 
     def park_strays(self, claimed: list[Delivery]) -> list[Delivery]:
@@ -218,26 +225,27 @@ class Transaction:
 
         `ordered` has the limits that were declared as ordered when the jobs were claimed.
         """
-        connection = self._connection
+        connection, batch = self._connection, to_batch(outcomes)
         lost: list[Delivery] = []
-        settlement = Settlement(outcomes, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
-        if not settlement.is_simple and (settlement.fan_outs or _has_members(outcomes)):
-            self._jobs.lock_flows(connection, self.flows().records.named_by(outcomes))
-        if settlement.fan_outs and (refused := self._refuse_taken_ids(outcomes, settlement.fan_outs)):
-            outcomes = refused
-            settlement = Settlement(outcomes, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
+        settlement = Settlement(batch, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
+        if batch.rest and (settlement.fan_outs or _has_members(batch.rest)):
+            self._jobs.lock_flows(connection, self.flows().records.named_by(batch.rest))
+        if settlement.fan_outs and (refused := self._refuse_taken_ids(batch, settlement.fan_outs)):
+            batch = to_batch(refused)
+            settlement = Settlement(batch, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
         if not self._jobs.settle(connection, settlement):
-            outcomes, lost = self._split_lost(outcomes)
-            settlement = Settlement(outcomes, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
+            held, lost = self._split_lost(batch)
+            batch = to_batch(held)
+            settlement = Settlement(batch, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
             self._jobs.settle(connection, settlement)
-        if not settlement.is_simple:
-            return Recorded(lost, self._follow(settlement, outcomes, ordered))
-        self._conclude(settlement, outcomes)
+        if batch.rest:
+            return Recorded(lost, self._follow(settlement, batch, ordered))
+        self._conclude(settlement, batch)
         return Recorded(lost, [])
 
-    def _follow(self, settlement: Settlement, outcomes: Settled, ordered: Container[str]) -> list[str]:
+    def _follow(self, settlement: Settlement, batch: Batch, ordered: Container[str]) -> list[str]:
         """Store all consequences of settled outcomes, and return `Recorded.blocked`."""
-        connection = self._connection
+        connection, outcomes = self._connection, batch.rest
         if settlement.saved:
             self._jobs.set_headers(connection, settlement.saved)
         if gated := [each for each in outcomes if KEYS in each[0].message.headers]:
@@ -262,20 +270,20 @@ class Transaction:
             self._insert(settlement.follow_ups, new, may_merge=False)
         if settlement.fan_outs:
             self._fan_out(settlement.fan_outs)
-        self._conclude(settlement, outcomes)
+        self._conclude(settlement, batch)
         if members := _members(settlement.ended):
             self.flows().settle(members, outcomes)
         self.changes.has_private_end |= settlement.has_private
         # A job has up to two keys, and this worker may be idle too.
         return self.wake_blocked(2 * len(gated) + 1) if gated else []
 
-    def _conclude(self, settlement: Settlement, outcomes: Settled) -> None:
+    def _conclude(self, settlement: Settlement, batch: Batch) -> None:
         """Store the consequences that every settle has: statistics, history, ends and resolved cancel requests."""
         self.changes.uncounted += self._jobs.tally(self._connection, settlement.sums)
         self._store_history(settlement)
         self._end(settlement.ended, deleted=settlement.forgotten)
         if settlement.may_have_cancels:
-            self._apply_cancels(delivery.message.id for delivery, _ in outcomes)
+            self._apply_cancels(delivery.message.id for delivery, _ in batch)
 
     def catch_up(self, ids: Collection[str]) -> None:
         """Tell their flows what an older version has done to these members."""

@@ -105,8 +105,8 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
                 self.set_idle(is_idle=len(got) < request.limit)
         except (Declined, DiskFull, Rejected):
             return None
-        if request.outcomes:
-            self._waiters.wake(delivery.message.id for delivery, _ in request.outcomes)
+        if request.batch:
+            self._waiters.wake(message.id for message in request.batch.messages)
         if request.uncounted:
             self.count_depths(request.uncounted)
         return got

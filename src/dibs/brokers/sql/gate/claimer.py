@@ -127,7 +127,7 @@ class Claimer:
 
     def _without_strays(self, changing: Transaction, taken: list[Delivery]) -> list[Delivery]:
         plain = changing.park_strays(taken)
-        if len(plain) < len(taken):
+        if len(plain) < len(taken) or changing.is_full:
             self.has_more = self._is_cut = True
         return plain
 

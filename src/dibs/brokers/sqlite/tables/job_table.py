@@ -8,14 +8,15 @@ import json
 import sqlite3
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import chain, groupby, starmap
-from operator import attrgetter, itemgetter
+from operator import itemgetter
 from typing import Any, TypeVar, cast
 
 import msgspec
 from msgspec.structs import astuple
 
 from dibs.brokers.contract import PurgeState
-from dibs.brokers.sql import pauses, rows
+from dibs.brokers.sql import claims, pauses, rows, runs
+from dibs.brokers.sql.batch import FinishedJobs
 from dibs.brokers.sql.job_table import (
     MARK_FOR_MOVE,
     MOVING,
@@ -29,7 +30,7 @@ from dibs.brokers.sql.job_table import (
     Removed,
     Rescheduling,
 )
-from dibs.brokers.sql.settlement import FinishedRow, Receipt, Settlement, to_finished
+from dibs.brokers.sql.settlement import Receipt, Settlement
 from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
 from dibs.brokers.sqlite.tables.gate_table import SqliteGateTable
 from dibs.brokers.tables import history, pruning
@@ -191,15 +192,12 @@ _RETURN_FROM_MOVE = f"UPDATE dibs_jobs SET state = receipt & 3, receipt = NULL W
 _DELETE_MOVED = f"DELETE FROM dibs_jobs WHERE {_IS_MOVING} RETURNING {_REMOVED}"
 
 _ANY_CANCEL = "SELECT 1 FROM dibs_cancels LIMIT 1"
-_READY_PLAIN = f"SELECT {rows.PLAIN} {_FROM_READY}"
 # Served by the primary key. A list of results in the statement, or a join with one, is as slow as single updates.
 _FINISH_TOGETHER = (
     f"{_SET_DONE}, result = dibs_result(seq) WHERE receipt = ? AND seq IN (SELECT value FROM json_each(?))"
 )
 #: The number of jobs from which it is faster than single updates.
 _TOGETHER = 4
-_seq = itemgetter(0)
-_shared_values = attrgetter("started", "ended", "worker", "note", "receipt")
 
 
 class Declined(Exception):
@@ -279,20 +277,10 @@ class SqliteJobTable(JobTable):
     def promote(self, connection: Connection, queue: str, limit: int) -> None:
         connection.execute(_PROMOTE, (queue, now_ms(), limit))
 
-    def claim_plain(
-        self, connection: Connection, queue: str, receipt: int, limit: int, *, name: str
-    ) -> list[Delivery] | None:
-        """Read only the columns that plain jobs use. The driver's cost is per column."""
-        found = _read(connection, _read_plain, queue, limit)
-        if found is None:
-            return None
-        _hold(connection, list(map(_seq, found)), receipt)
-        return rows.to_plain_deliveries(found, name, receipt)
-
-    def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> list[rows.ClaimedRow]:
+    def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> claims.Claim:
         claimed = list(starmap(rows.ClaimedRow, self.read_ready(connection, queue, limit)))
         _hold(connection, [row.seq for row in claimed], receipt)
-        return claimed
+        return claims.Claim(claims.to_groups(claimed))
 
     def read_ready(self, connection: Connection, queue: str, limit: int) -> list[Any]:
         """Return the columns `CLAIMED` of the jobs that `claim` takes."""
@@ -309,14 +297,16 @@ class SqliteJobTable(JobTable):
 
     def settle(self, connection: Connection, settlement: Settlement) -> bool:
         if settlement.count == len(settlement.finished) == 1 and not (settlement.large or settlement.emptied):
-            return self.finish(connection, settlement.finished) == 1  # one fenced statement has nothing to undo
+            return (
+                self.finish(connection, settlement.finished, settlement.worker) == 1
+            )  # one fenced statement has nothing to undo
         connection.execute("SAVEPOINT settle")
         if settlement.large:
             self.drop_large_bodies(connection, settlement.large)
         if settlement.emptied:
             connection.executemany(_EMPTY, [delivery.receipt for delivery in settlement.emptied])
             connection.executemany(_DROP_BODY, [(delivery.message.id,) for delivery in settlement.emptied])
-        found = self.finish(connection, settlement.finished) if settlement.finished else 0
+        found = self.finish(connection, settlement.finished, settlement.worker) if settlement.finished else 0
         for statement, values in (
             (_REMOVE, settlement.removed),
             (_CANCEL, settlement.cancelled),
@@ -330,30 +320,29 @@ class SqliteJobTable(JobTable):
         connection.execute("RELEASE settle")
         return found >= settlement.count
 
-    def finish(self, connection: Connection, finished: Sequence[FinishedRow]) -> int:
+    def finish(self, connection: Connection, finished: FinishedJobs, worker: str) -> int:
         """Record jobs that are done, and return how many were held.
 
         Neighbours with the same times share one statement, which takes less than half of the time. This cost matters
         only for jobs that take less than a millisecond, and most of those have such neighbours.
         """
-        if len(finished) == 1:
-            return connection.execute(_FINISH, astuple(finished[0])).rowcount
         results = cast("JobConnection", connection).results
-        found = 0
-        single: list[FinishedRow] = []
-        for values, group in groupby(finished, _shared_values):
-            together = list(group)
-            if len(together) < _TOGETHER:
-                single += together
+        found = end = 0
+        single: list[tuple[Any, ...]] = []
+        shared = zip(finished.starts, finished.ends, finished.notes, finished.receipts, strict=True)
+        for (started, ended, note, receipt), alike in groupby(shared):
+            own = slice(end, end := end + len(list(alike)))
+            jobs = zip(finished.seqs[own], finished.results[own], strict=True)
+            if own.stop - own.start < _TOGETHER:
+                single += [(started, ended, worker, note, result, seq, receipt) for seq, result in jobs]
                 continue
             try:
-                results |= {each.seq: each.result for each in together}
-                found += connection.execute(
-                    _FINISH_TOGETHER, (*values, msgspec.json.encode([*results]).decode())
-                ).rowcount
+                results.update(jobs)
+                seqs = msgspec.json.encode([*results]).decode()
+                found += connection.execute(_FINISH_TOGETHER, (started, ended, worker, note, receipt, seqs)).rowcount
             finally:
                 results.clear()
-        return found + (connection.executemany(_FINISH, map(astuple, single)).rowcount if single else 0)
+        return found + (connection.executemany(_FINISH, single).rowcount if single else 0)
 
     def exchange(self, connection: Connection, request: Exchange) -> list[Delivery]:
         """Run the statements of `WorkerSession.exchange`, or raise `Declined`."""
@@ -371,25 +360,27 @@ class SqliteJobTable(JobTable):
                 request.due = due
         if request.due is not None and request.due <= now:
             raise Declined
-        if request.outcomes:
+        if request.batch:
             self._record(connection, request, now)
         if ready is None:
             return []
         name, receipt = ready.removeprefix(request.prefix), request.receipt
-        got = self.claim_plain(connection, ready, receipt, request.limit, name=name)
-        if got is None:
-            got = rows.to_deliveries(self.claim(connection, ready, receipt, request.limit), name, receipt)
-            if any(KEYS in each.message.headers for each in got):  # an older version has made it ready
-                raise Declined
+        got = claims.to_deliveries(self.claim(connection, ready, receipt, request.limit).groups, name, receipt)
+        if any(KEYS in each.message.headers for each in got):  # an older version has made it ready
+            raise Declined
         return got
 
     def _record(self, connection: Connection, request: Exchange, now: int) -> None:
         """Finish and count the jobs of an exchange. Cancel requests and lost jobs need `Transaction.settle`."""
-        finished = to_finished(request.outcomes, request.worker, now)
-        if connection.execute(_ANY_CANCEL).fetchall() or self.finish(connection, finished) < len(finished):
+        batch = request.batch
+        if connection.execute(_ANY_CANCEL).fetchall():
             raise Declined
+        if self.finish(connection, batch.finished, request.worker) < len(batch):
+            raise Declined
+        if batch.logs:
+            runs.store_logs(connection, batch.logs)
         sums = MinuteSums()
-        sums.add_all(request.outcomes, prefix=request.prefix, now=now)
+        sums.add_all(batch, prefix=request.prefix, now=now)
         request.uncounted = history.add(connection, sums)
 
     def tally(self, connection: Connection, sums: MinuteSums) -> list[history.Begun]:
@@ -518,17 +509,3 @@ def _read(connection: Connection, read: Callable[[Connection, str, int], _T], qu
 
 def _read_ready(connection: Connection, queue: str, limit: int) -> list[Any]:
     return connection.execute(_READY, (queue, limit)).fetchall()
-
-
-def _read_plain(connection: Connection, queue: str, limit: int) -> list[Any] | None:
-    """Return the next ready jobs, or None at the first that is not plain."""
-    found = []
-    cursor: Any = connection.execute(_READY_PLAIN, (queue, limit))
-    try:
-        for row in cursor:
-            if row[0] is None:
-                return None
-            found.append(row)
-    finally:
-        cursor.close()
-    return found
