@@ -6,7 +6,7 @@ import argparse
 import datetime as dt
 import signal
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -19,7 +19,7 @@ from bench.report import text
 from bench.results import Results, Unusable, load, place, put_aside, to_json
 from bench.rig import ROOT
 from bench.runner import Runner
-from bench.scenario import FULL, QUICK, Scenario
+from bench.scenario import FULL, QUICK, Part, Scenario
 from bench.scenarios import SCENARIOS
 from bench.systems import SYSTEMS
 
@@ -82,13 +82,26 @@ def _runner(options: argparse.Namespace, earlier: Results | None) -> Runner:
 
 def _published(scenario: Scenario) -> Scenario:
     """Return a scenario with only the parts that give a figure of the benchmarks page."""
-    shown = {key for keys in FIGURES.values() for key in keys}
+    return _only(scenario, {key for keys in FIGURES.values() for key in keys})
+
+
+def _only(scenario: Scenario, keys: Collection[str]) -> Scenario:
+    """Return a scenario with only the parts that these keys name, such as `drain.slot`."""
     return replace(
         scenario,
-        parts=lambda size: tuple(
-            part for part in scenario.parts(size) if f"{scenario.name}.{part.metrics[0].key}" in shown
-        ),
+        parts=lambda size: tuple(part for part in scenario.parts(size) if _key(scenario, part) in keys),
     )
+
+
+def _key(scenario: Scenario, part: Part) -> str:
+    return f"{scenario.name}.{part.metrics[0].key}"
+
+
+def _choices() -> dict[str, Scenario]:
+    """Return what `--scenarios` can name: each scenario, and each part of the drain."""
+    drain = SCENARIOS["drain"]
+    keys = [_key(drain, part) for part in drain.parts(FULL)]
+    return {**SCENARIOS, **{key: _only(drain, {key}) for key in keys}}
 
 
 def _end_in_order() -> None:
@@ -119,9 +132,9 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--scenarios",
-        type=partial(_chosen, SCENARIOS),
+        type=partial(_chosen, _choices()),
         metavar="A,B",
-        help=f"these, in full, of: {', '.join(SCENARIOS)} (default: the figures of the benchmarks page)",
+        help=f"these, in full, of: {', '.join(_choices())} (default: the figures of the benchmarks page)",
     )
     parser.add_argument("--rounds", type=_rounds, metavar="N", help=f"readings of each figure ({FULL.rounds})")
     parser.add_argument(

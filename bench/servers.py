@@ -74,13 +74,17 @@ class Servers:
 
     def fresh_url(self, store: Store, folder: Path) -> str:
         """Return the URL for dibs of an empty place to keep jobs. SQLite's file must not be in `folder` yet."""
-        place = self.get(store).fresh(folder)
-        return f"sqlite:///{place}" if store == Store.SQLITE else place
+        return dibs_url(store, self.get(store).fresh(folder))
 
     def close(self) -> None:
         """End all of them."""
         for server in self._running.values():
             server.close()
+
+
+def dibs_url(store: Store, place: str) -> str:
+    """Return the URL for dibs of what `Server.fresh` returned."""
+    return f"sqlite:///{place}" if store == Store.SQLITE else place
 
 
 def database_bytes(url: str) -> int:

@@ -24,9 +24,11 @@ import psycopg
 import pytest
 
 from bench import processes, rest, venvs
-from bench.__main__ import _QUEUES, _published, main
+from bench.__main__ import _QUEUES, _parser, _published, main
 from bench.apps import sqlite3 as bare
+from bench.apps.kinds import KINDS
 from bench.columns import FIGURES
+from bench.features import kinds
 from bench.figures import Figure, Metric, Reading, in_turn, percentile
 from bench.job import RECORD, WARM_UP
 from bench.page import BEGIN, END, headline, markdown, replace_section
@@ -36,7 +38,7 @@ from bench.producer import prose
 from bench.records import Drain, Record, Records, after_warm_up, overlap, summary
 from bench.report import cell, losses, text
 from bench.results import Results, load, save
-from bench.rig import Produced, Rig, open_rig
+from bench.rig import MeasurementFailed, Produced, Rig, open_rig
 from bench.runner import Runner, _commit, _first_words
 from bench.scenario import FULL, QUICK, is_asked, turns, why_not
 from bench.scenarios import SCENARIOS
@@ -189,6 +191,12 @@ def test_the_published_run_measures_all_figures_of_the_page_and_fits_into_50_min
 
     assert measured - {"latency.p99"} == {key for keys in FIGURES.values() for key in keys}
     assert Runner(_QUEUES, published, FULL, tmp_path).expected_seconds() <= 50 * 60
+
+
+def test_single_parts_of_the_drain_can_be_named() -> None:
+    options = _parser().parse_args(["--scenarios", "drain.slot,drain.executors"])
+
+    assert [part.metrics[0].key for each in options.scenarios for part in each.parts(FULL)] == ["slot", "executors"]
 
 
 class SlowRig:
@@ -585,6 +593,44 @@ def test_results_come_back_from_their_file_as_they_were(tmp_path: Path) -> None:
     save(found, tmp_path / "results.json")
 
     assert load(tmp_path / "results.json") == found
+
+
+# Kinds of jobs
+
+
+def test_each_kind_is_compared_with_the_bare_job_of_the_same_round() -> None:
+    rates = {"bare": {"dibs": [1000.0, 4000.0, 2000.0]}, "tags": {"dibs": [900.0, 3600.0, 500.0]}}
+
+    assert list(kinds.table(rates)) == [
+        "| Kind | dibs (jobs/s) | Ratio |",
+        "|---|--:|--:|",
+        "| Bare job | 2,000 | 1.00 |",
+        "| Tags | 900 | 0.90 |",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("runs", "said"), [([0], "1 of 2 jobs ran"), ([0, 1, 1], "in 3 runs"), ([0, 1], "job 1 has the result 7")]
+)
+def test_a_lost_job_a_repeated_one_and_a_wrong_result_fail_the_measurement(runs: list[int], said: str) -> None:
+    jobs: list[Any] = [SimpleNamespace(result=lambda _timeout: 7)] * 2
+
+    with pytest.raises(MeasurementFailed, match=said):
+        kinds.verify(KINDS["bare"], jobs, runs)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("system", "names"),
+    [("dibs", ["mixed", "async", "metrics"]), pytest.param("dibs-postgresql", ["mixed"], marks=pytest.mark.postgres)],
+)
+def test_the_kinds_of_jobs_are_drained_beside_the_bare_one(system: str, names: list[str]) -> None:
+    words = ["--systems", system, "--kinds", *names, "--jobs", "200", "--rounds", "1"]
+
+    printed = subprocess.check_output([sys.executable, "-m", "bench.features.kinds", *words], cwd=ROOT, text=True)
+
+    titles = [row.split("|")[1].strip() for row in printed.splitlines()[2:]]
+    assert titles == [KINDS[name].title for name in ("bare", *names)]
 
 
 # What is real

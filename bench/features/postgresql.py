@@ -22,7 +22,11 @@ from dibs import Dibs, Job, Limit, Task
 _BATCH, _PATIENCE = 5000, 900
 #: The jobs of one reading: in a backlog, and one after the other.
 _BACKLOG, _SINGLES = 10_000, 300
-_SIZE = "SELECT sum(pg_total_relation_size(relid))::bigint FROM pg_stat_user_tables"
+#: The readings of `steady`, and the calls per second with which it enqueues.
+_READINGS, _CALLS = 30, 10
+_STORED = """
+SELECT (SELECT count(*) FROM dibs.dibs_jobs), sum(pg_total_relation_size(relid))::bigint FROM pg_stat_user_tables
+"""
 
 app = Dibs()
 
@@ -34,7 +38,6 @@ def work(number: int, key: int) -> tuple[int, float]:  # noqa: ARG001
 Work = Task[..., Any, Any]
 plain = app.task(name="plain")(work)
 limited = app.task(name="limited", limit=Limit("pair", running=2).by("key"))(work)
-brief = app.task(name="brief", keep=120)(work)
 
 
 def snapshot(database: Callable[[], str], scale: float) -> None:
@@ -72,29 +75,39 @@ def million(database: Callable[[], str], scale: float) -> None:
     print(f"{alone:,.0f} jobs/s alone, {crowded:,.0f} among millions: {crowded / alone:.2f} (target: 0.8)")
 
 
-def steady(database: Callable[[], str], scale: float) -> None:
-    """Enqueue 500 jobs a second for 30 minutes, each kept for two. Print the rate and the tables' size."""
-    url = database()
+def steady(database: Callable[[], str], scale: float, *, rate: int, keep: float, minutes: float) -> None:
+    """Enqueue jobs in bulk at a steady rate. Print the rate that was reached, and what the tables hold."""
+    url, brief = database(), plain.using(keep=keep)
+    calls, size = max(1, round(minutes * scale * 60 * _CALLS / _READINGS)), max(1, rate // _CALLS)
     with _worker(), psycopg.connect(url, autocommit=True) as connection:
-        for minute in range(1, round(30 * scale) + 1):
+        _run(plain, 0, 1)
+        start = time.monotonic()
+        for _ in range(_READINGS):
             began = time.monotonic()
-            for tick in range(1, 601):
-                jobs = app.enqueue_many(brief.prepare(number, 0) for number in range(50))
-                time.sleep(max(0.0, began + tick / 10 - time.monotonic()))
+            for call in range(1, calls + 1):
+                jobs = app.enqueue_many(brief.prepare(number, 0) for number in range(size))
+                time.sleep(max(0.0, began + call / _CALLS - time.monotonic()))
             stopped = time.monotonic()
-            ended = jobs[-1].result(_PATIENCE)[1]
-            ((size,),) = connection.execute(_SIZE).fetchall()
-            rate = 30_000 / (max(ended, stopped) - began)
-            print(f"minute {minute:2}: {rate:4.0f} jobs/s, tables and indexes {size / 1e6:6.1f} MB", flush=True)
+            ended = max(jobs[-1].result(_PATIENCE)[1], stopped)
+            ((stored, stored_bytes),) = connection.execute(_STORED).fetchall()
+            print(
+                f"{ended - start:4.0f} s: {calls * size / (ended - began):6,.0f} jobs/s, {stored:9,} jobs stored, "
+                f"tables and indexes {stored_bytes / 1e6:6.1f} MB",
+                flush=True,
+            )
 
 
 def main() -> None:
     """Run one scenario on a private server."""
-    scenarios = {each.__name__: each for each in (snapshot, million, steady)}
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("scenario", choices=scenarios)
+    parser.add_argument("scenario", choices=("snapshot", "million", "steady"))
     parser.add_argument("--quick", action="store_true", help="a tenth of the jobs and of the time")
+    parser.add_argument("--rate", type=int, default=500, help="steady: jobs per second (%(default)s)")
+    parser.add_argument("--keep", type=float, default=120, help="steady: seconds that a job is kept (%(default)s)")
+    parser.add_argument("--minutes", type=float, default=30, help="steady: its duration (%(default)s)")
     options = parser.parse_args()
+    at_rate = partial(steady, rate=options.rate, keep=options.keep, minutes=options.minutes)
+    scenarios = {"snapshot": snapshot, "million": million, "steady": at_rate}
     with closing(PostgreSQL()) as server, closing(app):
 
         def database() -> str:

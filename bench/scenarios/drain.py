@@ -79,7 +79,7 @@ def _parts(_size: Size) -> tuple[Part, ...]:
 SCENARIO = Scenario(
     name="drain",
     title="Drain",
-    about="250,000 empty jobs wait in an analysed table when a worker starts; slow systems get only enough to "
+    about="400,000 empty jobs wait in an analysed table when a worker starts; slower systems get only enough to "
     "outlast the measurement. The first second warms the worker up, and the next three are timed.",
     parts=_parts,
 )

@@ -28,6 +28,7 @@ _RABBITMQ = System(
     durability="the only way: quorum queue, persistent, confirmed, mandatory; acknowledged after the run",
     configuration=_CONFIGURATION,
     keeps_results=True,
+    backlog=250_000,
     help_command=("dibs", "--help"),
 )
 
@@ -63,19 +64,23 @@ _POSTGRESQL = System(
 )
 
 
-def _released(system: System) -> System:
+def _released(system: System, version: str) -> System:
     return dataclasses.replace(
         system,
-        name=f"{system.name}-0.3.0",
+        name=f"{system.name}-{version}",
         kind=Kind.RELEASE,
-        requirements=("release:dibs-0.3.0",),
+        requirements=(f"release:dibs-{version}",),
         worker=lambda load: [["python", "-m", *command] for command in _worker(load)],
         scenarios=MAIN,
     )
 
 
 SYSTEMS = (
-    *(each for system in (_SQLITE, _POSTGRESQL, _RABBITMQ) for each in (system, _released(system))),
+    *(
+        each
+        for system in (_SQLITE, _POSTGRESQL, _RABBITMQ)
+        for each in (system, _released(system, "0.3.0"), _released(system, "0.4.0"))
+    ),
     dataclasses.replace(
         _RABBITMQ,
         name="dibs-classic",

@@ -25,6 +25,7 @@ SYSTEMS = (
         worker=_worker,
         durability="logged tables; a job is removed after its run; `synchronous_commit=off` for the worker",
         configuration="EXECUTORS processes on uvloop; batches of 500, 1 with one slot; 16 coroutines, not threads",
+        backlog=250_000,
         scenarios=MAIN,
     ),
 )
