@@ -36,6 +36,7 @@ from dibs.outcome import (
     FannedOut,
     JobTimeout,
     Outcome,
+    Reason,
     Released,
     Retry,
     RetryIn,
@@ -360,9 +361,10 @@ class Call(msgspec.Struct, frozen=True):
     def _delay_of(self, retry: Retry) -> float:
         return self.policy.backoff.delay_after(self.message.attempt) if retry.delay is None else retry.delay
 
-    def judge_overtime(self) -> Outcome:
-        """Return the outcome of a run that exceeds its time limit."""
-        return self.judge(JobTimeout(overtime_text(self.policy.timeout or 0.0)))
+    def judge_overtime(self) -> tuple[float | None, Reason]:
+        """Return what follows a run that exceeds its time limit: the delay of a retry, or None and why it is dead."""
+        verdict = self.policy.judge(JobTimeout(), self.message.attempt)
+        return (self._delay_of(verdict), "failed") if isinstance(verdict, Retry) else (None, verdict)
 
 
 def overtime_text(timeout: float) -> str:

@@ -1,7 +1,7 @@
 """The messages between a supervisor and an executor, and their encoding on the socket.
 
-A frame is a four-byte big-endian length, followed by a msgpack value. In both directions, many frames can share one
-system call.
+A frame is a four-byte big-endian length, followed by a msgpack value. Jobs travel in batches: `Starts` on the way
+there, and `Reports` on the way back.
 """
 
 from __future__ import annotations
@@ -44,16 +44,26 @@ class Setup(msgspec.Struct, frozen=True, tag=0, array_like=True):
     path: tuple[bytes, ...] = ()
     imports: tuple[str, ...] = ()
     max_memory: int | None = None
+    #: Whether the last descriptor before this frame is for a `Mirror`.
+    has_mirror: bool = False
 
 
 class Start(msgspec.Struct, frozen=True, tag=1, array_like=True, gc=False):
-    """To an executor: run this job."""
+    """One job of `Starts`. A supervisor of dibs 0.4 sends it alone, also after the package was upgraded under it."""
 
     #: The supervisor's number for this run, which the reply repeats.
     number: int
     #: The permit that this job needs. See `executor/ipc.py`.
     epoch: int
     message: Message
+
+
+class Starts(msgspec.Struct, frozen=True, tag=22, array_like=True, gc=False):
+    """To an executor: run these jobs."""
+
+    jobs: list[Start]
+    #: Whether reports may wait for a batch from now on. The supervisor then reads the `Mirror` if none comes.
+    may_hold: bool = False
 
 
 class Keep(msgspec.Struct, frozen=True, tag=2, array_like=True):
@@ -132,7 +142,7 @@ class Starting(msgspec.Struct, frozen=True, tag=17, array_like=True):
     number: int
 
 
-class TimerStarted(msgspec.Struct, frozen=True, tag=7, array_like=True):
+class TimerStarted(msgspec.Struct, frozen=True, tag=7, array_like=True, gc=False):
     """From an executor: a run with a time limit begins. Includes the outcome to use if the run must be killed."""
 
     number: int
@@ -142,6 +152,18 @@ class TimerStarted(msgspec.Struct, frozen=True, tag=7, array_like=True):
     delay: float | None
     #: The dead letter's reason, if the job is buried.
     reason: Reason
+
+
+#: The frames that an ordinary job causes.
+Report = Finished | TimerStarted
+
+
+class Reports(msgspec.Struct, frozen=True, tag=23, array_like=True, gc=False):
+    """From an executor: the reports that have waited for this batch."""
+
+    #: How many reports its earlier batches had. The supervisor may have read some of these in the `Mirror`.
+    first: int
+    reports: list[Report]
 
 
 class Overdue(msgspec.Struct, frozen=True, tag=8, array_like=True):
@@ -280,6 +302,7 @@ class TasksLoaded(msgspec.Struct, frozen=True, tag=63, array_like=True):
 Frame = (
     Setup
     | Start
+    | Starts
     | Keep
     | Stop
     | HandOver
@@ -290,6 +313,7 @@ Frame = (
     | StartAnswer
     | Starting
     | TimerStarted
+    | Reports
     | Overdue
     | RecycleRequest
     | Lost

@@ -25,29 +25,33 @@ def link(channels):
         yield made
 
 
+def post(link, *numbers, job=JOB):
+    link.post_starts(numbers, [job] * len(numbers), body_bytes=len(job.body) * len(numbers), may_hold=False)
+
+
 def test_the_jobs_whose_permits_are_unused_or_unsent_are_recalled(link, channels):
-    link.post_starts({1: JOB, 2: JOB})
+    post(link, 1, 2)
     link.flush()
     permits.take(channels.permits, 1)
-    link.post_starts({3: JOB})
+    post(link, 3)
 
     assert link.revoke_permits() == 2
     assert link.revoke_permits() == 0
 
 
 def test_a_job_after_a_recall_has_another_epoch(link, channels):
-    link.post_starts({1: JOB})
+    post(link, 1)
     link.revoke_permits()
-    link.post_starts({2: JOB})
+    post(link, 2)
 
     link.flush()
 
-    assert [start.epoch for start in FrameReader().feed(channels.theirs.recv(4096))] == [0, 1]
+    assert [batch.jobs[0].epoch for batch in FrameReader().feed(channels.theirs.recv(4096))] == [0, 1]
     assert permits.take(channels.permits, 9) == b"\1"
 
 
 def test_frames_wait_while_the_socket_is_full_and_are_dropped_when_it_closes(link, channels):
-    link.post_starts({1: Message(body=bytes(8_000_000), queue="q", id="a", task="t")})
+    post(link, 1, job=Message(body=bytes(8_000_000), queue="q", id="a", task="t"))
 
     assert link.flush()
     assert link.has_unsent

@@ -44,8 +44,8 @@ class FakeChild:
     def start(self, numbers, *deliveries):
         self.running |= {next(numbers): delivery for delivery in deliveries}
 
-    def finish(self, number: int) -> Delivery:
-        return self.running.pop(number)
+    def finish(self, *numbers: int) -> list[Delivery]:
+        return [self.running.pop(number) for number in numbers]
 
     @property
     def room(self) -> int:
@@ -69,7 +69,7 @@ def delivery(name: str, **fields: Any) -> Delivery:
 
 def finish(slots: Slots, child: FakeChild, name: str) -> Delivery:
     (number,) = (number for number, held in child.running.items() if held.message.id == name)
-    return slots.finish(cast("Child", child), number)
+    return slots.finish(cast("Child", child), number)[0]
 
 
 def bury(slots: Slots, child: FakeChild) -> list[tuple[Delivery, Outcome]]:

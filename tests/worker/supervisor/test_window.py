@@ -7,7 +7,7 @@ import pytest
 from dibs.model.message import Delivery, Message
 from dibs.worker.frames import Setup
 from dibs.worker.supervisor.child import Child
-from dibs.worker.supervisor.prefetch import MOST, RECALL_AFTER, PrefetchWindow
+from dibs.worker.supervisor.prefetch import MOST, RECALL_AFTER, PrefetchWindow, most_held
 
 pytestmark = pytest.mark.core
 
@@ -25,17 +25,17 @@ def test_at_first_nothing_is_held_ahead() -> None:
 def test_it_grows_while_jobs_are_short() -> None:
     window = PrefetchWindow(1)
 
-    end_jobs(window, 1000, gap=0.00002)
+    end_jobs(window, 3000, gap=0.00001)
 
     assert window.size == MOST
 
 
 def test_jobs_that_are_told_of_together_have_the_pace_at_which_they_ended() -> None:
     window = PrefetchWindow(1)
-    end_jobs(window, 1000, gap=0.00002)
+    end_jobs(window, 3000, gap=0.00001)
 
-    for _ in range(20):  # a turn of the supervisor each, in which it recorded the hundred before
-        window.advance(window.progress + 0.003, 100)
+    for _ in range(20):  # a turn of the supervisor each, in which it recorded the 200 before
+        window.advance(window.progress + 0.003, 200)
 
         assert window.size == MOST
 
@@ -131,3 +131,19 @@ def test_outcomes_accumulate_until_a_quarter_of_the_prefetched_jobs_have_ended()
 
     assert window.slack(8 + 100, window.progress) == pytest.approx(25 * 0.00002)
     assert window.slack(8 + 100, window.progress + 0.001) < 0  # the last turn took that long
+
+
+def test_prefetched_jobs_are_stale_if_the_jobs_before_them_have_become_slower():
+    window = PrefetchWindow(1)
+    window.begin(100.0)
+
+    end_jobs(window, 10, gap=0.01)
+    at_first = window.is_stale(1000, window.progress)
+    end_jobs(window, 20, gap=0.01)
+
+    assert not at_first
+    assert window.is_stale(980, window.progress)
+
+
+def test_rabbitmq_gets_a_narrower_window_because_it_delivers_any_number_of_bytes():
+    assert [most_held(url) for url in ("sqlite:///a.db", "postgresql:///a", "amqp://a")] == [1024, 1024, 256]

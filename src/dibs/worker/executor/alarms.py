@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 import itertools
+import math
 import threading
 import time
 from _thread import allocate_lock, start_new_thread  # bound before gevent can patch them
@@ -43,6 +44,8 @@ class Alarms:
         self._most = _FEW
         self._numbers = itertools.count()
         self._has_thread = False
+        #: When the thread wakes by itself. A later alarm need not wake it.
+        self._wakes_at = math.inf
 
     def set(self, delay: float, ring: Callable[[], None]) -> Alarm:
         """Call `ring` after `delay` seconds. It must return quickly, because it delays the other alarms."""
@@ -55,8 +58,9 @@ class Alarms:
                 heapq.heapify(self._due)
                 self._most = max(_FEW, 2 * len(self._due))
             entry = (time.monotonic() + delay, next(self._numbers), alarm)
-            if not self._due or entry < self._due[0]:
+            if entry[0] < self._wakes_at:
                 self._changed.put(None)  # first, in case of an interruption; the thread needs the lock to look
+                self._wakes_at = entry[0]
             heapq.heappush(self._due, entry)
         return alarm
 
@@ -71,6 +75,7 @@ class Alarms:
         while True:
             with self._lock:
                 left = self._timeout()
+                self._wakes_at = self._due[0][0] if self._due else math.inf
                 alarm = heapq.heappop(self._due)[2] if left == 0.0 else None
             if alarm is None:
                 with suppress(Empty):

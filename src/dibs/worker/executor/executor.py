@@ -19,9 +19,10 @@ from dibs.execution.lifespan import Lifespan
 from dibs.execution.outcome_log import has_handlers
 from dibs.execution.run import Call
 from dibs.functions.decorators import name_decorator
+from dibs.model.options import Policy
 from dibs.model.url import mask
 from dibs.operations.schedule_catalog import describe_late
-from dibs.outcome import Dead, JobInterrupted, Outcome, RetryIn, clip_error
+from dibs.outcome import JobInterrupted, Outcome, Reason, clip_error
 from dibs.system import inspection
 from dibs.system.green import has_green_threads
 from dibs.task import AnyTask, Task
@@ -94,6 +95,8 @@ class Executor:
         self._schedules = app.schedules._pack()  # noqa: SLF001
         self._catalog = app.schedules._pack_catalog()  # noqa: SLF001
         self._app = app
+        #: By task, the policy and the attempt of its last job with a time limit, and `Call.judge_overtime` for them.
+        self._overtimes: dict[str | None, tuple[tuple[Policy, int], tuple[float | None, Reason]]] = {}
         self._own_code = OwnCode(app)
         self.runner.on_load = self._on_load
         self.runner.advise_unknown = lambda name: advise_unknown(name, app.tasks, find_other_apps(app))
@@ -227,13 +230,12 @@ class Executor:
 
         At the limit, this process may be unresponsive.
         """
-        match call.judge_overtime():
-            case RetryIn(delay=delay):
-                self.line.send(TimerStarted(number, timeout, delay, "failed"))
-            case Dead(reason=reason):
-                self.line.send(TimerStarted(number, timeout, None, reason))
-            case other:
-                raise TypeError(f"Unexpected outcome of an exceeded time limit: {other}.")
+        task, attempt = call.message.task, call.message.attempt
+        known = self._overtimes.get(task)
+        if known is None or known[0] != (call.policy, attempt):
+            known = self._overtimes[task] = (call.policy, attempt), call.judge_overtime()
+        delay, reason = known[1]
+        self.line.report(TimerStarted(number, timeout, delay, reason))
 
 
 def end_with(error: BaseException | None) -> NoReturn:

@@ -17,6 +17,7 @@ import socket
 import threading
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 
 from dibs.outcome import Outcome
 from dibs.system.forks import at_fork
@@ -27,6 +28,7 @@ from dibs.system.polling import poll_for
 from dibs.system.sockets import send_socket
 from dibs.text.logformat import one_line
 from dibs.worker.executor.memory_limit import MemoryLimit
+from dibs.worker.executor.outbox import Outbox
 from dibs.worker.executor.outcome_writer import OutcomeWriter
 from dibs.worker.frames import (
     CancelRuns,
@@ -40,15 +42,18 @@ from dibs.worker.frames import (
     Lost,
     OverMemory,
     Overruled,
+    Report,
     Revise,
     SaveAnswer,
     Setup,
     Start,
     StartAnswer,
+    Starts,
     Stop,
     Warned,
     pack,
 )
+from dibs.worker.mirror import Mirror
 
 #: The maximum bytes per read from the socket.
 _READ_BYTES = 64 * 1024
@@ -79,7 +84,10 @@ class SupervisorLine:
         #: The supervisor's name.
         self.worker = f"{socket.gethostname()}:{parent_pid()}"
         self._inbox = FrameReader()
+        self._outbox = Outbox(self._socket, self._sending)
         self._starts: deque[Start] = deque()
+        #: See `Starts.may_hold`.
+        self._may_hold = False
         #: The pipe from which permits are read, one at a time.
         self.permits = permits
         keep_private(permits)
@@ -118,7 +126,7 @@ class SupervisorLine:
         return self._socket.fileno()
 
     def set_up(self) -> Setup:
-        """Wait for the supervisor's first frame. The pipe for dumps may precede it."""
+        """Wait for the supervisor's first frame. The pipe for dumps and the mirror may precede it."""
         frames: list[Frame] = []
         while not frames:
             frames = [frame for frame in self._receive() if not isinstance(frame, Keep)]
@@ -127,6 +135,11 @@ class SupervisorLine:
             raise TypeError(f"The supervisor's first frame is a {type(setup).__name__}, not Setup.")
         if setup.max_memory is not None:
             self._memory_limit = MemoryLimit(setup.max_memory)
+        if setup.has_mirror and self._kept:
+            descriptor = self._kept.pop()
+            with suppress(OSError):  # each report is then sent at once
+                self._outbox.mirror = Mirror(descriptor)
+            os.close(descriptor)
         return setup
 
     def take_dump_pipe(self) -> int | None:
@@ -171,9 +184,8 @@ class SupervisorLine:
         """Read and store the frames that have arrived."""
         for frame in self._receive():
             match frame:
-                case Start():
-                    self._has_jobs = True
-                    self._starts.append(frame)
+                case Starts() | Start():
+                    self._add(frame if isinstance(frame, Starts) else Starts([frame]))
                 case StartAnswer():
                     self.start_answers[frame.number] = frame
                 case SaveAnswer(number=number, serial=serial):
@@ -196,32 +208,46 @@ class SupervisorLine:
                 case _:
                     raise TypeError(f"The supervisor sent a {type(frame).__name__}.")
 
+    def _add(self, batch: Starts) -> None:
+        if batch.may_hold and not self._starts:
+            self._outbox.begin_batch()
+        self._has_jobs, self._may_hold = True, batch.may_hold
+        self._starts += batch.jobs
+
     def take(self) -> Start | None:
-        """Return the next job that may start now, or None if there is none yet."""
-        if not self._permit:
-            if self._memory_limit is not None and self._exceeds(self._memory_limit):
-                return None
+        """Return the next job that may start now. If there is none yet, send the waiting reports and return None."""
+        permit, starts = self._permit, self._starts
+        if not permit and (self._memory_limit is None or not self._exceeds(self._memory_limit)):
             try:
-                self._permit = take(self.permits, 1)
+                permit = take(self.permits, 1)
             except BlockingIOError:
-                return None
-            if not self._permit:
-                os._exit(0)
-        epoch = self._permit[0]
-        starts = self._starts
-        while starts:
+                pass
+            else:
+                if not permit:
+                    os._exit(0)
+                self._permit = permit
+        while permit and starts:
             start = starts.popleft()
-            if start.epoch == epoch:
+            if start.epoch == permit[0]:
                 self._permit = b""
                 return start
-        return None  # the permit's frame has not arrived yet
+        if self._outbox.held:
+            self._outbox.send()
+        return None  # there is no permit, or its frame has not arrived yet
 
     def finish(self, number: int, outcome: Outcome) -> None:
         """Report the outcome of a run."""
         if self._memory_limit is not None:
             self._has_finished = True
             self._exceeds(self._memory_limit)  # first, so that the supervisor does not fill the slot again
-        self.send(Finished(number, outcome))
+        self.report(Finished(number, outcome))
+
+    def report(self, report: Report) -> None:
+        """Send a report: with the next batch if more short jobs wait here, and otherwise at once."""
+        if self._may_hold and self._starts:
+            self._outbox.hold(report)
+        else:
+            self._outbox.send(report)
 
     def _exceeds(self, limit: MemoryLimit) -> bool:
         """Return whether this executor has exceeded its memory limit, and report that once."""
@@ -231,12 +257,8 @@ class SupervisorLine:
         return self._is_over_memory
 
     def send(self, *frames: Frame) -> None:
-        """Send frames."""
-        try:
-            with self._sending:
-                self._socket.sendall(pack(frames))
-        except ConnectionError:
-            os._exit(0)
+        """Send frames at once."""
+        self._outbox.send(*frames)
 
     def send_login_socket(self, end: socket.socket) -> None:
         """Send the socket on which the supervisor asks for the broker's login."""
@@ -267,6 +289,9 @@ class SupervisorLine:
         if self._socket.fileno() < 0:  # this is a grandchild, in which these descriptor numbers may have been reused
             return
         self._socket.close()
+        if (mirror := self._outbox.mirror) is not None:
+            self._outbox.mirror = None
+            mirror.close()
         close(self.permits)
         for descriptor in self._kept:
             os.close(descriptor)

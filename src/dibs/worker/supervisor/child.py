@@ -6,14 +6,17 @@ time limits and cancel requests of its runs (`deadlines.py`).
 
 from __future__ import annotations
 
+import math
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
+from itertools import islice
+from operator import attrgetter
 
 from msgspec.structs import replace
 
 from dibs.model.checkpoints import with_checkpoint
 from dibs.model.headers import CHECKPOINT
-from dibs.model.message import Delivery, Message, now_ms
+from dibs.model.message import Delivery, now_ms
 from dibs.model.starts import with_start_mark
 from dibs.outcome import Outcome, Run
 from dibs.system import inspection
@@ -26,6 +29,12 @@ from dibs.worker.supervisor.prefetch import PrefetchWindow
 
 #: An executor gets no more prefetched jobs once the bodies of its jobs have this many bytes.
 _AHEAD_BYTES = 8 * 1024 * 1024
+#: From this many prefetched jobs on, an executor may send its reports in batches.
+_BACKLOG = 8
+#: Seconds of silence after which its mirror is read. The pause then doubles, up to the second value.
+_FIRST_LOOK, _LONGEST_LOOK = 0.01, 1.0
+
+_message, _body = attrgetter("message"), attrgetter("message.body")
 
 
 class Child:
@@ -63,6 +72,8 @@ class Child:
         self.finished = 0
         self._max_jobs = max_jobs
         self._unseen = 0
+        #: When to read its mirror. Infinite unless it has had a backlog since it was last idle.
+        self.mirror_due = math.inf
         #: The outcomes of runs that wait for their leftovers.
         self.lingering: dict[int, Outcome] = {}
         #: The outcomes of its runs, if the supervisor itself killed it.
@@ -77,7 +88,9 @@ class Child:
     def _set_up(self, setup: Setup, *, is_template: bool) -> None:
         if inspection.CAN_DUMP and not is_template:
             self.process.send_dump_pipe()
-        self.link.post(setup)
+        if not is_template:
+            self.link.mirror = self.process.send_mirror()
+        self.link.post(replace(setup, has_mirror=self.link.mirror is not None))
         self.link.flush()
 
     @property
@@ -90,35 +103,42 @@ class Child:
 
     def start(self, numbers: Iterator[int], *deliveries: Delivery) -> None:
         """Assign deliveries, which the executor runs when slots are free. Each takes the next of the numbers."""
-        running, since, now = self.running, self.since, now_ms()
-        if len(running) < self.slots:
-            self.window.begin(time.monotonic())
-        messages: dict[int, Message] = {}
-        for delivery in deliveries:
-            number, message = next(numbers), delivery.message
-            running[number], since[number] = delivery, now
-            self._body_bytes += len(message.body)
-            messages[number] = message
-        self.link.post_starts(messages)
+        now = time.monotonic()
+        self.window.begin(now, has_free_slot=len(self.running) < self.slots)
+        own = list(islice(numbers, len(deliveries)))
+        self.running.update(zip(own, deliveries, strict=True))
+        self.since |= dict.fromkeys(own, now_ms())
+        body_bytes = sum(map(len, map(_body, deliveries)))
+        self._body_bytes += body_bytes
+        may_hold = len(self.running) >= self.slots + _BACKLOG and self.link.mirror is not None
+        if may_hold:
+            self.mirror_due = min(self.mirror_due, now + _FIRST_LOOK)
+        self.link.post_starts(own, list(map(_message, deliveries)), body_bytes=body_bytes, may_hold=may_hold)
         if self._max_jobs is not None:
             self._check_job_limit(self._max_jobs)
 
-    def finish(self, number: int) -> Delivery:
-        """Remove and return the delivery of a finished run. The caller must call `advance` afterwards."""
-        delivery = self.running.pop(number)
-        del self.since[number]
-        self._body_bytes -= len(delivery.message.body)
-        self.finished += 1
-        self._unseen += 1
-        if self.time_limits.deadlines:
-            self.time_limits.end(number)
-        if self.cancels.deadlines:
-            self.cancels.end(number)
-        if self.lingering:
-            self.lingering.pop(number, None)
+    def finish(self, *numbers: int) -> list[Delivery]:
+        """Remove and return the deliveries of finished runs. The caller must call `advance` afterwards."""
+        deliveries = self._remove(numbers)
+        self.finished += len(numbers)
+        self._unseen += len(numbers)
         if self._max_jobs is not None:
             self._check_job_limit(self._max_jobs)
-        return delivery
+        return deliveries
+
+    def _remove(self, numbers: Sequence[int]) -> list[Delivery]:
+        deliveries = list(map(self.running.pop, numbers))
+        for number in numbers:
+            del self.since[number]
+        self._body_bytes -= sum(map(len, map(_body, deliveries)))
+        if self.time_limits.deadlines:
+            for number in filter(self.time_limits.deadlines.__contains__, numbers):
+                self.time_limits.end(number)
+        if self.cancels.deadlines or self.lingering:
+            for number in numbers:
+                self.cancels.end(number)
+                self.lingering.pop(number, None)
+        return deliveries
 
     def _check_job_limit(self, max_jobs: int) -> None:
         """Retire when `--max-jobs` leaves a slot empty.
@@ -128,13 +148,18 @@ class Child:
         if self.finished and self.finished + len(self.running) >= max_jobs and len(self.running) < self.slots:
             self.lifecycle.retire_at_limit(f"{max_jobs} jobs")
 
-    def advance(self) -> bool:
-        """Update the prefetch window with the runs that have ended since the last call. Return whether any have."""
-        if not self._unseen:
-            return False
-        self.window.advance(time.monotonic(), self._unseen)
-        self._unseen = 0
-        return True
+    def advance(self, *, with_mirror: bool) -> bool:
+        """Update the prefetch window and `mirror_due` after a read. Return whether any runs have ended.
+
+        The runs in the mirror ended before a long job. They must not postpone the recall of the jobs behind it.
+        """
+        ends, self._unseen, now = self._unseen, 0, time.monotonic()
+        if ends and not with_mirror:
+            self.window.advance(now, ends)
+        if self.mirror_due < math.inf:
+            silence = now - self.window.progress if with_mirror else 0.0
+            self.mirror_due = now + min(max(_FIRST_LOOK, silence), _LONGEST_LOOK) if self.running else math.inf
+        return ends > 0
 
     def run_of(self, number: int) -> Run:
         """Return the record of a run that ends now, with the times that the supervisor observed."""
@@ -173,13 +198,7 @@ class Child:
         """Take back the jobs that it has not started."""
         count = self.link.revoke_permits()
         self.window.fall_back()
-        numbers = list(self.running)[len(self.running) - count :]
-        recalled = [self.running.pop(number) for number in numbers]
-        for number in numbers:
-            del self.since[number]
-            self.cancels.end(number)
-        self._body_bytes -= sum(len(delivery.message.body) for delivery in recalled)
-        return recalled
+        return self._remove(list(self.running)[len(self.running) - count :])
 
     def stop(self) -> None:
         """Ask it to run its stop hooks and exit."""

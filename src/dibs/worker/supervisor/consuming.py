@@ -12,7 +12,7 @@ from dibs.model.names import check_queue_name, family_of, is_family
 from dibs.model.url import Address
 from dibs.worker.frames import Ready
 from dibs.worker.options import WorkerOptions
-from dibs.worker.supervisor.prefetch import MOST
+from dibs.worker.supervisor.prefetch import most_held
 
 log = logging.getLogger("dibs.worker")
 
@@ -54,7 +54,9 @@ def consume(address: Address, ready: Ready, options: WorkerOptions) -> tuple[Bro
     for name in sorted(undeclared):
         log.warning("the app no longer declares this queue; running the jobs that are left in it queue=%s", name)
     queues = chosen or tuple(names)
-    consumer = ready.gating.consume(broker, queues, limit=max(options.slots, MOST) * options.executors)
+    consumer = ready.gating.consume(
+        broker, queues, limit=max(options.slots, most_held(ready.url)) * options.executors
+    )
     if options.queue_order == "strict" and len(queues) > 1:
         consumer.use_strict_order()
     return broker, consumer, queues

@@ -10,11 +10,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from dibs.model.message import now_ms
-from dibs.system import inspection
+from dibs.system import inspection, shared_memory
 from dibs.system.children import OUTLIVING_OPTION, ProcessGroup, allow_descriptors
 from dibs.system.forking import adopt
 from dibs.system.processes import find_group, resident_bytes
 from dibs.text.logformat import one_line
+from dibs.worker import mirror
 from dibs.worker.frames import Keep, pack
 from dibs.worker.supervisor.link import Channels
 
@@ -22,8 +23,8 @@ log = logging.getLogger("dibs.worker")
 
 #: The maximum bytes per read from the pipe of dumps.
 _READ_BYTES = 64 * 1024
-#: The supervisor's descriptors for one executor: two sockets, and the pipes of permits, dumps and its `ProcessGroup`.
-_DESCRIPTORS_PER_EXECUTOR = 7
+#: The supervisor's descriptors for one executor: two sockets, a mirror, and pipes for permits, dumps and its group.
+_DESCRIPTORS_PER_EXECUTOR = 8
 #: Descriptors for the broker, probes and executors that are being replaced.
 _SPARE_DESCRIPTORS = 256
 #: Exit statuses from here on are the codes of crashes on Windows, which are known in hexadecimal.
@@ -90,6 +91,19 @@ class ExecutorProcess:
                 self._group.send_descriptors(self._socket, pack((Keep(),)), [theirs])
             finally:
                 os.close(theirs)
+
+    def send_mirror(self) -> mirror.Mirror | None:
+        """Pass it the memory for its unsent reports, and return this side's view. None: it must do without."""
+        if (descriptor := shared_memory.create(mirror.BYTES)) is None:
+            return None
+        try:
+            view = mirror.Mirror(descriptor)
+            self._group.send_descriptors(self._socket, pack((Keep(),)), [descriptor])
+        except OSError:
+            return None
+        finally:
+            os.close(descriptor)
+        return view
 
     def ask_for_dump(self) -> None:
         """Make it write the stacks of its threads for `read_dump`, if the system can. Older dumps are discarded."""

@@ -6,18 +6,21 @@ a job, so taking the permits back recalls the jobs that it has not started.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Sequence
 from itertools import repeat
 
 from dibs.model.message import Message
 from dibs.system import permits
 from dibs.system.parent import receive_descriptors
 from dibs.system.sockets import connected_pair, open_sent
-from dibs.worker.frames import Frame, FrameReader, Start, pack
+from dibs.worker.frames import Frame, FrameReader, Reports, Start, Starts, pack
+from dibs.worker.mirror import Mirror
 from dibs.worker.supervisor.logins import LoginLine
 
 #: The maximum bytes per read from the socket.
 _READ_BYTES = 64 * 1024
+#: The bytes of bodies in one frame, on average. No job starts before its whole frame has arrived.
+_FRAME_BYTES = 128 * 1024
 
 
 class Channels:
@@ -54,6 +57,10 @@ class Link:
         #: Set before the executor is ready, if its app supplies the broker's login.
         self.login_line: LoginLine | None = None
         self._received: list[int] = []
+        #: Set before the executor's first frame, if the system has shared memory.
+        self.mirror: Mirror | None = None
+        #: The number of reports that have come in batches or through the mirror.
+        self._reported = 0
 
     def fileno(self) -> int:
         """Return the socket's descriptor."""
@@ -68,10 +75,15 @@ class Link:
         """Put frames into the outbox; `flush` sends them."""
         pack(frames, self._outbox)
 
-    def post_starts(self, messages: Mapping[int, Message]) -> None:
-        """Put jobs into the outbox, by run number. `flush` sends their permits too."""
-        pack(map(Start, messages, repeat(self._epoch), messages.values()), self._outbox)
-        self._unpermitted += len(messages)
+    def post_starts(
+        self, numbers: Iterable[int], messages: Sequence[Message], *, body_bytes: int, may_hold: bool
+    ) -> None:
+        """Put jobs into the outbox, with their run numbers. `flush` sends their permits too."""
+        jobs = list(map(Start, numbers, repeat(self._epoch), messages))
+        step = 1 + len(jobs) * _FRAME_BYTES // (1 + body_bytes)
+        for first in range(0, len(jobs), step):
+            pack((Starts(jobs[first : first + step], may_hold),), self._outbox)
+        self._unpermitted += len(jobs)
 
     def flush(self) -> bool:
         """Send the permits, then as much of the outbox as the socket accepts. Return whether frames are left."""
@@ -103,16 +115,19 @@ class Link:
         self._epoch = (self._epoch + 1) % 256
         return count
 
-    def read(self, *, is_ready: bool) -> list[Frame]:
-        """Return the frames that have arrived. Set `is_silent` if the executor has closed its socket.
+    def read(self, *, is_ready: bool, with_mirror: bool = False) -> list[Frame]:
+        """Return the frames that have arrived, and each report of a batch once. Set `is_silent` at the socket's end.
 
         Args:
             is_ready: whether the executor is ready. Until then, a frame may come with a descriptor.
+            with_mirror: include the reports that the executor has not sent yet.
 
         Raises:
             msgspec.DecodeError: the bytes are not frames, because a task wrote to a descriptor that it does not own.
         """
-        frames: list[Frame] = []
+        # First, so that the socket has every frame that precedes these reports.
+        unsent = self.mirror.read() if with_mirror and self.mirror is not None else None
+        arrived: list[Frame] = []
         while not self.is_silent:
             try:
                 if is_ready:
@@ -125,9 +140,18 @@ class Link:
             except ConnectionError:
                 data = b""
             self.is_silent = not data
-            frames += self._inbox.feed(data)
+            arrived += self._inbox.feed(data)
             if len(data) < _READ_BYTES:
                 break  # drained; reading until `BlockingIOError` would cost more than another turn
+        if unsent is not None:
+            arrived.append(unsent)
+        frames: list[Frame] = []
+        for frame in arrived:
+            if type(frame) is Reports:
+                frames += frame.reports[max(0, self._reported - frame.first) :]
+                self._reported = max(self._reported, frame.first + len(frame.reports))
+            else:
+                frames.append(frame)
         return frames
 
     def accept_login_socket(self, shared: bytes) -> None:
@@ -135,7 +159,10 @@ class Link:
         self.login_line = LoginLine(open_sent(shared, self._received))
 
     def close(self) -> None:
-        """Close the sockets and the pipe of permits."""
+        """Close the sockets, the pipe of permits and the mirror."""
         self._channels.close()
+        if self.mirror is not None:
+            self.mirror.close()
+            self.mirror = None
         if self.login_line is not None:
             self.login_line.close()

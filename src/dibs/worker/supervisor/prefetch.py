@@ -7,6 +7,8 @@ never exceeds what the executor finishes in `AHEAD` seconds at its recent pace, 
 
 from __future__ import annotations
 
+from dibs.brokers.url import scheme_of
+
 #: The seconds of work that may be prefetched.
 AHEAD = 0.02
 #: The assumed seconds between the ends of two jobs, until an executor's pace has been measured.
@@ -16,11 +18,18 @@ RECALL_AFTER = 0.025
 #: The minimum number of consecutive short jobs before the window grows. The pace is their exponential moving average.
 EVIDENCE = 8
 _FADING = 1 - 1 / EVIDENCE
-#: The maximum number of jobs that an executor holds.
-MOST = 256
+#: Prefetched jobs are also requeued after this many times `RECALL_AFTER`, even if jobs keep ending.
+_MOST_WAITS = 10
+#: The maximum number of jobs that an executor holds, and that on a broker whose batches are not bounded in bytes.
+MOST, _MOST_UNBOUNDED = 1024, 256
 #: Outcomes accumulate until a quarter of the prefetched jobs should have ended, for at most these seconds. With
 #: longer waits, the executor runs out of jobs while a batch is stored.
 _BATCHES, _LONGEST_SLACK = 4, 0.002
+
+
+def most_held(url: str) -> int:
+    """Return the maximum number of jobs that an executor holds on this broker, unless it has more slots."""
+    return MOST if scheme_of(url).is_database else min(MOST, _MOST_UNBOUNDED)
 
 
 class PrefetchWindow:
@@ -29,15 +38,20 @@ class PrefetchWindow:
     def __init__(self, slots: int) -> None:
         #: How many jobs the executor may hold.
         self.size = slots
+        #: See `most_held`.
+        self.most = MOST
         self._slots = slots
         self._row = 0
         self._pace = _FIRST_PACE
         #: When a job last ended, or was assigned to a free slot.
         self.progress = 0.0
+        self._assigned = 0.0
 
-    def begin(self, now: float) -> None:
-        """Record that a job was assigned to a free slot."""
-        self.progress = now
+    def begin(self, now: float, *, has_free_slot: bool = True) -> None:
+        """Record that jobs were assigned."""
+        self._assigned = now
+        if has_free_slot:
+            self.progress = now
 
     def advance(self, now: float, ends: int = 1) -> None:
         """Record that jobs ended. Double the window while the pace allows it, and reset it after a long job.
@@ -61,7 +75,7 @@ class PrefetchWindow:
     @property
     def _most(self) -> int:
         """The slots, plus the number of jobs that end within `AHEAD` seconds at the recent pace."""
-        return max(self._slots, min(MOST, self._slots + int(AHEAD / max(self._pace, 1e-6))))
+        return max(self._slots, min(self.most, self._slots + int(AHEAD / max(self._pace, 1e-6))))
 
     def fall_back(self) -> None:
         """Stop prefetching until short jobs show again that it delays nothing."""
@@ -72,9 +86,10 @@ class PrefetchWindow:
         return self.progress + min(max(0, held - self._slots) // _BATCHES * self._pace, _LONGEST_SLACK) - now
 
     def is_stale(self, held: int, now: float) -> bool:
-        """Return whether an executor with `held` jobs has prefetched jobs that wait behind a long one."""
-        return held > self._slots and now >= self.progress + RECALL_AFTER
+        """Return whether an executor with `held` jobs has prefetched jobs that wait behind long ones."""
+        is_late = now >= self.progress + RECALL_AFTER or now >= self._assigned + _MOST_WAITS * RECALL_AFTER
+        return is_late and held > self._slots
 
     def timeout(self, held: int, now: float) -> float | None:
-        """Return the seconds until `is_stale` may become true, or None if it cannot."""
+        """Return the seconds until `is_stale` becomes true if no job ends, or None if it cannot."""
         return max(0.0, self.progress + RECALL_AFTER - now) if held > self._slots else None

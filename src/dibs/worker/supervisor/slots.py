@@ -167,12 +167,12 @@ class Slots:
         child.start(self._numbers, delivery)
         return True
 
-    def finish(self, child: Child, number: int) -> Delivery:
-        """Free the slot of a finished run, and return its delivery."""
-        delivery = child.finish(number)
+    def finish(self, child: Child, *numbers: int) -> list[Delivery]:
+        """Free the slots of finished runs, and return their deliveries."""
+        deliveries = child.finish(*numbers)
         if self._suspects or child.lifecycle.is_quarantine:
             self.start_suspects()
-        return delivery
+        return deliveries
 
     def bury(self, child: Child, death: ExecutorExit) -> list[Ended]:
         """Remove a dead executor, and return the outcomes of its jobs as far as they are known.

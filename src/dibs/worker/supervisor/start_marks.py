@@ -56,7 +56,7 @@ class StartMarker:
         for number in self.requests.keys() & child.running.keys():
             answer = self.requests.pop(number).answer
             if answer is not None and number not in child.cancels.deadlines:
-                self.orphans.append((child.finish(number), answer))
+                self.orphans.append((child.finish(number)[0], answer))
 
     def serve(self) -> None:
         """Pass on the new requests and answers. Call it after `receive`, which consumes the wake-up of an answer."""

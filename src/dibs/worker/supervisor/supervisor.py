@@ -12,7 +12,7 @@ import os
 import selectors
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from typing import TYPE_CHECKING
 
@@ -59,6 +59,7 @@ from dibs.worker.supervisor.executor_process import ExecutorExit, make_room_for
 from dibs.worker.supervisor.logins import ExecutorLogin, LoginLine
 from dibs.worker.supervisor.note_collector import NoteCollector
 from dibs.worker.supervisor.pause import RetryPause
+from dibs.worker.supervisor.prefetch import most_held
 from dibs.worker.supervisor.report import ids, suggest_cancel
 from dibs.worker.supervisor.shutdown import STOP_TIMEOUT, Shutdown, end_executors
 from dibs.worker.supervisor.signals import Signals, Stopped
@@ -199,9 +200,8 @@ class Supervisor:
             self._resize()
             self._reap()
         for child in self._slots.children:
-            # Jobs may have ended since `heard`. Judged by a later time, a slow broker would look like a long job.
-            if len(child.running) > child.slots and child.window.is_stale(len(child.running), heard):
-                self._recall(child)
+            if len(child.running) > child.slots or heard >= child.mirror_due:
+                self._look_at_backlog(child, heard)
         if self._has_upkeep():
             self._client.outcome_log.send(self._slots.children, self._options.slots)  # before an executor is stopped
             self._replace()
@@ -217,6 +217,16 @@ class Supervisor:
         self._client.record()  # store the jobs that were just recalled: the next turn may be far off
         if self._client.failure is not None:
             self._fail(self._client.failure)
+
+    def _look_at_backlog(self, child: Child, heard: float) -> None:
+        """Keep a long job from delaying the outcomes before it and the jobs behind it.
+
+        Jobs may have ended since `heard`. Judged by a later time, a slow broker would look like a long job.
+        """
+        if heard >= child.mirror_due:
+            self._read(child, with_mirror=True)
+        if child.window.is_stale(len(child.running), heard):
+            self._recall(child)
 
     def _has_upkeep(self) -> bool:
         """Return whether anything needs attention, apart from jobs that begin and end.
@@ -268,6 +278,7 @@ class Supervisor:
         elif self._snapshots.due is not None:
             waits.append(self._snapshots.due - now)
         for child in self._slots.children:
+            waits.append(child.mirror_due - now)
             if len(child.running) > child.slots:
                 waits.append(child.window.timeout(len(child.running), now))
         if self._health is not None:
@@ -305,25 +316,32 @@ class Supervisor:
                 self._selector.unregister(child.link)
                 self._leaving[child] = time.monotonic() + _SILENT_TIMEOUT
 
-    def _read(self, child: Child) -> None:
+    def _read(self, child: Child, *, with_mirror: bool = False) -> None:
+        """Handle an executor's frames in order, and neighbouring reports as one batch."""
         try:
-            for frame in child.link.read(is_ready=child.lifecycle.is_ready):
-                if type(frame) is Finished:  # one per job, and `match` is slow
-                    self._on_finished(child, frame.number, frame.outcome)
-                else:
-                    self._on_frame(child, frame)
+            frames = child.link.read(is_ready=child.lifecycle.is_ready, with_mirror=with_mirror)
         except msgspec.DecodeError as error:
             log.error("executor killed: invalid message pid=%d error=%s", child.process.pid, error)
             child.process.kill()
+            frames = []
+        outcomes: dict[int, Outcome] = {}
+        timers: list[TimerStarted] = []
+        for frame in frames:
+            if type(frame) is Finished:  # one per job, and `match` is slow
+                outcomes[frame.number] = frame.outcome
+            elif type(frame) is TimerStarted:
+                timers.append(frame)
+            else:
+                self._on_reports(child, outcomes, timers)
+                outcomes, timers = {}, []
+                self._on_frame(child, frame)
+        self._on_reports(child, outcomes, timers)
         pause = self._spawn_pause
-        if child.advance() and pause.seconds and child.process.started >= pause.began:  # older ones prove nothing
-            pause.reset()
+        if child.advance(with_mirror=with_mirror) and pause.seconds and child.process.started >= pause.began:
+            pause.reset()  # the jobs of older executors prove nothing
 
     def _on_frame(self, child: Child, frame: Frame) -> None:
         match frame:
-            case TimerStarted():
-                self._watchdog.begin(child, frame)
-                self._stacks.expect(child, frame)
             case ProgressFrame() | SaveRequest():
                 self._on_note(child, frame)
             case Overdue(number=number):
@@ -368,18 +386,35 @@ class Supervisor:
             self._collector.hear(child, frame.number, Note(checkpoint=frame.header))
             self._saves.hear(child, frame.number, frame.serial)
 
-    def _on_finished(self, child: Child, number: int, outcome: Outcome) -> None:
+    def _on_reports(self, child: Child, outcomes: dict[int, Outcome], timers: Sequence[TimerStarted] = ()) -> None:
+        """Finish runs, given their outcomes by number, and watch the time limits of those that still run."""
+        for began in timers:
+            if began.number not in outcomes:
+                self._watchdog.begin(child, began)
+                self._stacks.expect(child, began)
+        if not outcomes:
+            return
+        self._snapshots.is_stale = True
+        for number, outcome in outcomes.items():
+            if type(outcome) is not Done:
+                outcomes[number] = self._judge(child, number, outcome)
+        ended = list(zip(self._slots.finish(child, *outcomes), outcomes.values(), strict=True))
+        self._client.end_all(ended)
+        for number in self._collector.runs.intersection(outcomes):
+            self._collector.end(number)
+        if self._activity is not None:
+            for delivery, outcome in ended:
+                if isinstance(outcome, Done):
+                    self._activity.add(delivery.message, outcome, time.monotonic())
+
+    def _judge(self, child: Child, number: int, outcome: Outcome) -> Outcome:
+        """Return the outcome that counts for a run that is not done, and record a handover."""
         if number in child.cancels.deadlines:
-            outcome = final(outcome)
+            return final(outcome)
         if type(outcome) is Released and CHECKPOINT in child.running[number].message.headers:
             self._client.interrupt(child.running[number], child.run_of(number))
             log.info("job handed over at its checkpoint job=%s", ids([child.running[number]]))
-        delivery = self._slots.finish(child, number)
-        self._client.end(delivery, outcome)
-        if number in self._collector.runs:
-            self._collector.end(number)
-        if self._activity is not None and isinstance(outcome, Done):
-            self._activity.add(delivery.message, outcome, time.monotonic())
+        return outcome
 
     def _on_warned(self, warning: Warned) -> None:
         if warning not in self._warnings:  # every executor sends the same ones
@@ -398,6 +433,7 @@ class Supervisor:
             except DibsError as error:
                 self._fail(error)
                 return
+        child.window.most = most_held(ready.url)
         if descriptors := self._client.descriptors:
             child.process.keep_open(descriptors)
         if self._client.reconciling is not None:
@@ -616,11 +652,10 @@ class Supervisor:
 
     def _read_last(self, child: Child) -> None:
         """Read a dead executor's last frames, and finish the runs whose leftovers have died with it."""
-        self._read(child)
+        self._read(child, with_mirror=True)
         if child.lingering and child.verdicts is not None:
             child.lifecycle.retire()  # its death is not a failed start
-        for number, outcome in list(child.lingering.items()):
-            self._on_finished(child, number, outcome)
+        self._on_reports(child, dict(child.lingering))
         self._marker.adopt(child)
 
     def _note_failed_start(self) -> None:
@@ -717,7 +752,7 @@ class Supervisor:
             run, is_cancelled = child.run_of(number), number in child.cancels.deadlines
             if has_start_mark(delivery.message):
                 dead = bury_lost_run("The worker was stopped, and this job did not end within the grace period.", run)
-                self._client.end(child.finish(number), Cancelled(run) if is_cancelled else dead)
+                self._client.end(child.finish(number)[0], Cancelled(run) if is_cancelled else dead)
                 continue
             self._client.interrupt(delivery, run)
             if CHECKPOINT in delivery.message.headers:
