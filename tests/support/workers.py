@@ -19,13 +19,19 @@ class Worker:
     """One `dibs worker`. Its log goes to a file; what is left of it at the end is killed."""
 
     def __init__(
-        self, *arguments: str, directory: Path, env: dict[str, str], cwd: Path = ROOT, python: str = sys.executable
+        self,
+        *arguments: str,
+        directory: Path,
+        env: dict[str, str],
+        cwd: Path = ROOT,
+        python: str = sys.executable,
+        module: str = "dibs",
     ) -> None:
         directory.mkdir(exist_ok=True)
         self._log = directory / f"worker-{len(list(directory.iterdir()))}.log"
         with self._log.open("wb") as log:
             self._process = subprocess.Popen(
-                [python, "-m", "dibs", "worker", *arguments, *_OPTIONS],
+                [python, "-m", module, "worker", *arguments, *_OPTIONS],
                 stdout=log,
                 stderr=subprocess.STDOUT,
                 env={**os.environ, **env},

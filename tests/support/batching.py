@@ -1,0 +1,19 @@
+"""The `dibs` command with full batches on any machine: `python -m tests.support.batching worker …`.
+
+A worker's batches follow the speed of the machine, and a stall ends them. Here they grow to the largest size.
+"""
+
+import sys
+
+from dibs.cli.main import main
+from dibs.worker.supervisor import prefetch
+
+
+def fix_window():
+    """Call this in the supervisor."""
+    prefetch.AHEAD = prefetch.RECALL_AFTER = 60.0
+
+
+if __name__ == "__main__":
+    fix_window()
+    sys.exit(main(sys.argv[1:]))
