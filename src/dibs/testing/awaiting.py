@@ -6,16 +6,16 @@ It skips the backlog, in which each job that waits would deepen the stack.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
 from msgspec.structs import replace
 
 from dibs.brokers.memory.engine import MemoryEngine
 from dibs.brokers.memory.session import MemoryWorkerSession, OrderedJobTable
 from dibs.brokers.pacing import interval_us
+from dibs.brokers.sql.claims import Claim
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.job_table import QueueHead
-from dibs.brokers.sqlite.tables.job_table import CLAIMED
+from dibs.brokers.sqlite.tables.claimed import CLAIMED, read_claim
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import READY
 from dibs.model.headers import FLOW
@@ -75,6 +75,8 @@ def _distance(message: Message, awaited: Message) -> int:
 
 
 class _AwaitingJobTable(OrderedJobTable):
+    #: The consumer chooses among all jobs that can start.
+    most_bytes = _ALL
     #: If set, no other job is offered.
     only: Message | None = None
 
@@ -84,7 +86,7 @@ class _AwaitingJobTable(OrderedJobTable):
             return heads
         return [head._replace(has_parked=0) for head in heads if head.queue == self.only.queue]
 
-    def read_ready(self, connection: Connection, queue: str, limit: int) -> list[Any]:
+    def read_ready(self, connection: Connection, queue: str, limit: int) -> Claim:
         if self.only is None:
             return super().read_ready(connection, queue, limit)
-        return connection.execute(_READY, (self.only.id,)).fetchall()
+        return read_claim(connection, _READY, (self.only.id,), self.most_bytes)

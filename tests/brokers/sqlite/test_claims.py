@@ -191,6 +191,16 @@ def test_text_that_is_no_utf8_holds_up_no_job(broker: SqlBroker) -> None:
     assert [delivery.message.task for delivery in got] == ["one", "\\xffA", None]
 
 
+@pytest.mark.parametrize("stored", [b"\xffA", b"\\\xff", b"\\xff", b'\xe2"\n\x00\xe2\x82', "\\x é".encode()])
+def test_a_shared_column_is_read_as_any_other_text(broker: SqlBroker, stored: bytes) -> None:
+    broker.send([job("a")])
+    broker._engine._open()._connection.execute("UPDATE dibs_jobs SET error = CAST(? AS TEXT)", (stored,))
+
+    (got,) = broker.consume(["a"], limit=1).receive(1)
+
+    assert got.message.error == stored.decode(errors="backslashreplace")
+
+
 @pytest.mark.usefixtures("stopped_clock")
 def test_a_claim_costs_the_same_however_many_jobs_are_delayed(broker: SqlBroker) -> None:
     consumer = broker.consume(["a"], limit=1)
@@ -244,7 +254,9 @@ def test_a_claim_drops_no_column(broker: SqlBroker, column: str) -> None:
         "body": b"b",
     }
     connection.execute(f"UPDATE dibs_jobs SET {column} = ? WHERE seq = 2", (texts.get(column, 2),))
-    read = [rows.ClaimedRow(*row) for row in JOBS.read_ready(connection, "a", 2)]
+    read = [
+        rows.ClaimedRow(*row) for row in connection.execute(f"SELECT {rows.columns(rows.ClaimedRow)} FROM dibs_jobs")
+    ]
 
     got = consumer.receive(2)
 

@@ -136,6 +136,21 @@ def test_forgetting_keeps_up_with_what_ends(world: SqliteWorld, monkeypatch: pyt
     assert rows(world, "dibs_jobs") <= 15  # of 30 and 50 more
 
 
+def test_forgetting_keeps_up_with_large_batches(world, monkeypatch):
+    monkeypatch.setattr(pruner, "_AT_ONCE", 10)
+    monkeypatch.setattr(pruner, "_EVERY", 3600.0)
+    broker = world.open()
+    consumer = broker.consume(["a"], limit=200)
+    end_jobs(broker, consumer, 100, run=_LONG_AGO)
+    consumer._pruner._next_pruning = 0.0
+    consumer.receive(0)
+
+    end_jobs(broker, consumer, 30, run=_LONG_AGO)
+    consumer.receive(0)
+
+    assert rows(world, "dibs_jobs") == 100 - 10 + 30 - 60
+
+
 def test_who_has_nothing_to_do_catches_up_with_forgetting(
     world: SqliteWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:

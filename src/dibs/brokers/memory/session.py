@@ -12,12 +12,12 @@ import math
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from typing import Any
 
 from dibs.brokers.memory.database import Database
 from dibs.brokers.memory.notifier import MemoryNotifier, WorkerSignals
 from dibs.brokers.sql import workers
 from dibs.brokers.sql.changes import Changes
+from dibs.brokers.sql.claims import Claim
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.engine import Session, WorkerSession
 from dibs.brokers.sql.job_table import JobTable, QueueHead
@@ -59,9 +59,9 @@ class OrderedJobTable(SqliteJobTable):
         """Make all due jobs ready, because any of them may be the next."""
         super().promote(connection, queue, sys.maxsize)
 
-    def read_ready(self, connection: Connection, queue: str, limit: int) -> list[Any]:
+    def read_ready(self, connection: Connection, queue: str, limit: int) -> Claim:
         is_next = self._queues is None or connection.execute(_NEXT_QUEUE, (self._queues,)).fetchone() == (queue,)
-        return super().read_ready(connection, queue, limit) if is_next else []
+        return super().read_ready(connection, queue, limit) if is_next else Claim(())
 
 
 class MemoryConsumer(SqlConsumer):

@@ -12,7 +12,7 @@ from operator import attrgetter
 import msgspec
 from msgspec.structs import replace
 
-from dibs.brokers.sql import rows
+from dibs.brokers.sql.rows import ClaimedRow, read_object
 from dibs.brokers.tables.queries import LAST_MS, read_time
 from dibs.brokers.tables.states import PENDING, STALLED
 from dibs.model.message import Delivery, Message
@@ -64,7 +64,7 @@ OWN = ("seq", "id", "task", "enqueued", "body", "due", "expires", "headers")
 _shared_values, _own_values = attrgetter(*SHARED), attrgetter(*OWN)
 
 
-def to_groups(claimed: Iterable[rows.ClaimedRow]) -> list[ClaimedGroup]:
+def to_groups(claimed: Iterable[ClaimedRow]) -> list[ClaimedGroup]:
     """Return single rows as groups of neighbours."""
     return [
         ClaimedGroup(*shared, *zip(*map(_own_values, alike), strict=True))
@@ -92,30 +92,36 @@ def to_deliveries(groups: Sequence[ClaimedGroup], queue: str, receipt: int) -> l
     deliveries: list[Delivery] = []
     for group in groups:
         common, returns = _to_common(group, queue), group.returns
-        for seq, job_id, task, enqueued, body, due, expires, headers in zip(
-            group.seqs,
-            group.ids,
-            group.tasks,
-            group.enqueued,
-            group.bodies,
-            group.dues or repeat(None),
-            group.expires or repeat(None),
-            group.headers or repeat(None),
-            strict=False,
-        ):
-            # Each message gets dicts of its own, because a task may change them.
-            message = replace(
-                common,
-                body=body,
-                id=job_id,
-                task=task,
-                headers=rows.read_object(headers) if headers else {},
-                properties=rows.read_object(group.properties) if group.properties else {},
-                enqueued=enqueued if enqueued and 0 < enqueued <= LAST_MS else read_time(enqueued),
-                due=due and read_time(due),
-                expires=expires and read_time(expires),
+        properties = group.properties
+        # Each message gets dicts of its own, because a task may change them.
+        deliveries += [
+            Delivery(
+                message=replace(
+                    common,
+                    body=body,
+                    id=job_id,
+                    task=task,
+                    headers=read_object(headers) if headers else {},
+                    properties=read_object(properties) if properties else {},
+                    enqueued=enqueued if enqueued and 0 < enqueued <= LAST_MS else read_time(enqueued),
+                    due=due and read_time(due),
+                    expires=expires and read_time(expires),
+                ),
+                receipt=(seq, receipt),
+                returns=returns,
             )
-            deliveries.append(Delivery(message=message, receipt=(seq, receipt), returns=returns))
+            for seq, job_id, task, enqueued, body, due, expires, headers in zip(
+                group.seqs,
+                group.ids,
+                group.tasks,
+                group.enqueued,
+                group.bodies,
+                group.dues or repeat(None),
+                group.expires or repeat(None),
+                group.headers or repeat(None),
+                strict=False,
+            )
+        ]
     if len(groups) > 1 or (len(deliveries) > 1 and sorted(groups[0].seqs) != list(groups[0].seqs)):
         deliveries.sort(key=attrgetter("receipt"))
         deliveries.sort(key=attrgetter("message.priority"), reverse=True)

@@ -30,6 +30,7 @@ from dibs.brokers.sql.workers import CLAIM_BITS, first_claim, own_name
 from dibs.errors import BrokerBusy, DibsError, ReceiptLost
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
+from dibs.ledger.tally import MinuteSums
 from dibs.model import message
 from dibs.model.headers import CHECKPOINT
 from dibs.model.keys import Declared
@@ -100,6 +101,10 @@ class SqlConsumer:
 
     def run_in_background(self) -> None:
         """Do nothing: the database is on this machine."""
+
+    def flush(self) -> bool:
+        """Return True: no call leaves anything under way."""
+        return True
 
     def declare_limits(self, limits: Mapping[str, Declared]) -> None:
         self._undeclared = dict(limits)
@@ -291,8 +296,11 @@ class SqlConsumer:
         self._outlook.is_plain = False
         if self._undeclared:
             return None
+        sums = MinuteSums()
+        if batch:
+            sums.add_all(batch, prefix=self._prefix, now=message.now_ms())
         size = batch.size + limit * 256
-        request = Exchange(batch, self._name, self._queues, self._prefix, self._new_receipt(), limit, size)
+        request = Exchange(batch, sums, self._name, self._queues, self._prefix, self._new_receipt(), limit, size)
         got = self._session.exchange(request)
         if got is None:
             return None

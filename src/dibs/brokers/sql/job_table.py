@@ -85,6 +85,7 @@ class Exchange(msgspec.Struct):
 
     #: It has no rest, and may be empty.
     batch: Batch
+    sums: MinuteSums
     #: The worker's name, its queues, and their namespace with its dot, or "".
     worker: str
     queues: Sequence[str]

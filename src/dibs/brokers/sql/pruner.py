@@ -17,6 +17,8 @@ from dibs.brokers.sql.transitions import Transaction
 
 #: The jobs that one transaction deletes, which takes a few ms, and the seconds between two.
 _AT_ONCE, _EVERY = 500, 1.0
+#: After a large batch of outcomes, a transaction deletes up to this many times as many jobs.
+_MOST_TIMES = 8
 #: An idle worker with more to delete rests this many times as long as the last transaction took.
 _REST = 4
 
@@ -52,13 +54,14 @@ class Pruner:
         if now < self._next_pruning and not (self._is_behind and self.settled * 2 >= _AT_ONCE):
             return
         self._next_pruning = now + _EVERY
+        owed = min(2 * self.settled, _MOST_TIMES * _AT_ONCE) if self._is_behind else 0
         self.settled = 0
         session = self._session
         with session.read():
             left = session.connection.execute(LEFTOVERS, (self._flows_before(), session.jobs.now()))
             has_jobs = session.jobs.has_forgettable(session.connection)  # in the same round trip
             has_flows, has_paces, cancelled_flow, has_pictures = left.fetchall()[0]
-        self._is_behind = has_jobs and session.deleting(self._delete, _AT_ONCE)
+        self._is_behind = has_jobs and session.deleting(self._delete, max(_AT_ONCE, owed))
         self._is_behind |= bool(has_flows) and session.deleting(self._delete_steps, _AT_ONCE)
         self._is_behind |= bool(has_pictures) and session.deleting(self._delete_pictures, _AT_ONCE)
         self._is_behind |= bool(has_paces) and session.deleting(self._delete_paces, _AT_ONCE)

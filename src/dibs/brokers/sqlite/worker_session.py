@@ -13,6 +13,7 @@ from contextlib import suppress
 import msgspec
 
 from dibs.brokers.faults import Rejected
+from dibs.brokers.sql.claims import to_deliveries
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.job_table import Exchange
 from dibs.brokers.sql.settlement import Receipt, Settled
@@ -100,16 +101,19 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
             return None
         try:
             with self._store.write(self._connection, size=request.size):
-                got = JOBS.exchange(self._connection, request)
+                queue, claim = JOBS.exchange(self._connection, request)
+                count = sum([len(group.seqs) for group in claim.groups])
                 # Under the write lock, so the producer of any newer job finds this on the board.
-                self.set_idle(is_idle=len(got) < request.limit)
+                self.set_idle(is_idle=count < request.limit)
         except (Declined, DiskFull, Rejected):
             return None
         if request.batch:
             self._waiters.wake(message.id for message in request.batch.messages)
         if request.uncounted:
             self.count_depths(request.uncounted)
-        return got
+        request.is_cut = claim.is_cut
+        # After the commit, because other workers may wait for the lock.
+        return to_deliveries(claim.groups, queue.removeprefix(request.prefix), request.receipt) if count else []
 
     def claim(self, write: Callable[[int, bool], list[Delivery]], limit: int) -> list[Delivery]:
         return self._shortage.claim(write, limit)

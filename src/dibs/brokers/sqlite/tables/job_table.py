@@ -6,10 +6,10 @@ from __future__ import annotations
 import functools
 import json
 import sqlite3
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from itertools import chain, groupby, starmap
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import chain, groupby, repeat, starmap
 from operator import itemgetter
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 from msgspec.structs import astuple
@@ -32,6 +32,7 @@ from dibs.brokers.sql.job_table import (
 )
 from dibs.brokers.sql.settlement import Receipt, Settlement
 from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
+from dibs.brokers.sqlite.tables.claimed import CLAIMED, read_claim
 from dibs.brokers.sqlite.tables.gate_table import SqliteGateTable
 from dibs.brokers.tables import history, pruning
 from dibs.brokers.tables.connection import Connection
@@ -40,9 +41,7 @@ from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, PENDING, 
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE
 from dibs.ledger.tally import MinuteSums
 from dibs.model.keys import KEYS
-from dibs.model.message import Delivery, Message, now_ms
-
-_T = TypeVar("_T")
+from dibs.model.message import Message, now_ms
 
 #: See `JobTable.faults`.
 FAULTS = (sqlite3.IntegrityError, sqlite3.ProgrammingError, sqlite3.InterfaceError, OverflowError, UnicodeError)
@@ -75,14 +74,12 @@ _PROMOTE = f"""
 UPDATE dibs_jobs SET state = {READY} WHERE seq IN (
     SELECT seq FROM dibs_jobs WHERE state = {DELAYED} AND queue = ? AND due <= ? ORDER BY due LIMIT ?)
 """
-CLAIMED = rows.columns(rows.ClaimedRow)
 # Served by dibs_ready, in its order. It checks for a pause again, because one may have begun since `_PEEK`.
-_FROM_READY = f"""
-FROM dibs_jobs
+_READY = f"""
+SELECT {CLAIMED} FROM dibs_jobs
 WHERE state = {READY} AND queue = ?1 AND NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = ?1 AND paused = 1)
 ORDER BY priority DESC, seq LIMIT ?2
 """
-_READY = f"SELECT {CLAIMED} {_FROM_READY}"
 # Served by the primary key.
 _HOLD = (
     f"UPDATE dibs_jobs SET state = {RUNNING}, receipt = ?, started = ? WHERE seq IN (SELECT value FROM json_each(?))"
@@ -218,6 +215,7 @@ class SqliteJobTable(JobTable):
     faults = FAULTS
     gate = SqliteGateTable()
     rescheduling = _RESCHEDULE
+    most_bytes = claims.MOST_BYTES
 
     @property
     def skew(self) -> int:
@@ -278,13 +276,13 @@ class SqliteJobTable(JobTable):
         connection.execute(_PROMOTE, (queue, now_ms(), limit))
 
     def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> claims.Claim:
-        claimed = list(starmap(rows.ClaimedRow, self.read_ready(connection, queue, limit)))
-        _hold(connection, [row.seq for row in claimed], receipt)
-        return claims.Claim(claims.to_groups(claimed))
+        claim = self.read_ready(connection, queue, limit)
+        _hold(connection, [seq for group in claim.groups for seq in group.seqs], receipt)
+        return claim
 
-    def read_ready(self, connection: Connection, queue: str, limit: int) -> list[Any]:
-        """Return the columns `CLAIMED` of the jobs that `claim` takes."""
-        return _read(connection, _read_ready, queue, limit)
+    def read_ready(self, connection: Connection, queue: str, limit: int) -> claims.Claim:
+        """Return the jobs that `claim` takes."""
+        return read_claim(connection, _READY, (queue, limit), self.most_bytes)
 
     def restart(self, connection: Connection, receipt: Receipt, started: int) -> None:
         connection.execute(_RESTART, (started, *receipt))
@@ -326,26 +324,30 @@ class SqliteJobTable(JobTable):
         Neighbours with the same times share one statement, which takes less than half of the time. This cost matters
         only for jobs that take less than a millisecond, and most of those have such neighbours.
         """
+        columns = finished.starts, finished.ends, repeat(worker), finished.notes
+        if len(finished.seqs) < _TOGETHER:
+            values = zip(*columns, finished.results, finished.seqs, finished.receipts, strict=False)
+            return connection.executemany(_FINISH, values).rowcount
         results = cast("JobConnection", connection).results
         found = end = 0
         single: list[tuple[Any, ...]] = []
-        shared = zip(finished.starts, finished.ends, finished.notes, finished.receipts, strict=True)
-        for (started, ended, note, receipt), alike in groupby(shared):
-            own = slice(end, end := end + len(list(alike)))
-            jobs = zip(finished.seqs[own], finished.results[own], strict=True)
-            if own.stop - own.start < _TOGETHER:
-                single += [(started, ended, worker, note, result, seq, receipt) for seq, result in jobs]
+        for shared, alike in groupby(zip(*columns, finished.receipts, strict=False)):
+            start, end = end, end + len(list(alike))
+            jobs = zip(finished.seqs[start:end], finished.results[start:end], strict=True)
+            if end - start < _TOGETHER:
+                single += [(*shared[:-1], result, seq, shared[-1]) for seq, result in jobs]
                 continue
             try:
                 results.update(jobs)
-                seqs = msgspec.json.encode([*results]).decode()
-                found += connection.execute(_FINISH_TOGETHER, (started, ended, worker, note, receipt, seqs)).rowcount
+                found += connection.execute(
+                    _FINISH_TOGETHER, (*shared, msgspec.json.encode([*results]).decode())
+                ).rowcount
             finally:
                 results.clear()
         return found + (connection.executemany(_FINISH, single).rowcount if single else 0)
 
-    def exchange(self, connection: Connection, request: Exchange) -> list[Delivery]:
-        """Run the statements of `WorkerSession.exchange`, or raise `Declined`."""
+    def exchange(self, connection: Connection, request: Exchange) -> tuple[str, claims.Claim]:
+        """Run the statements of `WorkerSession.exchange`, or raise `Declined`. Return a queue and its claim."""
         if len(request.queues) == 1:
             heads = connection.execute(_PEEK_ONE, request.queues)
         else:
@@ -361,16 +363,18 @@ class SqliteJobTable(JobTable):
         if request.due is not None and request.due <= now:
             raise Declined
         if request.batch:
-            self._record(connection, request, now)
+            self._record(connection, request)
         if ready is None:
-            return []
-        name, receipt = ready.removeprefix(request.prefix), request.receipt
-        got = claims.to_deliveries(self.claim(connection, ready, receipt, request.limit).groups, name, receipt)
-        if any(KEYS in each.message.headers for each in got):  # an older version has made it ready
-            raise Declined
-        return got
+            return "", claims.Claim(())
+        claim = self.claim(connection, ready, request.receipt, request.limit)
+        for group in claim.groups:
+            if (
+                group.headers and any(group.headers) and _has_keys(group.headers)
+            ):  # an older version has made such a job ready
+                raise Declined
+        return ready, claim
 
-    def _record(self, connection: Connection, request: Exchange, now: int) -> None:
+    def _record(self, connection: Connection, request: Exchange) -> None:
         """Finish and count the jobs of an exchange. Cancel requests and lost jobs need `Transaction.settle`."""
         batch = request.batch
         if connection.execute(_ANY_CANCEL).fetchall():
@@ -379,9 +383,7 @@ class SqliteJobTable(JobTable):
             raise Declined
         if batch.logs:
             runs.store_logs(connection, batch.logs)
-        sums = MinuteSums()
-        sums.add_all(batch, prefix=request.prefix, now=now)
-        request.uncounted = history.add(connection, sums)
+        request.uncounted = history.add(connection, request.sums)
 
     def tally(self, connection: Connection, sums: MinuteSums) -> list[history.Begun]:
         return history.add(connection, sums)
@@ -493,19 +495,6 @@ def _hold(connection: Connection, seqs: Sequence[int], receipt: int) -> None:
         connection.execute(_HOLD, (receipt, now_ms(), msgspec.json.encode(seqs).decode()))
 
 
-def _read(connection: Connection, read: Callable[[Connection, str, int], _T], queue: str, limit: int) -> _T:
-    """Read with the driver's fast decoding, and with the connection's lenient one only for invalid UTF-8."""
-    driver: Any = connection
-    lenient, driver.text_factory = driver.text_factory, str
-    try:
-        return read(connection, queue, limit)
-    except sqlite3.OperationalError as error:
-        if hasattr(error, "sqlite_errorcode"):  # from SQLite, not from the decoding
-            raise
-    finally:
-        driver.text_factory = lenient
-    return read(connection, queue, limit)
-
-
-def _read_ready(connection: Connection, queue: str, limit: int) -> list[Any]:
-    return connection.execute(_READY, (queue, limit)).fetchall()
+def _has_keys(headers: Iterable[str | None]) -> bool:
+    """Tell whether any of these headers has keys. Only an escape can hide the name in the text."""
+    return any(KEYS in rows.read_object(text) for text in headers if text and (KEYS in text or "\\u" in text))
