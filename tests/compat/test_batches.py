@@ -25,7 +25,7 @@ def test_a_released_worker_recovers_the_batch_of_a_killed_worker(backlog):
     with backlog.start() as doomed:
         assert doomed.wait(60) == -signal.SIGKILL
 
-    with backlog.start(python=PYTHONS[NEWEST]):
+    with backlog.start_unchanged(PYTHONS[NEWEST]):
         backlog.wait_until_done()
 
     assert GUILTY in backlog.repeated()
@@ -36,7 +36,7 @@ def test_both_versions_share_a_backlog_and_run_each_job_once(backlog):
     backlog.app.control.pause("default")
     backlog.fill({0: "wait"})  # one worker waits in this job until the other one has begun
 
-    with backlog.start(python=PYTHONS[NEWEST]) as old, backlog.start(module="dibs") as new:
+    with backlog.start_unchanged(PYTHONS[NEWEST]) as old, backlog.start_unchanged() as new:
         executors = {*old.wait_ready().executors, *new.wait_ready().executors}
         backlog.app.control.resume("default")
         until(lambda: {run.pid for run in backlog.runs()} == executors)

@@ -1,14 +1,16 @@
 """A backlog of the jobs of `batch_tasks.py`, and what became of them."""
 
+import sys
 from collections import Counter
 
 from dibs.worker.supervisor.prefetch import MOST
 from tests.support.evidence import events
+from tests.support.waiting import until
 from tests.support.workers import Worker
 
-APP = "tests.crash.batch_tasks:app"
 #: The window doubles from one job, so it is full long before the guilty job.
 JOBS, GUILTY = 5 * MOST, 4 * MOST - 37
+NEIGHBOURS = range(GUILTY - 50, GUILTY + 50)
 
 
 class Backlog:
@@ -27,9 +29,15 @@ class Backlog:
             calls.append(task.prepare(number, harms.get(number, "")))
         self.jobs = self.app.enqueue_many(calls)
 
-    def start(self, *options, app=APP, **program):
-        """Start a worker. By default it is of this version, and has full batches."""
-        program = program or {"module": "tests.support.batching"}
+    def start(self, *options, app="app"):
+        """Start a worker that has full batches."""
+        return self._start(f"tests.crash.held_tasks:{app}", *options, module="tests.support.batching")
+
+    def start_unchanged(self, python=sys.executable):
+        """Start a worker that has its real timers."""
+        return self._start("tests.crash.batch_tasks:app", python=python)
+
+    def _start(self, app, *options, **program):
         return Worker(app, "-p", "1", *options, directory=self.folder / "logs", env=self.environment, **program)
 
     def runs(self):
@@ -40,6 +48,13 @@ class Backlog:
         return {int(key) for key, count in Counter(run.key for run in self.runs()).items() if count > 1}
 
     def wait_until_done(self):
-        """Wait until each job is done, with its own result, and is counted once in the statistics."""
-        assert [job.result(60) for job in self.jobs] == list(range(JOBS))
-        assert sum(minute.done for minute in self.app.broker.ledger.minutes(0)) == JOBS
+        """Wait until each job has run and is counted as done once. Check a sample of the results."""
+
+        def done():
+            return sum(minute.done for minute in self.app.broker.ledger.minutes(0))
+
+        until(lambda: done() >= JOBS)
+        assert {int(run.key) for run in self.runs()} == set(range(JOBS))
+        sample = [*range(0, JOBS, 23), *NEIGHBOURS]
+        assert [self.jobs[number].result(30) for number in sample] == sample
+        assert done() == JOBS

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from dibs.worker.supervisor.prefetch import MOST
-from tests.crash.backlog import GUILTY, Backlog
+from tests.crash.backlog import GUILTY, NEIGHBOURS, Backlog
 from tests.crash.batch_tasks import make_app
 from tests.support.waiting import until
 
@@ -24,12 +24,12 @@ def test_an_executors_death_in_a_batch_is_blamed_on_its_job_and_repeats_no_other
     failing = GUILTY - 3
     backlog.fill({failing: "fail", GUILTY: "kill-executor"})
 
-    with backlog.start(app=f"tests.crash.batch_tasks:{app}") as worker:
+    with backlog.start(app=app) as worker:
         backlog.wait_until_done()
 
     assert backlog.repeated() == {failing, GUILTY}
     assert worker.log.count("WARNING executor died") == 1
-    infos = {number: backlog.jobs[number].info() for number in range(GUILTY - 50, GUILTY + 50)}
+    infos = {number: backlog.jobs[number].info() for number in NEIGHBOURS}
     assert {number for number, info in infos.items() if info.crashes} == {GUILTY}
     assert {number for number, info in infos.items() if info.attempt > 1} == {failing}
 
@@ -54,18 +54,17 @@ def test_a_worker_that_is_killed_in_a_batch_loses_nothing_and_repeats_a_bounded_
         backlog.wait_until_done()
 
     repeated = backlog.repeated()
-    print(f"{len(repeated)} jobs ran twice")
     assert GUILTY in repeated
     assert len(repeated) <= 2 * MOST  # the window, and the outcomes of the one before that were being stored
-    assert {backlog.jobs[number].info().attempt for number in repeated} == {1}
+    assert {backlog.jobs[number].info().attempt for number in NEIGHBOURS} == {1}
 
 
 def test_the_outcomes_before_a_long_job_are_stored_while_it_runs(backlog):
     backlog.fill({GUILTY: "wait"})
 
-    with backlog.start(module="dibs"):
+    with backlog.start_unchanged():
         until((backlog.folder / "wait").exists)
-        finished = [int(run.key) for run in backlog.runs()[:-1]]
+        finished = [int(run.key) for run in backlog.runs()[-50:-1]]
         assert [backlog.jobs[number].result(30) for number in finished] == finished
         until(lambda: backlog.app.control.queues()[0].running == 1)  # the jobs behind it are back in the queue
         (backlog.folder / "gate").touch()

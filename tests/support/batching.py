@@ -6,12 +6,18 @@ A worker's batches follow the speed of the machine, and a stall ends them. Here 
 import sys
 
 from dibs.cli.main import main
-from dibs.worker.supervisor import prefetch
+from dibs.worker.executor import outbox
+from dibs.worker.supervisor import child, prefetch
 
 
 def fix_window():
     """Call this in the supervisor."""
-    prefetch.AHEAD = prefetch.RECALL_AFTER = 60.0
+    prefetch.AHEAD = prefetch.RECALL_AFTER = child._FIRST_LOOK = 60.0
+
+
+def hold_outcomes():
+    """Call this in the executor, from the module of its app. It then reports when it runs out of jobs or of room."""
+    outbox.HOLD_SECONDS = 60.0
 
 
 if __name__ == "__main__":
