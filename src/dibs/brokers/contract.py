@@ -480,6 +480,14 @@ class Consumer(Protocol):
         """
         ...
 
+    def flush(self) -> bool:
+        """Wait for the work of `run_in_background`, and claim nothing until the next `receive`.
+
+        True: every outcome is recorded, and no claimed job waits for `receive`. Only then can a count of the queues
+        show that they are drained. Held by `tests/brokers/postgres/test_backlogs.py`.
+        """
+        ...
+
     def fileno(self) -> int:
         """Return a descriptor that is readable when `receive` has work to do. The owner always waits on it."""
         ...

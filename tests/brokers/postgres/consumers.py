@@ -5,7 +5,8 @@ from collections import Counter
 
 import pytest
 
-from dibs.brokers.postgres import liveness, wakeups
+from dibs.brokers.postgres import consumer_thread, depths, liveness, pipelining, wakeups
+from dibs.brokers.sql import pruner, recorder
 from tests.support.waiting import job, receive, until
 
 HOUR = 3600.0
@@ -21,6 +22,16 @@ def long_lease_fixture(monkeypatch):
 def no_polling_fixture(monkeypatch):
     """A consumer that has found no job looks again only when it is woken."""
     monkeypatch.setattr(wakeups.Polling, "plan", lambda polling, _: setattr(polling, "due", math.inf))
+
+
+@pytest.fixture(name="no_upkeep")
+def no_upkeep_fixture(monkeypatch, long_lease):
+    monkeypatch.setattr(pruner, "_EVERY", math.inf)
+    monkeypatch.setattr(recorder, "_WRITE_AFTER", math.inf)
+    monkeypatch.setattr(pipelining, "_LOOK_LASTS", HOUR)
+    monkeypatch.setattr(liveness, "_LOOK_EVERY", HOUR)
+    monkeypatch.setattr(consumer_thread, "_CLOCK_EVERY", HOUR)
+    monkeypatch.setattr(depths.Depths, "step", lambda _: None)
 
 
 @pytest.fixture(name="let_judge")

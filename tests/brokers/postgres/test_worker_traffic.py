@@ -1,17 +1,15 @@
 """What a worker costs the server: connections, and round trips per job."""
 
-import math
 import signal
 from contextlib import closing
 
 import pytest
 
 from dibs import Dibs
-from dibs.brokers.postgres import consumer_thread, depths, liveness, pipelining, wakeups
-from dibs.brokers.sql import pruner, recorder
+from dibs.brokers.postgres import consumer_thread, pipelining, wakeups
 from dibs.outcome import Done
 from dibs.process.readable import is_readable
-from tests.brokers.postgres.consumers import HOUR, long_lease_fixture, no_polling_fixture  # noqa: F401
+from tests.brokers.postgres.consumers import HOUR, long_lease_fixture, no_polling_fixture, no_upkeep_fixture  # noqa: F401
 from tests.support.waiting import job, receive, until
 from tests.support.workers import Worker
 
@@ -26,16 +24,6 @@ app = Dibs()
 def tick():
     return 7
 """
-
-
-@pytest.fixture
-def no_upkeep(monkeypatch, long_lease):
-    monkeypatch.setattr(pruner, "_EVERY", math.inf)
-    monkeypatch.setattr(recorder, "_WRITE_AFTER", math.inf)
-    monkeypatch.setattr(pipelining, "_LOOK_LASTS", HOUR)
-    monkeypatch.setattr(liveness, "_LOOK_EVERY", HOUR)
-    monkeypatch.setattr(consumer_thread, "_CLOCK_EVERY", HOUR)
-    monkeypatch.setattr(depths.Depths, "step", lambda _: None)
 
 
 @pytest.mark.usefixtures("no_upkeep", "no_polling")

@@ -89,6 +89,15 @@ class Cursor:
         return self.results
 
 
+class _Ahead:
+    """The statements of `PostgresConnection.sending_ahead`."""
+
+    def __init__(self, queued: list[Queued], on_answer: Callable[[], None]) -> None:
+        self.queued = queued
+        self.on_answer = on_answer
+        self.failure: BrokerError | None = None
+
+
 class PostgresConnection:
     """Used by one thread at a time. A forked child must not use it, and cannot close the parent's.
 
@@ -118,6 +127,8 @@ class PostgresConnection:
         self.is_closed = False
         self._pid = os.getpid()
         self._queued: list[Queued] = []
+        #: The statements that were sent ahead, until their answer is read.
+        self._ahead: _Ahead | None = None
         #: The statements that begin the current block's transaction; empty outside a block.
         self._opening: tuple[bytes, ...] = ()
         self._has_begun = False
@@ -221,6 +232,36 @@ class PostgresConnection:
         finally:
             self._opening = ()
 
+    @contextmanager
+    def sending_ahead(self, on_answer: Callable[[], None]) -> Iterator[None]:
+        """Let the server run the queued statements during the block, as a transaction of their own.
+
+        The block's first round trip sends its statements and only then reads that answer, so the server goes on at
+        once. `on_answer` is called if they have succeeded, and must send nothing. Their error is raised after the
+        block. Behind a pooler the block begins after the answer, because the session ends with a transaction.
+        """
+        if self.is_pooled:
+            self.flush()
+            on_answer()
+            yield
+            return
+        self._refuse_closed()
+        ahead, self._queued = _Ahead(self._queued, on_answer), []
+        self.statements += len(ahead.queued)
+        try:
+            self._send(ahead.queued)
+        except psycopg.Error as error:
+            self.close()
+            raise errors.lost(self._location, str(error)) from error
+        self._ahead = ahead
+        try:
+            yield
+        finally:
+            if self._ahead is not None and not self.is_closed:  # the block has made no round trip
+                self._exchange([])
+        if ahead.failure is not None:
+            raise ahead.failure
+
     def reading(self) -> Reading[None]:
         """Leave no statement queued after the block, unless it is inside a transaction."""
         return Reading(self, None)
@@ -313,6 +354,8 @@ class PostgresConnection:
         results: list[PGresult] = []
         try:
             self._send(queued)
+            if self._ahead is not None:
+                self._receive_ahead(self._ahead, results)
             self._receive(results)
         except psycopg.Error as error:
             self.close()
@@ -323,14 +366,34 @@ class PostgresConnection:
             raise
         for result in results:
             if result.status == _FAILED:
-                sqlstate = (result.error_field(pq.DiagnosticField.SQLSTATE) or b"").decode()
-                failure = errors.translate(sqlstate, _message(result), self._location, is_committing=is_committing)
-                if isinstance(failure, errors.ConnectionLost | StoreGone):
-                    self.close()
-                raise failure
+                raise self._to_error(result, is_committing=is_committing)
         for (_, _, cursor), result in zip(queued, results, strict=True):
             if cursor is not None:
                 cursor.results.append(result)
+
+    def _receive_ahead(self, ahead: _Ahead, results: list[PGresult]) -> None:
+        """Read the answer to `ahead`. If the connection ends meanwhile, `results` keeps the server's last words."""
+        self._ahead = None
+        self._receive(results)
+        failed = next((result for result in results if result.status == _FAILED), None)
+        if failed is None:
+            for (_, _, cursor), result in zip(ahead.queued, results, strict=True):
+                if cursor is not None:
+                    cursor.results.append(result)
+            ahead.on_answer()
+        else:
+            ahead.failure = self._to_error(failed, is_committing=False)
+            if self.is_closed:
+                raise ahead.failure
+        results.clear()
+
+    def _to_error(self, failed: PGresult, *, is_committing: bool) -> BrokerError:
+        """Return a statement's error, and disconnect if the connection is of no use after it."""
+        sqlstate = (failed.error_field(pq.DiagnosticField.SQLSTATE) or b"").decode()
+        failure = errors.translate(sqlstate, _message(failed), self._location, is_committing=is_committing)
+        if isinstance(failure, errors.ConnectionLost | StoreGone):
+            self.close()
+        return failure
 
     def _send(self, queued: list[Queued]) -> None:
         libpq = self._libpq

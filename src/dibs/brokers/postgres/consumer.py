@@ -77,6 +77,10 @@ class PostgresConsumer:
     def run_in_background(self) -> None:
         self._mailbox.is_in_background = True
 
+    def flush(self) -> bool:
+        self._check_owner()
+        return self._mailbox.outage is None and self._mailbox.flush(self._database.timeout)
+
     def declare_limits(self, limits: Mapping[str, Declared]) -> None:
         self._mailbox.limits = dict(limits)
         self._wait(self._mailbox.post())
@@ -93,8 +97,8 @@ class PostgresConsumer:
         return self._mailbox.for_owner.fileno()
 
     def timeout(self) -> float | None:
-        """Return 0 after a settle, or the seconds until the lease runs out, which changes `lost`."""
-        if self._mailbox.has_outcomes:
+        """Return 0 if the thread waits for a `receive`, or the seconds until the lease ends and `lost` changes."""
+        if self._mailbox.has_outcomes or self._mailbox.needs_take:
             return 0.0
         left = self._mailbox.lease_end - time.monotonic()
         return left if 0 < left < math.inf else None

@@ -22,13 +22,15 @@ from dibs.brokers.postgres.mailbox import Mailbox, Requests
 from dibs.brokers.postgres.pipelining import PipeliningConsumer
 from dibs.brokers.postgres.wakeups import Polling
 from dibs.brokers.postgres.worker_session import PostgresWorkerSession
-from dibs.brokers.sql.batch import to_batch
+from dibs.brokers.sql.batch import Batch, to_batch
 from dibs.brokers.sql.scheduler import SqlScheduler
 from dibs.brokers.sql.settlement import Receipt
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, ReceiptLost, StoreGone
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.backoff import Backoff
-from dibs.model.keys import Declared
+from dibs.model.headers import FLOW
+from dibs.model.keys import KEYS, Declared
+from dibs.outcome import Dead, Done, RetryIn
 from dibs.system.polling import poll_for
 
 _LOG = logging.getLogger("dibs.postgres")
@@ -131,7 +133,7 @@ class ConsumerThread:
                     self._reconnect()
                     has_reconnected = True
                 if is_closing:
-                    self._record()
+                    self._record(to_batch(self._requests.outcomes))
                     self._consumer.close()
                     return
                 self._turn()
@@ -204,31 +206,39 @@ class ConsumerThread:
             self._mailbox.wake_owner()
 
     def _exchange(self) -> None:
-        """Record the outcomes. If they are few and plain, claim in the same round trip."""
+        """Record the outcomes, and claim. Few plain outcomes share the claim's round trip, and many follow it."""
         mailbox, consumer = self._mailbox, self._consumer
         consumer.settles_at_once = mailbox.is_in_background
-        if not to_batch(self._requests.outcomes).is_plain:
-            self._record()
-            self._polling.hurry()  # an outcome may have freed a key, or made a job ready
-            self._read_news()  # the settle's own notification names the queues, so the claim needs no look
-        elif self._requests.notes:
-            self._record()
+        batch = to_batch(self._requests.outcomes)
+        is_backlog = len(batch) >= _MANY_OUTCOMES and _may_be_overtaken(batch)
+        if self._requests.notes or not (batch.is_plain or is_backlog):
+            self._record(batch)
         # After a failure the outcomes travel alone, so that the error of a claim cannot bury a job.
-        if not (room := mailbox.room) or not mailbox.is_in_background or self._failures:
-            self._record()
+        room = mailbox.room if mailbox.is_in_background and not self._failures else 0
+        if not (room and consumer.may_claim_unseen):
+            self._record(batch)
             return
         consumer.send_claims(room)
-        if len(self._requests.outcomes) < _MANY_OUTCOMES:
-            self._record()
+        goes_ahead = is_backlog and bool(self._requests.outcomes)
+        if goes_ahead:
+            with self._session.connection.sending_ahead(self._pass_on_early):
+                self._record(batch)
+        else:
+            self._record(batch)
         if claimed := consumer.collect_claims():
-            mailbox.put(consumer.inspect(consumer.without_paused(claimed)))
+            mailbox.put(consumer.inspect(consumer.without_paused(claimed)), is_cut=consumer.is_cut)
+        if claimed or goes_ahead:
             self._polling.hurry()
             self._polling.plan(math.inf)
             consumer.look_around()
-        self._record()
 
-    def _record(self) -> None:
-        """Store the notes and the outcomes. After an error, those that are not stored stay in the requests."""
+    def _pass_on_early(self) -> None:
+        """Give the owner the claimed jobs while the server records the outcomes."""
+        self._mailbox.put(self._consumer.collect_if_cleared(), is_cut=self._consumer.is_cut)
+        self._mailbox.announce()
+
+    def _record(self, batch: Batch) -> None:
+        """Store the notes and the outcomes, which `batch` has. After an error, the rest stays in the requests."""
         requests = self._requests
         if requests.notes:
             try:
@@ -242,7 +252,7 @@ class ConsumerThread:
         if not requests.outcomes:
             return
         try:
-            self._consumer.settle(requests.outcomes)
+            self._consumer.settle(batch)
         except ReceiptLost as error:
             self._mailbox.refuse(error.deliveries)
         except BrokerError:
@@ -253,6 +263,9 @@ class ConsumerThread:
             if self.faults.buried:
                 self._mailbox.wake_owner()
         requests.outcomes = []
+        if not (batch.is_plain or requests.is_closing):
+            self._polling.hurry()  # an outcome may have freed a key, or made a job ready
+            self._read_news()  # the settle's own notification names the queues, so the claim needs no look
 
     def _show_status(self) -> None:
         status = self._mailbox.status
@@ -277,7 +290,7 @@ class ConsumerThread:
 
     def _claim(self, room: int) -> None:
         claimed = self._consumer.receive(room)
-        self._mailbox.put(claimed)
+        self._mailbox.put(claimed, is_cut=self._consumer.is_cut)
         if claimed:
             self._polling.hurry()
         if len(claimed) < room:
@@ -381,3 +394,11 @@ class ConsumerThread:
             self._keep_lease()
         except BrokerError:
             return  # the next turn reports it
+
+
+def _may_be_overtaken(batch: Batch) -> bool:
+    """Tell whether a claim may go ahead of these outcomes: none requeues a job, frees a key or advances a flow."""
+    return all(
+        isinstance(outcome, Done | RetryIn | Dead) and delivery.message.headers.keys().isdisjoint((KEYS, FLOW))
+        for delivery, outcome in batch.rest
+    )

@@ -12,7 +12,7 @@ import time
 import zlib
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import starmap
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import astuple
 
@@ -50,6 +50,8 @@ _LATE = 2000
 _EARLIEST = -(2**63)
 #: In place of a state, for a job that is not kept.
 _DELETED = 0
+#: From this many outcomes on, reading all jobs of their claims costs less than looking each one up.
+_MANY_OUTCOMES = 64
 #: Keys share this many advisory locks, because the server has room for only a few thousand. Lower numbers are in use.
 _LOCKS = range(256, 512)
 #: The same for flows. A transaction with some of these shares the lock of all flows.
@@ -71,11 +73,13 @@ SELECT queue, has_ready, due, bookmark, dibs_gate_news_1(queue, (CAST(?3 AS text
 FROM dibs_peek_1(?1, ?2)
 """
 _CLAIM = "SELECT * FROM dibs_claim_1(?, ?, ?, ?, ?)"
+_CLAIM_MANY = "SELECT * FROM dibs_claim_2(?, ?, ?, ?, ?, ?, ?)"
 _TAKE_PENDING = f"SELECT * FROM dibs_take_pending_1(?, '{{{STALLED}, {PENDING}}}')"
 _SETTLE = "SELECT dibs_settle_1(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+_SETTLE_MANY = "SELECT dibs_settle_2(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 _FINISH = "SELECT dibs_finish_1(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 #: A busy worker sends these all the time.
-FREQUENT = _PEEK, _CLAIM, _SETTLE, _FINISH
+FREQUENT = _PEEK, _CLAIM, _CLAIM_MANY, _SETTLE, _SETTLE_MANY, _FINISH
 
 # Served by the primary keys.
 _RESTART = "UPDATE dibs_states SET started = ? WHERE seq = ? AND receipt = ?"
@@ -237,6 +241,12 @@ class _Claim(NamedTuple):
     limit: int
 
 
+class _Sent(NamedTuple):
+    cursor: Cursor
+    #: The claim's share of `claims.MOST_BYTES`. None: it is too small to need one, and returns a row for each job.
+    most_bytes: int | None
+
+
 class PostgresJobTable(JobTable):
     """Belongs to one connection, because it remembers where that connection's scans may start. See `JobTable`."""
 
@@ -251,7 +261,7 @@ class PostgresJobTable(JobTable):
         #: For each state, the time before which no finished job is left to prune.
         self._pruned: dict[int, int] = dict.fromkeys((CANCELLED, DONE), _EARLIEST)
         self._expiry = time.monotonic() + _BOOKMARKS_LAST
-        self._sent: dict[_Claim, Cursor] = {}
+        self._sent: dict[_Claim, _Sent] = {}
         #: `QueueHead.has_pauses`, as the last claim saw it.
         self.has_pauses = 0
         #: The minute of the last outcomes, and the queues that have had any in it.
@@ -315,20 +325,36 @@ class PostgresJobTable(JobTable):
     def promote(self, connection: Connection, queue: str, limit: int) -> None:
         """Do nothing: each claim makes the due jobs of its queue ready."""
 
-    def claim_next(self, connection: Connection, queue: str, receipt: int, limit: int) -> None:
-        """Send a claim with the next statement. `claim` with the same arguments then needs no round trip."""
+    def claim_next(self, connection: Connection, queue: str, receipt: int, limit: int, *, among: int = 1) -> None:
+        """Send a claim with the next statement. `claim` with the same arguments then needs no round trip.
+
+        Args:
+            among: the number of claims that are sent together. They share the bound in bytes.
+        """
         self._expire_bookmarks()
         values = queue, limit, receipt, self.now(), self._bookmarks.get(queue)
-        self._sent[_Claim(queue, receipt, limit)] = connection.execute(_CLAIM, values)
+        free_jobs, most_bytes = -(-claims.FREE_JOBS // among), claims.MOST_BYTES // among
+        if limit <= free_jobs:
+            sent = _Sent(connection.execute(_CLAIM, values), None)
+        else:
+            sent = _Sent(connection.execute(_CLAIM_MANY, (*values, free_jobs, most_bytes)), most_bytes)
+        self._sent[_Claim(queue, receipt, limit)] = sent
 
     def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> claims.Claim:
         """See `JobTable.claim`. It needs no transaction. A worker without a row gets SQLSTATE P0002."""
         if (claim := _Claim(queue, receipt, limit)) not in self._sent:
             self.claim_next(connection, *claim)
-        found = self._sent.pop(claim).fetchall()
-        self._bookmarks[queue], self.has_pauses, *_ = found.pop()
-        groups = claims.to_groups(starmap(rows.ClaimedRow, found))
-        return claims.Claim([claims.shift(group, -skew) for group in groups] if (skew := self.skew) else groups)
+        cursor, most_bytes = self._sent.pop(claim)
+        *found, last = cursor.fetchall()
+        if most_bytes is None:
+            self._bookmarks[queue], self.has_pauses = last[:2]
+            groups, is_cut = claims.to_groups(starmap(rows.ClaimedRow, found)), False
+        else:
+            total_bytes, self._bookmarks[queue], self.has_pauses = last[-3:]
+            groups, is_cut = [claims.ClaimedGroup(*row[:-3]) for row in found], total_bytes > most_bytes
+        if skew := self.skew:
+            groups = [claims.shift(group, -skew) for group in groups]
+        return claims.Claim(groups, is_cut)
 
     def restart(self, connection: Connection, receipt: Receipt, started: int) -> None:
         connection.execute(_RESTART, (started + self.skew, *receipt))
@@ -466,12 +492,13 @@ def _finish_one(connection: Connection, settlement: Settlement) -> bool:
 
 def _settle_batch(connection: Connection, settlement: Settlement) -> bool:
     """Check the receipts, and store the sums and the jobs that leave. False: a job is lost, and nothing changed."""
+    done = settlement.finished
+    columns: list[list[Any]] = [
+        *(done.seqs, done.receipts, [DONE] * len(done)),
+        *(done.starts, done.ends, done.notes, done.results),
+    ]
     staying = [*settlement.released, *(each[-2:] for each in settlement.buried)]
-    outcomes = [
-        *[
-            (seq, receipt, DONE, started, ended, note, result)
-            for seq, receipt, started, ended, note, result in zip(*astuple(settlement.finished), strict=True)
-        ],
+    others = [
         *[
             (seq, receipt, CANCELLED, started, ended, note, None)
             for started, ended, _, note, seq, receipt in settlement.cancelled
@@ -479,13 +506,15 @@ def _settle_batch(connection: Connection, settlement: Settlement) -> bool:
         *[(*receipt, _DELETED, None, None, None, None) for receipt in settlement.removed],
         *[(*receipt, None, None, None, None, None) for receipt in staying],
     ]
-    columns = list(zip(*outcomes, strict=True))
-    if len(set(columns[0])) < len(outcomes):
+    if others:
+        columns = [[*column, *more] for column, more in zip(columns, zip(*others, strict=True), strict=True)]
+    if len(set(columns[0])) < settlement.count:
         return False
     sums = list(settlement.sums.rows())
     counters = [counter for _, _, each in sums for counter in astuple(each)]
     values = *columns, settlement.worker, sums[0][0] if sums else 0, [queue for _, queue, _ in sums], counters
-    return bool(connection.execute(_SETTLE, values).fetchone()[0])
+    statement = _SETTLE if settlement.count < _MANY_OUTCOMES else _SETTLE_MANY
+    return bool(connection.execute(statement, values).fetchone()[0])
 
 
 def _lock_number(key: str, locks: range = _LOCKS) -> int:

@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Collection, Mapping, Sequence
 from concurrent.futures import Future
+from operator import attrgetter
 
 import msgspec
 
@@ -27,6 +28,8 @@ from dibs.model.starts import MarkAnswer
 from dibs.outcome import Outcome, Released
 from dibs.schedules.members import Member
 from dibs.system.polling import Waker
+
+_receipt = attrgetter("receipt")
 
 
 class Requests(msgspec.Struct):
@@ -77,6 +80,8 @@ class Mailbox:
         #: Why there is no connection.
         self.outage: BrokerError | None = None
 
+        #: The thread has no room although the owner may have some, so the owner must call `take` again.
+        self.needs_take = False
         #: See `take_refused`.
         self.refused: Sequence[Delivery] = ()
         self.for_owner, self.for_thread = Waker(), Waker()
@@ -93,6 +98,8 @@ class Mailbox:
         #: In a strict order, requeued jobs wait for `collect`. A claim cannot see them, so it would overtake them.
         self._is_requeueing = False
         self._arrived: list[Delivery] = []
+        #: A claim has stopped at its bound in bytes. The owner must count those before it asks for more.
+        self._is_cut = False
         self._taken: dict[Receipt, Delivery] = {}
         self._lost: set[Receipt] = set()
         self._cancelled: frozenset[Receipt] = frozenset()
@@ -177,18 +184,28 @@ class Mailbox:
             taken: list[Delivery] = []
             if self._arrived and time.monotonic() < self.lease_end:  # otherwise another worker may have them
                 taken, surplus, self._arrived = self._arrived[:limit], self._arrived[limit:], []
-                for delivery in taken:
-                    self._taken[delivery.receipt] = delivery
+                self._taken.update(zip(map(_receipt, taken), taken, strict=True))
                 if surplus:
                     self._requeue(surplus)
             self._is_hungry = len(taken) < limit
             had_room = self._room > 0
-            self._room = max(0, limit - len(taken) - len(self._arrived)) if self.is_in_background else 0
+            self.needs_take, self._is_cut = self._is_cut, False
+            is_claiming = self.is_in_background and not self.needs_take
+            self._room = max(0, limit - len(taken) - len(self._arrived)) if is_claiming else 0
             must_wake = not self._is_thread_woken and bool(self._requests.outcomes or (self._room and not had_room))
             self._is_thread_woken |= must_wake
         if must_wake:  # outside the lock, which the thread needs first
             self.for_thread.wake()
         return taken
+
+    def flush(self, timeout: float) -> bool:
+        """Withdraw the room, and wait for a whole turn. Tell whether it has left nothing for either side."""
+        with self._lock:
+            self._room, self.needs_take = 0, True
+        number = self.post()
+        self.wait(number, timeout)
+        with self._lock:
+            return self._answered >= number and not (self._arrived or self._requests.outcomes or self._error)
 
     def take_refused(self) -> Sequence[Delivery]:
         """Return the deliveries whose outcomes were refused since the last call."""
@@ -248,7 +265,7 @@ class Mailbox:
         new.polls_scheduler |= unfinished.polls_scheduler
         return new
 
-    def put(self, deliveries: Sequence[Delivery]) -> None:
+    def put(self, deliveries: Sequence[Delivery], *, is_cut: bool = False) -> None:
         """Pass on the result of a claim. `announce` must follow before the thread waits for anything."""
         with self._lock:
             if self._is_requeueing:
@@ -256,7 +273,8 @@ class Mailbox:
                 self._wake_thread()
                 return
             self._arrived += deliveries
-            self._room = max(0, self._room - len(deliveries)) if self.is_in_background else 0
+            self._is_cut |= is_cut and bool(deliveries)
+            self._room = max(0, self._room - len(deliveries)) if self.is_in_background and not self._is_cut else 0
         self._is_unannounced |= bool(deliveries)
         if not self.is_in_background:
             self.announce()

@@ -4,7 +4,8 @@
     consumer.settle(outcomes)  # one round trip for both
     deliveries = consumer.collect_claims()
 
-No row lock outlives such a round trip, so a worker that freezes in between blocks nobody.
+In a backlog the claims go ahead, in a transaction of their own, and `collect_if_cleared` reads them meanwhile.
+The row locks of a claim and of plain outcomes end with their round trip, so a frozen worker blocks nobody.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from operator import attrgetter
 
 from dibs.brokers.postgres import timeouts
 from dibs.brokers.postgres.connection import Reading
@@ -29,6 +31,7 @@ from dibs.outcome import FannedOut
 _LOOK_LASTS = 0.1
 # A recovery locks the worker's row and then all flows, so a settle must not lock its flows first.
 _KEEP_WORKER = "SELECT FROM dibs_workers WHERE id = ? FOR KEY SHARE"
+_receipt = attrgetter("receipt")
 
 
 class PipeliningConsumer(SqlConsumer):
@@ -39,10 +42,14 @@ class PipeliningConsumer(SqlConsumer):
         #: The queues that probably have plain jobs, in the order of their turns.
         self._promising: list[str] = []
         self._next_look = 0.0
-        #: Plain batch.rest need no transaction. Their end events then come after the commit, and must store nothing.
+        #: Plain outcomes need no transaction. Their end events then come after the commit, and must store nothing.
         self.settles_at_once = False
         #: The queue, receipt and limit of each claim that is queued.
         self._sent: list[tuple[str, int, int]] = []
+        #: The jobs of answered claims that are not held yet. After an error they are strays, which get requeued.
+        self._answered: list[Delivery] = []
+        #: The last claims may have stopped at their bound in bytes.
+        self.is_cut = False
 
     @property
     def may_claim_unseen(self) -> bool:
@@ -55,7 +62,7 @@ class PipeliningConsumer(SqlConsumer):
 
     def send_claims(self, limit: int) -> None:
         """Queue claims of at most `limit` plain jobs, unless a look must come first. Shares are equal."""
-        self._sent = []
+        self._sent, self._answered = [], []
         if not self.may_claim_unseen:
             return
         queues, receipt = self._promising[:limit], self._new_receipt()
@@ -63,28 +70,37 @@ class PipeliningConsumer(SqlConsumer):
         for place, queue in enumerate(queues):
             claim = queue, receipt, share + (place < rest)
             self._sent.append(claim)
-            self._session.jobs.claim_next(self._connection, *claim)
+            self._session.jobs.claim_next(self._connection, *claim, among=len(queues))
 
     def collect_claims(self) -> list[Delivery]:
-        """Return the jobs that `send_claims` has asked for."""
+        """Return the jobs that `send_claims` has asked for, unless `collect_if_cleared` has returned them."""
+        if self._sent:
+            self._read_claims()
+        got, self._answered = self._answered, []
+        self._held.update(zip(map(_receipt, got), got, strict=True))
+        return got
+
+    def collect_if_cleared(self) -> list[Delivery]:
+        """Do as `collect_claims` for answered claims, if `without_paused` and `inspect` would do nothing."""
+        self._read_claims()
+        is_outdated = self._reconciler is not None and self._reconciler.looks_outdated(self._answered)
+        return [] if self._outlook.has_pauses or is_outdated else self.collect_claims()
+
+    def _read_claims(self) -> None:
         sent, self._sent = self._sent, []
-        if not sent:
-            return []
-        claiming = Transaction(self._connection, self._session.jobs, self._prefix)
-        got: list[Delivery] = []
+        self.is_cut = False
         for queue, receipt, share in sent:
+            claiming = Transaction(self._connection, self._session.jobs, self._prefix)
             taken = claiming.claim(queue, receipt, share)
             self._outlook.has_pauses = bool(self._session.jobs.has_pauses)
             self._promising.remove(queue)
-            if len(taken) == share:
+            if len(taken) == share or claiming.is_full:
                 self._promising.append(queue)
-            got += taken
+            self.is_cut |= claiming.is_full
+            self._answered += taken
         if len(sent) == len(self._promising) > 1:  # each had its turn, so the largest share goes to the next
             self._promising.append(self._promising.pop(0))
         self._outlook.has_room = not self._promising
-        for delivery in got:
-            self._held[delivery.receipt] = delivery
-        return got
 
     def look_around(self) -> None:
         """Find the work that `send_claims` does not know of, if it is time. Call it after passing its jobs on."""
@@ -100,15 +116,18 @@ class PipeliningConsumer(SqlConsumer):
 
     def _take(self, ready: list[str], due: Sequence[str], limit: int, is_reduced: bool) -> list[Delivery]:
         if self._claimer.queues or self._is_strict:
-            return super()._take(ready, due, limit, is_reduced)
-        got: list[Delivery] = []
+            got = super()._take(ready, due, limit, is_reduced)
+            self.is_cut = self._claimer.has_more
+            return got
+        got, self.is_cut = [], False
         try:
-            while self._promising and len(got) < limit:
+            while self._promising and len(got) < limit and not self.is_cut:
                 self.send_claims(limit - len(got))
                 got += self.collect_claims()
         except BrokerError:
             if not got:  # otherwise they would stay held and never run; the next claim meets the error again
                 raise
+        self._claimer.has_more |= self.is_cut
         return got
 
     def _saving(self, size: int) -> AbstractContextManager[Transaction]:

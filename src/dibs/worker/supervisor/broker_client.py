@@ -101,8 +101,7 @@ class BrokerClient:
         self.outcome_log.is_wanted = ready.logs_outcomes
         if options.is_burst:
             self._drain_check = DrainCheck(self._broker, self.queues)
-        else:  # a burst worker must know that no claim is under way when it counts the queues
-            self._consumer.run_in_background()
+        self._consumer.run_in_background()
         self.has_atomic_settle = self._broker.capabilities.has_atomic_settle
         if not self._broker.capabilities.counts_deaths:
             self.returns = OF_ANY_CAUSE
@@ -395,7 +394,7 @@ class BrokerClient:
             self._drain_check.reset()
             return False
         try:
-            if not self._drain_check.poll():
+            if (self._consumer is not None and not self._consumer.flush()) or not self._drain_check.poll():
                 return False
         except BrokerError as error:
             self._begin_pause("receive", error)

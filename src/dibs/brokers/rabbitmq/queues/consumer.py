@@ -90,6 +90,10 @@ class RabbitConsumer:
     def run_in_background(self) -> None:
         """Do nothing: no call waits for the server."""
 
+    def flush(self) -> bool:
+        """Return True: `run_in_background` changes nothing."""
+        return True
+
     def schedule(self, member: Member) -> Scheduler:
         """Take part in running the schedules. See `Consumer.schedule`."""
         return self._start_scheduler(member)

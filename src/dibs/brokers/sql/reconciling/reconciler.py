@@ -72,14 +72,19 @@ class SqlReconciler:
 
     def inspect(self, claimed: Sequence[Delivery]) -> None:
         """Update `standing` if the first job of a task and queue looks outdated: a new worker may have revised it."""
+        if self.looks_outdated(claimed):
+            with suppress(BrokerError):  # the jobs are claimed, and the next `take` meets the error again
+                self._follow_workers()
+
+    def looks_outdated(self, claimed: Sequence[Delivery]) -> bool:
+        """Tell whether the first job of any task and queue has other keys than its declaration asks for."""
         tasks, overruled = self._tasks, self.standing.overruled
         firsts = {(each.message.task or "", each.message.queue): each.message.headers for each in reversed(claimed)}
         for (name, queue), headers in firsts.items():
             may_differ = name in tasks and (KEYS in headers or tasks[name].declaration != PLAIN)
             if may_differ and (name, queue) not in overruled and not tasks[name].fits(read_keys(headers)):
-                with suppress(BrokerError):  # the jobs are claimed, and the next `take` meets the error again
-                    self._follow_workers()
-                return
+                return True
+        return False
 
     def take(self) -> Sequence[Message]:
         if time.monotonic() < self._due:
