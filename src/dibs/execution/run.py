@@ -56,6 +56,7 @@ if TYPE_CHECKING:
 
 #: Seconds that a drained job waits for another job, which another process may be running.
 _TIMEOUT = 5.0
+_NEVER_AWAITABLE = codec.SCALARS | {dict, list, tuple}
 #: For a private job. The detailed error could reveal the result.
 _OF_PRIVATE = "it has no JSON form."
 _UNEVALUATED = "task returned work that was never evaluated; finish it inside the task type=%s job=%s task=%s"
@@ -195,7 +196,7 @@ class Call(msgspec.Struct, frozen=True):
             return Released()
         if result is None and self.body is None:  # most jobs
             return Done(b"null", None, run)
-        if type(result) not in codec.SCALARS and inspect.isawaitable(result):
+        if type(result) not in _NEVER_AWAITABLE and inspect.isawaitable(result):
             return self._never_ran(
                 result,
                 "is not a coroutine function, but returned an awaitable, which never ran. If a decorator "

@@ -89,29 +89,30 @@ class Runner:
 
     def begin(self, message: Message) -> Call | Outcome:
         """Return the call that a message asks for, or its outcome if there is nothing to call."""
-        if (message.expires is not None or STARTED in message.headers) and (dead := _too_late(message)):
+        headers = message.headers
+        if (message.expires is not None or STARTED in headers) and (dead := _too_late(message)):
             return dead
         if message.task is None:
             return self._begin_plain(message)
-        if FLOW in message.headers and (outcome := _without_call(message)) is not None:
+        if FLOW in headers and (outcome := _without_call(message)) is not None:
             return outcome
         loaded = self._loaded.get(message.task) or self._load(message, message.task)
         if not isinstance(loaded, tuple):
             return loaded
         task, body = loaded
-        rule = task._key_rule  # noqa: SLF001 -- not part of the public interface
+        signature, rule = task.signature, task._key_rule  # noqa: SLF001 -- not part of the public interface
         delivered, saver, must_requeue = message, None, False
         try:
-            args, kwargs = task.signature.decode_job(message)
-            if rule is not None or task._select_tags is not None or KEYS in message.headers:  # noqa: SLF001
+            args, kwargs = signature.decode_job(message)
+            if rule is not None or task._select_tags is not None or KEYS in headers:  # noqa: SLF001
                 newer = self.overruled.get((task.name, message.queue))
                 message, must_requeue = revise_delivered(message, task, (args, kwargs), newer)
             if self.private_tasks.names:
                 message = self.private_tasks.mark(message)
-            if task.signature.checkpoints:
+            if signature.checkpoints:
                 if CHECKPOINT not in message.headers:  # a broker looks for saved values only if the job has it
                     message, must_requeue = start_over(message), True
-                saver = Saver(message, task.signature, self._hooks.before_save)
+                saver = Saver(message, signature, self._hooks.before_save)
                 kwargs |= saver.arguments
             if must_requeue:
                 return _requeue(message, find_deadlock(message, self._find_rule, delivered))
@@ -131,7 +132,7 @@ class Runner:
             body,
             hooks,
             self._fan_out,
-            task.signature,
+            signature,
             rule,
             saver,
         )

@@ -15,6 +15,8 @@ from copy import deepcopy
 from typing import TYPE_CHECKING, Any
 
 import msgspec
+from msgspec import UNSET
+from msgspec.structs import astuple
 
 from dibs.checkpoint import Checkpoint
 from dibs.errors import BadArguments, BadOption, BadTask
@@ -396,8 +398,8 @@ class Signature:
                 kwargs[key] = self._decoders[key if key in self._keywords else self._keyword(key)].decode(kwargs[key])
         except Exception:  # noqa: BLE001 -- see `_decode_one`, which says what is wrong with which parameter
             return None
-        args = [*msgspec.structs.astuple(found.args)]
-        while args and args[-1] is msgspec.UNSET:
+        args = [*astuple(found.args)]
+        while args and args[-1] is UNSET:
             args.pop()
         return args, kwargs
 
@@ -556,7 +558,7 @@ class Signature:
         decoders = self._decoders
         fields = [(f"p{place}", decoders[name].type, msgspec.UNSET) for place, name in enumerate(self._positional)]
         try:
-            args = msgspec.defstruct("Args", fields, array_like=True, forbid_unknown_fields=True)
+            args = msgspec.defstruct("Args", fields, array_like=True, forbid_unknown_fields=True, gc=False)
             body = msgspec.defstruct("Body", [("args", args)], bases=(Arguments,))
             return msgspec.json.Decoder(body, dec_hook=from_json)
         except Exception:  # noqa: BLE001 -- see `_decoder`; each was accepted by itself

@@ -11,6 +11,7 @@ import math
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
+from copy import copy
 from typing import Any, Literal, TypedDict, TypeVar
 
 import msgspec
@@ -97,10 +98,12 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     def overridden_by(self, headers: Mapping[str, Any]) -> Policy:
         """Apply the time limit and the retries of one call, and cap a tick's backoff. Invalid headers are ignored."""
         policy, timeout, retries = self, headers.get(TIMEOUT), headers.get(RETRIES)
+        if timeout is not None or retries is not None:
+            policy = copy(self)  # `replace` would check all options again, for each job
         if timeout is not None and type(timeout) in (int, float) and timeout >= 0:
-            policy = replace(policy, timeout=float(min(timeout, LONGEST_DELAY)) or None)
+            force_setattr(policy, "timeout", float(min(timeout, LONGEST_DELAY)) or None)
         if type(retries) is int and retries >= 0:
-            policy = replace(policy, retries=retries)
+            force_setattr(policy, "retries", min(retries, sys.maxsize))
         if type(distance := headers.get(TICK_DISTANCE)) is int and 0 < distance < self.backoff.limit * 1000:
             limit = distance / 1000
             policy = replace(policy, backoff=replace(self.backoff, first=min(self.backoff.first, limit), limit=limit))

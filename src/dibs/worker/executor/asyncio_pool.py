@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+from _thread import allocate_lock  # bound before gevent can patch it
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor, thread
 from contextlib import suppress
@@ -34,6 +35,8 @@ from dibs.worker.frames import Overdue, Start
 from dibs.worker.options import INTERRUPT_TIMEOUT
 
 _T = TypeVar("_T")
+#: The last job that a thread has taken, and its outcome. None if that job must begin on the loop.
+_Last = tuple[Start, Outcome | None]
 
 _ALL_CANCELLED = "A job cancelled asyncio tasks that it did not start, so the executor cannot continue."
 _LOOP_STAYS = (
@@ -102,7 +105,7 @@ class _Loop:
     def __init__(self, executor: Executor, main_thread: MainThread) -> None:
         self._executor = executor
         self._main_thread = main_thread
-        self._run_plain: Callable[[Callable[[], Outcome]], Awaitable[Outcome]] = self._on_thread
+        self._run_plain: Callable[[Callable[[], _Last]], Awaitable[_Last]] = self._on_thread
         self._line = executor.line
         self._threads = ThreadPoolExecutor(executor.slots, thread_name_prefix="dibs-slot")
         #: Whether a plain job's work has kept the loop on the spare thread, and no async job has come since.
@@ -113,6 +116,10 @@ class _Loop:
         self._running: set[asyncio.Task[None]] = set()
         self._coroutines: dict[int, _CoroutineWatch] = {}
         self._stop = asyncio.Event()
+        #: The tasks whose plain functions have run here.
+        self._plain_tasks: set[str | None] = set()
+        #: Held while the loop or a thread takes a job.
+        self._taking = allocate_lock()
         #: Whether a coroutine has read frames. The socket may then be empty although the loop has seen it readable.
         self._has_read_early = False
 
@@ -121,6 +128,7 @@ class _Loop:
         await self._executor.start(after_hooks=self._work.note_signals)
         self._loop = asyncio.get_running_loop()
         self._serving = asyncio.current_task()
+        self._context = copy_context()
         save: Callable[[], None] = self._executor.isolation.save
         if self._executor.gevent is not None:  # the pool's threads are greenlets of this thread
             self._interrupter = MainThreadInterrupter(self._line, self._executor.alarms)
@@ -184,7 +192,8 @@ class _Loop:
         If all slots are busy, the supervisor can recall the permits.
         """
         while len(self._running) < self._executor.slots:
-            start = self._line.take()
+            with self._taking:
+                start = self._line.take()
             if start is None:
                 return
             running = asyncio.create_task(self._run(start))
@@ -199,6 +208,19 @@ class _Loop:
             self._take()
 
     async def _run(self, start: Start) -> None:
+        outcome = None
+        while outcome is None:
+            start, outcome = await self._run_from(start)
+        if type(outcome) not in (Done, FannedOut) and self._serving is not None and self._serving.cancelling():
+            end_with(RuntimeError(_ALL_CANCELLED))  # unlike a failure, a crash costs the other jobs no attempt
+        self._line.finish(start.number, outcome)
+        # In a backlog, the next job does not wait a turn of the loop for `_finish`. An eager task is not listed.
+        if self._line.has_backlog and (task := asyncio.current_task()) in self._running:
+            task.remove_done_callback(self._finish)
+            self._running.remove(task)
+            self._context.copy().run(self._take)  # the variables of this job must not reach the next
+
+    async def _run_from(self, start: Start) -> _Last:
         if self._line.outcome_log.pending:
             for delay in self._line.outcome_log.delays():
                 await asyncio.sleep(delay)
@@ -209,23 +231,36 @@ class _Loop:
                 await asyncio.sleep(delay)
             begun = wait.instead or begun
         if not isinstance(begun, Call):
-            outcome = begun
-        elif begun.is_async:
-            if self._may_return:
-                await self._return_to_main_thread()
-            self._work.has_run_job = True
-            outcome = await self._await(start.number, begun)
-            if begun.hooks is not None and isinstance(outcome, Dead):
-                for flush in begun.hooks.flushes():  # before the outcome: the next job may kill this executor
-                    await self._on_thread(flush)
-        else:
+            return start, begun
+        if not begun.is_async:
             context = copy_context()  # a thread does not inherit the variables that the start hooks set
-            outcome = await self._run_plain(
-                lambda: context.run(self._executor.call, start.number, begun, self._interrupter)
-            )
-        if not isinstance(outcome, Done | FannedOut) and self._serving is not None and self._serving.cancelling():
-            end_with(RuntimeError(_ALL_CANCELLED))  # unlike a failure, a crash costs the other jobs no attempt
-        self._line.finish(start.number, outcome)
+            return await self._run_plain(functools.partial(context.run, self._call_plain, start, begun))
+        if self._may_return:
+            await self._return_to_main_thread()
+        self._work.has_run_job = True
+        outcome = await self._await(start.number, begun)
+        if begun.hooks is not None and isinstance(outcome, Dead):
+            for flush in begun.hooks.flushes():  # before the outcome: the next job may kill this executor
+                await self._on_thread(flush)
+        return start, outcome
+
+    def _call_plain(self, start: Start, call: Call) -> _Last:
+        """Run a plain job, and in a backlog the plain jobs after it. A return to the loop costs ten short jobs."""
+        executor, line = self._executor, self._line
+        outcome = executor.call(start.number, call, self._interrupter)
+        if type(outcome) is Done and call.signature is not None and executor.gevent is None:
+            self._plain_tasks.add(start.message.task)
+        while type(outcome) is Done and line.has_backlog and self._plain_tasks:
+            with self._taking:
+                following = line.take()
+            if following is None:
+                break
+            line.finish(start.number, outcome)
+            start = following
+            if start.message.task not in self._plain_tasks:
+                return start, None
+            outcome = executor.run(start, self._interrupter)
+        return start, outcome
 
     async def _on_main_thread(self, call: Callable[[], _T]) -> _T:
         """Take turns with the loop until it has work. The turns then end for good, also if the loop is idle later."""

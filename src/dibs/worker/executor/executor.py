@@ -190,37 +190,43 @@ class Executor:
         self._app.close()
 
     def run(self, start: Start, interrupter: Interrupter) -> Outcome:
-        """Run a job's plain function in a copied context, so that its variables do not leak into the next job."""
+        """Run a job on this thread."""
         if self.line.outcome_log.pending:
             for delay in self.line.outcome_log.delays():
                 time.sleep(delay)
         begun = self.runner.begin(start.message)
+        if type(begun) is not Call or begun.is_async or begun.policy.on_crash == "bury":
+            begun = self._prepare(start, begun)
+            if not isinstance(begun, Call):
+                return begun
+        return self.call(start.number, begun, interrupter)
+
+    def _prepare(self, start: Start, begun: Call | Outcome) -> Call | Outcome:
+        """Wait for a job's start mark if it needs one, and make its function a plain one."""
         if self.runner.needs_start_mark(start.message, begun):
             wait = StartWait(self.line, start.number)
             for delay in wait.delays():
                 time.sleep(delay)
                 self.line.look()
             begun = wait.instead or begun
-        if not isinstance(begun, Call):
-            return begun
-        if begun.is_async:  # `find_task` has loaded the app's first coroutine function
+        if isinstance(begun, Call) and begun.is_async:  # `find_task` has loaded the app's first coroutine function
             from dibs.execution.blocking import as_plain  # noqa: PLC0415 -- asyncio costs 10 MB
 
-            begun = as_plain(begun)
-        return copy_context().run(self.call, start.number, begun, interrupter)
+            return as_plain(begun)
+        return begun
 
     def call(self, number: int, call: Call, interrupter: Interrupter) -> Outcome:
-        """Run a plain function, within its time limit if it has one."""
-        timeout = call.policy.timeout
+        """Run a plain function within its time limit, and in a copied context, so that no variable outlasts it."""
+        timeout, message = call.policy.timeout, call.message
         if timeout is not None:
             self.announce(number, call, timeout)
-        watch = FunctionWatch(self.line, self.sender, number, call.message, interrupter, timeout)
+        watch = FunctionWatch(self.line, self.sender, number, message, interrupter, timeout)
         if self.gevent is not None:
             watch.greenlet = self.gevent.getcurrent()
-        self.isolation.running[watch] = call.message.task or "none"
-        outcome = call.run(watch)
+        self.isolation.running[watch] = message.task or "none"
+        outcome = copy_context().run(call.run, watch)
         if watch.sent is not None:
-            for delay in self.leftovers.delays(watch, call.message.task or "none", number, outcome):
+            for delay in self.leftovers.delays(watch, message.task or "none", number, outcome):
                 time.sleep(delay)
         self.isolation.end(watch)
         return outcome
@@ -235,7 +241,7 @@ class Executor:
         if known is None or known[0] != (call.policy, attempt):
             known = self._overtimes[task] = (call.policy, attempt), call.judge_overtime()
         delay, reason = known[1]
-        self.line.report(TimerStarted(number, timeout, delay, reason))
+        self.line.start_timer(TimerStarted(number, timeout, delay, reason))
 
 
 def end_with(error: BaseException | None) -> NoReturn:

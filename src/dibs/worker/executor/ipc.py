@@ -42,7 +42,6 @@ from dibs.worker.frames import (
     Lost,
     OverMemory,
     Overruled,
-    Report,
     Revise,
     SaveAnswer,
     Setup,
@@ -50,6 +49,7 @@ from dibs.worker.frames import (
     StartAnswer,
     Starts,
     Stop,
+    TimerStarted,
     Warned,
     pack,
 )
@@ -214,6 +214,11 @@ class SupervisorLine:
         self._has_jobs, self._may_hold = True, batch.may_hold
         self._starts += batch.jobs
 
+    @property
+    def has_backlog(self) -> bool:
+        """Whether many short jobs have come, and some of them still wait here."""
+        return self._may_hold and bool(self._starts)
+
     def take(self) -> Start | None:
         """Return the next job that may start now. If there is none yet, send the waiting reports and return None."""
         permit, starts = self._permit, self._starts
@@ -231,23 +236,26 @@ class SupervisorLine:
             if start.epoch == permit[0]:
                 self._permit = b""
                 return start
-        if self._outbox.held:
+        if (mirror := self._outbox.mirror) is not None and mirror.extent:
             self._outbox.send()
         return None  # there is no permit, or its frame has not arrived yet
 
     def finish(self, number: int, outcome: Outcome) -> None:
-        """Report the outcome of a run."""
+        """Report the outcome of a run: in a backlog with the next batch, and otherwise at once."""
         if self._memory_limit is not None:
             self._has_finished = True
             self._exceeds(self._memory_limit)  # first, so that the supervisor does not fill the slot again
-        self.report(Finished(number, outcome))
-
-    def report(self, report: Report) -> None:
-        """Send a report: with the next batch if more short jobs wait here, and otherwise at once."""
-        if self._may_hold and self._starts:
-            self._outbox.hold(report)
+        if self._may_hold and self._starts:  # `has_backlog` without a call
+            self._outbox.hold(Finished(number, outcome))
         else:
-            self._outbox.send(report)
+            self._outbox.send(Finished(number, outcome))
+
+    def start_timer(self, began: TimerStarted) -> None:
+        """Report that a run with a time limit begins."""
+        if self.has_backlog:
+            self._outbox.hold(began)
+        else:
+            self._outbox.send(began)
 
     def _exceeds(self, limit: MemoryLimit) -> bool:
         """Return whether this executor has exceeded its memory limit, and report that once."""

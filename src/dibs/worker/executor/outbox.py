@@ -10,7 +10,7 @@ import socket
 import threading
 from time import monotonic
 
-from dibs.worker.frames import Frame, Report, Reports, pack
+from dibs.worker.frames import Frame, Report, pack
 from dibs.worker.mirror import Mirror
 
 #: Seconds after a batch for which the following reports wait for the next one.
@@ -23,11 +23,8 @@ class Outbox:
     def __init__(self, channel: socket.socket, lock: threading.Lock) -> None:
         self._socket = channel
         self._lock = lock
+        #: Has the reports that wait.
         self.mirror: Mirror | None = None
-        #: The reports that wait. The mirror has them too.
-        self.held: list[Report] = []
-        #: See `Reports.first`.
-        self._first = 0
         self._hold_end = 0.0
 
     def begin_batch(self) -> None:
@@ -37,8 +34,7 @@ class Outbox:
     def hold(self, report: Report) -> None:
         """Send a report with the next batch. The caller must call `send` before it waits for jobs."""
         with self._lock:
-            if self.mirror is not None and monotonic() < self._hold_end and self.mirror.add(report):
-                self.held.append(report)
+            if monotonic() < self._hold_end and self.mirror is not None and self.mirror.add(report):
                 return
         self._hold_end = monotonic() + HOLD_SECONDS
         self.send(report)
@@ -47,10 +43,9 @@ class Outbox:
         """Send the reports that wait, and then these frames."""
         try:
             with self._lock:
-                if self.held and self.mirror is not None:
-                    self._socket.sendall(pack((Reports(self._first, self.held), *frames)))
-                    self._first, self.held = self._first + len(self.held), []
-                    self.mirror.clear(self._first)
+                if self.mirror is not None and self.mirror.extent:
+                    self._socket.sendall(pack((self.mirror.to_frame(), *frames)))
+                    self.mirror.clear()
                 elif frames:
                     self._socket.sendall(pack(frames))
         except ConnectionError:

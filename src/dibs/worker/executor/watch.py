@@ -240,7 +240,9 @@ class FunctionWatch(ExecutorWatch):
             self._wanted = JobCancelled
         try:
             try:
-                self.admit()
+                self._open.append(None)  # `admit` without a call
+                if self._wanted is not None:
+                    self._raise_wanted()
                 return function(*args, **kwargs)
             finally:
                 if not self.take():
@@ -315,7 +317,10 @@ class FunctionWatch(ExecutorWatch):
     def admit(self) -> None:
         """Open the run to interrupts, on its own thread. Raise an interrupt that arrived while it was closed."""
         self._open.append(None)
-        if self._wanted is not None and (kind := self.take_wanted()) is not None:
+        self._raise_wanted()
+
+    def _raise_wanted(self) -> None:
+        if (kind := self.take_wanted()) is not None:
             self.is_raised = True
             if self._blocking is not None:
                 self._blocking.abandon()

@@ -187,16 +187,14 @@ class BrokerClient:
             until_poll = min(until_poll, _FAULT_INTERVAL)
         return until_poll if timeout is None or until_poll < timeout else timeout
 
-    def end_all(self, ended: Iterable[tuple[Delivery, Outcome]]) -> None:
-        """Do as `end` for a batch."""
-        done, has_private = 0, bool(self.private_tasks.names)
-        for each in ended:
-            if type(each[1]) is Done and not has_private:
-                self._outcomes.append(each)
-                done += 1
-            else:
-                self.end(*each)
-        self.ended[Done] += done
+    def end_all(self, ended: Sequence[tuple[Delivery, Outcome]], *, are_done: bool) -> None:
+        """Do as `end` for a batch, which is quick if all its jobs `are_done`."""
+        if are_done:
+            self._outcomes += ended
+            self.ended[Done] += len(ended)
+            return
+        for delivery, outcome in ended:
+            self.end(delivery, outcome)
 
     def end(self, delivery: Delivery, outcome: Outcome) -> None:
         """Log an outcome and keep it for `record`. A dead letter gets its `on_dead` jobs."""

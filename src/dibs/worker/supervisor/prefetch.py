@@ -17,7 +17,8 @@ _FIRST_PACE = 0.005
 RECALL_AFTER = 0.025
 #: The minimum number of consecutive short jobs before the window grows. The pace is their exponential moving average.
 EVIDENCE = 8
-_FADING = 1 - 1 / EVIDENCE
+#: With more prefetched jobs, the average covers twice their number. One slow write of the broker then keeps it wide.
+_WIDE = 128
 #: Prefetched jobs are also requeued after this many times `RECALL_AFTER`, even if jobs keep ending.
 _MOST_WAITS = 10
 #: The maximum number of jobs that an executor holds, and that on a broker whose batches are not bounded in bytes.
@@ -65,10 +66,14 @@ class PrefetchWindow:
             self.fall_back()
             return
         # A gap of a few milliseconds may be caused by the machine and not the job, so it only slows the pace.
-        self._pace += (gap - self._pace) * (1 - _FADING**ends)
+        ahead = self.size - self._slots
+        fading = 1 - 1 / (2 * ahead if ahead > _WIDE else EVIDENCE)
+        self._pace += (gap - self._pace) * (1 - fading**ends)
         self._row += ends
-        if (self.size - self._slots) * self._pace > AHEAD:
+        if ahead * self._pace > AHEAD:
             self.size, self._row = self._most, 0
+        elif ahead > _WIDE:
+            self.size = min(self.size + ends, self._most)
         while self._row >= (proof := max(EVIDENCE, self.size)):
             self.size, self._row = min(self.size * 2, self._most), self._row - proof
 

@@ -109,6 +109,10 @@ class Slots:
         marked: list[Delivery] = []
         plain: list[Delivery] = []
         for received in deliveries:
+            message = received.message
+            if received.returns == 0 and not (message.is_suspect or message.crashes):
+                plain.append(received)
+                continue
             if received.returns != 0 and (outcome := judge_return(received, self.returns)) is not None:
                 ended.append((received, outcome))
                 continue

@@ -6,6 +6,7 @@ it. In each turn it waits for events, stores outcomes, receives jobs for the fre
 
 from __future__ import annotations
 
+import gc
 import logging
 import math
 import os
@@ -84,6 +85,8 @@ _BURST_SILENCE = 0.2
 _LONGEST_WAIT = 3600.0
 #: A worker without any executor exits after this many failed attempts to start one.
 _MOST_FAILED_STARTS = 5
+#: New objects until the collector looks for cycles. By default, it would search each batch several times.
+_COLLECT_AFTER = 10_000
 
 
 class Supervisor:
@@ -155,11 +158,14 @@ class Supervisor:
         with self._signals as signals, self._listening:
             self._listening.enter_context(self._serving)
             self._selector.register(signals, selectors.EVENT_READ, None)
+            thresholds = gc.get_threshold()
+            gc.set_threshold(_COLLECT_AFTER)
             try:
                 self._replace()
                 while not (self._shutdown.is_begun and self._shutdown.is_there(is_idle=self._is_idle)):
                     self._turn()
             finally:
+                gc.set_threshold(*thresholds)
                 self._clean_up()
         if self._failure is not None:
             raise self._failure
@@ -395,12 +401,12 @@ class Supervisor:
         if not outcomes:
             return
         self._snapshots.is_stale = True
-        for number, outcome in outcomes.items():
-            if type(outcome) is not Done:
-                outcomes[number] = self._judge(child, number, outcome)
+        others = [number for number, outcome in outcomes.items() if type(outcome) is not Done]
+        for number in others:
+            outcomes[number] = self._judge(child, number, outcomes[number])
         ended = list(zip(self._slots.finish(child, *outcomes), outcomes.values(), strict=True))
-        self._client.end_all(ended)
-        for number in self._collector.runs.intersection(outcomes):
+        self._client.end_all(ended, are_done=not others)
+        for number in outcomes.keys() & self._collector.runs:
             self._collector.end(number)
         if self._activity is not None:
             for delivery, outcome in ended:
