@@ -2,14 +2,20 @@
 
 import random
 from collections import Counter
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import asdict, replace
 
 from dibs.brokers.sql import claims
+from dibs.brokers.sql.batch import to_batch
+from dibs.brokers.sql.recorder import Recorder
 from dibs.ledger.job_info import BODY_BYTES
+from dibs.ledger.statistics import MINUTE
+from dibs.ledger.tally import MinuteSums
+from dibs.ledger.task_tally import TaskTally
 from dibs.model.headers import SNOOZES, TAGS
-from dibs.model.message import now_ms
+from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Cancelled, Dead, Done, RetryIn, Run
 from tests.schedules.stage import on
 from tests.support.waiting import job, receive
@@ -88,6 +94,27 @@ def describe(info, outcome):
         return None
     found = {name: value for name, value in asdict(info).items() if name not in {"id", "queue", "due"}}
     return found if outcome.run else {name: found[name] for name in found.keys() - {"started", "ended", "runs"}}
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_first_runs_have_the_same_sums_as_single_outcomes(seed):
+    chance, now = random.Random(seed), 1000 * MINUTE + 50 + 100 * (seed % 2)
+    sent = [job(chance.choice("ab"), **random_fields(chance, now)) for _ in range(100)]
+    outcomes = [
+        (Delivery(message=each, receipt=(1, 1)), random_outcome(chance, each, now - 5, may_fail=True))
+        for each in sent
+    ]
+    minutes, tasks = MinuteSums(), TaskTally()
+    minutes.add_all(outcomes, prefix="n.", now=now)
+    tasks.add_all(outcomes, now=now, skew=0)
+    recorder = Recorder(SimpleNamespace(jobs=SimpleNamespace(now=lambda: now, skew=0)), "a")
+
+    batch = to_batch(outcomes)
+    recorder.count(batch, ())
+
+    assert batch.first_runs
+    assert batch.to_sums("n.", now).minutes() == minutes.minutes()
+    assert recorder._tally.take() == tasks.take()
 
 
 @on("sqlite", "postgres")

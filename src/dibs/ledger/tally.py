@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 
@@ -27,6 +27,17 @@ class Sums(msgspec.Struct, gc=False):
     waits: int = 0
     waited: int = 0
     longest: int = 0
+
+
+class FirstRuns(msgspec.Struct, gc=False):
+    """Jobs of one queue and task that are done after their first run. No time is negative, and all are in ms."""
+
+    durations: list[int] = []
+    waits: list[int] = []
+
+
+#: By queue and task.
+FirstRunsByTask = Mapping[tuple[str, str | None], FirstRuns]
 
 
 class MinuteSums:
@@ -65,11 +76,19 @@ class MinuteSums:
             sums.waited += waited
             sums.longest = max(sums.longest, waited)
 
-    def add_all(self, outcomes: Iterable[tuple[Delivery, Outcome]], *, prefix: str, now: int) -> None:
-        """Count the outcomes of a batch. `prefix` is prepended to their queues' names.
+    def add_first_runs(self, runs: FirstRunsByTask, *, prefix: str, now: int) -> None:
+        """Do as `add_all` for these jobs, without a step for each."""
+        for (queue, _), own in runs.items():
+            sums = self._sums.setdefault((now - now % MINUTE, prefix + queue), Sums())
+            sums.done += len(own.waits)
+            sums.runs += len(own.waits)
+            sums.waits += len(own.waits)
+            sums.ran += sum(own.durations)
+            sums.waited += sum(own.waits)
+            sums.longest = max(sums.longest, *own.waits)
 
-        This runs for every job, so it inlines `add`. It takes half a microsecond per job.
-        """
+    def add_all(self, outcomes: Iterable[tuple[Delivery, Outcome]], *, prefix: str, now: int) -> None:
+        """Count the outcomes of a batch. `prefix` is prepended to their queues' names. It inlines `add`."""
         start = now - now % MINUTE
         by_queue: dict[str, Sums] = {}
         for delivery, outcome in outcomes:

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 
 from dibs.ledger.periods import HOUR, floor, oldest
 from dibs.ledger.statistics import MINUTE
+from dibs.ledger.tally import FirstRunsByTask
 from dibs.ledger.task_sums import OTHER, SumsByStart, TaskSums, add_sums
 from dibs.model.message import Delivery
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
@@ -43,11 +44,21 @@ class TaskTally:
             self._of(task, start).ran += min(start + span, ended) - at
             at = start + span
 
+    def add_first_runs(self, runs: FirstRunsByTask, earliest: int, *, now: int) -> bool:
+        """Do as `add_all` without a step for each job. False: the `earliest` start is too old, so nothing counted."""
+        minute = now - now % MINUTE
+        if earliest < minute:
+            return False
+        if minute != self._minute:
+            self._begin(minute)
+        for (_, task), own in runs.items():
+            self._durations[task] += own.durations
+        return True
+
     def add_all(self, outcomes: Iterable[tuple[Delivery, Outcome]], *, now: int, skew: int) -> None:
-        """Count the runs of a batch. `skew` is added to their times. This runs for every job."""
+        """Count the runs of a batch. `skew` is added to their times."""
         if (minute := now - now % MINUTE) != self._minute:
-            self._count_durations()
-            self._minute = minute
+            self._begin(minute)
         durations, first = self._durations, minute - skew
         for delivery, outcome in outcomes:
             if type(outcome) is Done and (run := outcome.run) is not None and first <= run.started <= run.ended:
@@ -66,6 +77,10 @@ class TaskTally:
         """Keep sums that could not be stored."""
         for minute, tasks in taken.items():
             add_sums(self._sums.setdefault(minute, {}), tasks)
+
+    def _begin(self, minute: int) -> None:
+        self._count_durations()
+        self._minute = minute
 
     def _count_durations(self) -> None:
         for task, durations in self._durations.items():

@@ -18,7 +18,7 @@ from dibs.brokers.sql import consumer as consumers
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sqlite import depths
 from dibs.brokers.sqlite.tables import job_table
-from dibs.brokers.sqlite.tables.job_table import _FINISH_TOGETHER, _READY, JOBS
+from dibs.brokers.sqlite.tables.job_table import _FINISH_RANGE, _FINISH_TOGETHER, _READY, JOBS
 from dibs.brokers.tables import pruning, queries, tags
 from dibs.errors import BrokerError, ReceiptLost
 from dibs.model.keys import KEYS
@@ -61,6 +61,7 @@ _NAMED = defaultdict(lambda: 1)
         (job_table._HOLD, (1, 1, "[]"), "INTEGER PRIMARY KEY (rowid=?)"),
         (job_table._HOLD_RANGE, (1, 1, 1, 2), "INTEGER PRIMARY KEY (rowid>? AND rowid<?)"),
         (_FINISH_TOGETHER, (1, 1, "w", None, 1, "[]"), "INTEGER PRIMARY KEY (rowid=?)"),
+        (_FINISH_RANGE, (1,) * 7, "INTEGER PRIMARY KEY (rowid>? AND rowid<?)"),
         (job_table._HOLD_ONE, (1, 1, 1), "INTEGER PRIMARY KEY (rowid=?)"),
         (job_table._PROMOTE, ("a", 1, 1), "INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
         (job_table._PEEK, ("[]",), "COVERING INDEX dibs_ready (state=? AND queue=?)"),

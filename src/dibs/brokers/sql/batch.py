@@ -6,19 +6,21 @@ as columns, which an engine stores with few statements. `settlement.py` sorts th
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
+from typing import Any
 
 import msgspec
 
 from dibs.brokers.sql.settlement import Settled
 from dibs.ledger.job_info import BODY_BYTES
+from dibs.ledger.tally import FirstRuns, FirstRunsByTask, MinuteSums
+from dibs.model.checkpoints import has_run_before
 from dibs.model.headers import FLOW, SCHEDULE
 from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import ERROR_BYTES, Dead, Done, FannedOut, Outcome, RetryIn
 
-#: The headers of the jobs whose end has further consequences.
-_CONSEQUENTIAL = frozenset((KEYS, SCHEDULE, FLOW))
 #: An estimate of the bytes that a job's row and its index entries take, without its body and its result.
 _ROW_BYTES = 512
 
@@ -62,48 +64,71 @@ class Batch(tuple[tuple[Delivery, Outcome], ...]):
     #: The jobs that are simply done, their messages, and the log lines of those that have any.
     finished: FinishedJobs
     messages: list[Message]
-    logs: list[tuple[str, Sequence[str]]]
+    logs: Sequence[tuple[str, Sequence[str]]]
     rest: Settled
     #: There is no rest and no log, so one `JobTable.settle` stores everything.
     is_plain: bool
     #: An estimate of the bytes to write.
     size: int
+    #: For the statistics, each outcome is in one of these. The first are counted together.
+    first_runs: FirstRunsByTask
+    other_runs: Settled
+
+    def to_sums(self, prefix: str, now: int) -> MinuteSums:
+        """Return the sums for the minute of `now`. `prefix` is the namespace with its dot, or ""."""
+        sums = MinuteSums()
+        sums.add_first_runs(self.first_runs, prefix=prefix, now=now)
+        if self.other_runs:
+            sums.add_all(self.other_runs, prefix=prefix, now=now)
+        return sums
 
 
 def to_batch(outcomes: Settled) -> Batch:
     """Split outcomes, unless they are split already. This runs for every job, so it avoids calls."""
     if type(outcomes) is Batch:
         return outcomes
-    batch = Batch(outcomes)
-    batch.finished, batch.messages, batch.logs = finished, messages, logs = FinishedJobs(), [], []
-    rest, size = [], _ROW_BYTES * len(batch)
+    values: list[Any] = []  # seven for each job, so that a column is a slice
+    first_runs: dict[tuple[str, str | None], FirstRuns] = defaultdict(FirstRuns)
+    rest, other_runs, logs = [], [], []
+    size, queue, task, runs = 0, None, None, FirstRuns()
     for delivery, outcome in outcomes:
         message = delivery.message
-        body_bytes = len(message.body)
+        headers, body_bytes = message.headers, len(message.body)
         size += body_bytes
         if (
             type(outcome) is not Done
-            or message.keep <= 0
+            or message.keep <= 0.0
             or message.is_private
             or body_bytes > BODY_BYTES
-            or (message.headers and not _CONSEQUENTIAL.isdisjoint(message.headers))
+            or (headers and (KEYS in headers or FLOW in headers or SCHEDULE in headers))
         ):
             rest.append((delivery, outcome))
             size += _size(outcome)
             continue
         seq, receipt = delivery.receipt
         run = outcome.run
-        messages.append(message)
-        finished.seqs.append(seq)
-        finished.receipts.append(receipt)
-        finished.starts.append(None if run is None else run.started)
-        finished.ends.append(now_ms() if run is None else run.ended)
-        finished.notes.append(outcome.note)
-        finished.results.append(outcome.result)
-        if run is not None and run.log:
+        if run is None:
+            values += seq, receipt, None, now_ms(), outcome.note, outcome.result, message
+            other_runs.append((delivery, outcome))
+            continue
+        values += seq, receipt, run.started, run.ended, outcome.note, outcome.result, message
+        if run.log:
             logs.append((message.id, run.log))
-    batch.rest, batch.is_plain = rest, not (rest or logs)
-    batch.size = size + sum(map(len, filter(None, finished.results)))
+        since = message.due or message.enqueued
+        is_later = message.attempt != 1 or message.crashes or (headers and has_run_before(headers, run.started))
+        if is_later or not (since and 0 < since <= run.started <= run.ended):
+            other_runs.append((delivery, outcome))
+            continue
+        if message.task != task or message.queue != queue:
+            queue, task = message.queue, message.task
+            runs = first_runs[queue, task]
+        runs.durations.append(run.ended - run.started)
+        runs.waits.append(run.started - since)
+    batch = Batch(outcomes)
+    batch.finished = FinishedJobs(values[0::7], values[1::7], values[2::7], values[3::7], values[4::7], values[5::7])
+    batch.messages, batch.logs, batch.rest, batch.is_plain = values[6::7], logs, rest, not (rest or logs)
+    batch.size = size + _ROW_BYTES * len(batch) + sum(map(len, filter(None, batch.finished.results)))
+    batch.first_runs, batch.other_runs = first_runs, other_runs + rest
     return batch
 
 

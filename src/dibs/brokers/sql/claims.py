@@ -17,8 +17,8 @@ from dibs.brokers.tables.queries import LAST_MS, read_time
 from dibs.brokers.tables.states import PENDING, STALLED
 from dibs.model.message import Delivery, Message
 
-#: A claim can always take `FREE_JOBS` jobs. It takes further ones only while the bodies, headers and errors before
-#: them have at most `MOST_BYTES`.
+#: A claim can always take `FREE_JOBS` jobs. Once its bodies, headers and errors exceed `MOST_BYTES`, it takes fewer
+#: than that many more.
 FREE_JOBS, MOST_BYTES = 64, 4 * 1024 * 1024
 
 _Times = Sequence[int | None]
@@ -54,7 +54,7 @@ class Claim(msgspec.Struct, gc=False):
 
     #: In any order.
     groups: Sequence[ClaimedGroup]
-    #: It stopped because of `MOST_BYTES`, so the queue may have more.
+    #: It has reached `MOST_BYTES`, so the queue may have more.
     is_cut: bool = False
 
 

@@ -30,7 +30,6 @@ from dibs.brokers.sql.workers import CLAIM_BITS, first_claim, own_name
 from dibs.errors import BrokerBusy, DibsError, ReceiptLost
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
-from dibs.ledger.tally import MinuteSums
 from dibs.model import message
 from dibs.model.headers import CHECKPOINT
 from dibs.model.keys import Declared
@@ -214,7 +213,7 @@ class SqlConsumer:
 
     def exchange(self, outcomes: Settled, limit: int) -> list[Delivery] | None:
         check_owner(self._pid, is_open=self._session.is_open)
-        if limit <= 0 or self._is_settling or not self._outlook.is_plain:
+        if limit < 0 or self._is_settling or not self._outlook.is_plain:
             return None
         batch = to_batch(outcomes)
         if batch.rest or not self._has_made(batch):
@@ -296,9 +295,7 @@ class SqlConsumer:
         self._outlook.is_plain = False
         if self._undeclared:
             return None
-        sums = MinuteSums()
-        if batch:
-            sums.add_all(batch, prefix=self._prefix, now=message.now_ms())
+        sums = batch.to_sums(self._prefix, message.now_ms())
         size = batch.size + limit * 256
         request = Exchange(batch, sums, self._name, self._queues, self._prefix, self._new_receipt(), limit, size)
         got = self._session.exchange(request)
@@ -384,14 +381,14 @@ class SqlConsumer:
         self._let_go(mine, recorded.lost)
         return lost + recorded.lost
 
-    def _let_go(self, outcomes: Settled, lost: Sequence[Delivery]) -> None:
+    def _let_go(self, batch: Batch, lost: Sequence[Delivery]) -> None:
         """Stop holding the deliveries of a committed settle, and count their runs."""
-        for delivery, _ in outcomes:
+        for delivery, _ in batch:
             self._held.pop(delivery.receipt, None)
         if self._cancelled:
             self._cancelled = {receipt: each for receipt, each in self._cancelled.items() if receipt in self._held}
-        self._pruner.settled += len(outcomes)
-        self._recorder.count(outcomes, lost)
+        self._pruner.settled += len(batch)
+        self._recorder.count(batch, lost)
 
     def _rehearse(self, outcomes: Settled) -> None:
         batch = to_batch(outcomes)

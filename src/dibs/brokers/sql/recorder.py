@@ -11,8 +11,8 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 
+from dibs.brokers.sql.batch import Batch, to_batch
 from dibs.brokers.sql.engine import Session
-from dibs.brokers.sql.settlement import Settled
 from dibs.brokers.tables import releases, task_sums
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, StoreGone
 from dibs.ledger.snapshot import WorkerInfo
@@ -49,13 +49,17 @@ class Recorder:
         """Take over the sums that a recorder with a lost connection has not stored."""
         self._tally, self._next_write = earlier._tally, earlier._next_write
 
-    def count(self, outcomes: Settled, lost: Sequence[Delivery]) -> None:
+    def count(self, batch: Batch, lost: Sequence[Delivery]) -> None:
         """Count the runs of a committed settle, except for its lost deliveries."""
         if lost:
             ignored = {delivery.receipt for delivery in lost}
-            outcomes = [each for each in outcomes if each[0].receipt not in ignored]
+            batch = to_batch([each for each in batch if each[0].receipt not in ignored])
         jobs = self._session.jobs
-        self._tally.add_all(outcomes, now=jobs.now(), skew=jobs.skew)
+        now, skew = jobs.now(), jobs.skew
+        earliest = min(filter(None, batch.finished.starts), default=0) + skew
+        is_added = self._tally.add_first_runs(batch.first_runs, earliest, now=now)
+        if left := batch.other_runs if is_added else batch:
+            self._tally.add_all(left, now=now, skew=skew)
         self._plan()
 
     def count_interrupted(self, task: str | None, run: Run) -> None:

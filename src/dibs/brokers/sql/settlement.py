@@ -13,7 +13,6 @@ from dibs.brokers.sql.changes import JobEnded
 from dibs.brokers.sql.runs import RunRow
 from dibs.brokers.tables.states import DELAYED, READY
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE, body_note
-from dibs.ledger.tally import MinuteSums
 from dibs.model.headers import CHECKPOINT, STARTED
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.starts import with_void_mark
@@ -37,7 +36,7 @@ class Settlement:
         self._now = now_ms() + skew
         self.count = len(batch)
         # For `JobTable.settle`. Each delivery is in exactly one of these five.
-        self.finished = batch.finished.shifted(skew)
+        self.finished = batch.finished.shifted(skew) if skew or batch.rest else batch.finished
         #: Start, end, worker, note and receipt.
         self.cancelled: list[tuple[Any, ...]] = []
         #: Start, end, worker, reason, error, crashes and receipt.
@@ -69,8 +68,7 @@ class Settlement:
         self.has_private = False
         #: `JobTable.settle` clears this if it has resolved the cancel requests for these jobs.
         self.may_have_cancels = True
-        self.sums = MinuteSums()
-        self.sums.add_all(batch, prefix=prefix, now=self._now)
+        self.sums = batch.to_sums(prefix, self._now)
         for delivery, outcome in batch.rest:
             self._add(delivery, _shift(outcome, skew) if skew else outcome)
 

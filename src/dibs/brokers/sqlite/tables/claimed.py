@@ -6,6 +6,8 @@ import re
 import sqlite3
 from collections import defaultdict
 from collections.abc import Sequence
+from itertools import chain, groupby
+from operator import itemgetter
 from typing import Any
 
 import msgspec
@@ -25,9 +27,9 @@ _IS_USUAL = " AND ".join(
 )
 #: The result columns for `read_claim`. The first has the shared values as JSON, or is NULL for the usual ones.
 CLAIMED = f"iif({_IS_USUAL}, NULL, json_array({', '.join(claims.SHARED)})), {select_list(claims.OWN, body=BODY)}"
-_WIDTH = 1 + len(claims.OWN)
-_OWN_COLUMNS = [slice(column, None, _WIDTH) for column in range(1, _WIDTH)]
-_BODY, _HEADERS = 1 + claims.OWN.index("body"), 1 + claims.OWN.index("headers")
+_shared = itemgetter(0)
+#: The columns that can be large. The shared ones include the error.
+_sized = itemgetter(0, 1 + claims.OWN.index("body"), 1 + claims.OWN.index("headers"))
 _ESCAPE = re.compile(r"\\.")
 
 
@@ -49,22 +51,20 @@ def read_claim(connection: Connection, statement: str, values: Sequence[object],
 
 
 def _to_claim(cursor: Any, most_bytes: int) -> Claim:
-    # Each group has the values of all its rows in one list, so that a column is a slice.
-    alike: dict[str | None, list[Any]] = defaultdict(list)
+    found: dict[str | None, list[Any]] = defaultdict(list)
     size, is_cut = 0, False
     try:
-        for count, row in enumerate(cursor, 1):
-            alike[row[0]] += row
-            size += len(row[0] or "") + len(row[_BODY]) + len(row[_HEADERS] or "")
-            if size > most_bytes and count >= claims.FREE_JOBS:
-                is_cut = True
-                break
+        while not is_cut and (rows := cursor.fetchmany(claims.FREE_JOBS)):
+            for shared, alike in groupby(rows, _shared):
+                found[shared] += alike
+            size += sum(map(len, filter(None, chain.from_iterable(map(_sized, rows)))))
+            is_cut = size > most_bytes and len(rows) == claims.FREE_JOBS
     finally:
         cursor.close()
-    groups = [
-        ClaimedGroup(*(_USUAL if shared is None else _decode(shared)), *map(values.__getitem__, _OWN_COLUMNS))
-        for shared, values in alike.items()
-    ]
+    groups = []
+    for shared, rows in found.items():
+        _, *own = zip(*rows, strict=True)
+        groups.append(ClaimedGroup(*(_USUAL if shared is None else _decode(shared)), *own))
     return Claim(groups, is_cut)
 
 

@@ -190,9 +190,9 @@ _DELETE_MOVED = f"DELETE FROM dibs_jobs WHERE {_IS_MOVING} RETURNING {_REMOVED}"
 
 _ANY_CANCEL = "SELECT 1 FROM dibs_cancels LIMIT 1"
 # Served by the primary key. A list of results in the statement, or a join with one, is as slow as single updates.
-_FINISH_TOGETHER = (
-    f"{_SET_DONE}, result = dibs_result(seq) WHERE receipt = ? AND seq IN (SELECT value FROM json_each(?))"
-)
+_SET_RESULTS = f"{_SET_DONE}, result = dibs_result(seq) WHERE +receipt = ?"
+_FINISH_TOGETHER = f"{_SET_RESULTS} AND seq IN (SELECT value FROM json_each(?))"
+_FINISH_RANGE = f"{_SET_RESULTS} AND seq BETWEEN ? AND ?"
 #: The number of jobs from which it is faster than single updates.
 _TOGETHER = 4
 
@@ -339,9 +339,12 @@ class SqliteJobTable(JobTable):
                 continue
             try:
                 results.update(jobs)
-                found += connection.execute(
-                    _FINISH_TOGETHER, (*shared, msgspec.json.encode([*results]).decode())
-                ).rowcount
+                first, last = min(results), max(results)
+                if last - first < len(results):
+                    found += connection.execute(_FINISH_RANGE, (*shared, first, last)).rowcount
+                else:
+                    seqs = msgspec.json.encode([*results]).decode()
+                    found += connection.execute(_FINISH_TOGETHER, (*shared, seqs)).rowcount
             finally:
                 results.clear()
         return found + (connection.executemany(_FINISH, single).rowcount if single else 0)
@@ -364,7 +367,7 @@ class SqliteJobTable(JobTable):
             raise Declined
         if request.batch:
             self._record(connection, request)
-        if ready is None:
+        if ready is None or not request.limit:
             return "", claims.Claim(())
         claim = self.claim(connection, ready, request.receipt, request.limit)
         for group in claim.groups:
