@@ -17,6 +17,8 @@ def trimmed(text: str) -> str:
 
 def visible(text: str) -> str:
     """Escape control characters, so that untrusted text cannot control a terminal."""
+    if text.replace("\n", "").isprintable():  # such as most tracebacks
+        return text
     return "".join(
         sign if sign.isprintable() or sign in "\n\t" else sign.encode("unicode_escape").decode() for sign in text
     )

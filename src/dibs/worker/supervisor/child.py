@@ -32,7 +32,7 @@ _AHEAD_BYTES = 8 * 1024 * 1024
 #: From this many prefetched jobs on, an executor may send its reports in batches.
 _BACKLOG = 8
 #: Seconds of silence after which its mirror is read. The pause then doubles, up to the second value.
-_FIRST_LOOK, _LONGEST_LOOK = 0.01, 1.0
+_FIRST_LOOK, _LONGEST_LOOK = 0.012, 1.0
 
 _message, _body = attrgetter("message"), attrgetter("message.body")
 
@@ -148,16 +148,13 @@ class Child:
         if self.finished and self.finished + len(self.running) >= max_jobs and len(self.running) < self.slots:
             self.lifecycle.retire_at_limit(f"{max_jobs} jobs")
 
-    def advance(self, *, with_mirror: bool) -> bool:
-        """Update the prefetch window and `mirror_due` after a read. Return whether any runs have ended.
-
-        The runs in the mirror ended before a long job. They must not postpone the recall of the jobs behind it.
-        """
+    def advance(self) -> bool:
+        """Update the prefetch window and `mirror_due` after a read. Return whether any runs have ended."""
         ends, self._unseen, now = self._unseen, 0, time.monotonic()
-        if ends and not with_mirror:
+        if ends:
             self.window.advance(now, ends)
         if self.mirror_due < math.inf:
-            silence = now - self.window.progress if with_mirror else 0.0
+            silence = now - self.window.progress
             self.mirror_due = now + min(max(_FIRST_LOOK, silence), _LONGEST_LOOK) if self.running else math.inf
         return ends > 0
 

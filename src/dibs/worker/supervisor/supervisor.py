@@ -343,8 +343,8 @@ class Supervisor:
                 self._on_frame(child, frame)
         self._on_reports(child, outcomes, timers)
         pause = self._spawn_pause
-        if child.advance(with_mirror=with_mirror) and pause.seconds and child.process.started >= pause.began:
-            pause.reset()  # the jobs of older executors prove nothing
+        if child.advance() and pause.seconds and child.process.started >= pause.began:  # older ones prove nothing
+            pause.reset()
 
     def _on_frame(self, child: Child, frame: Frame) -> None:
         match frame:
