@@ -153,6 +153,15 @@ def test_a_claim_stops_at_its_bound_in_bytes_across_priorities(postgres_world, n
     assert postgres_world.sql("SELECT count(*) FROM dibs.dibs_states WHERE state = 2") == [(count,)]
 
 
+@pytest.mark.parametrize("others", [1, 20], ids=["near", "far apart"])
+def test_a_large_claim_returns_only_the_jobs_of_its_queue(new_clerk, others):
+    clerk = new_clerk()
+    sent = [each for _ in range(5) for each in messages() + messages(others, queue="other")]
+    clerk.send(sent)
+
+    assert ids(clerk.claim(BATCH)) == [each.id for each in sent if each.queue == "q"]
+
+
 def cost_of_a_batch(clerk):
     def live():
         held = clerk.claim(BATCH)

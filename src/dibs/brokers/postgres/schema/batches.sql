@@ -10,6 +10,27 @@ CREATE TYPE dibs_claimed_2 AS (
     bytes bigint, bookmark text, has_pauses integer
 );
 
+-- Returns these calls with their bodies and sizes. `low` and `high` are the least and the greatest seq. Unless those are
+-- far apart, reading the range costs less than a lookup for each. Without a SET clause, the planner inlines this.
+CREATE FUNCTION dibs_calls_of_1(seqs bigint[], low bigint, high bigint) RETURNS TABLE (
+    seq bigint, enqueued bigint, expires bigint, unknown_since bigint, attempt bigint, crashes bigint, suspect smallint,
+    private smallint, id text, task text, content_type text, headers text, properties text, error text, body bytea,
+    size integer
+) LANGUAGE sql STABLE AS $$
+    -- A length is known without reading the value.
+    SELECT *, length(body) + coalesce(octet_length(headers), 0) + coalesce(octet_length(error), 0) FROM (
+        SELECT seq, enqueued, expires, unknown_since, attempt, crashes, suspect, private, id, task, content_type,
+               headers, properties, error, CASE WHEN length(body) > 0 THEN body ELSE coalesce(
+                   (SELECT apart.body FROM dibs_bodies AS apart WHERE job = id), body) END AS body
+        FROM (
+            SELECT * FROM dibs_calls WHERE high - low < 8 * cardinality(seqs) AND seq BETWEEN low AND high
+                AND (high - low < cardinality(seqs) OR seq IN (SELECT unnest(seqs)))
+            UNION ALL
+            SELECT * FROM dibs_calls WHERE high - low >= 8 * cardinality(seqs) AND seq = ANY (seqs)
+        ) AS stored
+    ) AS call
+$$;
+
 -- Does as dibs_claim_1. Beyond the first `free_jobs`, it takes a job only if those before it have at most
 -- `most_bytes`. The last row has no jobs, but the bytes of all, the new bookmark, and 1 if any task is paused.
 CREATE FUNCTION dibs_claim_2(
@@ -22,7 +43,12 @@ DECLARE
     head dibs_head_1;
     got integer := 0;
     got_bytes bigint := 0;
-    alike dibs_claimed_2;
+    places tid[];
+    chosen bigint[];
+    low bigint;
+    high bigint;
+    fitting integer;
+    more_bytes bigint;
     last dibs_claimed_2;
 BEGIN
     <<taking>>
@@ -44,47 +70,44 @@ BEGIN
             mark := dibs_look_1(of_queue, mark);
         END IF;
         FOREACH head IN ARRAY mark.heads LOOP
-            FOR alike IN
-                WITH candidates AS (
-                    SELECT job.place, job.priority, job.due, job.keep, job.returns, call.*,
-                           row_number() OVER so_far AS number, sum(size) OVER so_far - size AS bytes_before
-                    FROM (
-                        SELECT ctid AS place, seq, priority, due, keep, returns FROM dibs_states
-                        WHERE state = 0 AND queue = of_queue AND lane = head.lane
-                            AND (xid, seq) >= (head.xid, head.seq)
-                        ORDER BY xid, seq LIMIT wanted - got FOR UPDATE SKIP LOCKED
-                    ) AS job, LATERAL (
-                        -- A length is known without reading the value.
-                        SELECT *, (coalesce(octet_length(headers), 0) + coalesce(octet_length(error), 0))::bigint + CASE
-                            WHEN length(body) > 0 THEN length(body)
-                            ELSE coalesce((SELECT length(apart.body) FROM dibs_bodies AS apart WHERE apart.job = id), 0)
-                        END AS size
-                        FROM dibs_calls WHERE seq = job.seq LIMIT 1
-                    ) AS call
-                    WINDOW so_far AS (ROWS UNBOUNDED PRECEDING)),
-                taken AS (
-                    UPDATE dibs_states SET state = 2, receipt = new_receipt, started = now_ms WHERE ctid = ANY (ARRAY(
-                        SELECT place FROM candidates
-                        WHERE number <= free_jobs - got OR bytes_before <= most_bytes - got_bytes))
-                    RETURNING seq)
-                SELECT priority, attempt, crashes, suspect, unknown_since, keep, private, content_type, properties,
-                       error, returns, array_agg(seq), array_agg(id), array_agg(task), array_agg(enqueued),
-                       array_agg(CASE WHEN length(body) > 0 THEN body ELSE coalesce(
-                           (SELECT apart.body FROM dibs_bodies AS apart WHERE job = id), body) END),
-                       CASE WHEN count(due) > 0 THEN array_agg(due) END,
-                       CASE WHEN count(expires) > 0 THEN array_agg(expires) END,
-                       CASE WHEN count(headers) > 0 THEN array_agg(headers) END,
-                       sum(size), NULL, NULL
-                -- IS TRUE prevents a join. The update also leaves out a row that has changed since the snapshot.
-                FROM candidates WHERE (seq IN (SELECT seq FROM taken)) IS TRUE
+            SELECT array_agg(ctid), array_agg(seq), min(seq), max(seq), count(*) INTO places, chosen, low, high, fitting
+            FROM (
+                SELECT ctid, seq FROM dibs_states
+                WHERE state = 0 AND queue = of_queue AND lane = head.lane AND (xid, seq) >= (head.xid, head.seq)
+                ORDER BY xid, seq LIMIT wanted - got FOR UPDATE SKIP LOCKED) AS locked;
+            CONTINUE WHEN fitting = 0;
+            SELECT coalesce(sum(size), 0) INTO more_bytes FROM dibs_calls_of_1(chosen, low, high);
+            IF got_bytes + more_bytes > most_bytes THEN
+                SELECT max(number), sum(size) INTO fitting, more_bytes FROM (
+                    SELECT number, size, sum(size) OVER (ORDER BY number) - size AS bytes_before
+                    FROM dibs_calls_of_1(chosen, low, high), array_position(chosen, seq) AS number) AS running
+                WHERE got + number <= free_jobs OR got_bytes + bytes_before <= most_bytes;
+            END IF;
+            RETURN QUERY
+            WITH taken AS (
+                UPDATE dibs_states SET state = 2, receipt = new_receipt, started = now_ms
+                WHERE ctid = ANY (places[:fitting]) RETURNING seq, priority, due, keep, returns)
+            SELECT priority, attempt, crashes, suspect, unknown_since, keep, private, content_type, properties, error,
+                   returns, seqs, ids, tasks, times, bodies, dues, expiries, own_headers,
+                   NULL::bigint, NULL::text, NULL::integer
+            FROM (
+                SELECT priority, keep, returns, array_agg(seq) AS members, min(seq) AS first, max(seq) AS final,
+                       count(due) > 0 AS has_dues
+                FROM taken GROUP BY priority, keep, returns
+            ) AS held, LATERAL (
+                SELECT attempt, crashes, suspect, unknown_since, private, content_type, properties, error,
+                       array_agg(seq) AS seqs, array_agg(id) AS ids, array_agg(task) AS tasks,
+                       array_agg(enqueued) AS times, array_agg(body) AS bodies,
+                       array_agg((SELECT due FROM dibs_states WHERE seq = call.seq)) FILTER (WHERE has_dues) AS dues,
+                       array_agg(expires) FILTER (WHERE expires IS NOT NULL) AS expiries,
+                       array_agg(headers) FILTER (WHERE headers IS NOT NULL) AS own_headers
+                FROM dibs_calls_of_1(members, first, final) AS call
                 -- A large job is a group by itself, because a row holds at most 1 GB.
-                GROUP BY priority, attempt, crashes, suspect, unknown_since, keep, private, content_type, properties,
-                         error, returns, CASE WHEN size > 65536 THEN seq END
-            LOOP
-                got := got + cardinality(alike.seqs);
-                got_bytes := got_bytes + alike.bytes;
-                RETURN NEXT alike;
-            END LOOP;
+                GROUP BY attempt, crashes, suspect, unknown_since, private, content_type, properties, error,
+                         expires IS NULL, headers IS NULL, CASE WHEN size > 65536 THEN seq END
+            ) AS calls;
+            got := got + fitting;
+            got_bytes := got_bytes + more_bytes;
             EXIT WHEN got = wanted OR got >= free_jobs AND got_bytes > most_bytes;
         END LOOP;
     END;
