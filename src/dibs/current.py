@@ -51,10 +51,13 @@ class BlockingCalls(Protocol):
 class Watch(Protocol):
     """The worker's side of one run: it interrupts the run, tracks the job's claim, and records progress and logs."""
 
-    #: Whether the run's log lines are stored with the job.
-    keeps_log: bool
     #: Whether a save has raised `JobInterrupted`. The job is then requeued, however the run ends.
     is_handed_over: bool
+
+    @property
+    def keeps_log(self) -> bool:
+        """Whether the run's log lines are stored with the job."""
+        ...
 
     @property
     def is_cancelled(self) -> bool:

@@ -207,8 +207,6 @@ class Call(msgspec.Struct, frozen=True):
 
     async def arun(self, watch: Watch, *, passing: tuple[type[BaseException], ...] = ()) -> Outcome:
         """Run a coroutine function and return its outcome. A cancellation from outside `watch` propagates."""
-        import asyncio  # noqa: PLC0415 -- already loaded by the running loop
-
         __tracebackhide__ = True
         job = CurrentJob(self.message, watch, self.policy, self.signature)
         token = RUNNING.set(job)
@@ -229,6 +227,8 @@ class Call(msgspec.Struct, frozen=True):
                 exit_child(error)
             if isinstance(error, passing):
                 raise
+            import asyncio  # noqa: PLC0415 -- already loaded by the running loop
+
             cause = None
             if isinstance(error, asyncio.CancelledError):
                 cause, running = watch.why_cancelled(error), asyncio.current_task()
@@ -239,10 +239,10 @@ class Call(msgspec.Struct, frozen=True):
             RUNNING.reset(token)
         if PID.get() != pid:
             exit_child(None)
-        run = _over(watch, started)
+        run = Run(started, now_ms(), watch.lines())
         if watch.is_handed_over:
             return Released()
-        if inspect.iscoroutine(result):
+        if type(result) not in _NEVER_AWAITABLE and inspect.iscoroutine(result):
             why = "returned a coroutine that was never awaited, so it never ran. Write `return await …`."
             return self._never_ran(result, why, run)
         return self._done(watch, result, run)
@@ -322,7 +322,7 @@ class Call(msgspec.Struct, frozen=True):
 
     def _raised(self, watch: Watch, error: BaseException, started: int) -> Outcome:
         """Return the outcome of a run that raised. An exception in a cancelled job is not a failure."""
-        run = _over(watch, started)
+        run = Run(started, now_ms(), watch.lines())
         if watch.is_cancelled:
             return Cancelled(run)
         if watch.is_handed_over:
@@ -371,8 +371,3 @@ class Call(msgspec.Struct, frozen=True):
 def overtime_text(timeout: float) -> str:
     """Return the error message for an exceeded time limit."""
     return f"The job ran longer than its time limit of {timeout:g} s."
-
-
-def _over(watch: Watch, started: int) -> Run:
-    """Return the record of a run that has just ended."""
-    return Run(started, now_ms(), watch.lines())

@@ -71,8 +71,8 @@ def surround(
         ProgressSender(cast("SupervisorLine", line), interrupter.alarms),
         number,
         message,
-        interrupter,
         timeout,
+        interrupter=interrupter,
     )
 
 

@@ -316,14 +316,18 @@ class _Loop:
         timeout = call.policy.timeout
         if timeout is not None:
             self._executor.announce(number, call, timeout)
-        watch = _CoroutineWatch(self._executor, number, call)
+        task = asyncio.current_task()
+        watch = _CoroutineWatch(self._line, self._executor.sender, number, call.message, timeout, task=task)
+        if timeout is not None:
+            watch.start_timer(timeout)
         self._coroutines[number] = watch
         self._executor.isolation.running[watch] = call.message.task or "none"
         try:
             if number in self._line.cancelled:
                 return Cancelled()  # cancelled before it started
             outcome = await call.arun(watch)
-            await watch.absorb()
+            if task is not None and task.cancelling():
+                await _absorb_cancellation()
             if watch.is_overdue or watch.is_cancelled:
                 for delay in self._executor.leftovers.delays(watch, call.message.task or "none", number, outcome):
                     with suppress(asyncio.CancelledError):  # a time limit may follow a cancellation, or the reverse
@@ -341,16 +345,26 @@ class _Loop:
                 watch.cancel()
 
 
+async def _absorb_cancellation() -> None:
+    """Consume a pending cancellation.
+
+    A coroutine that cancels itself just before it returns leaves one, which would cancel the code that reports the
+    outcome.
+    """
+    with suppress(asyncio.CancelledError):
+        await asyncio.sleep(0)
+
+
 class _CoroutineWatch(ExecutorWatch):
     """Wraps the run of a coroutine function, and cancels it at its time limit or when its job is cancelled."""
 
-    def __init__(self, executor: Executor, number: int, call: Call) -> None:
-        super().__init__(executor.line, executor.sender, number, call.message)
-        self._timeout = call.policy.timeout
-        self._loop = asyncio.get_running_loop()
-        self._task = asyncio.current_task()
-        self._timer = None if self._timeout is None else self._loop.call_later(self._timeout, self._expire)
-        self.is_overdue = False
+    task: asyncio.Task[Any] | None = None
+    _timer: asyncio.TimerHandle | None = None
+    is_overdue: bool = False
+
+    def start_timer(self, timeout: float) -> None:
+        """Cancel the run after these seconds."""
+        self._timer = asyncio.get_running_loop().call_later(timeout, self._expire)
 
     def why_cancelled(self, error: BaseException) -> BaseException | None:
         """Return `JobTimeout` if the time limit has passed. Otherwise the run cancelled itself, so return `error`."""
@@ -362,26 +376,16 @@ class _CoroutineWatch(ExecutorWatch):
 
     def frames(self, tops: Mapping[int, FrameType]) -> list[FrameType]:
         """Return the run's stack: that of the loop's thread while it blocks the loop, else what it awaits."""
-        suspended = list(awaits(self._task and self._task.get_coro()))
+        suspended = list(awaits(self.task and self.task.get_coro()))
         running = (frames for frames in map(calls, tops.values()) if suspended and suspended[0] in frames)
         return next(running, suspended)
 
     def cancel(self) -> None:
         """Cancel the run because its job is cancelled. Later calls do nothing."""
-        if not self.is_cancelled and self._task is not None:
+        if not self.is_cancelled and self.task is not None:
             self.is_cancelled = True
             self._unblock()
-            self._task.cancel()
-
-    async def absorb(self) -> None:
-        """Consume a pending cancellation.
-
-        A coroutine that cancels itself just before it returns leaves one, which would cancel the code that reports
-        the outcome.
-        """
-        if self._task is not None and self._task.cancelling():
-            with suppress(asyncio.CancelledError):
-                await asyncio.sleep(0)
+            self.task.cancel()
 
     def end(self) -> None:
         """Stop the timer."""
@@ -391,6 +395,7 @@ class _CoroutineWatch(ExecutorWatch):
     def _expire(self) -> None:
         self.is_overdue = True
         self._unblock()
-        if self._task is not None:
-            self._task.cancel()
-        self._timer = self._loop.call_later(INTERRUPT_TIMEOUT, lambda: self._line.send(Overdue(self._number)))
+        if self.task is not None:
+            self.task.cancel()
+        overdue = Overdue(self._number)
+        self._timer = asyncio.get_running_loop().call_later(INTERRUPT_TIMEOUT, self._line.send, overdue)

@@ -220,7 +220,7 @@ class Executor:
         timeout, message = call.policy.timeout, call.message
         if timeout is not None:
             self.announce(number, call, timeout)
-        watch = FunctionWatch(self.line, self.sender, number, message, interrupter, timeout)
+        watch = FunctionWatch(self.line, self.sender, number, message, timeout, interrupter=interrupter)
         if self.gevent is not None:
             watch.greenlet = self.gevent.getcurrent()
         self.isolation.running[watch] = message.task or "none"

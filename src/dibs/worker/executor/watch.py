@@ -19,6 +19,8 @@ from contextlib import contextmanager, suppress
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Protocol
 
+import msgspec
+
 from dibs.current import BlockingCalls, current_job
 from dibs.execution.run import overtime_text
 from dibs.ledger.job_info import Note
@@ -50,26 +52,31 @@ _LOOK_EVERY = 0.5
 _AWAITS = "a job waits for another without a timeout, which can deadlock the worker task=%s queue=%s awaited=%s"
 
 
-class ExecutorWatch:
-    """Wraps a run of any kind."""
+class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
+    """Wraps a run of any kind. Each job gets one, and a struct needs no constructor in Python."""
 
-    _blocking: BlockingCalls | None = None
+    _line: SupervisorLine
+    _sender: ProgressSender
+    _number: int
+    _message: Message
     _timeout: float | None = None
+    _blocking: BlockingCalls | None = None
+    _notes: Notes | None = None
+    #: Whether the run was interrupted because its job was cancelled.
+    is_cancelled: bool = False
     # Only a run with checkpoints sets these.
     _saves: SaveSender | None = None
     _save_wait: SaveWait | None = None
-    is_handed_over = False
+    is_handed_over: bool = False
 
-    def __init__(self, line: SupervisorLine, sender: ProgressSender, number: int, message: Message) -> None:
-        self._line = line
-        self._sender = sender
-        self._number = number
-        self._message = message
-        self._notes: Notes | None = None
-        #: Whether the run's log lines are stored.
-        self.keeps_log = not message.is_private
-        #: Whether the run was interrupted because its job was cancelled.
-        self.is_cancelled = False
+    def __repr__(self) -> str:
+        """Leave out the arguments, because an error tracker may report local variables."""
+        return f"{type(self).__name__}(number={self._number})"
+
+    @property
+    def keeps_log(self) -> bool:
+        """Whether the run's log lines are stored."""
+        return not self._message.is_private
 
     @property
     def worker(self) -> str:
@@ -192,38 +199,25 @@ class ExecutorWatch:
         yield
 
 
-class FunctionWatch(ExecutorWatch):
+class FunctionWatch(ExecutorWatch, kw_only=True):
     """Wraps the run of a plain function. Create it on the thread that runs the function."""
 
-    #: The greenlet that runs the function, if the slots are greenlets.
+    interrupter: Interrupter
+    #: The thread on which the function runs, and its greenlet if the slots are greenlets.
+    thread: int = msgspec.field(default_factory=get_ident)
     greenlet: Any = None
     _next_look: Alarm | None = None
-
-    def __init__(
-        self,
-        line: SupervisorLine,
-        sender: ProgressSender,
-        number: int,
-        message: Message,
-        interrupter: Interrupter,
-        timeout: float | None = None,
-    ) -> None:
-        ExecutorWatch.__init__(self, line, sender, number, message)  # `super()` is slow before Python 3.12
-        self._interrupter = interrupter
-        self._timeout = timeout
-        #: The thread on which the function runs.
-        self.thread = get_ident()
-        #: Has one item while the run is open to an interrupt. `pop` is atomic, so either the run closes or one
-        #: interrupt is raised, never both.
-        self._open: list[None] = []
-        #: Has one item while `_masked` keeps the run closed. The thread that pops it opens the run.
-        self._mask: list[None] = []
-        #: The pending exception, which is raised as soon as the run is open.
-        self._wanted: type[BaseException] | None = None
-        #: The exception that was raised, or is about to be.
-        self.sent: type[BaseException] | None = None
-        #: Whether the interrupt has been delivered.
-        self.is_raised = False
+    #: Has one item while the run is open to an interrupt. `pop` is atomic, so either the run closes or one
+    #: interrupt is raised, never both.
+    _open: list[None] = []
+    #: Has one item while `_masked` keeps the run closed. The thread that pops it opens the run.
+    _mask: list[None] = []
+    #: The pending exception, which is raised as soon as the run is open.
+    _wanted: type[BaseException] | None = None
+    #: The exception that was raised, or is about to be.
+    sent: type[BaseException] | None = None
+    #: Whether the interrupt has been delivered.
+    is_raised: bool = False
 
     def call(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Call the function, and allow interrupts while it runs.
@@ -233,7 +227,7 @@ class FunctionWatch(ExecutorWatch):
             JobCancelled: its job is cancelled.
         """
         __tracebackhide__ = True
-        interrupter, number = self._interrupter, self._number
+        interrupter, number = self.interrupter, self._number
         alarm = None if self._timeout is None else interrupter.alarms.set(self._timeout, self._expire)
         interrupter.watches[number] = self
         if number in self._line.cancelled:  # checked after registering, so that a later cancel finds the watch
@@ -276,10 +270,10 @@ class FunctionWatch(ExecutorWatch):
     def explain(self, error: BaseException) -> None:
         """Add a note to an error of the run if the executor is its cause."""
         super().explain(error)
-        if self._interrupter.why_threads:
-            explain_thread(error, self._interrupter.why_threads)
-        if self._interrupter.why_loop:
-            explain_busy_loop(error, self._interrupter.why_loop)
+        if self.interrupter.why_threads:
+            explain_thread(error, self.interrupter.why_threads)
+        if self.interrupter.why_loop:
+            explain_busy_loop(error, self.interrupter.why_loop)
 
     def interrupt(self, kind: type[BaseException]) -> None:
         """Raise `kind` in the function, unless another interrupt was already requested. Thread-safe."""
@@ -287,7 +281,7 @@ class FunctionWatch(ExecutorWatch):
             if self._open:
                 self._unblock()
             self._wanted = kind
-            self._interrupter.interrupt(self)
+            self.interrupter.interrupt(self)
             if self.sent is None:
                 _call_later(_LONGEST_MASK, self._unmask_by_force)
 
@@ -352,13 +346,13 @@ class FunctionWatch(ExecutorWatch):
         if self._unmask():
             self._unblock()
             self.reopen()
-            self._interrupter.interrupt(self)
+            self.interrupter.interrupt(self)
 
     def _look_later(self) -> None:
-        self._next_look = self._interrupter.alarms.set(_LOOK_EVERY, self._look)
+        self._next_look = self.interrupter.alarms.set(_LOOK_EVERY, self._look)
 
     def _look(self) -> None:
-        if self._number in self._interrupter.watches:
+        if self._number in self.interrupter.watches:
             self._line.look()
             self._look_later()
 
@@ -366,7 +360,7 @@ class FunctionWatch(ExecutorWatch):
         """Interrupt the run from the alarm thread, and report it as overdue if it keeps running."""
         self.interrupt(JobTimeout)
         # This alarm is never cancelled: the supervisor knows which runs have ended.
-        self._interrupter.alarms.set(INTERRUPT_TIMEOUT, lambda: self._line.send(Overdue(self._number)))
+        self.interrupter.alarms.set(INTERRUPT_TIMEOUT, lambda: self._line.send(Overdue(self._number)))
 
 
 class Interrupter(Protocol):
