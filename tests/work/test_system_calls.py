@@ -93,8 +93,6 @@ def test_jobs_handed_over_together_cost_a_call_for_several(bench: Bench) -> None
 
 
 def test_a_job_costs_a_busy_worker_a_few_calls_and_no_wait_for_the_disk(bench: Bench) -> None:
-    # 4.0 calls on SQLite, 3.6 on RabbitMQ, 1.0 and 1.5 of them messages. One of these is the executor's word that it
-    # is done, which must not wait for what the next job takes.
     cost = bench.cost_of_working_off(1000, 4000)
 
     assert cost.syncs < 0.05

@@ -1,0 +1,38 @@
+"""A worker that drains a backlog of `bench.apps.kinds` in full batches: `python -m tests.work.drained [OPTIONS]`.
+
+It prints how often its supervisor has called each function of dibs, and SQLite. Comprehensions and generator
+expressions do not count. `executemany` counts once, because its number of rows depends on the times of the jobs.
+"""
+
+import os
+import sys
+import threading
+from collections import Counter
+from pathlib import Path
+
+import dibs
+from dibs.cli.main import main
+from tests.support.batching import fix_window
+
+_PACKAGE = f"{Path(dibs.__file__).parent}{os.sep}"
+_called, _statements = [], []
+
+
+def note(frame, event, function):
+    if event == "call":
+        _called.append(frame.f_code)
+    elif event == "c_call" and function.__name__ in {"execute", "executemany"}:
+        _statements.append(function.__name__)
+
+
+if __name__ == "__main__":
+    fix_window()
+    threading.setprofile(note)
+    sys.setprofile(note)
+    status = main(["worker", "tests.work.kinds:app", "--burst", "-p", "1", "-c", "1", *sys.argv[1:]])
+    sys.setprofile(None)
+    print(len(_statements), "statements")
+    for code, count in Counter(_called).most_common():
+        if code.co_filename.startswith(_PACKAGE) and not code.co_name.endswith(("comp>", "<genexpr>")):
+            print(count, f"{code.co_filename.removeprefix(_PACKAGE)}:{code.co_qualname}")
+    sys.exit(status)
