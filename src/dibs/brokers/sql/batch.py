@@ -12,7 +12,6 @@ from typing import Any
 
 import msgspec
 
-from dibs.brokers.sql.settlement import Settled
 from dibs.ledger.job_info import BODY_BYTES
 from dibs.ledger.tally import FirstRuns, FirstRunsByTask, MinuteSums
 from dibs.model.checkpoints import has_run_before
@@ -20,6 +19,8 @@ from dibs.model.headers import FLOW, SCHEDULE
 from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import ERROR_BYTES, Dead, Done, FannedOut, Outcome, RetryIn
+
+_Outcomes = Sequence[tuple[Delivery, Outcome]]
 
 #: An estimate of the bytes that a job's row and its index entries take, without its body and its result.
 _ROW_BYTES = 512
@@ -65,14 +66,14 @@ class Batch(tuple[tuple[Delivery, Outcome], ...]):
     finished: FinishedJobs
     messages: list[Message]
     logs: Sequence[tuple[str, Sequence[str]]]
-    rest: Settled
+    rest: _Outcomes
     #: There is no rest and no log, so one `JobTable.settle` stores everything.
     is_plain: bool
     #: An estimate of the bytes to write.
     size: int
     #: For the statistics, each outcome is in one of these. The first are counted together.
     first_runs: FirstRunsByTask
-    other_runs: Settled
+    other_runs: _Outcomes
 
     def to_sums(self, prefix: str, now: int) -> MinuteSums:
         """Return the sums for the minute of `now`. `prefix` is the namespace with its dot, or ""."""
@@ -83,7 +84,7 @@ class Batch(tuple[tuple[Delivery, Outcome], ...]):
         return sums
 
 
-def to_batch(outcomes: Settled) -> Batch:
+def to_batch(outcomes: _Outcomes) -> Batch:
     """Split outcomes, unless they are split already. This runs for every job, so it avoids calls."""
     if type(outcomes) is Batch:
         return outcomes

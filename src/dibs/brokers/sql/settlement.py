@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, assert_never
+from typing import Any, assert_never
 
 from msgspec.structs import replace
 
 from dibs.brokers.sql import rows
+from dibs.brokers.sql.batch import Batch
 from dibs.brokers.sql.changes import JobEnded
 from dibs.brokers.sql.runs import RunRow
 from dibs.brokers.tables.states import DELAYED, READY
@@ -17,9 +18,6 @@ from dibs.model.headers import CHECKPOINT, STARTED
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.starts import with_void_mark
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, Released, RetryIn, Run
-
-if TYPE_CHECKING:
-    from dibs.brokers.sql.batch import Batch
 
 #: `Delivery.receipt`: the job's `seq`, and the number that identifies its claim.
 Receipt = tuple[int, int]

@@ -52,20 +52,23 @@ def read_claim(connection: Connection, statement: str, values: Sequence[object],
 
 def _to_claim(cursor: Any, most_bytes: int) -> Claim:
     found: dict[str | None, list[Any]] = defaultdict(list)
-    size, is_cut = 0, False
+    size = 0
     try:
-        while not is_cut and (rows := cursor.fetchmany(claims.FREE_JOBS)):
+        while size <= most_bytes:
+            rows = cursor.fetchmany(claims.FREE_JOBS)
             for shared, alike in groupby(rows, _shared):
                 found[shared] += alike
+            if len(rows) < claims.FREE_JOBS:
+                break
             size += sum(map(len, filter(None, chain.from_iterable(map(_sized, rows)))))
-            is_cut = size > most_bytes and len(rows) == claims.FREE_JOBS
     finally:
         cursor.close()
     groups = []
     for shared, rows in found.items():
         _, *own = zip(*rows, strict=True)
-        groups.append(ClaimedGroup(*(_USUAL if shared is None else _decode(shared)), *own))
-    return Claim(groups, is_cut)
+        common: Any = _USUAL if shared is None else _decode(shared)
+        groups.append(ClaimedGroup(*common, *own))
+    return Claim(groups, is_cut=size > most_bytes)
 
 
 def _decode(shared: str) -> Any:
