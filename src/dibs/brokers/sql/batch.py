@@ -78,7 +78,8 @@ class Batch(tuple[tuple[Delivery, Outcome], ...]):
     def to_sums(self, prefix: str, now: int) -> MinuteSums:
         """Return the sums for the minute of `now`. `prefix` is the namespace with its dot, or ""."""
         sums = MinuteSums()
-        sums.add_first_runs(self.first_runs, prefix=prefix, now=now)
+        if self.first_runs:
+            sums.add_first_runs(self.first_runs, prefix=prefix, now=now)
         if self.other_runs:
             sums.add_all(self.other_runs, prefix=prefix, now=now)
         return sums
@@ -92,6 +93,7 @@ def to_batch(outcomes: _Outcomes) -> Batch:
     first_runs: dict[tuple[str, str | None], FirstRuns] = defaultdict(FirstRuns)
     rest, other_runs, logs = [], [], []
     size, queue, task, runs = 0, None, None, FirstRuns()
+    is_alone = len(outcomes) == 1  # counting together saves time only with many
     for delivery, outcome in outcomes:
         message = delivery.message
         headers, body_bytes = message.headers, len(message.body)
@@ -117,7 +119,7 @@ def to_batch(outcomes: _Outcomes) -> Batch:
             logs.append((message.id, run.log))
         since = message.due or message.enqueued
         is_later = message.attempt != 1 or message.crashes or (headers and has_run_before(headers, run.started))
-        if is_later or not (since and 0 < since <= run.started <= run.ended):
+        if is_alone or is_later or not (since and 0 < since <= run.started <= run.ended):
             other_runs.append((delivery, outcome))
             continue
         if message.task != task or message.queue != queue:

@@ -413,10 +413,11 @@ class SqlConsumer:
 
     def _has_made(self, batch: Batch) -> bool:
         """Tell whether `_is_mine` holds for a whole batch."""
-        receipts = set(batch.finished.receipts)
-        for delivery, _ in batch.rest:
-            receipts.add(delivery.receipt[1])
-        return not receipts or min(receipts) >> CLAIM_BITS == max(receipts) >> CLAIM_BITS == self._session.id
+        me = self._session.id
+        for receipt in {*batch.finished.receipts}:
+            if receipt >> CLAIM_BITS != me:
+                return False
+        return not batch.rest or all(self._is_mine(delivery) for delivery, _ in batch.rest)
 
     def _check_owner(self) -> None:
         check_owner(self._pid, is_open=self._session.is_open)

@@ -13,6 +13,7 @@ from contextlib import suppress
 
 from dibs.brokers.sql.batch import Batch, to_batch
 from dibs.brokers.sql.engine import Session
+from dibs.brokers.sql.settlement import Settled
 from dibs.brokers.tables import releases, task_sums
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, StoreGone
 from dibs.ledger.snapshot import WorkerInfo
@@ -56,10 +57,12 @@ class Recorder:
             batch = to_batch([each for each in batch if each[0].receipt not in ignored])
         jobs = self._session.jobs
         now, skew = jobs.now(), jobs.skew
-        earliest = min(filter(None, batch.finished.starts), default=0) + skew
-        is_added = self._tally.add_first_runs(batch.first_runs, earliest, now=now)
-        if left := batch.other_runs if is_added else batch:
-            self._tally.add_all(left, now=now, skew=skew)
+        left: Settled = batch
+        if batch.first_runs:
+            earliest = min(filter(None, batch.finished.starts)) + skew
+            if self._tally.add_first_runs(batch.first_runs, earliest, now=now):
+                left = batch.other_runs
+        self._tally.add_all(left, now=now, skew=skew)
         self._plan()
 
     def count_interrupted(self, task: str | None, run: Run) -> None:

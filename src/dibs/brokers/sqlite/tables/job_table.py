@@ -324,10 +324,10 @@ class SqliteJobTable(JobTable):
         Neighbours with the same times share one statement, which takes less than half of the time. This cost matters
         only for jobs that take less than a millisecond, and most of those have such neighbours.
         """
+        if len(finished.seqs) == 1:
+            (seq,), (receipt,), (started,), (ended,), (note,), (result,) = astuple(finished)
+            return connection.execute(_FINISH, (started, ended, worker, note, result, seq, receipt)).rowcount
         columns = finished.starts, finished.ends, repeat(worker), finished.notes
-        if len(finished.seqs) < _TOGETHER:
-            values = zip(*columns, finished.results, finished.seqs, finished.receipts, strict=False)
-            return connection.executemany(_FINISH, values).rowcount
         results = cast("JobConnection", connection).results
         found = end = 0
         single: list[tuple[Any, ...]] = []
@@ -489,10 +489,11 @@ def _hold(connection: Connection, seqs: Sequence[int], receipt: int) -> None:
     """Make these jobs running."""
     if not seqs:
         return
+    if len(seqs) == 1:
+        connection.execute(_HOLD_ONE, (receipt, now_ms(), seqs[0]))
+        return
     first, last = min(seqs), max(seqs)
-    if first == last:
-        connection.execute(_HOLD_ONE, (receipt, now_ms(), first))
-    elif last - first < len(seqs):  # a range needs no lookup per job
+    if last - first < len(seqs):  # a range needs no lookup per job
         connection.execute(_HOLD_RANGE, (receipt, now_ms(), first, last))
     else:
         connection.execute(_HOLD, (receipt, now_ms(), msgspec.json.encode(seqs).decode()))
