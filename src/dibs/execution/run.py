@@ -43,7 +43,7 @@ from dibs.outcome import (
     Run,
     clip_error,
 )
-from dibs.system.forks import PID
+from dibs.system.forks import PID, known_pid
 from dibs.system.identity import host_name
 from dibs.text.logformat import FORMAT, one_line
 
@@ -169,7 +169,7 @@ class Call(msgspec.Struct, frozen=True):
         __tracebackhide__ = True
         job = CurrentJob(self.message, watch, self.policy, self.signature)
         token = RUNNING.set(job)
-        started, pid = now_ms(), PID.get()
+        started, pid = now_ms(), known_pid() or PID.get()
         if self.body is not None:
             self.body.begin()
         if self.saver is not None:
@@ -182,20 +182,20 @@ class Call(msgspec.Struct, frozen=True):
                     call_inside, (self.hooks.arounds, job, self.function, self.args, self.kwargs, self.finish), {}
                 )
         except BaseException as error:
-            if PID.get() != pid:
+            if known_pid() != pid:
                 exit_child(error)
             if isinstance(error, passing):
                 raise
             return self._raised(watch, error, started)
         finally:
             RUNNING.reset(token)
-        if PID.get() != pid:
+        if known_pid() != pid:
             exit_child(None)
         run = Run(started, now_ms(), watch.lines())
         if watch.is_handed_over:  # otherwise half a job could count as done
             return Released()
-        if result is None and self.body is None:  # most jobs
-            return Done(b"null", None, run)
+        if self.body is None and (result is None or (type(result) is int and result.bit_length() < 64)):
+            return Done(codec.ENCODER.encode(result), None, run)  # most jobs return nothing, or a count or an id
         if type(result) not in _NEVER_AWAITABLE and inspect.isawaitable(result):
             return self._never_ran(
                 result,
@@ -210,7 +210,7 @@ class Call(msgspec.Struct, frozen=True):
         __tracebackhide__ = True
         job = CurrentJob(self.message, watch, self.policy, self.signature)
         token = RUNNING.set(job)
-        started, pid = now_ms(), PID.get()
+        started, pid = now_ms(), known_pid() or PID.get()
         if self.body is not None:
             self.body.begin()
         if self.saver is not None:
@@ -223,7 +223,7 @@ class Call(msgspec.Struct, frozen=True):
                     self.hooks.arounds, job, self.function, self.args, self.kwargs, self.finish
                 )
         except BaseException as error:
-            if PID.get() != pid:
+            if known_pid() != pid:
                 exit_child(error)
             if isinstance(error, passing):
                 raise
@@ -237,7 +237,7 @@ class Call(msgspec.Struct, frozen=True):
             return self._raised(watch, cause or error, started)
         finally:
             RUNNING.reset(token)
-        if PID.get() != pid:
+        if known_pid() != pid:
             exit_child(None)
         run = Run(started, now_ms(), watch.lines())
         if watch.is_handed_over:

@@ -8,6 +8,7 @@ A fork from C, as uWSGI makes it, runs no handler of `at_fork`. Correctness must
 
 from __future__ import annotations
 
+import functools
 import mmap
 import os
 import sys
@@ -64,6 +65,8 @@ class PerProcess(Generic[T]):
 
 #: Tells a forked child from its parent, on Linux without the system call of `os.getpid`.
 PID = PerProcess(os.getpid)
+#: Does as `PID.get` in a fifth of the time, but may return 0 until this process has called that.
+known_pid: Callable[[], int] = os.getpid if _KNOWN_PID is None else functools.partial(_KNOWN_PID.__getitem__, 0)
 
 
 def at_fork(**handlers: Callable[[], object]) -> None:

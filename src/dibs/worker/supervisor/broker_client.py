@@ -187,14 +187,10 @@ class BrokerClient:
             until_poll = min(until_poll, _FAULT_INTERVAL)
         return until_poll if timeout is None or until_poll < timeout else timeout
 
-    def end_all(self, ended: Sequence[tuple[Delivery, Outcome]], *, are_done: bool) -> None:
-        """Do as `end` for a batch, which is quick if all its jobs `are_done`."""
-        if are_done:
-            self._outcomes += ended
-            self.ended[Done] += len(ended)
-            return
-        for delivery, outcome in ended:
-            self.end(delivery, outcome)
+    def end_done(self, ended: Sequence[tuple[Delivery, Outcome]]) -> None:
+        """Do as `end` for jobs that are all done."""
+        self._outcomes += ended
+        self.ended[Done] += len(ended)
 
     def end(self, delivery: Delivery, outcome: Outcome) -> None:
         """Log an outcome and keep it for `record`. A dead letter gets its `on_dead` jobs."""

@@ -109,8 +109,7 @@ class Slots:
         marked: list[Delivery] = []
         plain: list[Delivery] = []
         for received in deliveries:
-            message = received.message
-            if received.returns == 0 and not (message.is_suspect or message.crashes):
+            if received.returns == 0 and not (received.message.is_suspect or received.message.crashes):
                 plain.append(received)
                 continue
             if received.returns != 0 and (outcome := judge_return(received, self.returns)) is not None:

@@ -230,7 +230,9 @@ class Supervisor:
         Jobs may have ended since `heard`. Judged by a later time, a slow broker would look like a long job.
         """
         if heard >= child.mirror_due:
+            held = len(child.running)
             self._read(child, with_mirror=True)
+            self._snapshots.is_stale |= len(child.running) < held
         if child.window.is_stale(len(child.running), heard):
             self._recall(child)
 
@@ -323,31 +325,33 @@ class Supervisor:
                 self._leaving[child] = time.monotonic() + _SILENT_TIMEOUT
 
     def _read(self, child: Child, *, with_mirror: bool = False) -> None:
-        """Handle an executor's frames in order, and neighbouring reports as one batch."""
+        """Handle an executor's frames in order, and the reports of neighbours that are done as one batch."""
         try:
             frames = child.link.read(is_ready=child.lifecycle.is_ready, with_mirror=with_mirror)
         except msgspec.DecodeError as error:
             log.error("executor killed: invalid message pid=%d error=%s", child.process.pid, error)
             child.process.kill()
             frames = []
-        outcomes: dict[int, Outcome] = {}
+        done: dict[int, Done] = {}
         timers: list[TimerStarted] = []
         for frame in frames:
-            if type(frame) is Finished:  # one per job, and `match` is slow
-                outcomes[frame.number] = frame.outcome
+            if type(frame) is Finished and type(frame.outcome) is Done:  # one per job, and `match` is slow
+                done[frame.number] = frame.outcome
             elif type(frame) is TimerStarted:
                 timers.append(frame)
             else:
-                self._on_reports(child, outcomes, timers)
-                outcomes, timers = {}, []
+                self._on_batch(child, done, timers)
+                done, timers = {}, []
                 self._on_frame(child, frame)
-        self._on_reports(child, outcomes, timers)
+        self._on_batch(child, done, timers)
         pause = self._spawn_pause
         if child.advance() and pause.seconds and child.process.started >= pause.began:  # older ones prove nothing
             pause.reset()
 
     def _on_frame(self, child: Child, frame: Frame) -> None:
         match frame:
+            case Finished(number=number, outcome=outcome):
+                self._on_finished(child, number, outcome)
             case ProgressFrame() | SaveRequest():
                 self._on_note(child, frame)
             case Overdue(number=number):
@@ -392,35 +396,34 @@ class Supervisor:
             self._collector.hear(child, frame.number, Note(checkpoint=frame.header))
             self._saves.hear(child, frame.number, frame.serial)
 
-    def _on_reports(self, child: Child, outcomes: dict[int, Outcome], timers: Sequence[TimerStarted] = ()) -> None:
-        """Finish runs, given their outcomes by number, and watch the time limits of those that still run."""
+    def _on_batch(self, child: Child, done: dict[int, Done], timers: Sequence[TimerStarted]) -> None:
+        """Finish the runs that are done, given by number, and watch the time limits of those that still run."""
         for began in timers:
-            if began.number not in outcomes:
+            if began.number not in done:
                 self._watchdog.begin(child, began)
                 self._stacks.expect(child, began)
-        if not outcomes:
+        if not done:
             return
-        self._snapshots.is_stale = True
-        others = [number for number, outcome in outcomes.items() if type(outcome) is not Done]
-        for number in others:
-            outcomes[number] = self._judge(child, number, outcomes[number])
-        ended = list(zip(self._slots.finish(child, *outcomes), outcomes.values(), strict=True))
-        self._client.end_all(ended, are_done=not others)
-        for number in outcomes.keys() & self._collector.runs:
+        ended = list(zip(self._slots.finish(child, *done), done.values(), strict=True))
+        self._client.end_done(ended)
+        for number in done.keys() & self._collector.runs:
             self._collector.end(number)
         if self._activity is not None:
             for delivery, outcome in ended:
-                if isinstance(outcome, Done):
-                    self._activity.add(delivery.message, outcome, time.monotonic())
+                self._activity.add(delivery.message, outcome, time.monotonic())
 
-    def _judge(self, child: Child, number: int, outcome: Outcome) -> Outcome:
-        """Return the outcome that counts for a run that is not done, and record a handover."""
+    def _on_finished(self, child: Child, number: int, outcome: Outcome) -> None:
+        if type(outcome) is Done:
+            self._on_batch(child, {number: outcome}, ())
+            return
         if number in child.cancels.deadlines:
-            return final(outcome)
+            outcome = final(outcome)
         if type(outcome) is Released and CHECKPOINT in child.running[number].message.headers:
             self._client.interrupt(child.running[number], child.run_of(number))
             log.info("job handed over at its checkpoint job=%s", ids([child.running[number]]))
-        return outcome
+        self._client.end(self._slots.finish(child, number)[0], outcome)
+        if number in self._collector.runs:
+            self._collector.end(number)
 
     def _on_warned(self, warning: Warned) -> None:
         if warning not in self._warnings:  # every executor sends the same ones
@@ -661,7 +664,8 @@ class Supervisor:
         self._read(child, with_mirror=True)
         if child.lingering and child.verdicts is not None:
             child.lifecycle.retire()  # its death is not a failed start
-        self._on_reports(child, dict(child.lingering))
+        for number, outcome in list(child.lingering.items()):
+            self._on_finished(child, number, outcome)
         self._marker.adopt(child)
 
     def _note_failed_start(self) -> None:
