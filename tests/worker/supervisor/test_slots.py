@@ -584,3 +584,14 @@ def test_each_executor_gets_its_share_of_a_batch_at_once(monkeypatch):
     slots.assign([delivery(name) for name in "abcde"])
 
     assert shares == [["c"], ["a", "d"], ["b", "e"]]
+
+
+def test_a_large_batch_is_shared_in_pieces_that_fit_the_room():
+    slots, (wide, narrow) = make(1, 2)
+    wide._slots, narrow._slots = 700, 130
+
+    slots.assign([delivery(str(number)) for number in range(830)])
+
+    assert (len(wide.ids), len(narrow.ids)) == (700, 130)
+    assert wide.ids[:100] == [str(number) for number in range(100)]
+    assert sorted(map(int, wide.ids + narrow.ids)) == list(range(830))

@@ -26,6 +26,8 @@ from dibs.worker.supervisor.crashes import (
 from dibs.worker.supervisor.executor_process import ExecutorExit
 
 Ended = tuple[Delivery, Outcome]
+#: A large batch is cut into about this many pieces for each executor. Neighbours are stored with fewer statements.
+_PIECES = 4
 
 
 class Slots:
@@ -137,7 +139,7 @@ class Slots:
         return ended
 
     def _spread(self, deliveries: list[Delivery]) -> None:
-        """Start each delivery in the executor that has room and the fewest jobs."""
+        """Start each delivery, or each piece of a large batch, in the executor that has room and the fewest jobs."""
         children = list(filter(_is_open, self.children))
         if len(children) == 1:
             children[0].start(self._numbers, *deliveries)
@@ -145,10 +147,13 @@ class Slots:
         shares: list[list[Delivery]] = [[] for _ in children]
         rooms = [child.room for child in children]
         crowding = sorted((rooms[index] == 0, len(child.running), index) for index, child in enumerate(children))
-        for delivery in deliveries:
+        place, most = 0, len(deliveries) // (_PIECES * len(children)) if len(deliveries) > self.total else 1
+        while place < len(deliveries):
             _, held, index = crowding[0]
-            shares[index].append(delivery)
-            heapq.heapreplace(crowding, (len(shares[index]) >= rooms[index], held + 1, index))
+            count = max(1, min(most, rooms[index] - len(shares[index])))
+            shares[index] += deliveries[place : place + count]
+            place += count
+            heapq.heapreplace(crowding, (len(shares[index]) >= rooms[index], held + count, index))
         for child, share in zip(children, shares, strict=True):
             if share:
                 child.start(self._numbers, *share)

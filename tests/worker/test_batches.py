@@ -1,0 +1,161 @@
+"""Reports on their way from an executor's line to its supervisor's link: each arrives once, and in order."""
+
+import os
+import sys
+from contextlib import closing
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dibs.model.message import Message
+from dibs.outcome import Done
+from dibs.system import permits, shared_memory
+from dibs.worker import mirror
+from dibs.worker.executor import outbox
+from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.frames import Finished, FrameReader, RecycleRequest, Start, TimerStarted, pack
+from dibs.worker.supervisor.link import Channels, Link
+
+pytestmark = [pytest.mark.core, pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the mirror")]
+
+JOB = Message(body=b"", queue="q", id="a", task="t")
+
+
+class Pair:
+    """Both ends of a connection, with a mirror."""
+
+    def __init__(self):
+        self.channels = Channels()
+        self.link = Link(self.channels)
+        self.line = SupervisorLine(os.dup(self.channels.theirs.fileno()), os.dup(self.channels.permits))
+        self.memory = shared_memory.create(mirror.BYTES)
+        self.link.mirror, self.line._outbox.mirror = mirror.Mirror(self.memory), mirror.Mirror(self.memory)
+
+    def assign(self, count, *, may_hold=True):
+        self.link.post_starts(range(count), [JOB] * count, body_bytes=0, may_hold=may_hold)
+        self.link.flush()
+        self.line.read()
+
+    def run(self, result=b"1"):
+        number = self.line.take().number
+        self.line.finish(number, Done(result))
+        return Finished(number, Done(result))
+
+    def read(self, *, with_mirror=False):
+        return self.link.read(is_ready=True, with_mirror=with_mirror)
+
+    def close(self):
+        self.line._close()
+        self.link.close()
+        os.close(self.memory)
+
+
+@pytest.fixture(autouse=True, scope="module")
+def patience():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(outbox, "HOLD_SECONDS", 3600.0)
+        yield
+
+
+@pytest.fixture
+def pair():
+    with closing(Pair()) as made:
+        yield made
+
+
+def test_outside_a_backlog_each_outcome_is_sent_at_once(pair):
+    pair.assign(3, may_hold=False)
+
+    ended = pair.run()
+
+    assert pair.read() == [ended]
+
+
+def test_the_outcomes_of_a_backlog_leave_with_the_last_one(pair):
+    pair.assign(3)
+
+    ended = [pair.run(), pair.run()]
+    before = pair.read()
+    ended.append(pair.run())
+
+    assert (before, pair.read()) == ([], ended)
+
+
+def test_an_outcome_waits_only_for_its_time(pair, monkeypatch):
+    monkeypatch.setattr(outbox, "HOLD_SECONDS", 0.0)
+    pair.assign(3)
+
+    ended = pair.run()
+
+    assert pair.read() == [ended]
+
+
+def test_the_outcomes_leave_when_the_other_jobs_were_recalled(pair):
+    pair.assign(3)
+    ended = pair.run()
+
+    pair.link.revoke_permits()
+
+    assert pair.line.take() is None
+    assert pair.read() == [ended]
+
+
+def test_the_time_limit_of_a_job_that_hangs_is_in_the_mirror(pair):
+    pair.assign(3)
+    ended = pair.run()
+
+    pair.line.start_timer(began := TimerStarted(pair.line.take().number, 1.0, None, "failed"))
+
+    assert pair.read(with_mirror=True) == [ended, began]
+
+
+def test_a_mirror_that_is_half_written_gives_nothing_and_loses_nothing(pair):
+    pair.assign(2)
+    ended = [pair.run(b"12345")]
+    place = os.pread(pair.memory, 100, 0).index(b"12345")
+
+    os.pwrite(pair.memory, b"9", place)
+    torn = pair.read(with_mirror=True)
+    os.pwrite(pair.memory, b"1", place)
+    ended.append(pair.run())
+
+    assert (torn, pair.read()) == ([], ended)
+
+
+@given(st.lists(st.sampled_from(["short", "large", "huge", "frame", "read", "look"]), max_size=25))
+def test_each_frame_arrives_once_and_in_order_whenever_the_mirror_is_read(steps):
+    results = {"short": b"1", "large": bytes(mirror.BYTES // 3), "huge": bytes(mirror.BYTES)}
+    sent, got = [], []
+    with closing(Pair()) as pair:
+        pair.assign(len(steps) + 1)
+
+        for step in steps:
+            if step == "frame":
+                pair.line.send(RecycleRequest())
+                sent.append(RecycleRequest())
+            elif step in results:
+                sent.append(pair.run(results[step]))
+            if step != "short":  # the socket has little room
+                got += pair.read(with_mirror=step == "look")
+        got += pair.read(with_mirror=True)
+
+    assert got == sent
+
+
+def test_large_bodies_do_not_share_a_frame(pair):
+    large = Message(body=bytes(200_000), queue="q", id="a", task="t")
+
+    pair.link.post_starts([1, 2, 3], [large] * 3, body_bytes=600_000, may_hold=False)
+
+    assert [len(frame.jobs) for frame in FrameReader().feed(pair.link._outbox)] == [1, 1, 1]
+
+
+def test_an_executor_serves_a_supervisor_of_0_4_that_was_started_before_the_upgrade(pair):
+    permits.give(pair.channels.permit_writer, bytes(2))
+    pair.channels.socket.sendall(pack([Start(1, 0, JOB), Start(2, 0, JOB)]))
+    pair.line.read()
+
+    ended = pair.run()
+
+    assert pair.channels.socket.recv(4096) == pack([ended])
