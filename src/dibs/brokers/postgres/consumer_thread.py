@@ -60,8 +60,6 @@ class ConsumerThread:
         self._prefix = prefix
         self._requests = Requests()
         self._failures = 0
-        #: The last turn had many outcomes, and its claim left jobs in the queues.
-        self._is_in_backlog = False
         #: When each cause of the present outage was last logged.
         self._warnings: dict[str, float] = {}
         #: The receipts of a settle that has not been answered.
@@ -128,9 +126,6 @@ class ConsumerThread:
     def _serve(self) -> None:
         mailbox = self._mailbox
         while not mailbox.is_abandoned:
-            if self._is_in_backlog:
-                self._is_in_backlog = False
-                mailbox.gather()
             self._requests = mailbox.collect(self._requests)
             is_closing, has_reconnected = self._requests.is_closing, False
             try:
@@ -228,7 +223,6 @@ class ConsumerThread:
         if goes_ahead:
             with self._session.connection.sending_ahead(self._pass_on_early):
                 self._record(batch)
-            self._is_in_backlog = consumer.may_claim_unseen
         else:
             self._record(batch)
         if claimed := consumer.collect_claims():

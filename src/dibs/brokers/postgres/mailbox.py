@@ -29,10 +29,6 @@ from dibs.outcome import Outcome, Released
 from dibs.schedules.members import Member
 from dibs.system.polling import Waker
 
-#: Seconds for which `gather` may hold an outcome back. With its wait in the executor, that makes less than 25 ms.
-_GATHER = 0.012
-#: `gather` ends when the owner holds fewer jobs than this, or has room for `_REFILL` times as many as it holds.
-_PLENTY, _REFILL = 64, 2
 _receipt = attrgetter("receipt")
 
 
@@ -92,9 +88,6 @@ class Mailbox:
         self._lock = threading.Lock()
         self._changed = threading.Condition(self._lock)
         self._is_unannounced = self._is_thread_woken = False
-        self._is_gathering = False
-        #: When the oldest outcome in `_requests` was posted.
-        self._first_post = 0.0
         self._users = 2
         self._requests = Requests()
         #: The numbers of the last post that the thread has handled, and of the last that the owner has waited for.
@@ -125,8 +118,6 @@ class Mailbox:
         with self._lock:
             requests = self._requests
             requests.notes += notes
-            if not requests.outcomes:
-                self._first_post = time.monotonic()
             requests.outcomes += outcomes
             requests.polls_scheduler |= polls_scheduler
             requests.number += 1
@@ -173,8 +164,6 @@ class Mailbox:
             if self._requests.outcomes:
                 self._wake_thread()
             self._awaited = number
-            if self._is_gathering:
-                self._changed.notify_all()
             return self._changed.wait_for(lambda: self._answered >= number or self._error is not None, timeout)
 
     def check_running(self) -> None:
@@ -205,8 +194,6 @@ class Mailbox:
             self._room = max(0, limit - len(taken) - len(self._arrived)) if is_claiming else 0
             must_wake = not self._is_thread_woken and bool(self._requests.outcomes or (self._room and not had_room))
             self._is_thread_woken |= must_wake
-            if self._is_gathering and self._has_gathered():
-                self._changed.notify_all()
         if must_wake:  # outside the lock, which the thread needs first
             self.for_thread.wake()
         return taken
@@ -263,19 +250,6 @@ class Mailbox:
         with self._lock:
             is_early = self.reconciler is not None and not self.reconciler.has_begun
             return 0 if self.is_closing or self._is_requeueing or is_early else self._room
-
-    def gather(self) -> None:
-        """Let outcomes and room accumulate while the owner has plenty of jobs. A turn costs as much as 40 jobs."""
-        with self._lock:
-            began = self._first_post if self._requests.outcomes else time.monotonic()
-            self._is_gathering = self._is_thread_woken = True
-            self._changed.wait_for(self._has_gathered, began + _GATHER - time.monotonic())
-            self._is_gathering = False
-
-    def _has_gathered(self) -> bool:
-        requests, held = self._requests, len(self._taken) + len(self._arrived)
-        is_urgent = bool(requests.starts or requests.saves) or self.is_closing or self._awaited > self._answered
-        return is_urgent or held < _PLENTY or self._room >= _REFILL * held
 
     def collect(self, unfinished: Requests) -> Requests:
         """Return the new requests, after those that a failed turn has left."""
@@ -379,8 +353,6 @@ class Mailbox:
             return tuple(self._taken[receipt] for receipt in receipts if receipt in self._taken)
 
     def _wake_thread(self) -> None:
-        if self._is_gathering:
-            self._changed.notify_all()
-        elif not self._is_thread_woken:
+        if not self._is_thread_woken:
             self._is_thread_woken = True
             self.for_thread.wake()
