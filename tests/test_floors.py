@@ -28,6 +28,7 @@ FLOORS = {
     "dibs.brokers.tables": 1,
     "dibs.brokers.sql": 1,
     "dibs.brokers.flows": 1,
+    "dibs.brokers.batches": 1,
     "dibs.brokers.contract": 1,
     "dibs.brokers.faults": 1,
     "dibs.brokers.schedules": 1,

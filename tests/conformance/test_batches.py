@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import asdict, replace
 
 from dibs.brokers.sql import claims
-from dibs.brokers.sql.batch import to_batch
 from dibs.brokers.sql.recorder import Recorder
+from dibs.brokers.sql.split_batch import split
 from dibs.ledger.job_info import BODY_BYTES
 from dibs.ledger.statistics import MINUTE
 from dibs.ledger.tally import MinuteSums
@@ -109,7 +109,7 @@ def test_first_runs_have_the_same_sums_as_single_outcomes(seed):
     tasks.add_all(outcomes, now=now, skew=0)
     recorder = Recorder(SimpleNamespace(jobs=SimpleNamespace(now=lambda: now, skew=0)), "a")
 
-    batch = to_batch(outcomes)
+    batch = split(outcomes)
     recorder.count(batch, ())
 
     assert batch.first_runs

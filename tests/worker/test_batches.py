@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dibs.model.message import Message
+from dibs.model.message import Delivery, Message
 from dibs.outcome import Done
 from dibs.system import permits, shared_memory
 from dibs.worker import mirror
@@ -33,7 +33,7 @@ class Pair:
         self.link.mirror, self.line._outbox.mirror = mirror.Mirror(self.memory), mirror.Mirror(self.memory)
 
     def assign(self, count, *, may_hold=True):
-        self.link.post_starts(range(count), [JOB] * count, body_bytes=0, may_hold=may_hold)
+        self.link.post_starts(0, [Delivery(message=JOB, receipt=None)] * count, body_bytes=0, may_hold=may_hold)
         self.link.flush()
         self.line.read()
 
@@ -146,9 +146,9 @@ def test_each_frame_arrives_once_and_in_order_whenever_the_mirror_is_read(steps)
 def test_large_bodies_do_not_share_a_frame(pair):
     large = Message(body=bytes(200_000), queue="q", id="a", task="t")
 
-    pair.link.post_starts([1, 2, 3], [large] * 3, body_bytes=600_000, may_hold=False)
+    pair.link.post_starts(1, [Delivery(message=large, receipt=None)] * 3, body_bytes=600_000, may_hold=False)
 
-    assert [len(frame.jobs) for frame in FrameReader().feed(pair.link._outbox)] == [1, 1, 1]
+    assert [len(frame.messages) for frame in FrameReader().feed(pair.link._outbox)] == [1, 1, 1]
 
 
 def test_an_executor_serves_a_supervisor_of_0_4_that_was_started_before_the_upgrade(pair):

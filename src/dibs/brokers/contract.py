@@ -473,6 +473,15 @@ class Consumer(Protocol):
         """
         ...
 
+    def use_groups(self) -> None:
+        """Let `receive` and `exchange` return alike jobs as columns (`batches.py`). Until then they return lists.
+
+        A worker calls this before it receives. `settle` always accepts groups.
+
+        Held by `tests/conformance/test_batches.py`.
+        """
+        ...
+
     def run_in_background(self) -> None:
         """Stop waiting for a distant server: `receive` and `settle` then only pass requests on.
 
@@ -496,8 +505,10 @@ class Consumer(Protocol):
         """Return the seconds until `receive` should be called even if `fileno` is not readable. None: never."""
         ...
 
-    def receive(self, limit: int) -> list[Delivery]:
-        """Return at most `limit` deliveries, possibly none, without blocking.
+    def receive(self, limit: int) -> Sequence[Delivery]:
+        """Return a batch of at most `limit` deliveries, possibly none, without blocking.
+
+        A batch of large jobs may be shorter although more are ready. `timeout` is then 0.
 
         `fileno` then stays unreadable until something changes, so the owner calls again whenever a slot becomes free.
         With `limit=0`, this only does housekeeping, such as requeueing the jobs of a dead worker.
@@ -540,7 +551,7 @@ class Consumer(Protocol):
         """
         ...
 
-    def exchange(self, outcomes: Sequence[tuple[Delivery, Outcome]], limit: int) -> list[Delivery] | None:
+    def exchange(self, outcomes: Sequence[tuple[Delivery, Outcome]], limit: int) -> Sequence[Delivery] | None:
         """Do as `settle` and then `receive`, if one step for both is cheaper. None: neither was done, so call them.
 
         It returns None for a lost delivery and for outcomes that have failed before. So the error of a claim never

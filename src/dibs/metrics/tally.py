@@ -6,8 +6,11 @@ names: tasks that it does not have, as strangers may send them, are counted as o
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+from operator import sub
 
+from dibs.brokers.batches import DoneGroup, parts_of
 from dibs.metrics.exposition import Family, Sample
 from dibs.model.checkpoints import has_run_before
 from dibs.model.message import Delivery
@@ -39,13 +42,13 @@ class Spread:
         #: In ms.
         self.total = 0
 
-    def add(self, duration: int) -> None:
+    def add(self, duration: int, times: int = 1) -> None:
         """Count one, in ms. Clocks of several hosts may differ: what began before it was handed over waited 0."""
         if duration > 0:
-            self.counts[duration.bit_length() if duration < _MOST else _BUCKETS] += 1
-            self.total += duration
+            self.counts[duration.bit_length() if duration < _MOST else _BUCKETS] += times
+            self.total += duration * times
         else:
-            self.counts[0] += 1
+            self.counts[0] += times
 
     def samples(self, labels: dict[str, str]) -> list[Sample]:
         """Return it as a histogram has it, in seconds."""
@@ -81,6 +84,23 @@ class OutcomeCounters:
 
     def count(self, outcomes: Iterable[tuple[Delivery, Outcome]]) -> None:
         """Count a batch. Releases and requeues without a run do not count, and of a snooze only the run does."""
+        for part in parts_of(outcomes if isinstance(outcomes, Sequence) else list(outcomes)):
+            if type(part) is DoneGroup:
+                self._count_group(part)
+            else:
+                self._count_each(part)
+
+    def _count_group(self, done: DoneGroup) -> None:
+        queue = done.jobs.columns.common.queue
+        for task, (since, starts, ends) in done.by_task().items():
+            found = self._new(queue, task, Done)
+            found.count += len(starts)
+            found.ready_since = since[-1]
+            for spread, durations in (found.duration, map(sub, ends, starts)), (found.wait, map(sub, starts, since)):
+                for duration, times in Counter(durations).items():
+                    spread.add(duration, times)
+
+    def _count_each(self, outcomes: Iterable[tuple[Delivery, Outcome]]) -> None:
         series = self._series
         for delivery, outcome in outcomes:
             kind = type(outcome)

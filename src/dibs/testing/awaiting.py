@@ -39,7 +39,7 @@ class AwaitingConsumer(SqlConsumer):
         session = MemoryWorkerSession(engine.database, engine.notifier, queues, self._table)
         super().__init__(session, queues, prefix="")
 
-    def receive(self, limit: int) -> list[Delivery]:
+    def receive(self, limit: int) -> Sequence[Delivery]:
         with self._session.read():
             job, status = self._awaited.read()
             if status not in ("ready", "pending"):

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from dibs.brokers.batches import Columns
 from dibs.brokers.contract import Queue
 from dibs.client.gating import Gating
 from dibs.execution.outcome_log import LogEntry
@@ -49,7 +50,7 @@ class Setup(msgspec.Struct, frozen=True, tag=0, array_like=True):
 
 
 class Start(msgspec.Struct, frozen=True, tag=1, array_like=True, gc=False):
-    """One job of `Starts`. A supervisor of dibs 0.4 sends it alone, also after the package was upgraded under it."""
+    """One job of `Starts`. A supervisor of dibs 0.4 sends it as a frame, also to the executors of an upgrade."""
 
     #: The supervisor's number for this run, which the reply repeats.
     number: int
@@ -59,9 +60,13 @@ class Start(msgspec.Struct, frozen=True, tag=1, array_like=True, gc=False):
 
 
 class Starts(msgspec.Struct, frozen=True, tag=22, array_like=True, gc=False):
-    """To an executor: run these jobs."""
+    """To an executor: run these jobs, whose runs have consecutive numbers."""
 
-    jobs: list[Start]
+    first: int
+    epoch: int
+    #: The jobs are in one of these two.
+    messages: list[Message]
+    columns: Columns | None = None
     #: Whether reports may wait for a batch from now on. The supervisor then reads the `Mirror` if none comes.
     may_hold: bool = False
 
@@ -122,6 +127,16 @@ class Finished(msgspec.Struct, frozen=True, tag=6, array_like=True, gc=False):
     outcome: Outcome
 
 
+class Returned(msgspec.Struct, frozen=True, tag=24, array_like=True, gc=False):
+    """From an executor, in a backlog: a run is done. These are the values of a `DoneGroup`."""
+
+    number: int
+    started: int
+    ended: int
+    result: bytes
+    log: list[str] | None
+
+
 class StartRequest(msgspec.Struct, frozen=True, tag=15, array_like=True):
     """From an executor: a job with `on_crash="bury"` waits in its slot until its start mark is stored."""
 
@@ -155,7 +170,7 @@ class TimerStarted(msgspec.Struct, frozen=True, tag=7, array_like=True, gc=False
 
 
 #: The frames that an ordinary job causes.
-Report = Finished | TimerStarted
+Report = Returned | Finished | TimerStarted
 
 
 class Reports(msgspec.Struct, frozen=True, tag=23, array_like=True, gc=False):
@@ -309,6 +324,7 @@ Frame = (
     | Ready
     | StartFailed
     | Finished
+    | Returned
     | StartRequest
     | StartAnswer
     | Starting

@@ -11,7 +11,7 @@ from dibs.brokers.flows.table import FlowTable
 from dibs.brokers.postgres import database, shared_session
 from dibs.brokers.postgres.pipelining import PipeliningConsumer
 from dibs.brokers.postgres.worker_session import PostgresWorkerSession
-from dibs.brokers.sql.batch import to_batch
+from dibs.brokers.sql.split_batch import split
 from dibs.model.flows import Stencil, with_membership
 from dibs.outcome import Dead, Done
 from tests.brokers.postgres.clerks import HOUR, ids, messages, new_clerk_fixture, race  # noqa: F401
@@ -174,7 +174,7 @@ def test_a_worker_whose_transaction_on_a_flow_outlasts_its_lease_may_complete_it
         judge = postgres_world.open().consume(["q"], limit=1)
         judge.run_in_background()
 
-        with slow._settling(to_batch(outcomes)) as changing:
+        with slow._settling(split(outcomes)) as changing:
             changing.settle(outcomes, "h:1")
             postgres_world.sql("UPDATE dibs.dibs_sessions SET lease = '1 ms' WHERE worker = 1")
             let_judge(postgres_world)

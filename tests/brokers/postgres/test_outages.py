@@ -7,6 +7,7 @@ import pytest
 from dibs.brokers.postgres import errors, liveness, worker_session
 from dibs.brokers.postgres.pipelining import PipeliningConsumer
 from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.sql.held import Held
 from dibs.errors import AccessRefused, BrokerBusy, BrokerUnavailable, StoreGone
 from dibs.outcome import Done
 from tests.brokers.postgres.consumers import hold, long_lease_fixture, no_polling_fixture, status  # noqa: F401
@@ -22,7 +23,8 @@ def lose_first_answer(monkeypatch, method):
 
     def lose(consumer, argument):
         monkeypatch.setattr(SqlConsumer, method, original)
-        held = dict(consumer._held)
+        held = Held()
+        held.add(list(consumer._held.values()))
         original(consumer, argument)
         consumer._held = held
         consumer._connection.close()

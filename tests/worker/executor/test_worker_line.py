@@ -102,7 +102,7 @@ def test_a_permit_is_there_before_its_frame(monkeypatch: pytest.MonkeyPatch) -> 
 
     with closing(child), closing(child.link._socket):
         child.link._socket = cast("socket.socket", SimpleNamespace(send=send, close=lambda: None))
-        child.start(iter([1]), Delivery(message=start(1).message, receipt=None))
+        child.start(iter([1]), [Delivery(message=start(1).message, receipt=None)])
         child.link.flush()
 
     assert permits == [b"\0"]  # the executor wakes up once, and begins

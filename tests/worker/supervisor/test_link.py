@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs.model.message import Message
+from dibs.model.message import Delivery, Message
 from dibs.system import permits
 from dibs.worker.frames import FrameReader, RecycleRequest, pack
 from dibs.worker.supervisor.link import Channels, Link
@@ -26,7 +26,7 @@ def link(channels):
 
 
 def post(link, *numbers, job=JOB):
-    link.post_starts(numbers, [job] * len(numbers), body_bytes=len(job.body) * len(numbers), may_hold=False)
+    link.post_starts(numbers[0], [Delivery(message=job, receipt=None)] * len(numbers), body_bytes=0, may_hold=False)
 
 
 def test_the_jobs_whose_permits_are_unused_or_unsent_are_recalled(link, channels):
@@ -46,7 +46,7 @@ def test_a_job_after_a_recall_has_another_epoch(link, channels):
 
     link.flush()
 
-    assert [batch.jobs[0].epoch for batch in FrameReader().feed(channels.theirs.recv(4096))] == [0, 1]
+    assert [batch.epoch for batch in FrameReader().feed(channels.theirs.recv(4096))] == [0, 1]
     assert permits.take(channels.permits, 9) == b"\1"
 
 

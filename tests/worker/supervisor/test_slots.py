@@ -41,7 +41,7 @@ class FakeChild:
     def run_of(self, number: int) -> Run:
         return Run(number, number + 1)
 
-    def start(self, numbers, *deliveries):
+    def start(self, numbers, deliveries):
         self.running |= {next(numbers): delivery for delivery in deliveries}
 
     def finish(self, *numbers: int) -> list[Delivery]:
@@ -578,7 +578,7 @@ def test_a_suspect_with_a_rate_goes_back_to_the_broker_and_finds_a_free_executor
 def test_each_executor_gets_its_share_of_a_batch_at_once(monkeypatch):
     slots, children = make(2, 3)
     shares = []
-    monkeypatch.setattr(FakeChild, "start", lambda _, __, *share: shares.append([each.receipt for each in share]))
+    monkeypatch.setattr(FakeChild, "start", lambda _, __, share: shares.append([each.receipt for each in share]))
     children[0].running[0] = delivery("old")
 
     slots.assign([delivery(name) for name in "abcde"])
@@ -593,5 +593,5 @@ def test_a_large_batch_is_shared_in_pieces_that_fit_the_room():
     slots.assign([delivery(str(number)) for number in range(830)])
 
     assert (len(wide.ids), len(narrow.ids)) == (700, 130)
-    assert wide.ids[:100] == [str(number) for number in range(100)]
+    assert wide.ids[:200] == [str(number) for number in range(200)]
     assert sorted(map(int, wide.ids + narrow.ids)) == list(range(830))

@@ -38,7 +38,7 @@ def supervisor(child, monkeypatch):
 
 def assign(child, count):
     message = Message(body=b"", queue="q", id="a", task="t")
-    child.start(itertools.count(), *(Delivery(message=message, receipt=number) for number in range(count)))
+    child.start(itertools.count(), [Delivery(message=message, receipt=number) for number in range(count)])
 
 
 def steps_of_a_turn(supervisor):
@@ -72,7 +72,7 @@ def test_a_slow_broker_does_not_make_prefetched_jobs_stale(supervisor, child, mo
 def test_a_turn_does_not_search_the_time_limits_of_running_jobs(supervisor, child, monkeypatch):
     monkeypatch.setattr(child, "slots", 1000)
     assign(child, 1000)
-    supervisor._on_batch(child, {}, [TimerStarted(number, 3600.0, None, "failed") for number in child.running])
+    supervisor._on_batch(child, [], [TimerStarted(number, 3600.0, None, "failed") for number in child.running])
 
     assert steps_of_a_turn(supervisor) < 1000
 

@@ -113,10 +113,10 @@ def test_an_idle_slot_beside_a_long_job_does_not_count_as_a_slow_job():
     child = Child(Setup("tests.crash.tasks:app", "memory://", 2))
     delivery = Delivery(message=Message(body=b"", queue="q", id="a", task="t"), receipt="a")
     try:
-        child.start(iter([1]), delivery)
+        child.start(iter([1]), [delivery])
         child.window.progress = long_ago = child.window.progress - 60
 
-        child.start(iter([2]), delivery)
+        child.start(iter([2]), [delivery])
 
         assert child.window.progress > long_ago
     finally:

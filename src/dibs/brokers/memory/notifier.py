@@ -50,7 +50,8 @@ class MemoryNotifier:
             for call, job_id in changes.merged.items():
                 if call in self.watchers:
                     self.watchers.setdefault(job_id, []).extend(self.watchers.pop(call))
-            if watched := [event.id for event in changes.ended if event.id in self.watchers]:
+            ended = dict.fromkeys([*changes.done, *(event.id for event in changes.ended)])
+            if watched := [job_id for job_id in ended if job_id in self.watchers]:
                 self._resolve(watched, missing=_FORGOTTEN)
 
     def make_up(self) -> None:

@@ -147,7 +147,7 @@ class MemoryWorkerSession(MemorySession, WorkerSession):
     def publish_status(self, status: WorkerInfo) -> None:
         self._mailbox.status = status
 
-    def claim(self, write: Callable[[int, bool], list[Delivery]], limit: int) -> list[Delivery]:
+    def claim(self, write: Callable[[int, bool], Sequence[Delivery]], limit: int) -> Sequence[Delivery]:
         """See `WorkerSession.claim`. The jobs of several queues are claimed one by one, which keeps their order."""
         if not self._has_several_queues:
             return super().claim(write, limit)

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 
+from dibs.brokers.batches import ungrouped
 from dibs.brokers.faults import Faults
 from dibs.brokers.postgres.consumer_thread import ConsumerThread
 from dibs.brokers.postgres.database import Database
@@ -49,6 +50,7 @@ class PostgresConsumer:
     def __init__(self, database: Database, queues: Sequence[str], *, prefix: str) -> None:
         self._pid = os.getpid()
         self._database = database
+        self._uses_groups = False
         self._mailbox = mailbox = Mailbox()
         try:
             self._thread = ConsumerThread(database, mailbox, queues, prefix=prefix)
@@ -73,6 +75,9 @@ class PostgresConsumer:
     def use_strict_order(self) -> None:
         self._mailbox.is_strict = True
         self._wait(self._mailbox.post())
+
+    def use_groups(self) -> None:
+        self._uses_groups = True
 
     def run_in_background(self) -> None:
         self._mailbox.is_in_background = True
@@ -103,21 +108,19 @@ class PostgresConsumer:
         left = self._mailbox.lease_end - time.monotonic()
         return left if 0 < left < math.inf else None
 
-    def receive(self, limit: int) -> list[Delivery]:
+    def receive(self, limit: int) -> Sequence[Delivery]:
         self._check_owner()
         mailbox = self._mailbox
-        if mailbox.is_in_background:
-            if mailbox.refused:
-                self._report_refused()
-            return mailbox.take(limit)
-        is_answered = limit <= 0 or self._wait(mailbox.ask(limit))
+        if mailbox.is_in_background and mailbox.refused:
+            self._report_refused()
+        is_answered = mailbox.is_in_background or limit <= 0 or self._wait(mailbox.ask(limit))
         taken = mailbox.take(limit)
         if not (taken or is_answered):
             timeout = self._database.timeout
             raise mailbox.outage or BrokerUnavailable(
                 f"{self._database.location} did not answer within {timeout:g} s."
             )
-        return taken
+        return taken if self._uses_groups else list(taken)
 
     def mark_start(self, delivery: Delivery) -> Future[MarkAnswer]:
         self._check_owner()
@@ -133,7 +136,7 @@ class PostgresConsumer:
             mailbox.check_running()
             if refused := mailbox.take_refused():
                 raise ReceiptLost(refused)
-        elif mailbox.outage is None and any(delivery.returns for delivery, _ in outcomes):
+        elif mailbox.outage is None and any(delivery.returns for delivery, _ in ungrouped(outcomes)):
             mailbox.wait(number, _SUSPECT_TIMEOUT)  # the job that starts next may kill this worker too
 
     def exchange(self, outcomes: Settled, limit: int) -> None:

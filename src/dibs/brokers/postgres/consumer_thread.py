@@ -22,9 +22,9 @@ from dibs.brokers.postgres.mailbox import Mailbox, Requests
 from dibs.brokers.postgres.pipelining import PipeliningConsumer
 from dibs.brokers.postgres.wakeups import Polling
 from dibs.brokers.postgres.worker_session import PostgresWorkerSession
-from dibs.brokers.sql.batch import Batch, to_batch
 from dibs.brokers.sql.scheduler import SqlScheduler
 from dibs.brokers.sql.settlement import Receipt
+from dibs.brokers.sql.split_batch import SplitBatch, split
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, ReceiptLost, StoreGone
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.backoff import Backoff
@@ -133,7 +133,7 @@ class ConsumerThread:
                     self._reconnect()
                     has_reconnected = True
                 if is_closing:
-                    self._record(to_batch(self._requests.outcomes))
+                    self._record(split(self._requests.outcomes))
                     self._consumer.close()
                     return
                 self._turn()
@@ -209,7 +209,7 @@ class ConsumerThread:
         """Record the outcomes, and claim. Few plain outcomes share the claim's round trip, and many follow it."""
         mailbox, consumer = self._mailbox, self._consumer
         consumer.settles_at_once = mailbox.is_in_background
-        batch = to_batch(self._requests.outcomes)
+        batch = split(self._requests.outcomes)
         is_backlog = len(batch) >= _MANY_OUTCOMES and _may_be_overtaken(batch)
         if self._requests.notes or not (batch.is_plain or is_backlog):
             self._record(batch)
@@ -237,7 +237,7 @@ class ConsumerThread:
         self._mailbox.put(self._consumer.collect_if_cleared(), is_cut=self._consumer.is_cut)
         self._mailbox.announce()
 
-    def _record(self, batch: Batch) -> None:
+    def _record(self, batch: SplitBatch) -> None:
         """Store the notes and the outcomes, which `batch` has. After an error, the rest stays in the requests."""
         requests = self._requests
         if requests.notes:
@@ -396,7 +396,7 @@ class ConsumerThread:
             return  # the next turn reports it
 
 
-def _may_be_overtaken(batch: Batch) -> bool:
+def _may_be_overtaken(batch: SplitBatch) -> bool:
     """Tell whether a claim may go ahead of these outcomes: none requeues a job, frees a key or advances a flow."""
     return all(
         isinstance(outcome, Done | RetryIn | Dead) and delivery.message.headers.keys().isdisjoint((KEYS, FLOW))

@@ -11,12 +11,13 @@ import threading
 import time
 from collections.abc import Collection, Mapping, Sequence
 from concurrent.futures import Future
-from operator import attrgetter
 
 import msgspec
 
+from dibs.brokers.batches import join, ungrouped
 from dibs.brokers.pacing import as_unstarted
 from dibs.brokers.postgres.reconciler import PostgresReconciler
+from dibs.brokers.sql.held import Held
 from dibs.brokers.sql.settlement import Receipt, Settled
 from dibs.errors import BrokerError
 from dibs.ledger.job_info import Note
@@ -25,11 +26,9 @@ from dibs.model.headers import CHECKPOINT
 from dibs.model.keys import Declared
 from dibs.model.message import Delivery
 from dibs.model.starts import MarkAnswer
-from dibs.outcome import Outcome, Released
+from dibs.outcome import Released
 from dibs.schedules.members import Member
 from dibs.system.polling import Waker
-
-_receipt = attrgetter("receipt")
 
 
 class Requests(msgspec.Struct):
@@ -39,7 +38,7 @@ class Requests(msgspec.Struct):
     notes: list[tuple[Delivery, Note]] = []
     #: These are done when the notes are stored.
     saves: list[Future[None]] = []
-    outcomes: list[tuple[Delivery, Outcome]] = []
+    outcomes: Settled = ()
     #: Poll the scheduler, even if it is not due.
     polls_scheduler: bool = False
     #: These are the last requests.
@@ -97,10 +96,10 @@ class Mailbox:
         self._is_hungry = True
         #: In a strict order, requeued jobs wait for `collect`. A claim cannot see them, so it would overtake them.
         self._is_requeueing = False
-        self._arrived: list[Delivery] = []
+        self._arrived: Sequence[Delivery] = []
         #: A claim has stopped at its bound in bytes. The owner must count those before it asks for more.
         self._is_cut = False
-        self._taken: dict[Receipt, Delivery] = {}
+        self._taken = Held()
         self._lost: set[Receipt] = set()
         self._cancelled: frozenset[Receipt] = frozenset()
         self._stack_requests: list[str] = []
@@ -118,12 +117,11 @@ class Mailbox:
         with self._lock:
             requests = self._requests
             requests.notes += notes
-            requests.outcomes += outcomes
+            requests.outcomes = join(requests.outcomes, outcomes)
             requests.polls_scheduler |= polls_scheduler
             requests.number += 1
-            for delivery, _ in outcomes:
-                self._taken.pop(delivery.receipt, None)
-            if self.is_strict and any(isinstance(outcome, Released) for _, outcome in outcomes):
+            self._taken.settle(outcomes)
+            if self.is_strict and any(isinstance(outcome, Released) for _, outcome in ungrouped(outcomes)):
                 self._requeue(self._arrived)
                 self._arrived = []
             if not (outcomes and self.is_in_background):  # otherwise `take` follows, so that a claim joins them
@@ -172,7 +170,7 @@ class Mailbox:
             if self._has_stopped and self._error is not None:
                 raise self._error
 
-    def take(self, limit: int) -> list[Delivery]:
+    def take(self, limit: int) -> Sequence[Delivery]:
         """Give the owner at most `limit` deliveries, and requeue the others. Raises the thread's error."""
         self.for_owner.clear()
         with self._lock:
@@ -181,10 +179,10 @@ class Mailbox:
                 self._room = 0
                 self._error = error if self._has_stopped else None
                 raise error
-            taken: list[Delivery] = []
+            taken: Sequence[Delivery] = []
             if self._arrived and time.monotonic() < self.lease_end:  # otherwise another worker may have them
                 taken, surplus, self._arrived = self._arrived[:limit], self._arrived[limit:], []
-                self._taken.update(zip(map(_receipt, taken), taken, strict=True))
+                self._taken.add(taken)
                 if surplus:
                     self._requeue(surplus)
             self._is_hungry = len(taken) < limit
@@ -259,7 +257,9 @@ class Mailbox:
             new.is_closing = self.is_closing
             self._is_requeueing = False
         new.starts[:0], new.saves[:0] = unfinished.starts, unfinished.saves
-        new.notes[:0], new.outcomes[:0] = unfinished.notes, unfinished.outcomes
+        new.notes[:0] = unfinished.notes
+        if unfinished.outcomes:
+            new.outcomes = join(unfinished.outcomes, new.outcomes)
         if unfinished.notes and self.outage is not None:
             new.notes = lasting_notes(new.notes)
         new.polls_scheduler |= unfinished.polls_scheduler
@@ -272,7 +272,7 @@ class Mailbox:
                 self._requeue(deliveries)
                 self._wake_thread()
                 return
-            self._arrived += deliveries
+            self._arrived = join(self._arrived, deliveries)
             self._is_cut |= is_cut and bool(deliveries)
             self._room = max(0, self._room - len(deliveries)) if self.is_in_background and not self._is_cut else 0
         self._is_unannounced |= bool(deliveries)
@@ -345,7 +345,8 @@ class Mailbox:
                 self.for_thread.close()
 
     def _requeue(self, deliveries: Sequence[Delivery]) -> None:
-        self._requests.outcomes += [(as_unstarted(each), Released()) for each in deliveries]
+        released: Settled = [(as_unstarted(each), Released()) for each in deliveries]
+        self._requests.outcomes = join(self._requests.outcomes, released)
         self._is_requeueing = self.is_strict
 
     def _among_taken(self, receipts: Collection[Receipt]) -> Sequence[Delivery]:

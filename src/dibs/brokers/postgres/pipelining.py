@@ -13,13 +13,13 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from operator import attrgetter
 
+from dibs.brokers.batches import join
 from dibs.brokers.postgres import timeouts
 from dibs.brokers.postgres.connection import Reading
 from dibs.brokers.postgres.worker_session import PostgresWorkerSession
-from dibs.brokers.sql.batch import Batch
 from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.sql.split_batch import SplitBatch
 from dibs.brokers.sql.transitions import Transaction
 from dibs.errors import BrokerError
 from dibs.model.headers import FLOW
@@ -31,7 +31,6 @@ from dibs.outcome import FannedOut
 _LOOK_LASTS = 0.1
 # A recovery locks the worker's row and then all flows, so a settle must not lock its flows first.
 _KEEP_WORKER = "SELECT FROM dibs_workers WHERE id = ? FOR KEY SHARE"
-_receipt = attrgetter("receipt")
 
 
 class PipeliningConsumer(SqlConsumer):
@@ -39,6 +38,7 @@ class PipeliningConsumer(SqlConsumer):
 
     def __init__(self, session: PostgresWorkerSession, queues: Sequence[str], *, prefix: str) -> None:
         super().__init__(session, queues, prefix=prefix)
+        self.use_groups()
         #: The queues that probably have plain jobs, in the order of their turns.
         self._promising: list[str] = []
         self._next_look = 0.0
@@ -47,7 +47,7 @@ class PipeliningConsumer(SqlConsumer):
         #: The queue, receipt and limit of each claim that is queued.
         self._sent: list[tuple[str, int, int]] = []
         #: The jobs of answered claims that are not held yet. After an error they are strays, which get requeued.
-        self._answered: list[Delivery] = []
+        self._answered: Sequence[Delivery] = []
         #: The last claims may have stopped at their bound in bytes.
         self.is_cut = False
 
@@ -72,15 +72,15 @@ class PipeliningConsumer(SqlConsumer):
             self._sent.append(claim)
             self._session.jobs.claim_next(self._connection, *claim, among=len(queues))
 
-    def collect_claims(self) -> list[Delivery]:
+    def collect_claims(self) -> Sequence[Delivery]:
         """Return the jobs that `send_claims` has asked for, unless `collect_if_cleared` has returned them."""
         if self._sent:
             self._read_claims()
         got, self._answered = self._answered, []
-        self._held.update(zip(map(_receipt, got), got, strict=True))
+        self._held.add(got)
         return got
 
-    def collect_if_cleared(self) -> list[Delivery]:
+    def collect_if_cleared(self) -> Sequence[Delivery]:
         """Do as `collect_claims` for answered claims, if `without_paused` and `inspect` would do nothing."""
         self._read_claims()
         is_outdated = self._reconciler is not None and self._reconciler.looks_outdated(self._answered)
@@ -97,7 +97,7 @@ class PipeliningConsumer(SqlConsumer):
             if len(taken) == share or claiming.is_full:
                 self._promising.append(queue)
             self.is_cut |= claiming.is_full
-            self._answered += taken
+            self._answered = join(self._answered, taken)
         if len(sent) == len(self._promising) > 1:  # each had its turn, so the largest share goes to the next
             self._promising.append(self._promising.pop(0))
         self._outlook.has_room = not self._promising
@@ -114,16 +114,16 @@ class PipeliningConsumer(SqlConsumer):
         self._next_look = time.monotonic() + _LOOK_LASTS
         return ready, due
 
-    def _take(self, ready: list[str], due: Sequence[str], limit: int, is_reduced: bool) -> list[Delivery]:
+    def _take(self, ready: list[str], due: Sequence[str], limit: int, is_reduced: bool) -> Sequence[Delivery]:
         if self._claimer.queues or self._is_strict:
             got = super()._take(ready, due, limit, is_reduced)
             self.is_cut = self._claimer.has_more
             return got
-        got, self.is_cut = [], False
+        got, self.is_cut = (), False
         try:
             while self._promising and len(got) < limit and not self.is_cut:
                 self.send_claims(limit - len(got))
-                got += self.collect_claims()
+                got = join(got, self.collect_claims())
         except BrokerError:
             if not got:  # otherwise they would stay held and never run; the next claim meets the error again
                 raise
@@ -134,14 +134,14 @@ class PipeliningConsumer(SqlConsumer):
         del size
         return self._without_transaction()
 
-    def _settling(self, batch: Batch) -> AbstractContextManager[Transaction]:
+    def _settling(self, batch: SplitBatch) -> AbstractContextManager[Transaction]:
         if self.settles_at_once and batch.is_plain:
             self._session.announce_ends()
             return self._without_transaction()
         return self._settling_in_transaction(batch)
 
     @contextmanager
-    def _settling_in_transaction(self, batch: Batch) -> Iterator[Transaction]:
+    def _settling_in_transaction(self, batch: SplitBatch) -> Iterator[Transaction]:
         with super()._settling(batch) as changing:
             fan_outs = [outcome for _, outcome in batch.rest if isinstance(outcome, FannedOut)]
             if has_flows := bool(fan_outs) or any(FLOW in each.message.headers for each, _ in batch.rest):

@@ -32,7 +32,7 @@ def notify(connection: Connection, changes: Changes) -> None:
     """Queue the notifications for these changes. The caller sends them."""
     if queues := {queue for queues, _ in changes.wakeups for queue in queues}:
         connection.execute(_WAKE, (list(queues),))
-    if changes.ended:
+    if changes.ended or changes.done:
         connection.execute(WAKE_WAITERS)
     if changes.cancelling:
         connection.execute(TELL, (CANCEL,))

@@ -21,7 +21,7 @@ EndStatus = Literal["done", "dead", "cancelled", "purged", "moved"]
 class JobEnded(msgspec.Struct, frozen=True, gc=False):
     """The end event. Each job gives exactly one, whatever its `keep`, and one more after each replay.
 
-    Dropping, pruning or moving a job that has already ended gives none.
+    Dropping, pruning or moving a job that has already ended gives none, and nor does a job of a `DoneGroup`.
     """
 
     id: str
@@ -42,6 +42,8 @@ class Changes(msgspec.Struct):
     #: The new jobs, including ticks and the jobs of `on_dead`. Retries and merged calls are not new jobs.
     inserted: list[Message] = []
     ended: list[JobEnded] = []
+    #: The ids of the jobs that are simply done. Those of a group have no event.
+    done: list[str] = []
     #: The waiting jobs that a new unique key has merged, each with the id of the job that does its work.
     merged: dict[str, str] = {}
     #: Queues that have work, with the namespace, and the most workers to wake for them.

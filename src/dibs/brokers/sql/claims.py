@@ -6,20 +6,28 @@ The jobs of a claim are mostly alike. So an engine returns groups, which have th
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from itertools import groupby, repeat
-from operator import attrgetter
+from itertools import count, groupby, repeat
+from operator import attrgetter, itemgetter
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
+from dibs.brokers import batches
+from dibs.brokers.batches import Columns, Group, join
 from dibs.brokers.sql.rows import ClaimedRow, read_object
 from dibs.brokers.tables.queries import LAST_MS, read_time
 from dibs.brokers.tables.states import PENDING, STALLED
+from dibs.ledger.job_info import BODY_BYTES
+from dibs.model.headers import CHECKPOINT, FLOW, SCHEDULE, SNOOZES, STARTED
+from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, Message
 
 #: A claim can always take `FREE_JOBS` jobs. Once its bodies, headers and errors exceed `MOST_BYTES`, it takes fewer
 #: than that many more.
 FREE_JOBS, MOST_BYTES = 64, 4 * 1024 * 1024
+
+#: A job with one of these is a delivery of its own: its start, its end or its statistics need more than columns.
+_UNGROUPED_HEADERS = frozenset((KEYS, FLOW, SCHEDULE, CHECKPOINT, SNOOZES, STARTED))
 
 _Times = Sequence[int | None]
 
@@ -87,45 +95,90 @@ def shift(group: ClaimedGroup, ms: int) -> ClaimedGroup:
     )
 
 
-def to_deliveries(groups: Sequence[ClaimedGroup], queue: str, receipt: int) -> list[Delivery]:
+def to_deliveries(groups: Sequence[ClaimedGroup], queue: str, receipt: int) -> Sequence[Delivery]:
     """Return the deliveries of a claim, by priority and then by `seq`. `queue` is the name without the namespace."""
-    deliveries: list[Delivery] = []
-    for group in groups:
-        common, returns = _to_common(group, queue), group.returns
-        properties = group.properties
-        # Each message gets dicts of its own, because a task may change them.
-        deliveries += [
-            Delivery(
-                message=replace(
-                    common,
-                    body=body,
-                    id=job_id,
-                    task=task,
-                    headers=read_object(headers) if headers else {},
-                    properties=read_object(properties) if properties else {},
-                    enqueued=enqueued if enqueued and 0 < enqueued <= LAST_MS else read_time(enqueued),
-                    due=due and read_time(due),
-                    expires=expires and read_time(expires),
-                ),
-                receipt=(seq, receipt),
-                returns=returns,
-            )
-            for seq, job_id, task, enqueued, body, due, expires, headers in zip(
-                group.seqs,
-                group.ids,
-                group.tasks,
-                group.enqueued,
-                group.bodies,
-                group.dues or repeat(None),
-                group.expires or repeat(None),
-                group.headers or repeat(None),
-                strict=False,
-            )
-        ]
-    if len(groups) > 1 or (len(deliveries) > 1 and sorted(groups[0].seqs) != list(groups[0].seqs)):
-        deliveries.sort(key=attrgetter("receipt"))
-        deliveries.sort(key=attrgetter("message.priority"), reverse=True)
-    return deliveries
+    parts: list[Sequence[Delivery]] = []
+    for claimed in groups:
+        if len(claimed.seqs) > 1 and sorted(claimed.seqs) != list(claimed.seqs):
+            claimed = _sort(claimed)  # noqa: PLW2901
+        common = _to_common(claimed, queue)
+        columns = _to_columns(claimed, common) if len(claimed.seqs) >= batches.SMALLEST_GROUP else None
+        parts.append(_to_list(claimed, common, receipt) if columns is None else Group(columns, claimed.seqs, receipt))
+    return parts[0] if len(parts) == 1 else _merge(groups, parts)
+
+
+def _sort(claimed: ClaimedGroup) -> ClaimedGroup:
+    order = itemgetter(*sorted(range(len(claimed.seqs)), key=claimed.seqs.__getitem__))
+    values = astuple(claimed)
+    return ClaimedGroup(*values[: len(SHARED)], *[column and order(column) for column in values[len(SHARED) :]])
+
+
+def _merge(groups: Sequence[ClaimedGroup], parts: Sequence[Sequence[Delivery]]) -> Sequence[Delivery]:
+    """Put the deliveries of several groups in order. Each of the `parts` is in order."""
+    jobs: list[tuple[int, int, int, int]] = []
+    for index, claimed in enumerate(groups):
+        jobs += zip(repeat(-claimed.priority), sorted(claimed.seqs), repeat(index), count())
+    pieces = []
+    for index, neighbours in groupby(sorted(jobs), itemgetter(2)):
+        run = list(neighbours)
+        pieces.append(parts[index][run[0][3] : run[-1][3] + 1])
+    return join(*pieces)
+
+
+def _to_columns(claimed: ClaimedGroup, common: Message) -> Columns | None:
+    """Return the columns of a `Group`, or None if any job needs more than its run and the change of its row."""
+    if common.attempt > 1 or common.crashes or common.is_suspect or claimed.returns:
+        return None
+    if common.is_private or common.keep <= 0 or claimed.properties:
+        return None
+    tasks, enqueued = list(filter(None, claimed.tasks)), list(filter(None, claimed.enqueued))
+    if not len(tasks) == len(enqueued) == len(claimed.seqs) or min(enqueued) < 0 or max(enqueued) > LAST_MS:
+        return None
+    if max(map(len, claimed.bodies)) > BODY_BYTES:
+        return None
+    headers = []
+    for text in claimed.headers if claimed.headers and any(claimed.headers) else ():
+        headers.append(read_object(text) if text else {})
+        if not _UNGROUPED_HEADERS.isdisjoint(headers[-1]):
+            return None
+    dues, expires = _read_times(claimed.dues), _read_times(claimed.expires)
+    return Columns(common, claimed.ids, tasks, enqueued, claimed.bodies, dues, expires, headers or None)
+
+
+def _read_times(times: _Times | None) -> _Times | None:
+    return list(map(read_time, times)) if times and times.count(None) < len(times) else None
+
+
+def _to_list(claimed: ClaimedGroup, common: Message, receipt: int) -> list[Delivery]:
+    properties = claimed.properties
+    return [
+        Delivery(
+            message=replace(
+                common,
+                body=body,
+                id=job_id,
+                task=task,
+                headers=read_object(headers) if headers else {},
+                properties=read_object(properties) if properties else {},
+                enqueued=enqueued if enqueued and 0 < enqueued <= LAST_MS else read_time(enqueued),
+                due=due and read_time(due),
+                expires=expires and read_time(expires),
+            ),
+            receipt=(seq, receipt),
+            returns=claimed.returns,
+        )
+        for seq, job_id, task, enqueued, body, due, expires, headers in zip(
+            claimed.seqs,
+            claimed.ids,
+            claimed.tasks,
+            claimed.enqueued,
+            claimed.bodies,
+            claimed.dues or repeat(None),
+            claimed.expires or repeat(None),
+            claimed.headers or repeat(None),
+            strict=False,
+        )
+    ]
 
 
 def _to_common(group: ClaimedGroup, queue: str) -> Message:

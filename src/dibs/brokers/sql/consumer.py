@@ -9,12 +9,13 @@ from collections.abc import Callable, Collection, KeysView, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, suppress
 
+from dibs.brokers.batches import join
 from dibs.brokers.faults import Faults
 from dibs.brokers.sql import cancels
-from dibs.brokers.sql.batch import Batch, to_batch
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.gate import numbers
 from dibs.brokers.sql.gate.claimer import Claimer
+from dibs.brokers.sql.held import Held
 from dibs.brokers.sql.job_table import Exchange
 from dibs.brokers.sql.outlook import Outlook
 from dibs.brokers.sql.paused_jobs import Holder
@@ -24,6 +25,7 @@ from dibs.brokers.sql.recorder import Recorder
 from dibs.brokers.sql.rejections import Rejections
 from dibs.brokers.sql.scheduler import SqlScheduler
 from dibs.brokers.sql.settlement import Receipt, Settled
+from dibs.brokers.sql.split_batch import SplitBatch, split
 from dibs.brokers.sql.stack_requests import StackRequests
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, first_claim, own_name
@@ -42,7 +44,7 @@ _POLL = 1.0
 #: The due jobs that one claim makes ready, which takes 1 ms. The next claim continues. Promoting a million at once
 #: would block every writer for more than a second.
 _PROMOTED_AT_ONCE = 1000
-_NO_OUTCOMES = to_batch(())
+_NO_OUTCOMES = split(())
 
 
 class SqlConsumer:
@@ -71,7 +73,8 @@ class SqlConsumer:
         self._claims = first_claim()
         self._shares = 0
         self._is_strict = False
-        self._held: dict[Receipt, Delivery] = {}
+        self._held = Held()
+        self._uses_groups = False
         #: The held deliveries that have a cancel request.
         self._cancelled: dict[Receipt, Delivery] = {}
         self._stack_requests = StackRequests()
@@ -93,10 +96,14 @@ class SqlConsumer:
         self.faults, self._rejections = earlier.faults, earlier._rejections
         self._recorder.succeed(earlier._recorder)
         self._claimer.ordered = earlier._claimer.ordered
-        self._held = {receipt: earlier._held[receipt] for receipt in held}
+        self._held = earlier._held
+        self._held.remove(self._held.keys() - held)
 
     def use_strict_order(self) -> None:
         self._is_strict = True
+
+    def use_groups(self) -> None:
+        self._uses_groups = True
 
     def run_in_background(self) -> None:
         """Do nothing: the database is on this machine."""
@@ -133,19 +140,20 @@ class SqlConsumer:
                 wait = min(wait, max(0.0, (due * 1_000_000 - message.clock.time_ns()) / 1e9))
         return wait
 
-    def receive(self, limit: int) -> list[Delivery]:
+    def receive(self, limit: int) -> Sequence[Delivery]:
         check_owner(self._pid, is_open=self._session.is_open)
         if self._reconciler is not None:
             self._reconciler.join()
-        return self.inspect(self._receive(limit))
+        got = self.inspect(self._receive(limit))
+        return got if self._uses_groups else list(got)
 
-    def inspect(self, claimed: list[Delivery]) -> list[Delivery]:
+    def inspect(self, claimed: Sequence[Delivery]) -> Sequence[Delivery]:
         """Show claimed jobs to the reconciler, and return them. `receive` includes it."""
         if claimed and self._reconciler is not None:
             self._reconciler.inspect(claimed)
         return claimed
 
-    def _receive(self, limit: int) -> list[Delivery]:
+    def _receive(self, limit: int) -> Sequence[Delivery]:
         session, outlook = self._session, self._outlook
         expects_jobs = limit > 0 and outlook.is_plain and not session.is_idle()
         if expects_jobs and outlook.was_idle:
@@ -180,14 +188,14 @@ class SqlConsumer:
         if self._outlook.has_pauses:
             self._holder.tend()
 
-    def without_paused(self, claimed: list[Delivery]) -> list[Delivery]:
+    def without_paused(self, claimed: Sequence[Delivery]) -> Sequence[Delivery]:
         """Set the jobs of paused tasks aside, and return the others. `receive` includes it."""
         if not (claimed and self._outlook.has_pauses):
             return claimed
-        for delivery in claimed:  # after an error they are strays, which the upkeep requeues
-            del self._held[delivery.receipt]
+        claimed = list(claimed)
+        self._held.remove(each.receipt for each in claimed)  # after an error they are strays, which get requeued
         free = self._holder.sift(claimed)
-        self._held |= {each.receipt: each for each in free}
+        self._held.add(free)
         self._claimer.has_more |= len(free) < len(claimed)
         return free
 
@@ -211,11 +219,11 @@ class SqlConsumer:
         if lost:
             raise ReceiptLost(lost)
 
-    def exchange(self, outcomes: Settled, limit: int) -> list[Delivery] | None:
+    def exchange(self, outcomes: Settled, limit: int) -> Sequence[Delivery] | None:
         check_owner(self._pid, is_open=self._session.is_open)
         if limit < 0 or self._is_settling or not self._outlook.is_plain:
             return None
-        batch = to_batch(outcomes)
+        batch = split(outcomes)
         if batch.rest or not self._has_made(batch):
             return None
         self._outlook.is_plain = False  # so that upkeep which keeps failing cannot hold back the outcomes
@@ -223,7 +231,9 @@ class SqlConsumer:
             self._reconciler.join()
         self.keep_house()
         got = self._exchange(batch, limit)
-        return got and self.inspect(got)
+        if got:
+            self.inspect(got)
+        return got if got is None or self._uses_groups else list(got)
 
     @property
     def is_connected(self) -> bool:
@@ -290,7 +300,7 @@ class SqlConsumer:
                 self._stack_requests.read(self._connection, self._session.id)
         self._cancelled = {receipt: self._held[receipt] for receipt in found if receipt in self._held}
 
-    def _exchange(self, batch: Batch, limit: int) -> list[Delivery] | None:
+    def _exchange(self, batch: SplitBatch, limit: int) -> Sequence[Delivery] | None:
         """Try the engine's shortcut. The batch has no rest, and this consumer made its receipts."""
         self._outlook.is_plain = False
         if self._undeclared:
@@ -303,12 +313,11 @@ class SqlConsumer:
             return None
         if batch:
             self._let_go(batch, ())
-        for delivery in got:
-            self._held[delivery.receipt] = delivery
+        self._held.add(got)
         self._outlook.on_exchange(has_room=len(got) < limit, due=request.due, is_cut=request.is_cut)
         return got
 
-    def _claim(self, limit: int) -> list[Delivery]:
+    def _claim(self, limit: int) -> Sequence[Delivery]:
         """Look into the queues, and open a write transaction only if they have a job."""
         if self._undeclared:
             self._declare()
@@ -325,7 +334,7 @@ class SqlConsumer:
             times = self._claimer.look(heads, now)
         return self._outlook.on_look(heads, times, now)
 
-    def _take(self, ready: list[str], due: Sequence[str], limit: int, is_reduced: bool) -> list[Delivery]:
+    def _take(self, ready: list[str], due: Sequence[str], limit: int, is_reduced: bool) -> Sequence[Delivery]:
         """Promote the due jobs of the queues `due`, then claim from the queues `ready` and from the gate."""
         with transaction(self._session, self._prefix, size=limit * 256) as changing:
             for queue in due:
@@ -337,20 +346,20 @@ class SqlConsumer:
                 plain = functools.partial(self._share, changing, ready, receipt) if ready else None
                 got = self._claimer.claim(changing, limit, receipt, plain)
         self._claimer.has_more |= is_reduced
-        self._held |= {each.receipt: each for each in got}
+        self._held.add(got)
         return got
 
-    def _share(self, changing: Transaction, queues: list[str], receipt: int, limit: int) -> list[Delivery]:
+    def _share(self, changing: Transaction, queues: list[str], receipt: int, limit: int) -> Sequence[Delivery]:
         """Claim an equal share from each queue that has enough. Each call begins with another queue."""
         self._shares += 1
         start = self._shares % len(queues)
         queues = queues[start:] + queues[:start]
-        got: list[Delivery] = []
+        got: Sequence[Delivery] = []
         while queues and len(got) < limit:
             share = -(-(limit - len(got)) // len(queues))
             for queue in list(queues):
                 taken = changing.claim(queue, receipt, min(share, limit - len(got)))
-                got += taken
+                got = join(got, taken)
                 if changing.is_full:
                     return got
                 if len(taken) < share:
@@ -359,11 +368,11 @@ class SqlConsumer:
 
     def _settle(self, outcomes: Settled) -> list[Delivery]:
         """Record outcomes in one transaction, and return the lost deliveries."""
-        session, mine = self._session, to_batch(outcomes)
+        session, mine = self._session, split(outcomes)
         lost: list[Delivery] = []
         if not self._has_made(mine):
             lost = [each for each, _ in outcomes if not self._is_mine(each)]
-            mine = to_batch([each for each in outcomes if self._is_mine(each[0])])
+            mine = split([each for each in outcomes if self._is_mine(each[0])])
         if not mine:
             return lost
         with self._settling(mine) as changing:
@@ -381,23 +390,22 @@ class SqlConsumer:
         self._let_go(mine, recorded.lost)
         return lost + recorded.lost
 
-    def _let_go(self, batch: Batch, lost: Sequence[Delivery]) -> None:
+    def _let_go(self, batch: SplitBatch, lost: Sequence[Delivery]) -> None:
         """Stop holding the deliveries of a committed settle, and count their runs."""
-        for delivery, _ in batch:
-            self._held.pop(delivery.receipt, None)
+        self._held.settle(batch)
         if self._cancelled:
             self._cancelled = {receipt: each for receipt, each in self._cancelled.items() if receipt in self._held}
         self._pruner.settled += len(batch)
         self._recorder.count(batch, lost)
 
     def _rehearse(self, outcomes: Settled) -> None:
-        batch = to_batch(outcomes)
+        batch = split(outcomes)
         with suppress(_RollBack), self._settling(batch) as changing:
             changing.settle(batch, self._name, self._claimer.ordered)
             self._session.connection.execute("SELECT 1").fetchall()  # an engine may send statements only for a result
             raise _RollBack
 
-    def _settling(self, batch: Batch) -> AbstractContextManager[Transaction]:
+    def _settling(self, batch: SplitBatch) -> AbstractContextManager[Transaction]:
         return transaction(self._session, self._prefix, size=batch.size)
 
     def _saving(self, size: int) -> AbstractContextManager[Transaction]:
@@ -411,7 +419,7 @@ class SqlConsumer:
         """Tell whether this consumer made the receipt. Another consumer's receipt would match the job's row."""
         return bool(delivery.receipt[1] >> CLAIM_BITS == self._session.id)
 
-    def _has_made(self, batch: Batch) -> bool:
+    def _has_made(self, batch: SplitBatch) -> bool:
         """Tell whether `_is_mine` holds for a whole batch."""
         me = self._session.id
         for receipt in {*batch.finished.receipts}:

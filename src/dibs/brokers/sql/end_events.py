@@ -1,7 +1,7 @@
 """Reacts to the end of jobs, inside the transaction that ends them.
 
 A feature that depends on ends adds its step to `handle`. Older versions of dibs end jobs without an event, so such a
-feature must also be able to catch up, as `schedules.tick` does. `to_batch` must leave its jobs in the rest.
+feature must also be able to catch up, as `schedules.tick` does. `split` must leave its jobs in the rest.
 """
 
 from __future__ import annotations

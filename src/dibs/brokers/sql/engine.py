@@ -223,14 +223,14 @@ class WorkerSession(Session, Protocol):
         """Tell whether any worker is idle and consumes this queue."""
         return False
 
-    def exchange(self, request: Exchange) -> list[Delivery] | None:  # noqa: ARG002
+    def exchange(self, request: Exchange) -> Sequence[Delivery] | None:  # noqa: ARG002
         """Record, look and claim in one transaction, and become idle if room is left. None: nothing was done.
 
         It declines if anything but the claim of one queue's ready jobs without keys would have to follow.
         """
         return None
 
-    def claim(self, write: Callable[[int, bool], list[Delivery]], limit: int) -> list[Delivery]:
+    def claim(self, write: Callable[[int, bool], Sequence[Delivery]], limit: int) -> Sequence[Delivery]:
         """Call `write` with the number of jobs to claim, and whether a lack of space has reduced it."""
         return write(limit, False)
 

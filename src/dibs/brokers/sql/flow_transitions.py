@@ -15,13 +15,13 @@ from dibs.brokers.flows.cancellation import Cancellation
 from dibs.brokers.flows.rules import Step
 from dibs.brokers.flows.update import Effects
 from dibs.brokers.sql import cancel_backlog, pictures, workers
-from dibs.brokers.sql.batch import to_batch
 from dibs.brokers.sql.cancel_backlog import Stage
 from dibs.brokers.sql.changes import ALL, Changes, JobEnded
 from dibs.brokers.sql.flows import FlowChanges, Rewritten
 from dibs.brokers.sql.gate import covers, lines, parking
 from dibs.brokers.sql.job_table import JobTable
 from dibs.brokers.sql.settlement import Settled, Settlement
+from dibs.brokers.sql.split_batch import split
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import PENDING, STALLED
 from dibs.model.covering import FREED, covered_keys, find_kept_above
@@ -243,7 +243,7 @@ class FlowTransitions:
         """Settle fan-outs as a worker would, so that their ends are stored and counted as any other."""
         receipts = self._jobs.hold(self._connection, [message.id for message, _ in finished])
         outcomes = [(Delivery(message=message, receipt=receipts[message.id]), done) for message, done in finished]
-        settlement = Settlement(to_batch(outcomes), prefix="", worker=workers.own_name(), skew=self._jobs.skew)
+        settlement = Settlement(split(outcomes), prefix="", worker=workers.own_name(), skew=self._jobs.skew)
         self._jobs.settle(self._connection, settlement)
         self._changing.changes.uncounted += self._jobs.tally(self._connection, settlement.sums)
         self._changing.changes.has_private_end |= settlement.has_private

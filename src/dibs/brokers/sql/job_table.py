@@ -15,10 +15,10 @@ import msgspec
 
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.sql import rows
-from dibs.brokers.sql.batch import Batch
 from dibs.brokers.sql.claims import Claim
 from dibs.brokers.sql.gate.table import GateTable
 from dibs.brokers.sql.settlement import Receipt, Settlement
+from dibs.brokers.sql.split_batch import SplitBatch
 from dibs.brokers.tables import history
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import DELAYED, DUE, PARKED, READY, RUNNING, STALLED
@@ -84,7 +84,7 @@ class Exchange(msgspec.Struct):
     """A request for `WorkerSession.exchange`."""
 
     #: It has no rest, and may be empty.
-    batch: Batch
+    batch: SplitBatch
     sums: MinuteSums
     #: The worker's name, its queues, and their namespace with its dot, or "".
     worker: str

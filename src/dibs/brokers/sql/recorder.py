@@ -11,9 +11,9 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 
-from dibs.brokers.sql.batch import Batch, to_batch
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.settlement import Settled
+from dibs.brokers.sql.split_batch import SplitBatch, split
 from dibs.brokers.tables import releases, task_sums
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, StoreGone
 from dibs.ledger.snapshot import WorkerInfo
@@ -50,11 +50,11 @@ class Recorder:
         """Take over the sums that a recorder with a lost connection has not stored."""
         self._tally, self._next_write = earlier._tally, earlier._next_write
 
-    def count(self, batch: Batch, lost: Sequence[Delivery]) -> None:
+    def count(self, batch: SplitBatch, lost: Sequence[Delivery]) -> None:
         """Count the runs of a committed settle, except for its lost deliveries."""
         if lost:
             ignored = {delivery.receipt for delivery in lost}
-            batch = to_batch([each for each in batch if each[0].receipt not in ignored])
+            batch = split([each for each in batch if each[0].receipt not in ignored])
         jobs = self._session.jobs
         now, skew = jobs.now(), jobs.skew
         left: Settled = batch

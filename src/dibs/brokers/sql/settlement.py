@@ -9,9 +9,9 @@ from typing import Any, assert_never
 from msgspec.structs import replace
 
 from dibs.brokers.sql import rows
-from dibs.brokers.sql.batch import Batch
 from dibs.brokers.sql.changes import JobEnded
 from dibs.brokers.sql.runs import RunRow
+from dibs.brokers.sql.split_batch import SplitBatch
 from dibs.brokers.tables.states import DELAYED, READY
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE, body_note
 from dibs.model.headers import CHECKPOINT, STARTED
@@ -27,7 +27,7 @@ Settled = Sequence[tuple[Delivery, Outcome]]
 class Settlement:
     """One batch of outcomes, sorted by what must be written. See `JobTable.skew` for `skew`."""
 
-    def __init__(self, batch: Batch, *, prefix: str, worker: str, skew: int = 0) -> None:
+    def __init__(self, batch: SplitBatch, *, prefix: str, worker: str, skew: int = 0) -> None:
         self._prefix = prefix
         self.worker = worker
         self._skew = skew

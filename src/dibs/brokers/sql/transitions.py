@@ -21,9 +21,9 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.brokers import pacing
+from dibs.brokers.batches import ungrouped
 from dibs.brokers.contract import CancelAnswer, PurgeState
 from dibs.brokers.sql import cancels, claims, end_events, pauses, rows, runs, set_aside, snoozes, workers
-from dibs.brokers.sql.batch import Batch, to_batch
 from dibs.brokers.sql.changes import ALL, Changes, EndStatus, JobEnded
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.gate import merges, ordering, parking
@@ -31,6 +31,7 @@ from dibs.brokers.sql.gate.pace_table import UnusedStart
 from dibs.brokers.sql.gate.table import unindex
 from dibs.brokers.sql.job_table import Cutoff, JobTable, Place, Removed, Rescheduling
 from dibs.brokers.sql.settlement import Receipt, Settled, Settlement
+from dibs.brokers.sql.split_batch import SplitBatch, split
 from dibs.brokers.tables import pruning, tags
 from dibs.brokers.tables.connection import Connection
 from dibs.errors import DibsError, UsageError
@@ -176,7 +177,7 @@ class Transaction:
         """Make at most `limit` due jobs ready. Each worker has its own timer for them, so none is woken."""
         self._jobs.promote(self._connection, queue, limit)
 
-    def claim(self, queue: str, receipt: int, limit: int) -> list[Delivery]:
+    def claim(self, queue: str, receipt: int, limit: int) -> Sequence[Delivery]:
         """Claim at most `limit` ready jobs, in order."""
         claim = self._jobs.claim(self._connection, queue, receipt, limit)
         for group in claim.groups:
@@ -192,9 +193,9 @@ class Transaction:
         deliveries = claims.to_deliveries(claims.to_groups(claimed), queue.removeprefix(self._prefix), receipt)
         return [replace(delivery, granted=now) for delivery in deliveries]
 
-    def park_strays(self, claimed: list[Delivery]) -> list[Delivery]:
+    def park_strays(self, claimed: Sequence[Delivery]) -> Sequence[Delivery]:
         """Park the claimed jobs with keys, which an older version made ready. Return the others."""
-        if not (ids := parking.gated_ids([each.message for each in claimed if each.message.headers])):
+        if not (ids := parking.gated_ids([each.message for each in ungrouped(claimed) if each.message.headers])):
             return claimed
         queues = self._jobs.requeue(self._connection, [each.receipt for each in claimed if each.message.id in ids])
         self.line_up(list(queues.values()), ids)
@@ -225,17 +226,17 @@ class Transaction:
 
         `ordered` has the limits that were declared as ordered when the jobs were claimed.
         """
-        connection, batch = self._connection, to_batch(outcomes)
+        connection, batch = self._connection, split(outcomes)
         lost: list[Delivery] = []
         settlement = Settlement(batch, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
         if batch.rest and (settlement.fan_outs or _has_members(batch.rest)):
             self._jobs.lock_flows(connection, self.flows().records.named_by(batch.rest))
         if settlement.fan_outs and (refused := self._refuse_taken_ids(batch, settlement.fan_outs)):
-            batch = to_batch(refused)
+            batch = split(refused)
             settlement = Settlement(batch, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
         if not self._jobs.settle(connection, settlement):
             held, lost = self._split_lost(batch)
-            batch = to_batch(held)
+            batch = split(held)
             settlement = Settlement(batch, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
             self._jobs.settle(connection, settlement)
         if batch.rest:
@@ -243,7 +244,7 @@ class Transaction:
         self._conclude(settlement, batch)
         return Recorded(lost, [])
 
-    def _follow(self, settlement: Settlement, batch: Batch, ordered: Container[str]) -> list[str]:
+    def _follow(self, settlement: Settlement, batch: SplitBatch, ordered: Container[str]) -> list[str]:
         """Store all consequences of settled outcomes, and return `Recorded.blocked`."""
         connection, outcomes = self._connection, batch.rest
         if settlement.saved:
@@ -277,13 +278,14 @@ class Transaction:
         # A job has up to two keys, and this worker may be idle too.
         return self.wake_blocked(2 * len(gated) + 1) if gated else []
 
-    def _conclude(self, settlement: Settlement, batch: Batch) -> None:
+    def _conclude(self, settlement: Settlement, batch: SplitBatch) -> None:
         """Store the consequences that every settle has: statistics, history, ends and resolved cancel requests."""
         self.changes.uncounted += self._jobs.tally(self._connection, settlement.sums)
         self._store_history(settlement)
         self._end(settlement.ended, deleted=settlement.forgotten)
+        self.changes.done += batch.ids
         if settlement.may_have_cancels:
-            self._apply_cancels(delivery.message.id for delivery, _ in batch)
+            self._apply_cancels([*batch.ids, *(delivery.message.id for delivery, _ in batch.rest)])
 
     def catch_up(self, ids: Collection[str]) -> None:
         """Tell their flows what an older version has done to these members."""

@@ -6,6 +6,7 @@ import os
 import sqlite3
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
+from itertools import chain
 from typing import TypeVar
 
 import msgspec
@@ -55,8 +56,8 @@ class SqliteSession(Session):
         """Write to the FIFOs of the processes that wait for these changes."""
         for queues, count in changes.wakeups:
             self._board.wake(queues, count)
-        if changes.ended:
-            self._waiters.wake(event.id for event in changes.ended)
+        if changes.ended or changes.done:
+            self._waiters.wake(chain(changes.done, (event.id for event in changes.ended)))
         for worker in changes.cancelling:
             poke(fifo_path(self._store.directory, worker), CANCELS)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import sqlite3
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
@@ -46,7 +46,7 @@ class Shortage:
         #: The receipts that a failed `settle` did record. The worker passes them again.
         self._recorded: set[Receipt] = set()
 
-    def claim(self, write: Callable[[int, bool], list[Delivery]], limit: int) -> list[Delivery]:
+    def claim(self, write: Callable[[int, bool], Sequence[Delivery]], limit: int) -> Sequence[Delivery]:
         try:
             return write(limit, False)
         except DiskFull:

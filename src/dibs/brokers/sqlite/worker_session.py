@@ -95,7 +95,7 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
     def has_idle_worker(self, queue: str) -> bool:
         return self._board.has_idle_worker(queue)
 
-    def exchange(self, request: Exchange) -> list[Delivery] | None:
+    def exchange(self, request: Exchange) -> Sequence[Delivery] | None:
         """See `WorkerSession.exchange`. A lack of space and a rejected write are left to the ordinary calls."""
         if self._store.space.is_low:
             return None
@@ -108,14 +108,14 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
         except (Declined, DiskFull, Rejected):
             return None
         if request.batch:
-            self._waiters.wake(message.id for message in request.batch.messages)
+            self._waiters.wake(request.batch.ids)
         if request.uncounted:
             self.count_depths(request.uncounted)
         request.is_cut = claim.is_cut
         # After the commit, because other workers may wait for the lock.
         return to_deliveries(claim.groups, queue.removeprefix(request.prefix), request.receipt) if count else []
 
-    def claim(self, write: Callable[[int, bool], list[Delivery]], limit: int) -> list[Delivery]:
+    def claim(self, write: Callable[[int, bool], Sequence[Delivery]], limit: int) -> Sequence[Delivery]:
         return self._shortage.claim(write, limit)
 
     def settle(self, write: Callable[[Settled], list[Delivery]], outcomes: Settled) -> list[Delivery]:

@@ -18,8 +18,9 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import count, repeat
 
-from dibs.outcome import Outcome
+from dibs.outcome import Done, Outcome
 from dibs.system.forks import at_fork
 from dibs.system.identity import parent_pid
 from dibs.system.parent import receive_descriptors
@@ -42,6 +43,8 @@ from dibs.worker.frames import (
     Lost,
     OverMemory,
     Overruled,
+    Report,
+    Returned,
     Revise,
     SaveAnswer,
     Setup,
@@ -185,7 +188,9 @@ class SupervisorLine:
         for frame in self._receive():
             match frame:
                 case Starts() | Start():
-                    self._add(frame if isinstance(frame, Starts) else Starts([frame]))
+                    self._add(
+                        frame if isinstance(frame, Starts) else Starts(frame.number, frame.epoch, [frame.message])
+                    )
                 case StartAnswer():
                     self.start_answers[frame.number] = frame
                 case SaveAnswer(number=number, serial=serial):
@@ -212,7 +217,8 @@ class SupervisorLine:
         if batch.may_hold and not self._starts:
             self._outbox.begin_batch()
         self._has_jobs, self._may_hold = True, batch.may_hold
-        self._starts += batch.jobs
+        messages = batch.messages if batch.columns is None else batch.columns.messages()
+        self._starts += map(Start, count(batch.first), repeat(batch.epoch), messages)
 
     @property
     def has_backlog(self) -> bool:
@@ -245,10 +251,15 @@ class SupervisorLine:
         if self._memory_limit is not None:
             self._has_finished = True
             self._exceeds(self._memory_limit)  # first, so that the supervisor does not fill the slot again
-        if self._may_hold and self._starts:  # `has_backlog` without a call
-            self._outbox.hold(Finished(number, outcome))
+        report: Report
+        if self._may_hold and type(outcome) is Done and outcome.result and (run := outcome.run) and not outcome.note:
+            report = Returned(number, run.started, run.ended, outcome.result, run.log or None)
         else:
-            self._outbox.send(Finished(number, outcome))
+            report = Finished(number, outcome)
+        if self._may_hold and self._starts:  # `has_backlog` without a call
+            self._outbox.hold(report)
+        else:
+            self._outbox.send(report)
 
     def start_timer(self, began: TimerStarted) -> None:
         """Report that a run with a time limit begins."""

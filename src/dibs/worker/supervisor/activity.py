@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
+from collections.abc import Iterable
 
+from dibs.brokers.batches import Ended
 from dibs.model.message import Message
 from dibs.outcome import Done
 from dibs.text.logformat import one_line
@@ -24,6 +26,12 @@ class Activity:
         self._period_end = 0.0
         self._lines_left = 0
         self._unlogged: Counter[str] = Counter()
+
+    def add_all(self, outcomes: Iterable[Ended], now: float) -> None:
+        """Log or count those of these jobs that are done."""
+        for delivery, outcome in outcomes:
+            if isinstance(outcome, Done):
+                self.add(delivery.message, outcome, now)
 
     def add(self, message: Message, done: Done, now: float) -> None:
         """Log or count a job."""

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from dibs.brokers import connect
+from dibs.brokers.batches import Ended, join
 from dibs.brokers.contract import Broker, Consumer, DrainCheck
 from dibs.brokers.faults import STORAGE, Faults, Rejected
 from dibs.errors import BrokerError, ReceiptLost, StoreGone
@@ -62,7 +63,8 @@ class BrokerClient:
         self._drain_check: DrainCheck | None = None
         #: Whether the consumer is registered with the selector.
         self._is_heard = False
-        self._outcomes: list[tuple[Delivery, Outcome]] = []
+        #: The outcomes that wait to be stored, in lists and groups.
+        self._outcomes: list[Sequence[Ended]] = []
         self._interrupted: list[tuple[Delivery, Note]] = []
         #: The number of outcomes of each kind. A snooze and a requeue without a run do not count.
         self.ended: Counter[type[Outcome]] = Counter()
@@ -94,6 +96,7 @@ class BrokerClient:
     def connect(self, address: Address, ready: Ready, options: WorkerOptions) -> None:
         """Connect to the app's broker. Raises the same errors as `consume`."""
         self._broker, self._consumer, self.queues = consume(address, ready, options)
+        self._consumer.use_groups()
         self.tasks = tuple(ready.tasks)
         self.private_tasks = PrivateTasks(ready.private_tasks)
         self.faults = self._consumer.faults
@@ -187,9 +190,9 @@ class BrokerClient:
             until_poll = min(until_poll, _FAULT_INTERVAL)
         return until_poll if timeout is None or until_poll < timeout else timeout
 
-    def end_done(self, ended: Sequence[tuple[Delivery, Outcome]]) -> None:
+    def end_done(self, ended: Sequence[Ended]) -> None:
         """Do as `end` for jobs that are all done."""
-        self._outcomes += ended
+        self._outcomes.append(ended)
         self.ended[Done] += len(ended)
 
     def end(self, delivery: Delivery, outcome: Outcome) -> None:
@@ -200,7 +203,7 @@ class BrokerClient:
             outcome = with_follow_ups(outcome, self.private_tasks.mark(delivery.message), self.faults.on_dead)
         if self.private_tasks.names:
             outcome = self.private_tasks.to_store(delivery.message, outcome)
-        self._outcomes.append((delivery, outcome))
+        self._outcomes.append([(delivery, outcome)])
         if isinstance(outcome, Done):
             self.ended[Done] += 1
             return
@@ -219,7 +222,8 @@ class BrokerClient:
 
     def release(self, deliveries: Iterable[Delivery]) -> None:
         """Requeue deliveries at the next `record`. This costs no attempt."""
-        self._outcomes += [(delivery, Released()) for delivery in deliveries]
+        if released := [(delivery, Released()) for delivery in deliveries]:
+            self._outcomes.append(released)
 
     def record(self) -> None:
         """Store the outcomes. If the broker fails, keep them and receive nothing until the retry."""
@@ -229,7 +233,7 @@ class BrokerClient:
             self._report_buried()
 
     def _settle(self, consumer: Consumer) -> None:
-        outcomes, self._outcomes = self._outcomes, []
+        outcomes, self._outcomes = join(*self._outcomes), []
         if self._drain_check is not None:
             self._drain_check.reset()
         try:
@@ -246,7 +250,7 @@ class BrokerClient:
                 lost = [delivery.receipt for delivery in error.deliveries]
                 self.tally.count(ended for ended in outcomes if ended[0].receipt not in lost)
         except BrokerError as error:
-            self._outcomes = outcomes + self._outcomes
+            self._outcomes = [outcomes] if outcomes else []
             self._begin_pause("settle", error)
         else:
             self.pause.reset()
@@ -270,7 +274,7 @@ class BrokerClient:
             if self.tally is not None:
                 self.tally.count([(delivery, dead)])
 
-    def receive(self, limit: int, children: Sequence[Child] = ()) -> list[Delivery]:
+    def receive(self, limit: int, children: Sequence[Child] = ()) -> Sequence[Delivery]:
         """Do as `record`, and return at most `limit` deliveries. An executor may get waiting jobs to revise."""
         deliveries = self._exchange(limit) if self._outcomes else None
         if deliveries is None:
@@ -298,12 +302,13 @@ class BrokerClient:
             self.reconciling.follow_standing(children)
         return deliveries
 
-    def _exchange(self, limit: int) -> list[Delivery] | None:
+    def _exchange(self, limit: int) -> Sequence[Delivery] | None:
         """Store the outcomes and receive in one step. None: neither was done."""
         if self._consumer is None or self.pause.is_on or self._interrupted or self._passing.pause_end:
             return None
+        outcomes = join(*self._outcomes)
         try:
-            deliveries = self._consumer.exchange(self._outcomes, limit)
+            deliveries = self._consumer.exchange(outcomes, limit)
         except BrokerError as error:
             self._begin_pause("receive", error)
             return None
@@ -313,7 +318,7 @@ class BrokerClient:
             if self._drain_check is not None:
                 self._drain_check.reset()
             if self.tally is not None:
-                self.tally.count(self._outcomes)
+                self.tally.count(outcomes)
             self._outcomes = []
         return deliveries
 

@@ -7,6 +7,7 @@ ignore the interrupt.
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 
 from dibs.brokers.pacing import as_unstarted
 from dibs.model.message import Delivery
@@ -26,7 +27,7 @@ class Canceller:
         #: The receipts that had a cancel request at the last check. The broker reports them repeatedly.
         self._asked: frozenset[object] = frozenset()
 
-    def sift(self, deliveries: list[Delivery]) -> list[Delivery]:
+    def sift(self, deliveries: Sequence[Delivery]) -> Sequence[Delivery]:
         """Apply the cancel requests, and return the newly received deliveries that are not cancelled."""
         asked = self._client.cancelled()
         if not asked:

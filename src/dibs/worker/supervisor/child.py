@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import math
 import time
+from collections import deque
 from collections.abc import Collection, Iterator, Sequence
 from itertools import islice
 from operator import attrgetter
 
 from msgspec.structs import replace
 
+from dibs.brokers.batches import Group, parts_of
 from dibs.model.checkpoints import with_checkpoint
 from dibs.model.headers import CHECKPOINT
 from dibs.model.message import Delivery, now_ms
@@ -26,6 +28,7 @@ from dibs.worker.supervisor.executor_process import ExecutorProcess
 from dibs.worker.supervisor.lifecycle import Lifecycle
 from dibs.worker.supervisor.link import Channels, Link
 from dibs.worker.supervisor.prefetch import PrefetchWindow
+from dibs.worker.supervisor.runs import Runs
 
 #: An executor gets no more prefetched jobs once the bodies of its jobs have this many bytes.
 _AHEAD_BYTES = 8 * 1024 * 1024
@@ -34,7 +37,7 @@ _BACKLOG = 8
 #: Seconds of silence after which its mirror is read. The pause then doubles, up to the second value.
 _FIRST_LOOK, _LONGEST_LOOK = 0.012, 1.0
 
-_message, _body = attrgetter("message"), attrgetter("message.body")
+_body = attrgetter("message.body")
 
 
 class Child:
@@ -60,7 +63,7 @@ class Child:
         self.time_limits = TimeLimits()
         self.cancels = Cancels(self.link, self.process.wake)
         #: Its deliveries by run number, in the order in which it starts them.
-        self.running: dict[int, Delivery] = {}
+        self.running = Runs()
         #: When each of these was assigned, in ms since 1970.
         self.since: dict[int, int] = {}
         #: How many jobs it may hold.
@@ -101,24 +104,24 @@ class Child:
             most = min(most, self._max_jobs - self.finished)
         return max(0, most - len(self.running))
 
-    def start(self, numbers: Iterator[int], *deliveries: Delivery) -> None:
+    def start(self, numbers: Iterator[int], deliveries: Sequence[Delivery]) -> None:
         """Assign deliveries, which the executor runs when slots are free. Each takes the next of the numbers."""
-        now = time.monotonic()
-        self.window.begin(now, has_free_slot=len(self.running) < self.slots)
-        own = list(islice(numbers, len(deliveries)))
-        self.running.update(zip(own, deliveries, strict=True))
-        self.since |= dict.fromkeys(own, now_ms())
-        body_bytes = sum(map(len, map(_body, deliveries)))
-        self._body_bytes += body_bytes
-        may_hold = len(self.running) >= self.slots + _BACKLOG and self.link.mirror is not None
+        now, held = time.monotonic(), len(self.running)
+        self.window.begin(now, has_free_slot=held < self.slots)
+        may_hold = held + len(deliveries) >= self.slots + _BACKLOG
         if may_hold:
             self.mirror_due = min(self.mirror_due, now + _FIRST_LOOK)
-        self.link.post_starts(own, list(map(_message, deliveries)), body_bytes=body_bytes, may_hold=may_hold)
+        for part in filter(None, parts_of(deliveries)):
+            own, body_bytes = list(islice(numbers, len(part))), _count_bytes(part)
+            self.running.add(own, part)
+            self.since |= dict.fromkeys(own, now_ms())
+            self._body_bytes += body_bytes
+            self.link.post_starts(own[0], part, body_bytes=body_bytes, may_hold=may_hold)
         if self._max_jobs is not None:
             self._check_job_limit(self._max_jobs)
 
-    def finish(self, *numbers: int) -> list[Delivery]:
-        """Remove and return the deliveries of finished runs. The caller must call `advance` afterwards."""
+    def finish(self, *numbers: int) -> Sequence[Delivery]:
+        """Remove and return the deliveries of finished runs, whose numbers ascend. Call `advance` afterwards."""
         deliveries = self._remove(numbers)
         self.finished += len(numbers)
         self._unseen += len(numbers)
@@ -126,11 +129,10 @@ class Child:
             self._check_job_limit(self._max_jobs)
         return deliveries
 
-    def _remove(self, numbers: Sequence[int]) -> list[Delivery]:
-        deliveries = list(map(self.running.pop, numbers))
-        for number in numbers:
-            del self.since[number]
-        self._body_bytes -= sum(map(len, map(_body, deliveries)))
+    def _remove(self, numbers: Sequence[int]) -> Sequence[Delivery]:
+        deliveries = self.running.take(numbers)
+        deque(map(self.since.pop, numbers), maxlen=0)
+        self._body_bytes -= sum(map(_count_bytes, parts_of(deliveries)))
         if self.time_limits.deadlines:
             for number in filter(self.time_limits.deadlines.__contains__, numbers):
                 self.time_limits.end(number)
@@ -191,7 +193,7 @@ class Child:
         """Notify it of the jobs that the broker has taken back, given their receipts."""
         self.link.post(Lost([number for number, held in self.running.items() if held.receipt in receipts]))
 
-    def recall(self) -> list[Delivery]:
+    def recall(self) -> Sequence[Delivery]:
         """Take back the jobs that it has not started."""
         count = self.link.revoke_permits()
         self.window.fall_back()
@@ -210,10 +212,14 @@ class Child:
 
     def take_all(self) -> dict[int, Delivery]:
         """Remove and return the jobs of a dead executor."""
-        held, self.running = self.running, {}
+        held, self.running = dict(self.running), Runs()
         return held
 
     def close(self) -> None:
         """Close the socket and the pipes, which kills any process that is left in the group."""
         self.link.close()
         self.process.close()
+
+
+def _count_bytes(part: Sequence[Delivery]) -> int:
+    return sum(map(len, part.columns.bodies if type(part) is Group else map(_body, part)))

@@ -6,14 +6,14 @@ a job, so taking the permits back recalls the jobs that it has not started.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from itertools import repeat
+from collections.abc import Sequence
 
-from dibs.model.message import Message
+from dibs.brokers.batches import Group
+from dibs.model.message import Delivery
 from dibs.system import permits
 from dibs.system.parent import receive_descriptors
 from dibs.system.sockets import connected_pair, open_sent
-from dibs.worker.frames import Frame, FrameReader, Reports, Start, Starts, pack
+from dibs.worker.frames import Frame, FrameReader, Reports, Starts, pack
 from dibs.worker.mirror import Mirror
 from dibs.worker.supervisor.logins import LoginLine
 
@@ -75,15 +75,17 @@ class Link:
         """Put frames into the outbox; `flush` sends them."""
         pack(frames, self._outbox)
 
-    def post_starts(
-        self, numbers: Iterable[int], messages: Sequence[Message], *, body_bytes: int, may_hold: bool
-    ) -> None:
-        """Put jobs into the outbox, with their run numbers. `flush` sends their permits too."""
-        jobs = list(map(Start, numbers, repeat(self._epoch), messages))
-        step = 1 + len(jobs) * _FRAME_BYTES // (1 + body_bytes)
-        for first in range(0, len(jobs), step):
-            pack((Starts(jobs[first : first + step], may_hold),), self._outbox)
-        self._unpermitted += len(jobs)
+    def post_starts(self, first: int, part: Sequence[Delivery], *, body_bytes: int, may_hold: bool) -> None:
+        """Put a list or a group into the outbox, with run numbers from `first` on. `flush` sends the permits too."""
+        step = 1 + len(part) * _FRAME_BYTES // (1 + body_bytes)
+        for place in range(0, len(part), step):
+            piece = part[place : place + step]
+            if type(piece) is Group:
+                frame = Starts(first + place, self._epoch, [], piece.columns, may_hold)
+            else:
+                frame = Starts(first + place, self._epoch, [each.message for each in piece], None, may_hold)
+            pack((frame,), self._outbox)
+        self._unpermitted += len(part)
 
     def flush(self) -> bool:
         """Send the permits, then as much of the outbox as the socket accepts. Return whether frames are left."""

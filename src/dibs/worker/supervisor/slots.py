@@ -6,11 +6,12 @@ import heapq
 import itertools
 import time
 from collections import deque
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 
+from dibs.brokers.batches import Ended, Group, join, parts_of
 from dibs.model.message import Delivery
 from dibs.model.starts import has_start_mark
-from dibs.outcome import Cancelled, Outcome
+from dibs.outcome import Cancelled
 from dibs.worker.supervisor.child import Child
 from dibs.worker.supervisor.crashes import (
     KEPT_FREE,
@@ -25,9 +26,9 @@ from dibs.worker.supervisor.crashes import (
 )
 from dibs.worker.supervisor.executor_process import ExecutorExit
 
-Ended = tuple[Delivery, Outcome]
-#: A large batch is cut into about this many pieces for each executor. Neighbours are stored with fewer statements.
-_PIECES = 4
+#: A backlog is cut into about this many pieces for each executor, so that its groups stay large. A batch is a backlog
+#: if it has over `_FEW` jobs more than the worker has slots.
+_PIECES, _FEW = 2, 32
 
 
 class Slots:
@@ -102,30 +103,15 @@ class Slots:
                 room += child.room
         return max(0, room - max(0, len(self._suspects) - self._slots)) if self._suspects else room
 
-    def assign(self, deliveries: Iterable[Delivery]) -> list[Ended]:
+    def assign(self, deliveries: Sequence[Delivery]) -> list[Ended]:
         """Start deliveries in the least busy executors. A suspect waits for an executor of its own.
 
         Return the outcomes of the deliveries that must not run now.
         """
         ended: list[Ended] = []
         marked: list[Delivery] = []
-        plain: list[Delivery] = []
-        for received in deliveries:
-            if received.returns == 0 and not (received.message.is_suspect or received.message.crashes):
-                plain.append(received)
-                continue
-            if received.returns != 0 and (outcome := judge_return(received, self.returns)) is not None:
-                ended.append((received, outcome))
-                continue
-            delivery = received if received.returns == 0 else prepare_rerun(received)
-            message = delivery.message
-            if message.is_suspect:
-                marked.append(delivery)
-            elif message.crashes and self._slots > 1:
-                self._suspects.append(delivery)
-            else:
-                plain.append(delivery)
-        if plain:
+        parts = [part if type(part) is Group else self._sift(part, ended, marked) for part in parts_of(deliveries)]
+        if plain := parts[0] if len(parts) == 1 else join(*parts):
             self._spread(plain)
         # Without an atomic settle, a suspect could kill this worker before the other jobs are requeued, and they
         # would be blamed too. So it is requeued with them, and arrives alone.
@@ -138,25 +124,43 @@ class Slots:
             self.start_suspects()
         return ended
 
-    def _spread(self, deliveries: list[Delivery]) -> None:
-        """Start each delivery, or each piece of a large batch, in the executor that has room and the fewest jobs."""
+    def _sift(self, deliveries: Iterable[Delivery], ended: list[Ended], marked: list[Delivery]) -> list[Delivery]:
+        """Return the deliveries that can start beside others. The rest go to the suspects, or into these lists."""
+        plain: list[Delivery] = []
+        for received in deliveries:
+            if received.returns != 0 and (outcome := judge_return(received, self.returns)) is not None:
+                ended.append((received, outcome))
+                continue
+            delivery = received if received.returns == 0 else prepare_rerun(received)
+            message = delivery.message
+            if message.is_suspect:
+                marked.append(delivery)
+            elif message.crashes and self._slots > 1:
+                self._suspects.append(delivery)
+            else:
+                plain.append(delivery)
+        return plain
+
+    def _spread(self, deliveries: Sequence[Delivery]) -> None:
+        """Start each delivery, or each piece of a backlog, in the executor that has room and the fewest jobs."""
         children = list(filter(_is_open, self.children))
         if len(children) == 1:
-            children[0].start(self._numbers, *deliveries)
+            children[0].start(self._numbers, deliveries)
             return
-        shares: list[list[Delivery]] = [[] for _ in children]
+        most = len(deliveries) // (_PIECES * len(children)) if len(deliveries) > self.total + _FEW else 1
+        shares: list[list[Sequence[Delivery]]] = [[] for _ in children]
         rooms = [child.room for child in children]
         crowding = sorted((rooms[index] == 0, len(child.running), index) for index, child in enumerate(children))
-        place, most = 0, len(deliveries) // (_PIECES * len(children)) if len(deliveries) > self.total else 1
+        place = 0
         while place < len(deliveries):
             _, held, index = crowding[0]
-            count = max(1, min(most, rooms[index] - len(shares[index])))
-            shares[index] += deliveries[place : place + count]
-            place += count
-            heapq.heapreplace(crowding, (len(shares[index]) >= rooms[index], held + count, index))
+            count = max(1, min(most, rooms[index]))
+            shares[index].append(deliveries[place : place + count])
+            place, rooms[index] = place + count, rooms[index] - count
+            heapq.heapreplace(crowding, (rooms[index] <= 0, held + count, index))
         for child, share in zip(children, shares, strict=True):
             if share:
-                child.start(self._numbers, *share)
+                child.start(self._numbers, join(*share))
 
     def _keep_free(self, suspect: Delivery) -> None:
         """Keep an executor free until a requeued suspect is back, which its rate may delay."""
@@ -172,10 +176,10 @@ class Slots:
             return False
         child = max(empty, key=lambda child: child.lifecycle.is_quarantine)
         child.lifecycle.set_quarantine(is_on=True)
-        child.start(self._numbers, delivery)
+        child.start(self._numbers, [delivery])
         return True
 
-    def finish(self, child: Child, *numbers: int) -> list[Delivery]:
+    def finish(self, child: Child, *numbers: int) -> Sequence[Delivery]:
         """Free the slots of finished runs, and return their deliveries."""
         deliveries = child.finish(*numbers)
         if self._suspects or child.lifecycle.is_quarantine:
@@ -261,13 +265,13 @@ class Slots:
             elif not self._suspects:
                 continue
             elif child.lifecycle.is_ready:
-                child.start(self._numbers, self._suspects.popleft())
+                child.start(self._numbers, [self._suspects.popleft()])
         while self._suspects and self.lacks_quarantine:
             empty = next((child for child in self.children if _is_open(child) and not child.running), None)
             if empty is None:
                 return
             empty.lifecycle.set_quarantine(is_on=True)
-            empty.start(self._numbers, self._suspects.popleft())
+            empty.start(self._numbers, [self._suspects.popleft()])
 
     def retire(self) -> list[Child]:
         """Retire and return the surplus executors: worn ones first, then idle ones.

@@ -100,7 +100,7 @@ class SnapshotPublisher:
         )
 
     def _executor(self, child: Child) -> ExecutorInfo:
-        shown = list(child.running.items())[:MOST_RUNNING]
+        shown = islice(child.running.items(), MOST_RUNNING)
         return ExecutorInfo(
             pid=child.process.pid,
             started=child.process.started,

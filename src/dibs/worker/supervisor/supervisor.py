@@ -18,14 +18,16 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext
 from typing import TYPE_CHECKING
 
 import msgspec
+from msgspec.structs import astuple
 
+from dibs.brokers.batches import with_outcomes
 from dibs.brokers.pacing import as_unstarted
 from dibs.brokers.url import read, scheme_of
 from dibs.errors import AppNotFound, DibsError
 from dibs.ledger.job_info import Note
 from dibs.model.headers import CHECKPOINT
 from dibs.model.starts import bury_lost_run, has_start_mark
-from dibs.outcome import Cancelled, Done, Outcome, Released
+from dibs.outcome import Cancelled, Outcome, Released
 from dibs.system.children import reap_orphans
 from dibs.system.cpus import usable_cpus
 from dibs.worker.frames import (
@@ -39,6 +41,7 @@ from dibs.worker.frames import (
     ProgressFrame,
     Ready,
     RecycleRequest,
+    Returned,
     Revised,
     SaveRequest,
     Setup,
@@ -325,33 +328,34 @@ class Supervisor:
                 self._leaving[child] = time.monotonic() + _SILENT_TIMEOUT
 
     def _read(self, child: Child, *, with_mirror: bool = False) -> None:
-        """Handle an executor's frames in order, and the reports of neighbours that are done as one batch."""
+        """Handle an executor's frames in order, but the runs that have returned as one batch."""
         try:
             frames = child.link.read(is_ready=child.lifecycle.is_ready, with_mirror=with_mirror)
         except msgspec.DecodeError as error:
             log.error("executor killed: invalid message pid=%d error=%s", child.process.pid, error)
             child.process.kill()
             frames = []
-        done: dict[int, Done] = {}
+        returned: list[Returned] = []
         timers: list[TimerStarted] = []
         for frame in frames:
-            if type(frame) is Finished and type(frame.outcome) is Done:  # one per job, and `match` is slow
-                done[frame.number] = frame.outcome
+            if type(frame) is Returned:  # one per job, and `match` is slow
+                returned.append(frame)
             elif type(frame) is TimerStarted:
                 timers.append(frame)
+            elif type(frame) is Finished:
+                self._on_finished(child, frame.number, frame.outcome)
             else:
-                self._on_batch(child, done, timers)
-                done, timers = {}, []
+                self._on_batch(child, returned, timers)
+                returned, timers = [], []
                 self._on_frame(child, frame)
-        self._on_batch(child, done, timers)
+        if returned or timers:
+            self._on_batch(child, returned, timers)
         pause = self._spawn_pause
         if child.advance() and pause.seconds and child.process.started >= pause.began:  # older ones prove nothing
             pause.reset()
 
     def _on_frame(self, child: Child, frame: Frame) -> None:
         match frame:
-            case Finished(number=number, outcome=outcome):
-                self._on_finished(child, number, outcome)
             case ProgressFrame() | SaveRequest():
                 self._on_note(child, frame)
             case Overdue(number=number):
@@ -396,34 +400,35 @@ class Supervisor:
             self._collector.hear(child, frame.number, Note(checkpoint=frame.header))
             self._saves.hear(child, frame.number, frame.serial)
 
-    def _on_batch(self, child: Child, done: dict[int, Done], timers: Sequence[TimerStarted]) -> None:
-        """Finish the runs that are done, given by number, and watch the time limits of those that still run."""
+    def _on_batch(self, child: Child, returned: Sequence[Returned], timers: Sequence[TimerStarted]) -> None:
+        """Finish the runs that have returned, and watch the time limits of those that still run."""
+        numbers: Sequence[int] = ()
+        if returned:
+            numbers, *values = zip(*sorted(map(astuple, returned)), strict=True)
+            ended = with_outcomes(self._slots.finish(child, *numbers), *values)
+            self._client.end_done(ended)
+            for number in self._collector.runs.intersection(numbers):
+                self._collector.end(number)
+            if self._activity is not None:
+                self._activity.add_all(ended, time.monotonic())
+        finished = set(numbers) if timers else ()
         for began in timers:
-            if began.number not in done:
+            if began.number not in finished:
                 self._watchdog.begin(child, began)
                 self._stacks.expect(child, began)
-        if not done:
-            return
-        ended = list(zip(self._slots.finish(child, *done), done.values(), strict=True))
-        self._client.end_done(ended)
-        for number in done.keys() & self._collector.runs:
-            self._collector.end(number)
-        if self._activity is not None:
-            for delivery, outcome in ended:
-                self._activity.add(delivery.message, outcome, time.monotonic())
 
     def _on_finished(self, child: Child, number: int, outcome: Outcome) -> None:
-        if type(outcome) is Done:
-            self._on_batch(child, {number: outcome}, ())
-            return
         if number in child.cancels.deadlines:
             outcome = final(outcome)
         if type(outcome) is Released and CHECKPOINT in child.running[number].message.headers:
             self._client.interrupt(child.running[number], child.run_of(number))
             log.info("job handed over at its checkpoint job=%s", ids([child.running[number]]))
-        self._client.end(self._slots.finish(child, number)[0], outcome)
+        (delivery,) = self._slots.finish(child, number)
+        self._client.end(delivery, outcome)
         if number in self._collector.runs:
             self._collector.end(number)
+        if self._activity is not None:
+            self._activity.add_all([(delivery, outcome)], time.monotonic())
 
     def _on_warned(self, warning: Warned) -> None:
         if warning not in self._warnings:  # every executor sends the same ones

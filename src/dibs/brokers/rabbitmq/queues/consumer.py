@@ -87,6 +87,9 @@ class RabbitConsumer:
     def use_strict_order(self) -> None:
         self._receiver.use_strict_order()
 
+    def use_groups(self) -> None:
+        """Do nothing: the server delivers each job by itself."""
+
     def run_in_background(self) -> None:
         """Do nothing: no call waits for the server."""
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Sequence
 from functools import partial
 
 from msgspec.structs import replace
 
+from dibs.brokers.batches import join
 from dibs.brokers.gate import Turns
 from dibs.brokers.sql.gate import choosing
 from dibs.brokers.sql.gate.key_use import Candidate
@@ -80,8 +81,8 @@ class Claimer:
         return [time for time in times if time > now] + [since + _YIELD_MS for since in self._rivals.values()]
 
     def claim(
-        self, changing: Transaction, limit: int, receipt: int, claim_plain: Callable[[int], list[Delivery]] | None
-    ) -> list[Delivery]:
+        self, changing: Transaction, limit: int, receipt: int, claim_plain: Callable[[int], Sequence[Delivery]] | None
+    ) -> Sequence[Delivery]:
         """Take at most `limit` jobs. `claim_plain` is None if no plain job is ready."""
         if claim_plain is not None and not self.queues:
             self._turns.is_gated_next = True
@@ -95,16 +96,16 @@ class Claimer:
             got = self._turns.take(
                 limit,
                 lambda room: self._claim_parked(changing, room, receipt),
-                lambda room: self._without_strays(changing, claim_plain(room)),
+                lambda room: list(self._without_strays(changing, claim_plain(room))),
             )
         self._jobs.gate.make_durable(self._connection)  # last, because a plain claim asks for the opposite
         return got
 
     def claim_in_order(
         self, changing: Transaction, limit: int, receipt: int, queues: Iterable[str], ready: Container[str]
-    ) -> list[Delivery]:
+    ) -> Sequence[Delivery]:
         """Take at most `limit` jobs, each from the first queue that has one. The queues `ready` have plain jobs."""
-        got: list[Delivery] = []
+        got: Sequence[Delivery] = []
         gated, avoided, busy = self.queues, self._busy, set[str]()
         for queue in queues:
             if queue not in gated and queue not in ready:
@@ -112,7 +113,8 @@ class Claimer:
             self.queues = [queue] if queue in gated else []
             self._turns, self._busy, self._is_cut = self._turns_in[queue], avoided, False
             plain = partial(changing.claim, queue, receipt) if queue in ready else None
-            got += (taken := self.claim(changing, limit - len(got), receipt, plain))
+            taken = self.claim(changing, limit - len(got), receipt, plain)
+            got = join(got, taken)
             if self.queues:
                 busy |= self._busy
             if len(got) == limit:
@@ -125,7 +127,7 @@ class Claimer:
             self._jobs.gate.make_durable(self._connection)
         return got
 
-    def _without_strays(self, changing: Transaction, taken: list[Delivery]) -> list[Delivery]:
+    def _without_strays(self, changing: Transaction, taken: Sequence[Delivery]) -> Sequence[Delivery]:
         plain = changing.park_strays(taken)
         if len(plain) < len(taken) or changing.is_full:
             self.has_more = self._is_cut = True

@@ -5,11 +5,12 @@ from __future__ import annotations
 import logging
 import math
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 
 from msgspec.structs import replace
 
+from dibs.brokers.batches import Group, parts_of
 from dibs.brokers.reconciling import Precedence, Standing
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.reconciling import passes, reading, revisions, roster
@@ -79,7 +80,12 @@ class SqlReconciler:
     def looks_outdated(self, claimed: Sequence[Delivery]) -> bool:
         """Tell whether the first job of any task and queue has other keys than its declaration asks for."""
         tasks, overruled = self._tasks, self.standing.overruled
-        firsts = {(each.message.task or "", each.message.queue): each.message.headers for each in reversed(claimed)}
+        firsts: dict[tuple[str, str], Mapping[str, object]] = {}
+        for part in reversed(parts_of(claimed)):
+            if type(part) is Group:  # its jobs have no keys
+                firsts |= {(task, part.columns.common.queue): {} for task in set(part.columns.tasks)}
+            else:
+                firsts |= {(each.message.task or "", each.message.queue): each.message.headers for each in part[::-1]}
         for (name, queue), headers in firsts.items():
             may_differ = name in tasks and (KEYS in headers or tasks[name].declaration != PLAIN)
             if may_differ and (name, queue) not in overruled and not tasks[name].fits(read_keys(headers)):

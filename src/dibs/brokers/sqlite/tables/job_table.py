@@ -16,7 +16,6 @@ from msgspec.structs import astuple
 
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.sql import claims, pauses, rows, runs
-from dibs.brokers.sql.batch import FinishedJobs
 from dibs.brokers.sql.job_table import (
     MARK_FOR_MOVE,
     MOVING,
@@ -31,6 +30,7 @@ from dibs.brokers.sql.job_table import (
     Rescheduling,
 )
 from dibs.brokers.sql.settlement import Receipt, Settlement
+from dibs.brokers.sql.split_batch import FinishedJobs
 from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
 from dibs.brokers.sqlite.tables.claimed import CLAIMED, read_claim
 from dibs.brokers.sqlite.tables.gate_table import SqliteGateTable
