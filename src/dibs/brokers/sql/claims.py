@@ -97,32 +97,27 @@ def shift(group: ClaimedGroup, ms: int) -> ClaimedGroup:
 
 def to_deliveries(groups: Sequence[ClaimedGroup], queue: str, receipt: int) -> Sequence[Delivery]:
     """Return the deliveries of a claim, by priority and then by `seq`. `queue` is the name without the namespace."""
-    parts: list[Sequence[Delivery]] = []
-    for claimed in groups:
-        if len(claimed.seqs) > 1 and sorted(claimed.seqs) != list(claimed.seqs):
-            claimed = _sort(claimed)  # noqa: PLW2901
-        common = _to_common(claimed, queue)
-        columns = _to_columns(claimed, common) if len(claimed.seqs) >= batches.SMALLEST_GROUP else None
-        parts.append(_to_list(claimed, common, receipt) if columns is None else Group(columns, claimed.seqs, receipt))
-    return parts[0] if len(parts) == 1 else _merge(groups, parts)
-
-
-def _sort(claimed: ClaimedGroup) -> ClaimedGroup:
-    order = itemgetter(*sorted(range(len(claimed.seqs)), key=claimed.seqs.__getitem__))
-    values = astuple(claimed)
-    return ClaimedGroup(*values[: len(SHARED)], *[column and order(column) for column in values[len(SHARED) :]])
-
-
-def _merge(groups: Sequence[ClaimedGroup], parts: Sequence[Sequence[Delivery]]) -> Sequence[Delivery]:
-    """Put the deliveries of several groups in order. Each of the `parts` is in order."""
+    if len(groups) == 1:
+        return _to_part(groups[0], queue, receipt)
     jobs: list[tuple[int, int, int, int]] = []
     for index, claimed in enumerate(groups):
         jobs += zip(repeat(-claimed.priority), sorted(claimed.seqs), repeat(index), count())
-    pieces = []
-    for index, neighbours in groupby(sorted(jobs), itemgetter(2)):
-        run = list(neighbours)
-        pieces.append(parts[index][run[0][3] : run[-1][3] + 1])
-    return join(*pieces)
+    jobs.sort()
+    stretches = [list(neighbours) for _, neighbours in groupby(jobs, itemgetter(2))]
+    are_mixed = len(jobs) < len(stretches) * batches.SMALLEST_GROUP
+    parts = [_to_part(claimed, queue, receipt, may_group=not are_mixed) for claimed in groups]
+    return join(*[parts[stretch[0][2]][stretch[0][3] : stretch[-1][3] + 1] for stretch in stretches])
+
+
+def _to_part(claimed: ClaimedGroup, queue: str, receipt: int, *, may_group: bool = True) -> Sequence[Delivery]:
+    """Return the deliveries of alike jobs by `seq`: as a `Group` if possible, and otherwise as a list."""
+    if len(claimed.seqs) > 1 and sorted(claimed.seqs) != list(claimed.seqs):
+        order = itemgetter(*sorted(range(len(claimed.seqs)), key=claimed.seqs.__getitem__))
+        shared, own = astuple(claimed)[: len(SHARED)], astuple(claimed)[len(SHARED) :]
+        claimed = ClaimedGroup(*shared, *[column and order(column) for column in own])
+    common = _to_common(claimed, queue)
+    columns = _to_columns(claimed, common) if may_group and len(claimed.seqs) >= batches.SMALLEST_GROUP else None
+    return _to_list(claimed, common, receipt) if columns is None else Group(columns, claimed.seqs, receipt)
 
 
 def _to_columns(claimed: ClaimedGroup, common: Message) -> Columns | None:

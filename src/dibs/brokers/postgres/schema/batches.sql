@@ -99,12 +99,12 @@ BEGIN
                        array_agg(seq) AS seqs, array_agg(id) AS ids, array_agg(task) AS tasks,
                        array_agg(enqueued) AS times, array_agg(body) AS bodies,
                        array_agg((SELECT due FROM dibs_states WHERE seq = call.seq)) FILTER (WHERE has_dues) AS dues,
-                       array_agg(expires) FILTER (WHERE expires IS NOT NULL) AS expiries,
-                       array_agg(headers) FILTER (WHERE headers IS NOT NULL) AS own_headers
+                       CASE WHEN count(expires) > 0 THEN array_agg(expires) END AS expiries,
+                       CASE WHEN count(headers) > 0 THEN array_agg(headers) END AS own_headers
                 FROM dibs_calls_of_1(members, first, final) AS call
                 -- A large job is a group by itself, because a row holds at most 1 GB.
                 GROUP BY attempt, crashes, suspect, unknown_since, private, content_type, properties, error,
-                         expires IS NULL, headers IS NULL, CASE WHEN size > 65536 THEN seq END
+                         CASE WHEN size > 65536 THEN seq END
             ) AS calls;
             got := got + fitting;
             got_bytes := got_bytes + more_bytes;
