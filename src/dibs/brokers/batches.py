@@ -169,20 +169,24 @@ def _to_done(started: int, ended: int, result: bytes, log: list[str] | None) -> 
 class Batch(_Sliced[_T]):
     """Deliveries or outcomes in several parts. Each part is a list or a group."""
 
-    __slots__ = ("_count", "parts")
+    __slots__ = ("parts", "total")
 
     def __init__(self, parts: Sequence[Sequence[_T]]) -> None:
         self.parts = parts
-        self._count = sum(map(len, parts))
+        self.total = sum(map(len, parts))
 
     def __len__(self) -> int:
-        return self._count
+        return self.total
 
     def __iter__(self) -> Iterator[_T]:
         return chain.from_iterable(self.parts)
 
     def _item(self, place: int) -> _T:
-        return self._slice(range(place, place + 1))[0]
+        for part in self.parts:
+            if place < len(part):
+                return part[place]
+            place -= len(part)
+        raise IndexError(place)
 
     def _slice(self, places: range) -> Sequence[_T]:
         if places.step != 1:
