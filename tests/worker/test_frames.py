@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from dibs.brokers.batches import Columns
 from dibs.brokers.contract import Queue
 from dibs.ledger.job_info import Note, Progress
 from dibs.model.message import Message
@@ -22,9 +23,12 @@ from dibs.worker.frames import (
     ProgressFrame,
     Ready,
     RecycleRequest,
+    Reports,
+    Returned,
     Setup,
     Start,
     StartFailed,
+    Starts,
     Stop,
     TimerStarted,
     pack,
@@ -34,13 +38,14 @@ pytestmark = pytest.mark.core
 
 texts = st.text(max_size=20)
 bodies = st.binary(max_size=300)
+headers = st.dictionaries(texts, st.integers(-(2**63), 2**63) | texts | bodies | st.none(), max_size=3)
 messages = st.builds(
     Message,
     body=bodies,
     queue=texts,
     id=texts,
     task=st.none() | texts,
-    headers=st.dictionaries(texts, st.integers(-(2**63), 2**63) | texts | bodies | st.none(), max_size=3),
+    headers=headers,
     priority=st.integers(0, 9),
     attempt=st.integers(1, 99),
     due=st.none() | st.integers(0, 2**53),
@@ -59,9 +64,31 @@ notes = st.builds(
     st.none() | st.builds(Progress, st.floats(0, 1e6) | st.integers(0, 2**53), st.none() | st.floats(0, 1e6), texts),
     st.none() | st.lists(texts, max_size=3),
 )
+numbers, times = st.integers(0, 2**40), st.integers(0, 2**53)
+
+
+@st.composite
+def columns(draw: st.DrawFn) -> Columns:
+    count = draw(st.integers(1, 3))
+
+    def column(values: st.SearchStrategy[object]) -> st.SearchStrategy[list[object]]:
+        return st.lists(values, min_size=count, max_size=count)
+
+    required = [draw(column(values)) for values in (texts, texts, times, bodies)]
+    optional = [draw(st.none() | column(values)) for values in (st.none() | times, st.none() | times, headers)]
+    return Columns(draw(messages), *required, *optional)
+
+
+reports = (
+    st.builds(Finished, numbers, outcomes)
+    | st.builds(Returned, numbers, times, times, bodies, st.none() | st.lists(texts, max_size=3))
+    | st.builds(TimerStarted, numbers, st.floats(0, 1e6), st.none() | st.floats(0, 1e6), st.just("failed"))
+)
 frames = (
     st.builds(Setup, texts, st.none() | texts, st.integers(1, 9))
     | st.builds(Start, st.integers(0, 2**40), st.integers(0, 255), messages)
+    | st.builds(Starts, numbers, st.integers(0, 255), st.lists(messages, max_size=2), st.none(), st.booleans())
+    | st.builds(Starts, numbers, st.integers(0, 255), st.just([]), columns(), st.booleans())
     | st.builds(Keep)
     | st.builds(Stop)
     | st.builds(
@@ -73,10 +100,8 @@ frames = (
         st.lists(texts, max_size=3),
     )
     | st.builds(StartFailed, texts)
-    | st.builds(Finished, st.integers(0, 2**40), outcomes)
-    | st.builds(
-        TimerStarted, st.integers(0, 2**40), st.floats(0, 1e6), st.none() | st.floats(0, 1e6), st.just("failed")
-    )
+    | reports
+    | st.builds(Reports, numbers, st.lists(reports, max_size=3))
     | st.builds(Overdue, st.integers(0, 2**40))
     | st.builds(RecycleRequest)
     | st.builds(Lost, st.lists(st.integers(0, 2**40), max_size=3))
