@@ -81,6 +81,8 @@ class Faults:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._streaks: dict[Hashable, _Streak] = {}
+        #: Whether `lasting` may change without a call of `fail`. Without that, `succeed` does nothing.
+        self.has_any = False
         #: Set by the owner, so that a burial includes the jobs of `on_dead`.
         self.on_dead: Sequence[DeathHandler] = ()
         #: The stored deaths that replaced rejected outcomes. The owner removes and logs them.
@@ -96,7 +98,7 @@ class Faults:
                 streak = streak._replace(first=earlier.first)
                 if streak.restart_since is not None and earlier.restart_since is not None:
                     streak = streak._replace(restart_since=earlier.restart_since)
-            self._streaks[step] = streak
+            self._streaks[step], self.has_any = streak, True
 
     def succeed(self, step: Hashable) -> None:
         """Record a successful attempt."""
@@ -105,11 +107,6 @@ class Faults:
                 streak = self._streaks.get(step)
                 if streak is not None and streak.success is None:
                     self._streaks[step] = streak._replace(success=time.monotonic())
-
-    @property
-    def has_any(self) -> bool:
-        """Whether `lasting` may change without a call of `fail`."""
-        return bool(self._streaks)
 
     @property
     def has_rejection(self) -> bool:
@@ -124,6 +121,7 @@ class Faults:
         now = time.monotonic()
         with self._lock:
             self._streaks = {step: streak for step, streak in self._streaks.items() if not streak.is_over(now)}
+            self.has_any = bool(self._streaks)
             found = [
                 Fault(streak.cause, streak.has_lasted(streak.restart_since, now))
                 for streak in self._streaks.values()

@@ -37,7 +37,7 @@ def within(timeout: float | None, call: Callable[[], T]) -> T:
 
 def limited(timeout: float) -> float:
     """Return how long to wait for one answer: `timeout`, or less if the call has a deadline."""
-    return min(timeout, max(_left(), _ANSWER))
+    return timeout if timeout <= _ANSWER else min(timeout, max(_left(), _ANSWER))
 
 
 def wait_while_answered(wait: Callable[[float], bool], timeout: float, progress: Callable[[], object]) -> bool:

@@ -61,7 +61,9 @@ class Cursor:
     @property
     def rowcount(self) -> int:
         """The number of changed rows."""
-        return sum(result.command_tuples or 0 for result in self._wait())
+        if not self.results:
+            self._connection.flush()
+        return sum(result.command_tuples or 0 for result in self.results)
 
     def fetchone(self) -> Any:
         """Return the next row, or None."""
@@ -77,16 +79,13 @@ class Cursor:
 
     def __iter__(self) -> Iterator[Any]:
         if self._rows is None:
+            if not self.results:
+                self._connection.flush()
             rows: list[Any] = []
-            for result in self._wait():
+            for result in self.results:
                 rows += self._connection.load(result)
             self._rows = iter(rows)
         return self._rows
-
-    def _wait(self) -> list[PGresult]:
-        if not self.results:
-            self._connection.flush()
-        return self.results
 
 
 class _Ahead:

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 
-from dibs.brokers.batches import ungrouped
+from dibs.brokers.batches import DoneGroup, parts_of
 from dibs.brokers.faults import Faults
 from dibs.brokers.postgres.consumer_thread import ConsumerThread
 from dibs.brokers.postgres.database import Database
@@ -136,7 +136,7 @@ class PostgresConsumer:
             mailbox.check_running()
             if refused := mailbox.take_refused():
                 raise ReceiptLost(refused)
-        elif mailbox.outage is None and any(delivery.returns for delivery, _ in ungrouped(outcomes)):
+        elif mailbox.outage is None and _has_redelivery(outcomes):
             mailbox.wait(number, _SUSPECT_TIMEOUT)  # the job that starts next may kill this worker too
 
     def exchange(self, outcomes: Settled, limit: int) -> None:
@@ -232,3 +232,11 @@ class PostgresScheduler:
         if mailbox.member is not None and not mailbox.is_closing:
             mailbox.member = None
             self._wait(mailbox.post())
+
+
+def _has_redelivery(outcomes: Settled) -> bool:
+    for part in parts_of(outcomes):
+        for delivery, _ in () if type(part) is DoneGroup else part:
+            if delivery.returns:
+                return True
+    return False

@@ -69,7 +69,8 @@ class ConsumerThread:
         self._session = self._connect_first()
         self._polling = Polling(is_notified=database.may_notify and not self._session.connection.is_pooled)
         self._session.connection.before_waiting = mailbox.announce
-        self._events = poll_for(mailbox.for_thread, self._session)
+        self._waker = mailbox.for_thread.fileno()
+        self._events = poll_for(self._waker, self._session)
         self._consumer = PipeliningConsumer(self._session, queues, prefix=prefix)
         self.faults = self._consumer.faults
         self._limits: Mapping[str, Declared] | None = None
@@ -187,7 +188,8 @@ class ConsumerThread:
         cancelled = frozenset(map(_receipt, self._consumer.cancelled()))
         mailbox.answer(self._requests.number, cancelled, may_have_work=may_have_work)
         self._failures, self._warnings = 0, {}
-        self.faults.succeed(self)
+        if self.faults.has_any:
+            self.faults.succeed(self)
         # An owner in the background wakes this thread when it has room again. Any other must be told when to ask.
         self._wait(polls=bool(mailbox.room) or not (may_have_work or mailbox.is_in_background))
 
@@ -210,7 +212,7 @@ class ConsumerThread:
         mailbox, consumer = self._mailbox, self._consumer
         consumer.settles_at_once = mailbox.is_in_background
         batch = split(self._requests.outcomes)
-        is_backlog = len(batch) >= _MANY_OUTCOMES and _may_be_overtaken(batch)
+        is_backlog = batch.total >= _MANY_OUTCOMES and _may_be_overtaken(batch)
         if self._requests.notes or not (batch.is_plain or is_backlog):
             self._record(batch)
         # After a failure the outcomes travel alone, so that the error of a claim cannot bury a job.
@@ -320,10 +322,10 @@ class ConsumerThread:
             timeout = min(timeout, mailbox.reconciler.timeout())
         mailbox.announce()
         for descriptor, _ in self._events.poll(max(0.0, timeout) * 1000):
-            if descriptor == session.fileno():
-                self._read_news(is_readable=True)
-            else:
+            if descriptor == self._waker:
                 mailbox.for_thread.clear()
+            else:
+                self._read_news(is_readable=True)
 
     def _read_news(self, *, is_readable: bool = False) -> None:
         if queues := self._session.read_news(is_readable=is_readable):
@@ -334,7 +336,7 @@ class ConsumerThread:
         earlier = self._session.membership.identity
         self._session = session = PostgresWorkerSession(self._database, self._queues, earlier)
         session.connection.before_waiting = self._mailbox.announce
-        self._events = poll_for(self._mailbox.for_thread, session)
+        self._events = poll_for(self._waker, session)
         is_same = session.membership.identity == earlier
         try:
             held = session.requeue_strays(self._consumer.held)

@@ -371,10 +371,10 @@ class PostgresJobTable(JobTable):
         """See `JobTable.settle`. Jobs that are only done take one statement, which needs no transaction."""
         if not settlement.count:
             return True
-        is_one_done = settlement.count == 1 and settlement.finished
+        is_one_done = settlement.count == 1 and settlement.finished.seqs
         if not (_finish_one if is_one_done else _settle_batch)(connection, settlement):
             return False
-        settlement.may_have_cancels = len(settlement.finished) < settlement.count
+        settlement.may_have_cancels = len(settlement.finished.seqs) < settlement.count
         if settlement.emptied:
             connection.execute(_EMPTY, ([delivery.receipt[0] for delivery in settlement.emptied],))
         if settlement.large:
@@ -494,7 +494,7 @@ def _settle_batch(connection: Connection, settlement: Settlement) -> bool:
     """Check the receipts, and store the sums and the jobs that leave. False: a job is lost, and nothing changed."""
     done = settlement.finished
     columns: list[list[Any]] = [
-        *(done.seqs, done.receipts, [DONE] * len(done)),
+        *(done.seqs, done.receipts, [DONE] * len(done.seqs)),
         *(done.starts, done.ends, done.notes, done.results),
     ]
     staying = [*settlement.released, *(each[-2:] for each in settlement.buried)]

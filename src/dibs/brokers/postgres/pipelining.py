@@ -16,7 +16,8 @@ from contextlib import AbstractContextManager, contextmanager
 
 from dibs.brokers.batches import join
 from dibs.brokers.postgres import timeouts
-from dibs.brokers.postgres.connection import Reading
+from dibs.brokers.postgres.connection import PostgresConnection, Reading
+from dibs.brokers.postgres.job_table import PostgresJobTable
 from dibs.brokers.postgres.worker_session import PostgresWorkerSession
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.split_batch import SplitBatch
@@ -35,6 +36,8 @@ _KEEP_WORKER = "SELECT FROM dibs_workers WHERE id = ? FOR KEY SHARE"
 
 class PipeliningConsumer(SqlConsumer):
     _session: PostgresWorkerSession
+    _jobs: PostgresJobTable
+    _connection: PostgresConnection
 
     def __init__(self, session: PostgresWorkerSession, queues: Sequence[str], *, prefix: str) -> None:
         super().__init__(session, queues, prefix=prefix)
@@ -70,7 +73,7 @@ class PipeliningConsumer(SqlConsumer):
         for place, queue in enumerate(queues):
             claim = queue, receipt, share + (place < rest)
             self._sent.append(claim)
-            self._session.jobs.claim_next(self._connection, *claim, among=len(queues))
+            self._jobs.claim_next(self._connection, *claim, among=len(queues))
 
     def collect_claims(self) -> Sequence[Delivery]:
         """Return the jobs that `send_claims` has asked for, unless `collect_if_cleared` has returned them."""
@@ -90,9 +93,9 @@ class PipeliningConsumer(SqlConsumer):
         sent, self._sent = self._sent, []
         self.is_cut = False
         for queue, receipt, share in sent:
-            claiming = Transaction(self._connection, self._session.jobs, self._prefix)
+            claiming = Transaction(self._connection, self._jobs, self._prefix)
             taken = claiming.claim(queue, receipt, share)
-            self._outlook.has_pauses = bool(self._session.jobs.has_pauses)
+            self._outlook.has_pauses = bool(self._jobs.has_pauses)
             self._promising.remove(queue)
             if len(taken) == share or claiming.is_full:
                 self._promising.append(queue)
@@ -152,4 +155,4 @@ class PipeliningConsumer(SqlConsumer):
                 self._session.membership.renew_if_late()
 
     def _without_transaction(self) -> AbstractContextManager[Transaction]:
-        return Reading(self._session.connection, Transaction(self._connection, self._session.jobs, self._prefix))
+        return Reading(self._connection, Transaction(self._connection, self._jobs, self._prefix))

@@ -116,8 +116,27 @@ def _to_part(claimed: ClaimedGroup, queue: str, receipt: int, *, may_group: bool
         shared, own = astuple(claimed)[: len(SHARED)], astuple(claimed)[len(SHARED) :]
         claimed = ClaimedGroup(*shared, *[column and order(column) for column in own])
     common = _to_common(claimed, queue)
-    columns = _to_columns(claimed, common) if may_group and len(claimed.seqs) >= batches.SMALLEST_GROUP else None
-    return _to_list(claimed, common, receipt) if columns is None else Group(columns, claimed.seqs, receipt)
+    if may_group and len(claimed.seqs) >= batches.SMALLEST_GROUP and (columns := _to_columns(claimed, common)):
+        return Group(columns, claimed.seqs, receipt)
+    deliveries = []
+    for place in range(len(claimed.seqs)):
+        enqueued = claimed.enqueued[place]
+        headers = claimed.headers[place] if claimed.headers else None
+        due = claimed.dues[place] if claimed.dues else None
+        expires = claimed.expires[place] if claimed.expires else None
+        message = replace(
+            common,
+            body=claimed.bodies[place],
+            id=claimed.ids[place],
+            task=claimed.tasks[place],
+            headers=read_object(headers) if headers else {},
+            properties=read_object(claimed.properties) if claimed.properties else {},
+            enqueued=enqueued if enqueued and 0 < enqueued <= LAST_MS else read_time(enqueued),
+            due=due and read_time(due),
+            expires=expires and read_time(expires),
+        )
+        deliveries.append(Delivery(message=message, receipt=(claimed.seqs[place], receipt), returns=claimed.returns))
+    return deliveries
 
 
 def _to_columns(claimed: ClaimedGroup, common: Message) -> Columns | None:
@@ -142,38 +161,6 @@ def _to_columns(claimed: ClaimedGroup, common: Message) -> Columns | None:
 
 def _read_times(times: _Times | None) -> _Times | None:
     return list(map(read_time, times)) if times and times.count(None) < len(times) else None
-
-
-def _to_list(claimed: ClaimedGroup, common: Message, receipt: int) -> list[Delivery]:
-    properties = claimed.properties
-    return [
-        Delivery(
-            message=replace(
-                common,
-                body=body,
-                id=job_id,
-                task=task,
-                headers=read_object(headers) if headers else {},
-                properties=read_object(properties) if properties else {},
-                enqueued=enqueued if enqueued and 0 < enqueued <= LAST_MS else read_time(enqueued),
-                due=due and read_time(due),
-                expires=expires and read_time(expires),
-            ),
-            receipt=(seq, receipt),
-            returns=claimed.returns,
-        )
-        for seq, job_id, task, enqueued, body, due, expires, headers in zip(
-            claimed.seqs,
-            claimed.ids,
-            claimed.tasks,
-            claimed.enqueued,
-            claimed.bodies,
-            claimed.dues or repeat(None),
-            claimed.expires or repeat(None),
-            claimed.headers or repeat(None),
-            strict=False,
-        )
-    ]
 
 
 def _to_common(group: ClaimedGroup, queue: str) -> Message:

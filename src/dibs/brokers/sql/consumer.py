@@ -25,7 +25,7 @@ from dibs.brokers.sql.recorder import Recorder
 from dibs.brokers.sql.rejections import Rejections
 from dibs.brokers.sql.scheduler import SqlScheduler
 from dibs.brokers.sql.settlement import Receipt, Settled
-from dibs.brokers.sql.split_batch import SplitBatch, split
+from dibs.brokers.sql.split_batch import NO_OUTCOMES, SplitBatch, split
 from dibs.brokers.sql.stack_requests import StackRequests
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, first_claim, own_name
@@ -44,7 +44,6 @@ _POLL = 1.0
 #: The due jobs that one claim makes ready, which takes 1 ms. The next claim continues. Promoting a million at once
 #: would block every writer for more than a second.
 _PROMOTED_AT_ONCE = 1000
-_NO_OUTCOMES = split(())
 
 
 class SqlConsumer:
@@ -61,6 +60,7 @@ class SqlConsumer:
         self._name = own_name()
         self._session = session
         self._connection = session.connection
+        self._jobs = session.jobs
         self._prefix = prefix
         self._queues = list(queues)
         self._queues_json = json.dumps(self._queues)
@@ -136,7 +136,7 @@ class SqlConsumer:
         if self._outlook.has_room:
             wait = min(wait, _POLL, self._pruner.timeout())
             if self._outlook.due is not None:
-                due = self._outlook.due - self._session.jobs.skew
+                due = self._outlook.due - self._jobs.skew
                 wait = min(wait, max(0.0, (due * 1_000_000 - message.clock.time_ns()) / 1e9))
         return wait
 
@@ -149,8 +149,8 @@ class SqlConsumer:
 
     def inspect(self, claimed: Sequence[Delivery]) -> Sequence[Delivery]:
         """Show claimed jobs to the reconciler, and return them. `receive` includes it."""
-        if claimed and self._reconciler is not None:
-            self._reconciler.inspect(claimed)
+        if claimed and self._reconciler is not None and self._reconciler.looks_outdated(claimed):
+            self._reconciler.check_standing()
         return claimed
 
     def _receive(self, limit: int) -> Sequence[Delivery]:
@@ -158,11 +158,11 @@ class SqlConsumer:
         expects_jobs = limit > 0 and outlook.is_plain and not session.is_idle()
         if expects_jobs and outlook.was_idle:
             self._read_wakeups()
-            if woken_for := self._exchange(_NO_OUTCOMES, limit):
+            if woken_for := self._exchange(NO_OUTCOMES, limit):
                 return woken_for  # these jobs start before any other upkeep
             expects_jobs = False
         self.keep_house()
-        if expects_jobs and (backlog := self._exchange(_NO_OUTCOMES, limit)) is not None:
+        if expects_jobs and (backlog := self._exchange(NO_OUTCOMES, limit)) is not None:
             return backlog
         if outlook.is_unsure and limit > 0:
             session.set_idle(is_idle=True)
@@ -211,7 +211,7 @@ class SqlConsumer:
 
     def settle(self, outcomes: Settled) -> None:
         """Record outcomes in one transaction, or in several if space is short. See `Consumer.settle`."""
-        self._check_owner()
+        check_owner(self._pid, is_open=self._session.is_open)
         write = functools.partial(self._session.settle, self._settle)
         self._is_settling = True
         lost = self._rejections.settle(write, outcomes)
@@ -248,7 +248,7 @@ class SqlConsumer:
         return list(self._cancelled.values())
 
     def take_stack_requests(self) -> Sequence[str]:
-        return self._stack_requests.take()
+        return self._stack_requests.take() if self._stack_requests.new else ()
 
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
         self._check_owner()
@@ -311,7 +311,7 @@ class SqlConsumer:
         got = self._session.exchange(request)
         if got is None:
             return None
-        if batch:
+        if batch.total:
             self._let_go(batch, ())
         self._held.add(got)
         self._outlook.on_exchange(has_room=len(got) < limit, due=request.due, is_cut=request.is_cut)
@@ -329,8 +329,8 @@ class SqlConsumer:
     def _look(self) -> tuple[list[str], list[str]]:
         """Return the queues that have plain jobs to claim, and those among them that have due ones."""
         with self._session.read():
-            heads = self._session.jobs.peek(self._connection, self._queues_json)
-            now = self._session.jobs.now()
+            heads = self._jobs.peek(self._connection, self._queues_json)
+            now = self._jobs.now()
             times = self._claimer.look(heads, now)
         return self._outlook.on_look(heads, times, now)
 
@@ -373,7 +373,7 @@ class SqlConsumer:
         if not self._has_made(mine):
             lost = [each for each, _ in outcomes if not self._is_mine(each)]
             mine = split([each for each in outcomes if self._is_mine(each[0])])
-        if not mine:
+        if not mine.total:
             return lost
         with self._settling(mine) as changing:
             recorded = changing.settle(mine, self._name, self._claimer.ordered)
@@ -395,7 +395,7 @@ class SqlConsumer:
         self._held.settle(batch)
         if self._cancelled:
             self._cancelled = {receipt: each for receipt, each in self._cancelled.items() if receipt in self._held}
-        self._pruner.settled += len(batch)
+        self._pruner.settled += batch.total
         self._recorder.count(batch, lost)
 
     def _rehearse(self, outcomes: Settled) -> None:
@@ -422,7 +422,7 @@ class SqlConsumer:
     def _has_made(self, batch: SplitBatch) -> bool:
         """Tell whether `_is_mine` holds for a whole batch."""
         me = self._session.id
-        for receipt in {*batch.finished.receipts}:
+        for receipt in set(batch.finished.receipts):
             if receipt >> CLAIM_BITS != me:
                 return False
         return not batch.rest or all(self._is_mine(delivery) for delivery, _ in batch.rest)

@@ -37,6 +37,7 @@ class Recorder:
 
     def __init__(self, session: Session, queue: str) -> None:
         self._session = session
+        self._jobs = session.jobs
         self._queue = queue
         self._tally = TaskTally()
         #: The worker's release and start, until they are stored.
@@ -55,23 +56,20 @@ class Recorder:
         if lost:
             ignored = {delivery.receipt for delivery in lost}
             batch = split([each for each in batch if each[0].receipt not in ignored])
-        jobs = self._session.jobs
-        now, skew = jobs.now(), jobs.skew
-        left: Settled = batch
+        now, skew = self._jobs.now(), self._jobs.skew
+        left: Settled = batch.other_runs
         if batch.first_runs:
             earliest = min(filter(None, batch.finished.starts)) + skew
-            if self._tally.add_first_runs(batch.first_runs, earliest, now=now):
-                left = batch.other_runs
+            if not self._tally.add_first_runs(batch.first_runs, earliest, now=now):
+                left = batch
         self._tally.add_all(left, now=now, skew=skew)
-        self._plan()
+        if self._next_write == math.inf:
+            self._next_write = time.monotonic() + _WRITE_AFTER
 
     def count_interrupted(self, task: str | None, run: Run) -> None:
         """Count a run that ended without an outcome, as at a handover."""
-        jobs = self._session.jobs
+        jobs = self._jobs
         self._tally.add(task, run.started + jobs.skew, run.ended + jobs.skew, is_failed=False, now=jobs.now())
-        self._plan()
-
-    def _plan(self) -> None:
         if self._next_write == math.inf:
             self._next_write = time.monotonic() + _WRITE_AFTER
 
@@ -79,7 +77,7 @@ class Recorder:
         """Store the release of the first snapshot that has one."""
         if snapshot.release and not self._has_seen_release:
             self._has_seen_release = True
-            self._release = snapshot.release, snapshot.started + self._session.jobs.skew
+            self._release = snapshot.release, snapshot.started + self._jobs.skew
             self._next_write = 0.0
             self.tend()
 
@@ -119,7 +117,7 @@ class Recorder:
         self._release, self._next_write = None, math.inf
 
     def _fold(self) -> None:
-        connection, jobs = self._session.connection, self._session.jobs
+        connection, jobs = self._session.connection, self._jobs
         if time.monotonic() >= self._next_fold and jobs.try_lock(connection, _FOLD_LOCK):
             is_behind = task_sums.fold(connection, jobs.now())
             self._next_fold = 0.0 if is_behind else time.monotonic() + _FOLD_EVERY

@@ -32,7 +32,7 @@ class Settlement:
         self.worker = worker
         self._skew = skew
         self._now = now_ms() + skew
-        self.count = len(batch)
+        self.count = batch.total
         # For `JobTable.settle`. Each delivery is in exactly one of these five.
         self.finished = batch.finished.shifted(skew) if skew or batch.rest else batch.finished
         #: Start, end, worker, note and receipt.

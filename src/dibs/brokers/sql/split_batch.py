@@ -38,9 +38,6 @@ class FinishedJobs(msgspec.Struct):
     notes: list[str | None] = []
     results: list[bytes | None] = []
 
-    def __len__(self) -> int:
-        return len(self.seqs)
-
     def add(
         self, seq: int, receipt: int, start: int | None, end: int, note: str | None, result: bytes | None
     ) -> None:
@@ -63,7 +60,7 @@ class SplitBatch(Batch[Ended]):
     """Outcomes with the jobs that are simply done as columns. It is still the sequence of all of them."""
 
     def __init__(self, outcomes: Sequence[Ended]) -> None:
-        super().__init__(parts_of(outcomes))
+        self.parts, self.total = parts_of(outcomes), len(outcomes)
         #: The jobs that are simply done, their ids, and the log lines of those that have any.
         self.finished = FinishedJobs()
         self.ids: list[str] = []
@@ -72,7 +69,7 @@ class SplitBatch(Batch[Ended]):
         self.messages: list[Message] = []
         self.rest: list[Ended] = []
         #: An estimate of the bytes to write.
-        self.size = _ROW_BYTES * len(self)
+        self.size = _ROW_BYTES * self.total
         #: For the statistics, each outcome is in one of these. The first are counted together.
         self.first_runs: dict[tuple[str, str | None], FirstRuns] = {}
         self.other_runs: list[Ended] = []
@@ -142,9 +139,14 @@ class SplitBatch(Batch[Ended]):
         return sums
 
 
+NO_OUTCOMES = SplitBatch(())
+
+
 def split(outcomes: Sequence[Ended]) -> SplitBatch:
     """Split outcomes, unless they are split already."""
-    return outcomes if type(outcomes) is SplitBatch else SplitBatch(outcomes)
+    if type(outcomes) is SplitBatch:
+        return outcomes
+    return SplitBatch(outcomes) if outcomes else NO_OUTCOMES
 
 
 def _size(outcome: Outcome) -> int:

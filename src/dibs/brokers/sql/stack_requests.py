@@ -39,15 +39,16 @@ class StackRequests:
 
     def __init__(self) -> None:
         self._seen: set[tuple[str, int]] = set()
-        self._new: list[str] = []
+        #: See `take`.
+        self.new: list[str] = []
 
     def read(self, connection: Connection, worker: int) -> None:
         """Look for new requests."""
         rows = set(connection.execute(_OF_WORKER, (worker,)).fetchall())
-        self._new += [job_id for job_id, _ in rows - self._seen]
+        self.new += [job_id for job_id, _ in rows - self._seen]
         self._seen = rows
 
     def take(self) -> list[str]:
         """Return the ids of the jobs that were requested since the last call."""
-        new, self._new = self._new, []
+        new, self.new = self.new, []
         return new

@@ -107,7 +107,7 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
                 self.set_idle(is_idle=count < request.limit)
         except (Declined, DiskFull, Rejected):
             return None
-        if request.batch:
+        if request.batch.ids:
             self._waiters.wake(request.batch.ids)
         if request.uncounted:
             self.count_depths(request.uncounted)

@@ -253,8 +253,9 @@ class BrokerClient:
             self._outcomes = [outcomes] if outcomes else []
             self._begin_pause("settle", error)
         else:
-            self.pause.reset()
-            self.faults.succeed("settle")
+            if self.pause.seconds or self.faults.has_any:
+                self.pause.reset()
+                self.faults.succeed("settle")
             if self.tally is not None:
                 self.tally.count(outcomes)
 
@@ -294,10 +295,10 @@ class BrokerClient:
                 deliveries = self._consumer.receive(limit)
         except BrokerError as error:
             self._begin_pause("receive", error)
-            if not deliveries:  # those of an exchange are claimed, so they must run
-                return []
+            deliveries = deliveries or []  # those of an exchange are claimed, so they must run
         else:
-            self.faults.succeed("receive")
+            if self.faults.has_any:
+                self.faults.succeed("receive")
         if self.reconciling is not None:
             self.reconciling.follow_standing(children)
         return deliveries
@@ -313,8 +314,9 @@ class BrokerClient:
             self._begin_pause("receive", error)
             return None
         if deliveries is not None:
-            self.pause.reset()
-            self.faults.succeed("settle")
+            if self.pause.seconds or self.faults.has_any:
+                self.pause.reset()
+                self.faults.succeed("settle")
             if self._drain_check is not None:
                 self._drain_check.reset()
             if self.tally is not None:

@@ -8,14 +8,12 @@ from __future__ import annotations
 
 import math
 import time
-from collections import deque
 from collections.abc import Collection, Iterator, Sequence
 from itertools import islice
-from operator import attrgetter
 
 from msgspec.structs import replace
 
-from dibs.brokers.batches import Group, parts_of
+from dibs.brokers.batches import parts_of
 from dibs.model.checkpoints import with_checkpoint
 from dibs.model.headers import CHECKPOINT
 from dibs.model.message import Delivery, now_ms
@@ -36,8 +34,6 @@ _AHEAD_BYTES = 8 * 1024 * 1024
 _BACKLOG = 8
 #: Seconds of silence after which its mirror is read. The pause then doubles, up to the second value.
 _FIRST_LOOK, _LONGEST_LOOK = 0.012, 1.0
-
-_body = attrgetter("message.body")
 
 
 class Child:
@@ -70,7 +66,6 @@ class Child:
         self.window = PrefetchWindow(setup.slots)
         self.slots = setup.slots
         #: The total size of the bodies that it holds.
-        self._body_bytes = 0
         #: The number of jobs that it has finished.
         self.finished = 0
         self._max_jobs = max_jobs
@@ -99,7 +94,7 @@ class Child:
     @property
     def room(self) -> int:
         """How many more jobs it may hold."""
-        most = self.window.size if self._body_bytes < _AHEAD_BYTES else self.slots
+        most = self.window.size if self.running.body_bytes < _AHEAD_BYTES else self.slots
         if self._max_jobs is not None:
             most = min(most, self._max_jobs - self.finished)
         return max(0, most - len(self.running))
@@ -111,28 +106,22 @@ class Child:
         may_hold = held + len(deliveries) >= self.slots + _BACKLOG
         if may_hold:
             self.mirror_due = min(self.mirror_due, now + _FIRST_LOOK)
-        for part in filter(None, parts_of(deliveries)):
-            own, body_bytes = list(islice(numbers, len(part))), _count_bytes(part)
-            self.running.add(own, part)
-            self.since |= dict.fromkeys(own, now_ms())
-            self._body_bytes += body_bytes
-            self.link.post_starts(own[0], part, body_bytes=body_bytes, may_hold=may_hold)
+        for part in parts_of(deliveries):
+            if part:
+                own = list(islice(numbers, len(part)))
+                body_bytes = self.running.add(own, part)
+                self.since |= dict.fromkeys(own, now_ms())
+                self.link.post_starts(own[0], part, body_bytes=body_bytes, may_hold=may_hold)
         if self._max_jobs is not None:
             self._check_job_limit(self._max_jobs)
 
     def finish(self, *numbers: int) -> Sequence[Delivery]:
         """Remove and return the deliveries of finished runs, whose numbers ascend. Call `advance` afterwards."""
-        deliveries = self._remove(numbers)
+        deliveries = self.running.take(numbers)
+        for number in numbers:
+            del self.since[number]
         self.finished += len(numbers)
         self._unseen += len(numbers)
-        if self._max_jobs is not None:
-            self._check_job_limit(self._max_jobs)
-        return deliveries
-
-    def _remove(self, numbers: Sequence[int]) -> Sequence[Delivery]:
-        deliveries = self.running.take(numbers)
-        deque(map(self.since.pop, numbers), maxlen=0)
-        self._body_bytes -= sum(map(_count_bytes, parts_of(deliveries)))
         if self.time_limits.deadlines:
             for number in filter(self.time_limits.deadlines.__contains__, numbers):
                 self.time_limits.end(number)
@@ -140,6 +129,8 @@ class Child:
             for number in numbers:
                 self.cancels.end(number)
                 self.lingering.pop(number, None)
+        if self._max_jobs is not None:
+            self._check_job_limit(self._max_jobs)
         return deliveries
 
     def _check_job_limit(self, max_jobs: int) -> None:
@@ -197,7 +188,11 @@ class Child:
         """Take back the jobs that it has not started."""
         count = self.link.revoke_permits()
         self.window.fall_back()
-        return self._remove(list(self.running)[len(self.running) - count :])
+        numbers = list(self.running)[len(self.running) - count :]
+        for number in numbers:
+            del self.since[number]
+            self.cancels.end(number)
+        return self.running.take(numbers)
 
     def stop(self) -> None:
         """Ask it to run its stop hooks and exit."""
@@ -219,7 +214,3 @@ class Child:
         """Close the socket and the pipes, which kills any process that is left in the group."""
         self.link.close()
         self.process.close()
-
-
-def _count_bytes(part: Sequence[Delivery]) -> int:
-    return sum(map(len, part.columns.bodies if type(part) is Group else map(_body, part)))

@@ -25,6 +25,8 @@ class Runs(Mapping[int, Delivery]):
         #: None for the runs in `_ungrouped`.
         self._spans: dict[int, _Span | None] = {}
         self._ungrouped: dict[int, Delivery] = {}
+        #: The size of all bodies.
+        self.body_bytes = 0
 
     def __len__(self) -> int:
         return len(self._spans)
@@ -42,22 +44,37 @@ class Runs(Mapping[int, Delivery]):
     def __setitem__(self, number: int, delivery: Delivery) -> None:
         self._spans[number], self._ungrouped[number] = None, delivery
 
-    def add(self, numbers: Sequence[int], part: Sequence[Delivery]) -> None:
-        """Add a list or a group at the end. The numbers are consecutive."""
+    def add(self, numbers: Sequence[int], part: Sequence[Delivery]) -> int:
+        """Add a list or a group at the end, and return the size of its bodies. The numbers are consecutive."""
+        body_bytes = 0
         if type(part) is Group:
             self._spans |= dict.fromkeys(numbers, _Span(part, numbers[0]))
+            body_bytes = sum(map(len, part.columns.bodies))
         else:
-            self._spans |= dict.fromkeys(numbers)
-            self._ungrouped.update(zip(numbers, part, strict=True))
+            number = numbers[0]
+            for delivery in part:
+                self._spans[number], self._ungrouped[number] = None, delivery
+                body_bytes += len(delivery.message.body)
+                number += 1
+        self.body_bytes += body_bytes
+        return body_bytes
 
     def take(self, numbers: Sequence[int]) -> Sequence[Delivery]:
         """Remove and return the deliveries of these ascending numbers."""
-        spans = list(map(self._spans.pop, numbers))
-        if not any(spans):
-            return list(map(self._ungrouped.pop, numbers))
+        if len(self._ungrouped) < len(self._spans):
+            return self._take_parts(numbers)
+        taken = []
+        for number in numbers:
+            del self._spans[number]
+            delivery = self._ungrouped.pop(number)
+            self.body_bytes -= len(delivery.message.body)
+            taken.append(delivery)
+        return taken
+
+    def _take_parts(self, numbers: Sequence[int]) -> Sequence[Delivery]:
         parts: list[Sequence[Delivery]] = []
         place = 0
-        for span, neighbours in groupby(spans):
+        for span, neighbours in groupby(map(self._spans.pop, numbers)):
             own = numbers[place : place + len(list(neighbours))]
             place += len(own)
             if span is None:
@@ -66,4 +83,9 @@ class Runs(Mapping[int, Delivery]):
                 parts.append(span.group.pick(range(own[0] - span.first, own[-1] - span.first + 1)))
             else:
                 parts.append(span.group.pick([number - span.first for number in own]))
+        self.body_bytes -= sum(map(_count_bytes, parts))
         return join(*parts)
+
+
+def _count_bytes(part: Sequence[Delivery]) -> int:
+    return sum(map(len, part.columns.bodies if type(part) is Group else [each.message.body for each in part]))

@@ -6,7 +6,7 @@ import heapq
 import itertools
 import time
 from collections import deque
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 
 from dibs.brokers.batches import Ended, Group, join, parts_of
 from dibs.model.message import Delivery
@@ -110,9 +110,20 @@ class Slots:
         """
         ended: list[Ended] = []
         marked: list[Delivery] = []
-        parts = [part if type(part) is Group else self._sift(part, ended, marked) for part in parts_of(deliveries)]
-        if plain := parts[0] if len(parts) == 1 else join(*parts):
-            self._spread(plain)
+        parts: list[Sequence[Delivery]] = []
+        for part in parts_of(deliveries):
+            if type(part) is Group:
+                parts.append(part)
+                continue
+            plain: list[Delivery] = []
+            parts.append(plain)
+            for delivery in part:
+                if delivery.returns == 0 and not (delivery.message.crashes or delivery.message.is_suspect):
+                    plain.append(delivery)
+                else:
+                    plain += self._sift(delivery, ended, marked)
+        if starting := join(*parts):
+            self._spread(starting)
         # Without an atomic settle, a suspect could kill this worker before the other jobs are requeued, and they
         # would be blamed too. So it is requeued with them, and arrives alone.
         is_crowd = not self.has_atomic_settle and len(marked) + len(ended) > 1
@@ -124,22 +135,19 @@ class Slots:
             self.start_suspects()
         return ended
 
-    def _sift(self, deliveries: Iterable[Delivery], ended: list[Ended], marked: list[Delivery]) -> list[Delivery]:
-        """Return the deliveries that can start beside others. The rest go to the suspects, or into these lists."""
-        plain: list[Delivery] = []
-        for received in deliveries:
-            if received.returns != 0 and (outcome := judge_return(received, self.returns)) is not None:
-                ended.append((received, outcome))
-                continue
-            delivery = received if received.returns == 0 else prepare_rerun(received)
-            message = delivery.message
-            if message.is_suspect:
-                marked.append(delivery)
-            elif message.crashes and self._slots > 1:
-                self._suspects.append(delivery)
-            else:
-                plain.append(delivery)
-        return plain
+    def _sift(self, received: Delivery, ended: list[Ended], marked: list[Delivery]) -> list[Delivery]:
+        """Return a job that came back, if it can start beside others. Otherwise add it to the suspects or a list."""
+        if received.returns != 0 and (outcome := judge_return(received, self.returns)) is not None:
+            ended.append((received, outcome))
+            return []
+        delivery = received if received.returns == 0 else prepare_rerun(received)
+        if delivery.message.is_suspect:
+            marked.append(delivery)
+        elif delivery.message.crashes and self._slots > 1:
+            self._suspects.append(delivery)
+        else:
+            return [delivery]
+        return []
 
     def _spread(self, deliveries: Sequence[Delivery]) -> None:
         """Start each delivery, or each piece of a backlog, in the executor that has room and the fewest jobs."""

@@ -71,21 +71,22 @@ class SqlReconciler:
         """Return the seconds until `take` has work. A routine check waits for the worker's next turn."""
         return math.inf if self.is_caught_up else max(0.0, self._due - time.monotonic())
 
-    def inspect(self, claimed: Sequence[Delivery]) -> None:
-        """Update `standing` if the first job of a task and queue looks outdated: a new worker may have revised it."""
-        if self.looks_outdated(claimed):
-            with suppress(BrokerError):  # the jobs are claimed, and the next `take` meets the error again
-                self._follow_workers()
+    def check_standing(self) -> None:
+        """Update `standing` after a claim that looks outdated: a new worker may have revised its jobs."""
+        with suppress(BrokerError):  # the jobs are claimed, and the next `take` meets the error again
+            self._follow_workers()
 
     def looks_outdated(self, claimed: Sequence[Delivery]) -> bool:
         """Tell whether the first job of any task and queue has other keys than its declaration asks for."""
         tasks, overruled = self._tasks, self.standing.overruled
         firsts: dict[tuple[str, str], Mapping[str, object]] = {}
-        for part in reversed(parts_of(claimed)):
+        for part in parts_of(claimed):
             if type(part) is Group:  # its jobs have no keys
-                firsts |= {(task, part.columns.common.queue): {} for task in set(part.columns.tasks)}
+                for task in set(part.columns.tasks):
+                    firsts.setdefault((task, part.columns.common.queue), {})
             else:
-                firsts |= {(each.message.task or "", each.message.queue): each.message.headers for each in part[::-1]}
+                for each in part:
+                    firsts.setdefault((each.message.task or "", each.message.queue), each.message.headers)
         for (name, queue), headers in firsts.items():
             may_differ = name in tasks and (KEYS in headers or tasks[name].declaration != PLAIN)
             if may_differ and (name, queue) not in overruled and not tasks[name].fits(read_keys(headers)):

@@ -216,6 +216,7 @@ class SqliteJobTable(JobTable):
     gate = SqliteGateTable()
     rescheduling = _RESCHEDULE
     most_bytes = claims.MOST_BYTES
+    now = staticmethod(now_ms)  # there is no skew
 
     @property
     def skew(self) -> int:
@@ -294,7 +295,7 @@ class SqliteJobTable(JobTable):
         return {receipt for receipt in receipts if connection.execute(_HELD, receipt).fetchone()}
 
     def settle(self, connection: Connection, settlement: Settlement) -> bool:
-        if settlement.count == len(settlement.finished) == 1 and not (settlement.large or settlement.emptied):
+        if settlement.count == len(settlement.finished.seqs) == 1 and not (settlement.large or settlement.emptied):
             return (
                 self.finish(connection, settlement.finished, settlement.worker) == 1
             )  # one fenced statement has nothing to undo
@@ -304,7 +305,7 @@ class SqliteJobTable(JobTable):
         if settlement.emptied:
             connection.executemany(_EMPTY, [delivery.receipt for delivery in settlement.emptied])
             connection.executemany(_DROP_BODY, [(delivery.message.id,) for delivery in settlement.emptied])
-        found = self.finish(connection, settlement.finished, settlement.worker) if settlement.finished else 0
+        found = self.finish(connection, settlement.finished, settlement.worker) if settlement.finished.seqs else 0
         for statement, values in (
             (_REMOVE, settlement.removed),
             (_CANCEL, settlement.cancelled),
@@ -365,7 +366,7 @@ class SqliteJobTable(JobTable):
                 request.due = due
         if request.due is not None and request.due <= now:
             raise Declined
-        if request.batch:
+        if request.batch.total:
             self._record(connection, request)
         if ready is None or not request.limit:
             return "", claims.Claim(())
@@ -382,7 +383,7 @@ class SqliteJobTable(JobTable):
         batch = request.batch
         if connection.execute(_ANY_CANCEL).fetchall():
             raise Declined
-        if self.finish(connection, batch.finished, request.worker) < len(batch):
+        if self.finish(connection, batch.finished, request.worker) < batch.total:
             raise Declined
         if batch.logs:
             runs.store_logs(connection, batch.logs)
