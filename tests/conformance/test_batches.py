@@ -219,8 +219,9 @@ def backlog(chance, queue, now):
     usual = [{}, {}, {"headers": {"traceparent": "1"}}, {"due": now - 500}, {"expires": now + 3_600_000}]
     fields = []
     for shared in {}, {"priority": 7}, {"keep": 600}:
-        for _ in range(20):
-            fields.append({"task": chance.choice("tu"), "enqueued": now - 600, **shared, **chance.choice(usual)})
+        fields += [
+            {"task": chance.choice("tu"), "enqueued": now - 600} | shared | chance.choice(usual) for _ in range(20)
+        ]
         fields.append({"task": "t", "enqueued": now - 700, "attempt": 2, "error": "boom"})
     return [job(queue, b"%d" % number, id=f"{queue}-{number}", **own) for number, own in enumerate(fields)]
 

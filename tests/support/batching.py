@@ -1,8 +1,10 @@
 """The `dibs` command with full batches on any machine: `python -m tests.support.batching worker …`.
 
 A worker's batches follow the speed of the machine, and a stall ends them. Here they grow to the largest size.
+The supervisor leaves held reports in the mirror, unless `DIBS_TEST_READS_MIRROR` is set.
 """
 
+import os
 import sys
 
 from dibs.cli.main import main
@@ -12,7 +14,9 @@ from dibs.worker.supervisor import child, prefetch
 
 def fix_window():
     """Call this in the supervisor."""
-    prefetch.AHEAD = prefetch.RECALL_AFTER = child._FIRST_LOOK = 60.0
+    prefetch.AHEAD = prefetch.RECALL_AFTER = 60.0
+    if "DIBS_TEST_READS_MIRROR" not in os.environ:
+        child._FIRST_LOOK = 60.0
 
 
 def hold_outcomes():
