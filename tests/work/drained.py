@@ -2,6 +2,7 @@
 
 It prints how often its supervisor has called each function of dibs, and SQLite. Comprehensions and generator
 expressions do not count. `executemany` counts once, because its number of rows depends on the times of the jobs.
+It also prints the objects: the outcomes that were stored outside a group, and the deliveries made from a group.
 """
 
 import os
@@ -11,16 +12,20 @@ from collections import Counter
 from pathlib import Path
 
 import dibs
+from dibs.brokers.batches import Columns
+from dibs.brokers.sql.recorder import Recorder
 from dibs.cli.main import main
 from tests.support.batching import fix_window
 
 _PACKAGE = f"{Path(dibs.__file__).parent}{os.sep}"
-_called, _statements = [], []
+_called, _statements, _ungrouped = [], [], []
 
 
 def note(frame, event, function):
     if event == "call":
         _called.append(frame.f_code)
+        if frame.f_code is Recorder.count.__code__:
+            _ungrouped.extend(frame.f_locals["batch"].other_runs)
     elif event == "c_call" and function.__name__ in {"execute", "executemany"}:
         _statements.append(function.__name__)
 
@@ -32,6 +37,7 @@ if __name__ == "__main__":
     status = main(["worker", "tests.work.kinds:app", "--burst", "-p", "1", "-c", "1", *sys.argv[1:]])
     sys.setprofile(None)
     print(len(_statements), "statements")
+    print(len(_ungrouped) + _called.count(Columns.message.__code__), "objects")
     for code, count in Counter(_called).most_common():
         if code.co_filename.startswith(_PACKAGE) and not code.co_name.endswith(("comp>", "<genexpr>")):
             print(count, f"{code.co_filename.removeprefix(_PACKAGE)}:{code.co_qualname}")

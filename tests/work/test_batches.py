@@ -1,7 +1,8 @@
-"""Ordinary jobs keep their batch: what a job of a backlog costs in statements, messages and function calls.
+"""Ordinary jobs keep their batch: what a job of a backlog costs in statements, messages, calls and objects.
 
 The mixed backlog has eight variants of jobs, and one failure in a hundred. If one variant loses its batch, the
-average job costs at least an eighth of a statement or of a message more. The budgets have less room than that.
+average job costs at least an eighth of a statement or of a message more. If it only loses its columns, it costs an
+eighth of an object more. The budgets have less room than that.
 """
 
 import subprocess
@@ -21,16 +22,16 @@ pytestmark = pytest.mark.programs
 
 JOBS = 4000
 #: Per job, with the worker's start. Statements are SQLite's, and calls the supervisor's. Messages are those between
-#: the supervisor and the executor, and those to a server.
+#: the supervisor and the executor, and those to a server. Objects are the jobs that the supervisor handles singly.
 BUDGET = {
-    ("sqlite", "mixed"): {"statements": 0.28, "messages": 0.08, "calls": 9},
-    ("sqlite", "async"): {"statements": 0.24, "messages": 0.08, "calls": 3},
-    ("postgres", "mixed"): {"messages": 0.13, "calls": 11.5},
+    ("sqlite", "mixed"): {"statements": 0.28, "messages": 0.08, "calls": 5.5, "objects": 0.08},
+    ("sqlite", "async"): {"statements": 0.24, "messages": 0.08, "calls": 2.2, "objects": 0.05},
+    ("postgres", "mixed"): {"messages": 0.13, "calls": 8.5, "objects": 0.08},
     # After a stall, its worker requeues deliveries and gets them again. So it has more room, and no budget of calls.
     ("rabbitmq", "mixed"): {"messages": 0.5},
 }
 #: What the worker's timers may add in each second, so that a slow machine does not fail.
-TIMERS = {"statements": 20, "messages": 30, "calls": 3000}
+TIMERS = {"statements": 20, "messages": 30, "calls": 3000, "objects": 10}
 _OPTIONS = {"mixed": KINDS["metrics"].worker_options, "async": ()}
 _WORKER = [sys.executable, "-m", "tests.work.drained"]
 
@@ -40,8 +41,9 @@ def drain(options, variables, trace):
     strace = ["strace", "-f", "--seccomp-bpf", "-qq", "-e", "trace=sendto", "-o", trace]
     lines = subprocess.check_output([*strace, *_WORKER, *options], env=variables, cwd=ROOT, text=True).splitlines()
     print(*lines[:20], sep="\n")
-    statements, *calls = (int(line.split()[0]) for line in lines)
-    return {"statements": statements, "messages": trace.read_text().count(" sendto("), "calls": sum(calls)}
+    statements, objects, *calls = (int(line.split()[0]) for line in lines)
+    messages = trace.read_text().count(" sendto(")
+    return {"statements": statements, "messages": messages, "calls": sum(calls), "objects": objects}
 
 
 @pytest.mark.parametrize(("shared_world", "name"), BUDGET, indirect=["shared_world"])
