@@ -1,10 +1,11 @@
-"""An app on each broker, for tests of the public API."""
+"""An app on each broker, for tests of the public API. Half of the tests of this folder use groups."""
 
 from contextlib import closing
 
 import pytest
 
 from dibs import Dibs
+from tests.support.grouping import grouping_fixture  # noqa: F401
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from dibs.brokers.contract import Broker, Consumer, PurgeState, Queue
 from dibs.errors import DibsError, JobExists, ReceiptLost, UsageError
 from dibs.model.message import Delivery, Message, new_id, now_ms
 from dibs.model.selection import EVERY, Selection
-from dibs.outcome import Dead, DeadLetter, Done, Outcome, Released, RetryIn
+from dibs.outcome import Dead, DeadLetter, Done, Outcome, Released, RetryIn, Run
 from tests.conformance.holder import Holder
 from tests.conformance.model import Job, Model, Place
 from tests.support.remote import RemoteConsumer
@@ -104,11 +104,14 @@ class Machine(RuleBasedStateMachine):
     def _choose_message(self, random: Random) -> Message:
         known = [job.message.id for job in self.model.jobs.values() if not job.is_in_doubt]
         delay = random.choice((*_DELAYS, _LONG) if self.capabilities.counts_held else _DELAYS)
+        is_call = random.random() < 0.7  # only the call of a task can be in a group
         return Message(
             body=new_id().encode(),
             queue=random.choice(self.queues),
             id=random.choice(known) if known and random.random() < 0.05 else new_id(),
-            priority=random.randint(0, 9),
+            task="work" if is_call else None,
+            enqueued=now_ms() if is_call else None,
+            priority=random.choice((5, random.randint(0, 9))),
             due=now_ms() + int(delay * 1000) if delay else None,
         )
 
@@ -168,7 +171,7 @@ class Machine(RuleBasedStateMachine):
         batch = [(delivery, _choose_outcome(random, delivery)) for delivery in (*chosen, *lost)]
         random.shuffle(batch)
         if random.random() < 0.2:  # behind the first one for it, which counts
-            batch.append((chosen[0], Done()))
+            batch.append((chosen[0], _choose_done(random)))
             lost.append(chosen[0])
         self._log.append(f"settle {batch} by {holder.consumer}, {lost=}")
         began = now_ms()
@@ -188,7 +191,8 @@ class Machine(RuleBasedStateMachine):
             self._receive(random)
             return
         holder = random.choice(busy)
-        batch = [(delivery, Done()) for delivery in random.sample(holder.held, random.randint(1, len(holder.held)))]
+        chosen = random.sample(holder.held, random.randint(1, len(holder.held)))
+        batch = [(delivery, _choose_done(random)) for delivery in chosen]
         wanted = random.randint(1, _LIMIT - len(holder.held) + len(batch))
         sure = [job for job in self.model.select(holder.queues, Place.WAITING) if job.is_due and not job.is_returning]
         began = now_ms()
@@ -407,7 +411,7 @@ class Machine(RuleBasedStateMachine):
     def _finish(self, holder: Holder, got: Sequence[Delivery]) -> None:
         for delivery in got:
             self.model.receive(delivery)
-        holder.consumer.settle([(delivery, Done()) for delivery in got])
+        holder.consumer.settle([(delivery, _after_a_run()) for delivery in got])
         for delivery in got:
             self.model.settle(delivery, Done(), now_ms())
 
@@ -415,7 +419,7 @@ class Machine(RuleBasedStateMachine):
 def _choose_outcome(random: Random, delivery: Delivery) -> Outcome:
     match random.randrange(4):
         case 0:
-            return Done()
+            return _choose_done(random)
         case 1:
             return Released()
         case 2:
@@ -424,6 +428,14 @@ def _choose_outcome(random: Random, delivery: Delivery) -> Outcome:
     changed = {"attempt": message.attempt + 1, "crashes": message.crashes + 1, "error": "again", "due": None}
     again = msgspec.structs.replace(message, is_suspect=random.random() < 0.5, **changed)
     return RetryIn(random.choice(_DELAYS), again)
+
+
+def _choose_done(random: Random) -> Done:
+    return _after_a_run() if random.random() < 0.7 else Done()
+
+
+def _after_a_run() -> Done:
+    return Done(b"null", run=Run(now_ms(), now_ms()))
 
 
 def _key(delivery: Delivery) -> tuple[bytes, str]:

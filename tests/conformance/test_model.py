@@ -15,6 +15,7 @@ from hypothesis import HealthCheck, Phase, settings
 from hypothesis.stateful import run_state_machine_as_test
 
 from tests.conformance.machine import Machine
+from tests.support import grouping
 from tests.support.worlds import World
 
 pytestmark = [pytest.mark.long, pytest.mark.rules]
@@ -25,7 +26,8 @@ _RUNS = int(os.environ.get("DIBS_MODEL_RUNS", "0"))
 
 
 @pytest.mark.timeout(300 * max(1, _RUNS))
-def test_any_order_of_calls_leads_where_the_state_diagram_leads(world: World) -> None:
+def test_any_order_of_calls_leads_where_the_state_diagram_leads(world: World, monkeypatch) -> None:
+    grouping.turn_on(monkeypatch.setattr)  # the machine also has jobs and outcomes that fit no group
     examples = _EXAMPLES.get(world.name, 10)
     profile = settings(
         max_examples=examples * max(1, _RUNS),

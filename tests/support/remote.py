@@ -14,6 +14,7 @@ from dibs.brokers.contract import Consumer
 from dibs.errors import ReceiptLost
 from dibs.model.message import Delivery
 from dibs.outcome import Outcome
+from tests.support import grouping
 from tests.support.waiting import TIMEOUT, receive
 
 # Forked from a server that has dibs imported and no threads: a process costs milliseconds.
@@ -35,7 +36,8 @@ class RemoteConsumer:
 
     def __init__(self, url: str, namespace: str, queues: Sequence[str], *, limit: int) -> None:
         self._line, theirs = CONTEXT.Pipe()
-        self._process = CONTEXT.Process(target=_serve, args=(theirs, url, namespace, queues, limit), daemon=True)
+        arguments = theirs, url, namespace, queues, limit, grouping.is_on()
+        self._process = CONTEXT.Process(target=_serve, args=arguments, daemon=True)
         self._process.start()
         theirs.close()
         self._answer()
@@ -77,8 +79,10 @@ class RemoteConsumer:
         return answer
 
 
-def _serve(line: Connection, url: str, namespace: str, queues: Sequence[str], limit: int) -> None:
+def _serve(line: Connection, url: str, namespace: str, queues: Sequence[str], limit: int, uses_groups: bool) -> None:
     """Do what is asked until `close`, or until nobody is there to ask."""
+    if uses_groups:
+        grouping.turn_on()
     broker = connect(url, namespace=namespace)
     consumer = broker.consume(queues, limit=limit)
     got: list[Delivery] = []
@@ -119,6 +123,6 @@ def _settle(
     try:
         consumer.settle([(got[named.receipt], outcome) for named, outcome in outcomes])
     except ReceiptLost as error:
-        numbers = [next(n for n, one in enumerate(got) if one is lost) for lost in error.deliveries]
+        numbers = [next(n for n, one in enumerate(got) if one == lost) for lost in error.deliveries]
         return [_named(number, got[number]) for number in numbers]
     return []

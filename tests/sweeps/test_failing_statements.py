@@ -24,6 +24,7 @@ import pytest
 
 from dibs import UnknownJob
 from dibs.brokers.sql import cancel_backlog
+from tests.support.grouping import grouping_fixture, is_on  # noqa: F401
 from tests.support.waiting import until
 from tests.support.workers import ROOT
 from tests.support.worlds_postgres import PostgresWorld
@@ -61,7 +62,7 @@ class Life:
         self._world = world
         self._plan, self._log, self._marks = directory / "plan.json", directory / "log", directory / "marks"
         self._marks.mkdir()
-        self._plan.write_text(json.dumps({"broker": world.name, **point._asdict()}))
+        self._plan.write_text(json.dumps({"broker": world.name, "groups": is_on(), **point._asdict()}))
         self._namespace = getattr(world, "namespace", "")
         self.app = make_app(world.url, self._namespace, is_outdated=True)
         self.process = self._cancelled = None

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import make_world
+from tests.support.grouping import grouping_fixture  # noqa: F401
 from tests.support.worlds_sqlite import SqliteWorld
 from tests.sweeps.programs.stage import Stage
 from tests.sweeps.programs.steps import (

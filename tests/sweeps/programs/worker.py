@@ -17,6 +17,7 @@ from dibs.model.message import now_ms
 from dibs.outcome import Cancelled, Released, Run
 from dibs.schedules.members import Member
 from tests.conformance.asking import snapshot
+from tests.support import grouping
 from tests.support.remote import CONTEXT
 from tests.support.waiting import TIMEOUT, until
 from tests.sweeps.programs.tasks import ENDING, QUEUES, make_app
@@ -27,7 +28,7 @@ _SLOTS = 100
 class Worker:
     def __init__(self, *of_app):
         self._line, theirs = CONTEXT.Pipe()
-        self._process = CONTEXT.Process(target=_serve, args=(theirs, *of_app), daemon=True)
+        self._process = CONTEXT.Process(target=_serve, args=(theirs, grouping.is_on(), *of_app), daemon=True)
         self._process.start()
         theirs.close()
 
@@ -45,7 +46,9 @@ class Worker:
         self._line.close()
 
 
-def _serve(line, *of_app):
+def _serve(line, uses_groups, *of_app):
+    if uses_groups:
+        grouping.turn_on()
     logging.disable(logging.WARNING)
     rabbit_consumer._PAUSE_DELAY = 0.25  # or a resumed task would wait for 30 seconds
     rabbit_checkpoints.FIRST_WRITE = 0.0  # or a kill would lose the saves of a run's first five seconds

@@ -2,8 +2,9 @@
 
     python -m tests.sweeps.statements.worker PLAN ARGUMENTS...
 
-PLAN is a JSON file with the `broker`, the `statement`, the kind of `error`, and whether it fails `once`. The
-statement fails until the file is removed. Without one, each new statement is printed. Servers raise their own errors.
+PLAN is a JSON file with the `broker`, the `statement`, the kind of `error`, whether it fails `once`, and whether jobs
+travel in `groups`. The statement fails until the file is removed. Without one, each new statement is printed. Servers
+raise their own errors.
 """
 
 import json
@@ -34,6 +35,7 @@ class Plan:
         self._path = Path(path)
         self._plan = json.loads(self._path.read_text())
         self.broker = self._plan["broker"]
+        self.uses_groups = self._plan["groups"]
         self.error = ERRORS[self.broker].get(self._plan["error"])
         self._seen = set()
 
@@ -125,11 +127,14 @@ def main():
     from dibs.cli.main import main as run
     from dibs.model.backoff import Backoff
     from dibs.worker.supervisor import health, pause
+    from tests.support import grouping
 
     faults.LASTS_AFTER, health._FRESH = 1.0, 0.2
     pause._BACKOFF = Backoff(first=0.05, limit=0.2, jitter=False)
     cancel_backlog.BATCH, cancel_backlog.LEASE_MS = 2, 0
     plan = Plan(sys.argv.pop(1))
+    if plan.uses_groups:
+        grouping.turn_on()
     {"sqlite": break_sqlite, "postgres": break_postgres, "rabbitmq": break_rabbitmq}[plan.broker](plan)
     sys.exit(run())
 
