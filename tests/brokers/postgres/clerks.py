@@ -55,7 +55,7 @@ class Clerk:
     def claim(self, limit=1):
         self._receipt += 1
         with self.changing() as changing:
-            return changing.claim("q", self._receipt, limit)
+            return list(changing.claim("q", self._receipt, limit))
 
     def settle(self, deliveries, outcome):
         """Return the lost deliveries."""

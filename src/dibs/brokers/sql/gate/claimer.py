@@ -25,6 +25,8 @@ from dibs.model.message import Delivery
 _YIELD_MS = 50
 #: When to try again for keys that another claim had locked. The end of that claim wakes no worker.
 _BUSY_MS = 10
+#: The most parked jobs of one claim. They are chosen before their sizes are known, so this bounds its memory.
+MOST_PARKED = 256
 
 
 class Claimer:
@@ -134,7 +136,7 @@ class Claimer:
         return plain
 
     def _claim_parked(self, changing: Transaction, limit: int, receipt: int) -> list[Delivery]:
-        now = self._jobs.now()
+        now, room, limit = self._jobs.now(), limit, min(limit, MOST_PARKED)
         choice = choosing.choose(
             self._connection,
             self._jobs.gate,
@@ -161,8 +163,9 @@ class Claimer:
             self.ordered |= choice.numbers.ordered()
         missed = {key for job in choice.jobs if job.seq not in held for key in job.capacities}.union(choice.busy)
         self._busy = self._busy | missed if missed else set()
-        self.has_more |= choice.is_cut or choice.has_timers or bool(missed)
-        self._is_cut |= choice.is_cut
+        is_cut = choice.is_cut or len(got) == limit < room
+        self.has_more |= is_cut or choice.has_timers or bool(missed)
+        self._is_cut |= is_cut
         self._is_flowing = len(got) == limit
         declared = choice.numbers.declared
         return [each if _is_declared(each, declared) else _mark(each, declared) for each in got]

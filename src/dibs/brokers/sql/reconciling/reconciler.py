@@ -30,6 +30,9 @@ _CHECK_EVERY, _READERS = 2.0, 16
 _WAIT = 0.2
 #: Seconds until the next step after an error. The worker must get to its jobs in between.
 _AFTER_ERROR = 3.0
+#: For these seconds after a claim of many jobs, a pass pauses that long after each step that changes nothing.
+#: Checking a job costs more than running a short one, and its delivery checks it too.
+_YIELD, _MANY_JOBS = 0.1, 64
 
 
 class SqlReconciler:
@@ -53,6 +56,8 @@ class SqlReconciler:
         self._step: Step | None = None
         #: The monotonic time of the next step. Infinite while the owner has a batch, and after `close`.
         self._due = 0.0
+        #: See `_YIELD`.
+        self._yields_until = 0.0
         self.update(member)
 
     def update(self, member: Member) -> None:
@@ -79,6 +84,8 @@ class SqlReconciler:
     def looks_outdated(self, claimed: Sequence[Delivery]) -> bool:
         """Tell whether the first job of any task and queue has other keys than its declaration asks for."""
         tasks, overruled = self._tasks, self.standing.overruled
+        if self._pass is not None and len(claimed) >= _MANY_JOBS:
+            self._yields_until = time.monotonic() + _YIELD
         firsts: dict[tuple[str, str], Mapping[str, object]] = {}
         for part in parts_of(claimed):
             if type(part) is Group:  # its jobs have no keys
@@ -127,7 +134,8 @@ class SqlReconciler:
             if not (step.has_more or step.stragglers):
                 self._pass = None
         if has_more:
-            self._due, self.is_caught_up = 0.0, False
+            now, may_yield = time.monotonic(), not revised and self._pass is not None and not self._pass.has_holds
+            self._due, self.is_caught_up = now + _YIELD if may_yield and now < self._yields_until else 0.0, False
         else:
             self._rest()
 

@@ -54,6 +54,11 @@ class PassScan:
         self._stragglers: frozenset[int] = frozenset()
         self._width = BATCH_JOBS
 
+    @property
+    def has_holds(self) -> bool:
+        """Whether jobs wait for its end."""
+        return bool(self._held)
+
     def read(self, connection: Connection) -> Step:
         """Return the next step."""
         if any(
