@@ -110,7 +110,7 @@ class Machine(RuleBasedStateMachine):
             queue=random.choice(self.queues),
             id=random.choice(known) if known and random.random() < 0.05 else new_id(),
             task="work" if is_call else None,
-            enqueued=now_ms() if is_call else None,
+            enqueued=now_ms() // 1000 * 1000 if is_call else None,  # RabbitMQ keeps only the second
             priority=random.choice((5, random.randint(0, 9))),
             due=now_ms() + int(delay * 1000) if delay else None,
         )
