@@ -100,7 +100,7 @@ class PipeliningConsumer(SqlConsumer):
             if len(taken) == share or claiming.is_full:
                 self._promising.append(queue)
             self.is_cut |= claiming.is_full
-            self._answered = join(self._answered, taken)
+            self._answered = join(self._answered, taken) if self._answered else taken
         if len(sent) == len(self._promising) > 1:  # each had its turn, so the largest share goes to the next
             self._promising.append(self._promising.pop(0))
         self._outlook.has_room = not self._promising

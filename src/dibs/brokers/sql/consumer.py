@@ -313,7 +313,8 @@ class SqlConsumer:
             return None
         if batch.total:
             self._let_go(batch, ())
-        self._held.add(got)
+        if got:
+            self._held.add(got)
         self._outlook.on_exchange(has_room=len(got) < limit, due=request.due, is_cut=request.is_cut)
         return got
 
@@ -422,7 +423,7 @@ class SqlConsumer:
     def _has_made(self, batch: SplitBatch) -> bool:
         """Tell whether `_is_mine` holds for a whole batch."""
         me = self._session.id
-        for receipt in set(batch.finished.receipts):
+        for receipt in {*batch.finished.receipts}:
             if receipt >> CLAIM_BITS != me:
                 return False
         return not batch.rest or all(self._is_mine(delivery) for delivery, _ in batch.rest)

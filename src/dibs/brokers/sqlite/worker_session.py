@@ -102,7 +102,9 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
         try:
             with self._store.write(self._connection, size=request.size):
                 queue, claim = JOBS.exchange(self._connection, request)
-                count = sum([len(group.seqs) for group in claim.groups])
+                count = 0
+                for group in claim.groups:
+                    count += len(group.seqs)
                 # Under the write lock, so the producer of any newer job finds this on the board.
                 self.set_idle(is_idle=count < request.limit)
         except (Declined, DiskFull, Rejected):

@@ -19,7 +19,7 @@ from dibs.worker.supervisor.logins import LoginLine
 
 #: The maximum bytes per read from the socket.
 _READ_BYTES = 64 * 1024
-#: The bytes of bodies in one frame, on average. No job starts before its whole frame has arrived.
+#: The most bytes of bodies in one frame, if they have equal sizes. No job starts before its whole frame has arrived.
 _FRAME_BYTES = 128 * 1024
 
 
@@ -77,14 +77,16 @@ class Link:
 
     def post_starts(self, first: int, part: Sequence[Delivery], *, body_bytes: int, may_hold: bool) -> None:
         """Put a list or a group into the outbox, with run numbers from `first` on. `flush` sends the permits too."""
-        step = 1 + len(part) * _FRAME_BYTES // (1 + body_bytes)
-        for place in range(0, len(part), step):
-            piece = part[place : place + step]
-            if type(piece) is Group:
-                frame = Starts(first + place, self._epoch, [], piece.columns, may_hold)
-            else:
-                frame = Starts(first + place, self._epoch, [each.message for each in piece], None, may_hold)
-            pack((frame,), self._outbox)
+        if body_bytes > _FRAME_BYTES and len(part) > 1:
+            half = len(part) // 2
+            self.post_starts(first, part[:half], body_bytes=body_bytes // 2, may_hold=may_hold)
+            self.post_starts(first + half, part[half:], body_bytes=body_bytes // 2, may_hold=may_hold)
+            return
+        if type(part) is Group:
+            frame = Starts(first, self._epoch, [], part.columns, may_hold)
+        else:
+            frame = Starts(first, self._epoch, [each.message for each in part], None, may_hold)
+        pack((frame,), self._outbox)
         self._unpermitted += len(part)
 
     def flush(self) -> bool:

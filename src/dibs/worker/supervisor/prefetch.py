@@ -25,7 +25,7 @@ _MOST_WAITS = 10
 MOST, _MOST_UNBOUNDED = 1024, 256
 #: Outcomes accumulate until a quarter of the prefetched jobs should have ended, for at most these seconds. With
 #: longer waits, the executor runs out of jobs while a batch is stored.
-_BATCHES, _LONGEST_SLACK = 4, 0.002
+BATCHES, _LONGEST_SLACK = 4, 0.002
 
 
 def most_held(url: str) -> int:
@@ -88,7 +88,7 @@ class PrefetchWindow:
 
     def slack(self, held: int, now: float) -> float:
         """Return the seconds for which an executor with `held` jobs needs no attention: 0 without prefetched jobs."""
-        return self.progress + min(max(0, held - self._slots) // _BATCHES * self._pace, _LONGEST_SLACK) - now
+        return self.progress + min(max(0, held - self._slots) // BATCHES * self._pace, _LONGEST_SLACK) - now
 
     def is_stale(self, held: int, now: float) -> bool:
         """Return whether an executor with `held` jobs has prefetched jobs that wait behind long ones."""

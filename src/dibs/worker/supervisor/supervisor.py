@@ -63,7 +63,7 @@ from dibs.worker.supervisor.executor_process import ExecutorExit, make_room_for
 from dibs.worker.supervisor.logins import ExecutorLogin, LoginLine
 from dibs.worker.supervisor.note_collector import NoteCollector
 from dibs.worker.supervisor.pause import RetryPause
-from dibs.worker.supervisor.prefetch import most_held
+from dibs.worker.supervisor.prefetch import BATCHES, most_held
 from dibs.worker.supervisor.report import ids, suggest_cancel
 from dibs.worker.supervisor.shutdown import STOP_TIMEOUT, Shutdown, end_executors
 from dibs.worker.supervisor.signals import Signals, Stopped
@@ -272,7 +272,7 @@ class Supervisor:
         """
         now, slack = time.monotonic(), math.inf
         for child in self._slots.children:
-            if len(child.running) <= child.slots:
+            if len(child.running) < child.slots + BATCHES:
                 return
             slack = min(slack, child.window.slack(len(child.running), now))
             if slack <= 0 or child.link.is_clogged:
@@ -523,7 +523,8 @@ class Supervisor:
         for child in self._slots.children:
             if self._lost != known:
                 child.tell_lost(self._lost)
-            self._flush(child)
+            if child.link.flush() != child.link.is_clogged:  # `_flush` without a call
+                self._toggle_clogged(child)
         if deliveries and self._options.max_jobs is not None:
             self._replace()  # an executor may have received its last job
 
@@ -610,10 +611,13 @@ class Supervisor:
         self._selector.register(child.link, selectors.EVENT_READ, child)
 
     def _flush(self, child: Child) -> None:
+        if child.link.flush() != child.link.is_clogged:
+            self._toggle_clogged(child)
+
+    def _toggle_clogged(self, child: Child) -> None:
+        """Begin or stop waiting for an executor's socket to accept more frames."""
         link = child.link
-        is_clogged = link.flush()
-        if is_clogged == link.is_clogged:
-            return
+        is_clogged = not link.is_clogged
         link.set_clogged(is_on=is_clogged)
         if link in self._selector.get_map():
             self._selector.modify(link, selectors.EVENT_READ | (selectors.EVENT_WRITE if is_clogged else 0), child)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import sqlite3
-from collections import defaultdict
 from collections.abc import Sequence
 from itertools import chain, groupby
 from operator import itemgetter
@@ -51,13 +50,13 @@ def read_claim(connection: Connection, statement: str, values: Sequence[object],
 
 
 def _to_claim(cursor: Any, most_bytes: int) -> Claim:
-    found: dict[str | None, list[Any]] = defaultdict(list)
+    found: dict[str | None, list[Any]] = {}
     size = 0
     try:
         while size <= most_bytes:
             rows = cursor.fetchmany(claims.FREE_JOBS)
             for shared, alike in groupby(rows, _shared):
-                found[shared] += alike
+                found.setdefault(shared, []).extend(alike)
             if len(rows) < claims.FREE_JOBS:
                 break
             size += sum(map(len, filter(None, chain.from_iterable(map(_sized, rows)))))
@@ -68,7 +67,7 @@ def _to_claim(cursor: Any, most_bytes: int) -> Claim:
         _, *own = zip(*rows, strict=True)
         common: Any = _USUAL if shared is None else _decode(shared)
         groups.append(ClaimedGroup(*common, *own))
-    return Claim(groups, is_cut=size > most_bytes)
+    return Claim(groups, size > most_bytes)
 
 
 def _decode(shared: str) -> Any:

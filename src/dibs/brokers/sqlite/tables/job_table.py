@@ -216,7 +216,6 @@ class SqliteJobTable(JobTable):
     gate = SqliteGateTable()
     rescheduling = _RESCHEDULE
     most_bytes = claims.MOST_BYTES
-    now = staticmethod(now_ms)  # there is no skew
 
     @property
     def skew(self) -> int:
@@ -278,7 +277,10 @@ class SqliteJobTable(JobTable):
 
     def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> claims.Claim:
         claim = self.read_ready(connection, queue, limit)
-        _hold(connection, [seq for group in claim.groups for seq in group.seqs], receipt)
+        seqs: list[int] = []
+        for group in claim.groups:
+            seqs += group.seqs
+        _hold(connection, seqs, receipt)
         return claim
 
     def read_ready(self, connection: Connection, queue: str, limit: int) -> claims.Claim:
