@@ -208,3 +208,21 @@ def test_after_a_claim_of_large_bodies_the_thread_waits_for_the_owners_new_limit
     assert postgres_world.sql("SELECT count(*) FROM dibs.dibs_states WHERE state = 2") == [(4,)]
     assert consumer.timeout() == 0
     assert len(receive(consumer, 10)) == 10
+
+
+def test_an_idle_worker_fills_more_room_than_a_small_claim_has(postgres_world):
+    producer = postgres_world.open()
+    consumer = postgres_world.open().consume(["a"], limit=BATCH + 1)
+    consumer.run_in_background()
+    producer.send([job("a")])
+    got = []
+
+    def has(count):
+        got.extend(consumer.receive(BATCH + 1 - len(got)))
+        return len(got) == count
+
+    until(lambda: has(1))
+    producer.send([job("a") for _ in range(BATCH)])
+
+    until(lambda: has(BATCH + 1))
+    assert len(set(ids(got))) == BATCH + 1

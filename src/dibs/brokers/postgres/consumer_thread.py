@@ -22,6 +22,7 @@ from dibs.brokers.postgres.mailbox import Mailbox, Requests
 from dibs.brokers.postgres.pipelining import PipeliningConsumer
 from dibs.brokers.postgres.wakeups import Polling
 from dibs.brokers.postgres.worker_session import PostgresWorkerSession
+from dibs.brokers.sql.claims import FREE_JOBS
 from dibs.brokers.sql.scheduler import SqlScheduler
 from dibs.brokers.sql.settlement import Receipt
 from dibs.brokers.sql.split_batch import SplitBatch, split
@@ -60,6 +61,8 @@ class ConsumerThread:
         self._prefix = prefix
         self._requests = Requests()
         self._failures = 0
+        #: The last claim of `_exchange` has left no job in the queues.
+        self._has_drained = False
         #: When each cause of the present outage was last logged.
         self._warnings: dict[str, float] = {}
         #: The receipts of a settle that has not been answered.
@@ -220,7 +223,8 @@ class ConsumerThread:
         if not (room and consumer.may_claim_unseen):
             self._record(batch)
             return
-        consumer.send_claims(room)
+        # A larger claim costs the server more, even for one job. If this one is full, the next turn claims the rest.
+        consumer.send_claims(min(room, FREE_JOBS) if self._has_drained and not is_backlog else room)
         goes_ahead = is_backlog and bool(self._requests.outcomes)
         if goes_ahead:
             with self._session.connection.sending_ahead(self._pass_on_early):
@@ -229,6 +233,7 @@ class ConsumerThread:
             self._record(batch)
         if claimed := consumer.collect_claims():
             mailbox.put(consumer.inspect(consumer.without_paused(claimed)), is_cut=consumer.is_cut)
+        self._has_drained = not consumer.may_claim_unseen
         if claimed or goes_ahead:
             self._polling.hurry()
             self._polling.plan(math.inf)
