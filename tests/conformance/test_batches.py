@@ -336,13 +336,23 @@ def test_a_claim_of_different_jobs_keeps_their_fields_and_their_order(world):
 def test_a_claim_of_large_jobs_is_cut_and_the_next_one_follows_at_once(world, fields):
     broker = world.open()
     consumer = broker.consume(["a"], limit=1000)
+    consumer.use_groups()
     broker.send(sent := [job("a", **fields) for _ in range(claims.FREE_JOBS + 3)])
 
     first = consumer.receive(1000)
 
     assert len(first) == claims.FREE_JOBS
     assert consumer.timeout() == 0
-    assert [each.message.id for each in first + consumer.receive(1000)] == [each.id for each in sent]
+    assert [each.message.id for each in [*first, *consumer.receive(1000)]] == [each.id for each in sent]
+
+
+@on("sqlite", "postgres")
+def test_an_owner_without_groups_gets_all_large_jobs_that_it_asks_for(world):
+    broker = world.open()
+    consumer = broker.consume(["a"], limit=1000)
+    broker.send(sent := [job("a", LARGE) for _ in range(claims.FREE_JOBS + 3)])
+
+    assert [each.message.id for each in consumer.receive(len(sent) - 1)] == [each.id for each in sent[:-1]]
 
 
 @on("sqlite")
@@ -362,6 +372,7 @@ def test_an_exchange_is_cut_too(world):
 def test_the_claims_from_several_queues_share_the_bound(world):
     broker, queues = world.open(), ["a", "b", "c"]
     consumer = broker.consume(queues, limit=1000)
+    consumer.use_groups()
     broker.send([job(queue, LARGE) for queue in queues for _ in range(claims.FREE_JOBS // 2)])
 
     assert len(consumer.receive(1000)) == claims.FREE_JOBS
@@ -373,6 +384,7 @@ def test_a_cut_claim_keeps_the_strict_order_of_queues(world):
     broker = world.open()
     consumer = broker.consume(["a", "b"], limit=1000)
     consumer.use_strict_order()
+    consumer.use_groups()
     broker.send([job("b"), *(job("a", LARGE) for _ in range(claims.FREE_JOBS + 1))])
 
     got = receive(consumer, claims.FREE_JOBS + 2)

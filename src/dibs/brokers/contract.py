@@ -508,7 +508,7 @@ class Consumer(Protocol):
     def receive(self, limit: int) -> Sequence[Delivery]:
         """Return a batch of at most `limit` deliveries, possibly none, without blocking.
 
-        A batch of large jobs may be shorter although more are ready. `timeout` is then 0.
+        After `use_groups`, a batch of large jobs may be shorter although more are ready. `timeout` is then 0.
 
         `fileno` then stays unreadable until something changes, so the owner calls again whenever a slot becomes free.
         With `limit=0`, this only does housekeeping, such as requeueing the jobs of a dead worker.

@@ -18,6 +18,7 @@ from dibs.worker.supervisor.child import Child
 from dibs.worker.supervisor.crashes import CRASH_LIMIT, OF_ANY_CAUSE, OF_DEATHS, RedeliveryLimits
 from dibs.worker.supervisor.executor_process import ExecutorExit
 from dibs.worker.supervisor.lifecycle import Lifecycle
+from dibs.worker.supervisor.prefetch import PrefetchWindow
 from dibs.worker.supervisor.slots import Slots
 
 pytestmark = pytest.mark.core
@@ -31,7 +32,8 @@ class FakeChild:
     take_all = Child.take_all
 
     def __init__(self, slots: int, *, is_ready: bool = True) -> None:
-        self._slots = slots
+        self.slots = slots
+        self.window = PrefetchWindow(slots)
         self.running: dict[int, Delivery] = {}
         self.lifecycle = Lifecycle(1)
         self.lifecycle.is_ready = is_ready
@@ -49,7 +51,7 @@ class FakeChild:
 
     @property
     def room(self) -> int:
-        return self._slots - len(self.running)
+        return max(0, self.window.size - len(self.running))
 
     @property
     def ids(self) -> list[str]:
@@ -588,10 +590,35 @@ def test_each_executor_gets_its_share_of_a_batch_at_once(monkeypatch):
 
 def test_a_large_batch_is_shared_in_pieces_that_fit_the_room():
     slots, (wide, narrow) = make(1, 2)
-    wide._slots, narrow._slots = 700, 130
+    wide.window.size, narrow.window.size = 700, 130
 
     slots.assign([delivery(str(number)) for number in range(830)])
 
     assert (len(wide.ids), len(narrow.ids)) == (700, 130)
     assert wide.ids[:200] == [str(number) for number in range(200)]
     assert sorted(map(int, wide.ids + narrow.ids)) == list(range(830))
+
+
+@pytest.mark.parametrize(("limits", "started"), [(OF_DEATHS, 1), (OF_ANY_CAUSE, 100)])
+def test_the_jobs_of_a_dead_worker_are_not_prefetched(limits, started):
+    slots, (child,) = make(1, 1)
+    slots.returns, child.window.size = limits, 100
+    returned = [Delivery(message=delivery(str(number)).message, receipt=number, returns=1) for number in range(100)]
+
+    ended = slots.assign(returned)
+
+    assert list(child.running.values()) == returned[:started]
+    assert ended == [(each, Released()) for each in returned[started:]]
+    assert child.window.size == started
+
+
+def test_after_a_recall_the_first_jobs_of_a_backlog_go_to_different_executors():
+    slots, (stalled, *others) = make(1, 4)
+    slots.assign([delivery("long")])
+    for child in others:
+        child.window.size = 100
+
+    slots.assign([delivery(str(number)) for number in range(200)])
+
+    assert stalled.ids == ["long"]
+    assert [child.ids[0] for child in others] == ["0", "1", "2"]

@@ -19,7 +19,7 @@ from dibs.brokers.postgres.consumer_thread import ConsumerThread
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.mailbox import Mailbox, lasting_notes
 from dibs.brokers.postgres.reconciler import PostgresReconciler
-from dibs.brokers.sql.consumer import check_owner
+from dibs.brokers.sql.consumer import check_owner, receive_whole
 from dibs.brokers.sql.settlement import Settled
 from dibs.errors import BrokerUnavailable, ReceiptLost
 from dibs.ledger.job_info import Note
@@ -110,6 +110,9 @@ class PostgresConsumer:
 
     def receive(self, limit: int) -> Sequence[Delivery]:
         self._check_owner()
+        return self._receive(limit) if self._uses_groups else receive_whole(self._receive, limit)
+
+    def _receive(self, limit: int) -> Sequence[Delivery]:
         mailbox = self._mailbox
         if mailbox.is_in_background and mailbox.refused:
             self._report_refused()
@@ -120,7 +123,7 @@ class PostgresConsumer:
             raise mailbox.outage or BrokerUnavailable(
                 f"{self._database.location} did not answer within {timeout:g} s."
             )
-        return taken if self._uses_groups else list(taken)
+        return taken
 
     def mark_start(self, delivery: Delivery) -> Future[MarkAnswer]:
         self._check_owner()

@@ -12,6 +12,7 @@ from contextlib import AbstractContextManager, suppress
 from dibs.brokers.batches import join
 from dibs.brokers.faults import Faults
 from dibs.brokers.sql import cancels
+from dibs.brokers.sql.claims import FREE_JOBS
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.gate import numbers
 from dibs.brokers.sql.gate.claimer import Claimer
@@ -29,7 +30,7 @@ from dibs.brokers.sql.split_batch import NO_OUTCOMES, SplitBatch, split
 from dibs.brokers.sql.stack_requests import StackRequests
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, first_claim, own_name
-from dibs.errors import BrokerBusy, DibsError, ReceiptLost
+from dibs.errors import BrokerBusy, BrokerError, DibsError, ReceiptLost
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model import message
@@ -144,8 +145,9 @@ class SqlConsumer:
         check_owner(self._pid, is_open=self._session.is_open)
         if self._reconciler is not None:
             self._reconciler.join()
-        got = self.inspect(self._receive(limit))
-        return got if self._uses_groups else list(got)
+        if self._uses_groups:
+            return self.inspect(self._receive(limit))
+        return receive_whole(lambda room: self.inspect(self._receive(room)), limit)
 
     def inspect(self, claimed: Sequence[Delivery]) -> Sequence[Delivery]:
         """Show claimed jobs to the reconciler, and return them. `receive` includes it."""
@@ -434,6 +436,15 @@ class SqlConsumer:
 
 class _RollBack(Exception):
     """Ends a transaction without a commit."""
+
+
+def receive_whole(receive: Callable[[int], Sequence[Delivery]], limit: int) -> list[Delivery]:
+    """Return a list that the bound in bytes has not cut, for an owner that has not called `use_groups`."""
+    got = list(last := receive(limit))
+    with suppress(BrokerError):  # the owner must get the jobs that are claimed
+        while len(last) >= FREE_JOBS and len(got) < limit:
+            got += (last := receive(limit - len(got)))
+    return got
 
 
 def check_owner(pid: int, *, is_open: bool) -> None:

@@ -248,7 +248,8 @@ class _Loop:
         """Run a plain job, and in a backlog the plain jobs after it. A return to the loop costs ten short jobs."""
         executor, line = self._executor, self._line
         outcome = executor.call(start.number, call, self._interrupter)
-        if type(outcome) is Done and call.signature is not None and executor.gevent is None:
+        may_chain = call.signature is not None and call.policy.on_crash != "bury"  # only the loop reads a start mark
+        if type(outcome) is Done and may_chain and executor.gevent is None:
             self._plain_tasks.add(start.message.task)
         while type(outcome) is Done and line.has_backlog and self._plain_tasks:
             with self._taking:

@@ -11,7 +11,7 @@ from collections.abc import Collection, Sequence
 from dibs.brokers.batches import Ended, Group, join, parts_of
 from dibs.model.message import Delivery
 from dibs.model.starts import has_start_mark
-from dibs.outcome import Cancelled
+from dibs.outcome import Cancelled, Released
 from dibs.worker.supervisor.child import Child
 from dibs.worker.supervisor.crashes import (
     KEPT_FREE,
@@ -111,6 +111,7 @@ class Slots:
         ended: list[Ended] = []
         marked: list[Delivery] = []
         parts: list[Sequence[Delivery]] = []
+        follows_death = False
         for part in parts_of(deliveries):
             if type(part) is Group:
                 parts.append(part)
@@ -122,7 +123,11 @@ class Slots:
                     plain.append(delivery)
                 else:
                     plain += self._sift(delivery, ended, marked)
-        if starting := join(*parts):
+                    follows_death |= delivery.returns != 0 and self.returns == OF_DEATHS
+        starting = join(*parts)
+        if follows_death:
+            starting = self._without_prefetching(starting, ended)
+        if starting:
             self._spread(starting)
         # Without an atomic settle, a suspect could kill this worker before the other jobs are requeued, and they
         # would be blamed too. So it is requeued with them, and arrives alone.
@@ -149,6 +154,17 @@ class Slots:
             return [delivery]
         return []
 
+    def _without_prefetching(self, deliveries: Sequence[Delivery], ended: list[Ended]) -> Sequence[Delivery]:
+        """Return the deliveries for the free slots, and requeue the others.
+
+        One of them may have killed its last worker. If it kills this one too, all that are held become suspects.
+        """
+        for child in self.children:
+            child.window.fall_back()
+        room = sum(child.room for child in self.children if _is_open(child))
+        ended += [(delivery, Released()) for delivery in deliveries[room:]]
+        return deliveries[:room]
+
     def _spread(self, deliveries: Sequence[Delivery]) -> None:
         """Start each delivery, or each piece of a backlog, in the executor that has room and the fewest jobs."""
         children = list(filter(_is_open, self.children))
@@ -158,8 +174,13 @@ class Slots:
         most = len(deliveries) // (_PIECES * len(children)) if len(deliveries) > self.total + _FEW else 1
         shares: list[list[Sequence[Delivery]]] = [[] for _ in children]
         rooms = [child.room for child in children]
-        crowding = sorted((rooms[index] == 0, len(child.running), index) for index, child in enumerate(children))
         place = 0
+        if most > 1 and any(child.window.size == child.slots for child in children):
+            # A recall has requeued the first jobs, which may all be long. So they must not share a piece again.
+            for index in [index for index, room in enumerate(rooms) if room]:
+                shares[index].append(deliveries[place : place + 1])
+                place, rooms[index] = place + 1, rooms[index] - 1
+        crowding = sorted((rooms[index] == 0, len(child.running), index) for index, child in enumerate(children))
         while place < len(deliveries):
             _, held, index = crowding[0]
             count = max(1, min(most, rooms[index]))
