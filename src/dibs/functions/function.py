@@ -342,10 +342,7 @@ class Signature:
         `kwargs` gets them as they are stored, because another program may have put them there for it.
         """
         if KEYWORDS not in message.headers and (not self.needs_positions or self._outer.may_read_kwargs):
-            args, kwargs = self._read_at_once(message.body) or self._decode_values(message.body)
-            if kwargs or len(args) not in self._fitting:  # `decode` without a call
-                self._shape_of(args, kwargs)
-            return args, kwargs
+            return self.decode(message.body)
         args, kwargs = self.decode(as_written(message.body, message.headers))
         if not kwargs:
             return args, kwargs

@@ -208,6 +208,7 @@ def test_a_claim_takes_a_bounded_number_of_limited_jobs(shop):
     task = shop.produce(limit=(limit := Limit("vast", running=1000)))
     shop.app.enqueue_many(task.prepare(number) for number in range(claimer.MOST_PARKED + 3))
     consumer = shop.deploy(limit=limit).catch_up().consumer
+    consumer.use_groups()
 
     assert [len(consumer.receive(1000)), consumer.timeout(), len(consumer.receive(1000))] == [
         claimer.MOST_PARKED,

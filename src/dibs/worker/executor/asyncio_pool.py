@@ -234,7 +234,7 @@ class _Loop:
             return start, begun
         if not begun.is_async:
             context = copy_context()  # a thread does not inherit the variables that the start hooks set
-            return await self._run_plain(functools.partial(context.run, self._call_plain, start, begun))
+            return await self._run_plain(lambda: context.run(self._call_plain, start, begun))
         if self._may_return:
             await self._return_to_main_thread()
         self._work.has_run_job = True
