@@ -1,11 +1,12 @@
 """In a backlog, a worker's claim goes ahead of its outcomes, so two of its transactions are under way."""
 
 import threading
+from collections import Counter
 from contextlib import closing, contextmanager
 
 import pytest
 
-from dibs.brokers.postgres import worker_session
+from dibs.brokers.postgres import consumer_thread, worker_session
 from dibs.brokers.sql import claims
 from dibs.errors import BrokerError
 from dibs.model.message import now_ms
@@ -82,6 +83,16 @@ def test_the_next_jobs_arrive_while_the_server_records_the_outcomes(backlog, oth
 
     assert backlog.consumer.flush()
     assert backlog.states()[4] == BATCH - len(others)
+
+
+def test_room_beyond_the_largest_claim_is_filled_by_the_next_turn(backlog, monkeypatch):
+    monkeypatch.setattr(consumer_thread, "_LARGEST_CLAIM", 70)
+    backlog.settle_and_ask()
+
+    got = receive(backlog.consumer, BATCH)
+
+    assert ids(got) == ids(backlog.sent[BATCH : 2 * BATCH])
+    assert list(Counter(each.receipt[1] for each in got).values()) == [70, 30]
 
 
 def test_a_claim_does_not_overtake_a_requeued_job(backlog):

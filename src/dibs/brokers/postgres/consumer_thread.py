@@ -44,6 +44,8 @@ _WARN_EVERY = 60.0
 _CLOCK_EVERY = 10.0
 #: From this many outcomes on, the claim goes ahead of them, so that the next jobs run while the server records them.
 _MANY_OUTCOMES = 32
+#: The most jobs that one turn claims. Outcomes wait for the whole turn, and a larger claim costs no less per job.
+_LARGEST_CLAIM = 512
 #: The most attempts to store rejected outcomes while the worker closes.
 _MOST_LAST_ATTEMPTS = 3
 #: The SQLSTATE with which a claim refuses a worker that has no row.
@@ -224,7 +226,7 @@ class ConsumerThread:
             self._record(batch)
             return
         # A larger claim costs the server more, even for one job. If this one is full, the next turn claims the rest.
-        consumer.send_claims(min(room, FREE_JOBS) if self._has_drained and not is_backlog else room)
+        consumer.send_claims(min(room, FREE_JOBS if self._has_drained and not is_backlog else _LARGEST_CLAIM))
         goes_ahead = is_backlog and bool(self._requests.outcomes)
         if goes_ahead:
             with self._session.connection.sending_ahead(self._pass_on_early):
