@@ -196,7 +196,7 @@ class _Loop:
                 start = self._line.take()
             if start is None:
                 return
-            running = asyncio.create_task(self._run(start))
+            running = self._loop.create_task(self._run(start))
             self._running.add(running)  # the loop itself holds tasks weakly
             running.add_done_callback(self._finish)
 
@@ -215,7 +215,7 @@ class _Loop:
             end_with(RuntimeError(_ALL_CANCELLED))  # unlike a failure, a crash costs the other jobs no attempt
         self._line.finish(start.number, outcome)
         # In a backlog, the next job does not wait a turn of the loop for `_finish`. An eager task is not listed.
-        if self._line.has_backlog and (task := asyncio.current_task()) in self._running:
+        if self._line.has_backlog and (task := asyncio.current_task(self._loop)) in self._running:
             task.remove_done_callback(self._finish)
             self._running.remove(task)
             self._context.copy().run(self._take)  # the variables of this job must not reach the next
@@ -317,7 +317,7 @@ class _Loop:
         timeout = call.policy.timeout
         if timeout is not None:
             self._executor.announce(number, call, timeout)
-        task = asyncio.current_task()
+        task = asyncio.current_task(self._loop)
         watch = _CoroutineWatch(self._line, self._executor.sender, number, call.message, timeout, task=task)
         if timeout is not None:
             watch.start_timer(timeout)
