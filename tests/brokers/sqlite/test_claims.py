@@ -56,7 +56,6 @@ _NAMED = defaultdict(lambda: 1)
 @pytest.mark.parametrize(
     ("statement", "values", "index"),
     [
-        (job_table._READY, ("a", 1), "INDEX dibs_ready (state=? AND queue=?)"),
         (_READY, ("a", 1), "INDEX dibs_ready (state=? AND queue=?)"),
         (job_table._HOLD, (1, 1, "[]"), "INTEGER PRIMARY KEY (rowid=?)"),
         (job_table._HOLD_RANGE, (1, 1, 1, 2), "INTEGER PRIMARY KEY (rowid>? AND rowid<?)"),
