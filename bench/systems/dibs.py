@@ -14,6 +14,11 @@ def _worker(load: Load) -> Sequence[Sequence[str]]:
     return [["dibs", "worker", f"{_APP}:app", "-p", str(load.executors), "-c", str(load.slots)]]
 
 
+def _workers(load: Load) -> Sequence[Sequence[str]]:
+    """A worker has one connection, so on PostgreSQL each process is a worker of its own, as with the peers."""
+    return [*_worker(dataclasses.replace(load, executors=1))] * load.executors
+
+
 _CONFIGURATION = "`-p EXECUTORS -c SLOTS`, else as it comes"
 
 _RABBITMQ = System(
@@ -55,9 +60,9 @@ _POSTGRESQL = System(
     requirements=(),
     packages=("dibs", "msgspec", "psycopg"),
     statement="from dibs import Dibs",
-    worker=_worker,
+    worker=_workers,
     durability="the only way: an enqueue waits for the disk, a worker's commits do not; settled after the run",
-    configuration=_CONFIGURATION,
+    configuration="EXECUTORS workers with `-p 1 -c SLOTS`, else as it comes",
     keeps_results=True,
     help_command=("dibs", "--help"),
     lacks={"driver": "no bare driver is measured on PostgreSQL"},
@@ -70,7 +75,7 @@ def _released(system: System, version: str) -> System:
         name=f"{system.name}-{version}",
         kind=Kind.RELEASE,
         requirements=(f"release:dibs-{version}",),
-        worker=lambda load: [["python", "-m", *command] for command in _worker(load)],
+        worker=lambda load: [["python", "-m", *command] for command in system.worker(load)],
         scenarios=MAIN,
     )
 
