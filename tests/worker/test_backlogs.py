@@ -55,6 +55,48 @@ ASYNC = """
             await asyncio.sleep(0)
         return OF_JOB.get()
 """
+#: What jobs leave on their asyncio task, and what the conversion of an argument sets.
+TRACES = """
+    import dataclasses
+
+    OF_ARGUMENT = contextvars.ContextVar("of_argument", default=())
+    borrowed = []
+
+    @dataclasses.dataclass
+    class Number:
+        value: int
+
+        def __post_init__(self):
+            OF_ARGUMENT.set((*OF_ARGUMENT.get(), self.value))
+
+    @task
+    def converted(number: Number):
+        run(number.value)
+        return OF_ARGUMENT.get()
+
+    @task
+    async def borrowing(number: Number):
+        run(number.value)
+        borrowed.append(number.value)
+        asyncio.current_task().add_done_callback(lambda _: borrowed.clear())
+        return [*OF_ARGUMENT.get(), *borrowed[:-1]]
+"""
+FACTORY = """
+    parents = []
+
+    def make_task(loop, coroutine, **options):
+        parents.append(asyncio.current_task(loop))
+        return asyncio.Task(coroutine, loop=loop, **options)
+
+    @app.on_start
+    async def install():
+        asyncio.get_running_loop().set_task_factory(make_task)
+
+    @task
+    def counted(number):
+        run(number)
+        return [len(parents), any(parents)]
+"""
 #: Only the job that hangs gets a short time limit, so no other job races it.
 HANGING = """
     from tests.crash import gil
@@ -116,6 +158,25 @@ def test_beside_a_loop_each_job_runs_once_with_its_own_result_and_context(projec
     assert [job.result(timeout=0) for job in jobs] == list(range(JOBS))
     assert {(run["of_hook"], run["of_job"]) for run in runs} == {("set", None)}
     assert {run["is_main"] for run in runs if names[run["number"]] != "awaited"} == {slots == 1}
+
+
+def test_beside_a_loop_a_job_sees_nothing_of_the_argument_or_the_asyncio_task_before_it(project):
+    project.write(TASKS + TRACES)
+    jobs = [enqueue(project, "converted" if n % 20 < 15 else "borrowing", {"value": n}) for n in range(JOBS)]
+
+    drain(project, 1)
+
+    assert [job.result(timeout=0) for job in jobs] == [[number] for number in range(JOBS)]
+
+
+def test_an_apps_task_factory_makes_a_task_without_a_parent_for_each_job(project):
+    project.write(TASKS + ASYNC + FACTORY)
+    jobs = [enqueue(project, "counted" if number % 20 < 15 else "awaited", number) for number in range(JOBS)]
+
+    drain(project, 1)
+
+    seen = [job.result(timeout=0) for number, job in enumerate(jobs) if number % 20 < 15]
+    assert seen == [[number + 1, False] for number in range(JOBS) if number % 20 < 15]
 
 
 @pytest.mark.parametrize(("name", "slots"), [("limited", 1), ("limited", 3), ("limited_async", 1)])

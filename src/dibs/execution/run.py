@@ -242,8 +242,6 @@ class Call(msgspec.Struct, frozen=True):
         run = Run(started, now_ms(), watch.lines())
         if watch.is_handed_over:
             return Released()
-        if self.body is None and (result is None or (type(result) is int and result.bit_length() < 64)):
-            return Done(codec.ENCODER.encode(result), None, run)
         if type(result) not in _NEVER_AWAITABLE and inspect.iscoroutine(result):
             why = "returned a coroutine that was never awaited, so it never ran. Write `return await …`."
             return self._never_ran(result, why, run)

@@ -118,6 +118,8 @@ class _Loop:
         self._stop = asyncio.Event()
         #: The tasks whose plain functions have run here.
         self._plain_tasks: set[str | None] = set()
+        #: The jobs that a thread has taken and left to the loop. Each begins when the task that had its slot ends.
+        self._handed_back: list[Start] = []
         #: Held while the loop or a thread takes a job.
         self._taking = allocate_lock()
         #: Whether a coroutine has read frames. The socket may then be empty although the loop has seen it readable.
@@ -196,29 +198,31 @@ class _Loop:
                 start = self._line.take()
             if start is None:
                 return
-            running = self._loop.create_task(self._run(start))
-            self._running.add(running)  # the loop itself holds tasks weakly
-            running.add_done_callback(self._finish)
+            self._begin(start)
+
+    def _begin(self, start: Start) -> None:
+        """Never call this from a job's task. A task factory may copy its state, and its callbacks must run first."""
+        running = self._loop.create_task(self._run(start))
+        self._running.add(running)  # the loop itself holds tasks weakly
+        running.add_done_callback(self._finish)
 
     def _finish(self, task: asyncio.Task[None]) -> None:
         self._running.discard(task)
         if task.cancelled() or task.exception() is not None:
             end_with(task.exception() if not task.cancelled() else None)
-        if len(self._running) == self._executor.slots - 1 and not self._stop.is_set():
+        if self._handed_back:
+            self._begin(self._handed_back.pop(0))
+        elif len(self._running) == self._executor.slots - 1 and not self._stop.is_set():
             self._take()
 
     async def _run(self, start: Start) -> None:
-        outcome = None
-        while outcome is None:
-            start, outcome = await self._run_from(start)
+        start, outcome = await self._run_from(start)
+        if outcome is None:
+            self._handed_back.append(start)
+            return
         if type(outcome) not in (Done, FannedOut) and self._serving is not None and self._serving.cancelling():
             end_with(RuntimeError(_ALL_CANCELLED))  # unlike a failure, a crash costs the other jobs no attempt
         self._line.finish(start.number, outcome)
-        # In a backlog, the next job does not wait a turn of the loop for `_finish`. An eager task is not listed.
-        if self._line.has_backlog and (task := asyncio.current_task(self._loop)) in self._running:
-            task.remove_done_callback(self._finish)
-            self._running.remove(task)
-            self._context.copy().run(self._take)  # the variables of this job must not reach the next
 
     async def _run_from(self, start: Start) -> _Last:
         if self._line.outcome_log.pending:
@@ -251,6 +255,8 @@ class _Loop:
         may_chain = call.signature is not None and call.policy.on_crash != "bury"  # only the loop reads a start mark
         if type(outcome) is Done and may_chain and executor.gevent is None:
             self._plain_tasks.add(start.message.task)
+        if self._loop.get_task_factory() is not None:  # it may give each job something of its own
+            return start, outcome
         while type(outcome) is Done and line.has_backlog and self._plain_tasks:
             with self._taking:
                 following = line.take()
@@ -260,7 +266,7 @@ class _Loop:
             start = following
             if start.message.task not in self._plain_tasks:
                 return start, None
-            outcome = executor.run(start, self._interrupter)
+            outcome = self._context.copy().run(executor.run, start, self._interrupter)
         return start, outcome
 
     async def _on_main_thread(self, call: Callable[[], _T]) -> _T:
