@@ -161,9 +161,8 @@ def test_a_server_that_is_restarted_and_killed_under_load_loses_nothing(stage: S
     assert_told_in_time(load)
     for worker in workers:
         assert_calm(worker, outages=2)
-    assert command.returncode == 0 or (
-        command.returncode == 1 and "can't be reached" in said
-    )  # slower than its timeout
+    has_timed_out = "can't be reached" in said or "did not answer" in said  # before or after it has connected
+    assert command.returncode == 0 or (command.returncode == 1 and has_timed_out)
     assert "Traceback" not in said
 
 
