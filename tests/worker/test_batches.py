@@ -159,3 +159,13 @@ def test_an_executor_serves_a_supervisor_of_0_4_that_was_started_before_the_upgr
     ended = pair.run()
 
     assert pair.channels.socket.recv(4096) == pack([ended])
+
+
+def test_a_python_without_memfd_create_has_a_mirror_too(monkeypatch):
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    with closing(Pair()) as pair:
+        pair.assign(2)
+        finished = pair.run()
+
+        assert pair.read() == []
+        assert pair.read(with_mirror=True) == [finished]
