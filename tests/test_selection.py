@@ -188,7 +188,7 @@ def test_make_test_has_each_feature_on_each_broker(tests):
 
 @pytest.mark.slow
 def test_make_test_has_the_budgets_a_browser_the_tutorials_clients_and_the_readme(tests):
-    for part in ("tests/work/", "seen_without_a_reload", "receives_what_dibs_sends", "shows[README.md]"):
+    for part in ("tests/budgets/", "seen_without_a_reload", "receives_what_dibs_sends", "shows[README.md]"):
         assert {suite for name, suite, _ in tests if part in name} == {"everyday"}, part
 
 

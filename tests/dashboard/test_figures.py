@@ -1,4 +1,4 @@
-"""Figures of one page that must agree. `tests/hour` compares all figures with a diary."""
+"""Figures of one page that must agree. `tests/figures` compares all figures with a diary."""
 
 import httpx
 from bs4 import BeautifulSoup

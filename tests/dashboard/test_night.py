@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from tests.dashboard.looking import eye
 from tests.dashboard.serving import served
-from tests.night.visit import HUNG_LINE, REFUSED_MAILS, open_shop
+from tests.incident.visit import HUNG_LINE, REFUSED_MAILS, open_shop
 from tests.support.waiting import until
 from tests.support.worlds_sqlite import SqliteWorld
 

@@ -11,8 +11,8 @@ _TESTS = Path(__file__).parents[1]
 _GUARANTEES = set(re.findall(r"`(test_\w+)`", (_TESTS / "GUARANTEES.md").read_text()))
 #: Folders whose tests need a browser, a terminal, other programs or root, or start workers by the dozen.
 _NOT_QUICK = {
-    *("compat", "crash", "dashboard", "django", "doctor", "examples", "features", "interop", "night", "platforms"),
-    *("top", "types", "work"),
+    *("budgets", "compat", "crash", "dashboard", "django", "doctor", "examples", "features", "incident", "interop"),
+    *("platforms", "top", "types"),
 }
 #: Each of these folders has a target that provides its set-up.
 _SEPARATE = {_TESTS / name for name in ("django/newest", "package", "platforms", "types")}
@@ -85,7 +85,7 @@ def _mark_needs(item):
         item.add_marker("draws")
     if item.path.parent.name == "conformance":
         item.add_marker("conformance")
-    if item.originalname in _GUARANTEES or item.path.parent.name == "work":
+    if item.originalname in _GUARANTEES or item.path.parent.name == "budgets":
         item.add_marker("everyday")
 
 

@@ -6,9 +6,9 @@ import sys
 import pytest
 
 from dibs.model.message import new_id
+from tests.budgets.counted import JOBS
+from tests.budgets.programs import PRODUCER, environment
 from tests.support.workers import ROOT
-from tests.work.counted import JOBS
-from tests.work.programs import PRODUCER, environment
 
 pytestmark = pytest.mark.programs
 
@@ -19,7 +19,9 @@ def test_a_plain_job_passes_few_functions(shared_world):
     variables = environment(shared_world, new_id())
     subprocess.run([*PRODUCER, "many", str(JOBS)], env=variables, cwd=ROOT, check=True)
 
-    listed = subprocess.check_output([sys.executable, "-m", "tests.work.counted"], env=variables, cwd=ROOT, text=True)
+    listed = subprocess.check_output(
+        [sys.executable, "-m", "tests.budgets.counted"], env=variables, cwd=ROOT, text=True
+    )
 
     functions = listed.split()
     assert any(name.endswith("Supervisor._turn") for name in functions)

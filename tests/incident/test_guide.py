@@ -5,7 +5,7 @@ import re
 import pytest
 
 from tests.docs.reader import DOCS, Reader, blocks, missing
-from tests.night.visit import open_shop
+from tests.incident.visit import open_shop
 
 pytestmark = pytest.mark.long
 

@@ -1,6 +1,6 @@
 """Opens the shop after its bad night, and keeps it running until Ctrl-C or SIGTERM.
 
-    python -m tests.night FOLDER [--url URL] [--namespace NAME]
+    python -m tests.incident FOLDER [--url URL] [--namespace NAME]
 
 The folder gets `shop.py`, the workers' logs and, without `--url`, the database. The file `env` appears there when the
 shop is open. After `. FOLDER/env`, `dibs` commands reach the shop, in a time zone in which it is just after 03:00.
@@ -17,7 +17,7 @@ import time
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
-from tests.night.script import FLOOD_SLOTS, ORDERS_A_MINUTE, QUEUES, Script, night_zone
+from tests.incident.script import FLOOD_SLOTS, ORDERS_A_MINUTE, QUEUES, Script, night_zone
 from tests.support.waiting import until
 from tests.support.workers import Worker
 

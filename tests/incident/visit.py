@@ -8,7 +8,7 @@ from contextlib import closing, contextmanager
 
 from dibs import Dibs
 from dibs.model.message import now_ms
-from tests.night.script import FLOOD_SECONDS, FLOOD_SLOTS, ORDERS_A_MINUTE, OUTAGE
+from tests.incident.script import FLOOD_SECONDS, FLOOD_SLOTS, ORDERS_A_MINUTE, OUTAGE
 from tests.support.waiting import TIMEOUT, until
 from tests.support.workers import ROOT
 
@@ -71,9 +71,9 @@ def _order(tenant: str, order: int):
 
 @contextmanager
 def open_shop(world, folder):
-    """Run `python -m tests.night` on a world until the end of the block."""
+    """Run `python -m tests.incident` on a world until the end of the block."""
     namespace = getattr(world, "namespace", "")
-    command = [sys.executable, "-m", "tests.night", folder, "--url", world.url, "--namespace", namespace]
+    command = [sys.executable, "-m", "tests.incident", folder, "--url", world.url, "--namespace", namespace]
     with subprocess.Popen(command, cwd=ROOT) as process:
         try:
             until(lambda: (folder / "env").exists() or process.poll() is not None, within=10 * TIMEOUT)

@@ -20,7 +20,7 @@ from bs4 import BeautifulSoup
 
 from tests.cli.conftest import Shell
 from tests.dashboard.serving import served
-from tests.hour.script import ROUNDS, Hour
+from tests.figures.script import ROUNDS, Hour
 from tests.support.waiting import until
 from tests.support.workers import Worker
 

@@ -1,4 +1,4 @@
-"""A worker that drains a backlog of `bench.apps.kinds` in full batches: `python -m tests.work.drained [OPTIONS]`.
+"""A worker that drains a backlog of `bench.apps.kinds` in full batches: `python -m tests.budgets.drained [OPTIONS]`.
 
 It prints how often its supervisor has called each function of dibs, and SQLite. Comprehensions and generator
 expressions do not count. `executemany` counts once, because its number of rows depends on the times of the jobs.
@@ -34,7 +34,7 @@ if __name__ == "__main__":
     fix_window()
     threading.setprofile(note)
     sys.setprofile(note)
-    status = main(["worker", "tests.work.kinds:app", "--burst", "-p", "1", "-c", "1", *sys.argv[1:]])
+    status = main(["worker", "tests.budgets.kinds:app", "--burst", "-p", "1", "-c", "1", *sys.argv[1:]])
     sys.setprofile(None)
     print(len(_statements), "statements")
     print(len(_ungrouped) + _called.count(Columns.message.__code__), "objects")

@@ -6,7 +6,7 @@ import re
 import pytest
 
 from tests.cli.conftest import Shell
-from tests.night.visit import HUNG_LINE, REFUSED_MAILS, open_shop
+from tests.incident.visit import HUNG_LINE, REFUSED_MAILS, open_shop
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.long

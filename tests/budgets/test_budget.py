@@ -12,8 +12,8 @@ from collections import Counter
 import pytest
 
 from dibs.model.message import new_id
+from tests.budgets.programs import WATCHED, environment
 from tests.support.workers import ROOT
-from tests.work.programs import WATCHED, environment
 
 pytestmark = pytest.mark.programs
 

@@ -8,9 +8,9 @@ import sys
 import pytest
 
 from dibs.model.message import new_id
+from tests.budgets.programs import PRODUCER, WORKER, environment
 from tests.support.workers import ROOT
 from tests.support.worlds import World
-from tests.work.programs import PRODUCER, WORKER, environment
 
 pytestmark = pytest.mark.everyday("rabbitmq")
 

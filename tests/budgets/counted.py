@@ -1,4 +1,4 @@
-"""A worker that lists the functions of dibs that its supervisor calls for each job: `python -m tests.work.counted`.
+"""A worker that lists the functions of dibs that a job passes in the supervisor: `python -m tests.budgets.counted`.
 
 It prefetches nothing, and stops after `JOBS` jobs. Comprehensions do not count, because newer Pythons inline them.
 """
@@ -33,7 +33,7 @@ if __name__ == "__main__":
     prefetch.MOST = 1
     threading.settrace(note)
     sys.settrace(note)
-    status = main(["worker", "tests.work.app:app", "-p", "1", "-c", "1"])
+    status = main(["worker", "tests.budgets.app:app", "-p", "1", "-c", "1"])
     sys.settrace(None)
     for (file, name), count in sorted(Counter(each for period in _periods[1:-1] for each in period).items()):
         if count >= 0.9 * JOBS and file.startswith(_PACKAGE) and not name.endswith("comp>"):

@@ -10,9 +10,9 @@ from typing import NamedTuple
 import pytest
 
 from dibs.model.message import new_id
+from tests.budgets.programs import PRODUCER, WATCHED, environment
 from tests.support.workers import ROOT
 from tests.support.worlds import World
-from tests.work.programs import PRODUCER, WATCHED, environment
 
 pytestmark = pytest.mark.programs
 

@@ -8,11 +8,11 @@ import sys
 from tests.support.worlds import World
 
 #: To be followed by `one` or `many`, and a count.
-PRODUCER = [sys.executable, "-m", "tests.work.app"]
+PRODUCER = [sys.executable, "-m", "tests.budgets.app"]
 #: It ends when nothing waits any more.
-WORKER = [sys.executable, "-m", "dibs", "worker", "tests.work.app:app", "--burst", "-p", "1", "-c", "1"]
+WORKER = [sys.executable, "-m", "dibs", "worker", "tests.budgets.app:app", "--burst", "-p", "1", "-c", "1"]
 #: To be followed by a role.
-WATCHED = [sys.executable, "-m", "tests.work.watched"]
+WATCHED = [sys.executable, "-m", "tests.budgets.watched"]
 
 
 def environment(world: World, namespace: str) -> dict[str, str]:

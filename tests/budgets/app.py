@@ -1,4 +1,4 @@
-"""A task that does nothing, and a program that hands it over: `python -m tests.work.app one|many COUNT`."""
+"""A task that does nothing, and a program that hands it over: `python -m tests.budgets.app one|many COUNT`."""
 
 from __future__ import annotations
 

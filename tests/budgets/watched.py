@@ -1,4 +1,4 @@
-"""A producer or a worker that makes its work visible to strace: `python -m tests.work.watched ROLE [COUNT]`.
+"""A producer or a worker that makes its work visible to strace: `python -m tests.budgets.watched ROLE [COUNT]`.
 
 Each job and each SQL statement shows as a system call that dibs does not use. A worker's batches follow the speed of
 the machine, so their size is fixed here: one job for `single`, the largest for `batches`. With
@@ -11,7 +11,7 @@ import sys
 
 from dibs.cli.main import main
 from dibs.worker.supervisor import prefetch
-from tests.work.app import app, marked
+from tests.budgets.app import app, marked
 
 _connect = sqlite3.connect
 
@@ -39,4 +39,4 @@ if __name__ == "__main__":
             marked.enqueue(number)
         app.close()
     else:
-        sys.exit(main(["worker", "tests.work.app:app", "--burst", "-p", "1", "-c", "1"]))
+        sys.exit(main(["worker", "tests.budgets.app:app", "--burst", "-p", "1", "-c", "1"]))

@@ -15,8 +15,8 @@ import pytest
 from bench.apps.kinds import KINDS, enqueue, make_app
 from bench.records import Records
 from dibs.model.message import new_id
+from tests.budgets.programs import environment
 from tests.support.workers import ROOT
-from tests.work.programs import environment
 
 pytestmark = pytest.mark.programs
 
@@ -33,7 +33,7 @@ BUDGET = {
 #: What the worker's timers may add in each second, so that a slow machine does not fail.
 TIMERS = {"statements": 20, "messages": 30, "calls": 3000, "objects": 10}
 _OPTIONS = {"mixed": KINDS["metrics"].worker_options, "async": ()}
-_WORKER = [sys.executable, "-m", "tests.work.drained"]
+_WORKER = [sys.executable, "-m", "tests.budgets.drained"]
 
 
 def drain(options, variables, trace):

@@ -9,8 +9,8 @@ import pytest
 
 from dibs import Dibs
 from dibs.model.message import new_id
+from tests.budgets.programs import WATCHED, environment
 from tests.support.workers import ROOT
-from tests.work.programs import WATCHED, environment
 
 pytestmark = pytest.mark.programs
 

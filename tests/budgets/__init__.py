@@ -1,0 +1,1 @@
+"""What a job may cost in statements, system calls, round trips, functions and imports. No test asserts a time."""

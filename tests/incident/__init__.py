@@ -1,0 +1,1 @@
+"""The operators' commands and their guide, tried on a shop after a scripted night of failures."""

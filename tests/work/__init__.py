@@ -1,1 +1,0 @@
-"""What a job costs, counted: never timed."""
