@@ -11,8 +11,9 @@ from tests.support.tracing import tracing
 
 pytestmark = pytest.mark.everyday
 
-#: With the two that end the tracing, and with comprehensions, which are functions in Python 3.11.
-FUNCTIONS = {"sqlite": 58, "postgres": 79}
+#: About a quarter more than an enqueue needs, so that there is room to extract a function. The count includes the two
+#: that end the tracing, and comprehensions, which are functions in Python 3.11.
+FUNCTIONS = {"sqlite": 72, "postgres": 98}
 JOBS = 20
 
 

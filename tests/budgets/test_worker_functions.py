@@ -12,7 +12,8 @@ from tests.support.workers import ROOT
 
 pytestmark = pytest.mark.programs
 
-BUDGET = {"sqlite": 122, "postgres": 177, "rabbitmq": 143}
+#: About a quarter more than a job needs, so that there is room to extract a function.
+BUDGET = {"sqlite": 150, "postgres": 220, "rabbitmq": 180}
 
 
 def test_a_plain_job_passes_few_functions(shared_world):
