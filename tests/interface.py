@@ -16,10 +16,14 @@ from dibs.otel import instrument
 
 try:
     from dibs.metrics.tally import OutcomeCounters
-    from dibs.worker.supervisor import health, probes
+    from dibs.worker.supervisor.monitoring import health, probes
 except ImportError:  # the released versions have other names for these internals
-    from dibs.metrics.tally import Tally as OutcomeCounters
-    from dibs.worker import health, probes
+    try:
+        from dibs.metrics.tally import OutcomeCounters
+        from dibs.worker.supervisor import health, probes
+    except ImportError:
+        from dibs.metrics.tally import Tally as OutcomeCounters
+        from dibs.worker import health, probes
 
 
 def interface():

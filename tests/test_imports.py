@@ -24,7 +24,7 @@ def test_an_executor_whose_tasks_hand_nothing_over_has_no_broker(url: str) -> No
     made = f"app = dibs.Dibs({url!r}); app.use({url!r}, may_create=True)"
     modules = _modules_after(f"import dibs, dibs.worker.main, dibs.worker.executor.executor\n{made}")
 
-    assert "dibs.worker.executor.thread_pool" in modules
+    assert "dibs.worker.executor.pools.thread_pool" in modules
     assert modules & (LARGE | DRIVERS) == set()
 
 

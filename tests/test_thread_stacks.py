@@ -17,7 +17,7 @@ import gc, threading
 from types import SimpleNamespace
 import anyio
 from dibs.{module} import {name} as read
-from dibs.worker.executor.watch import FunctionWatch
+from dibs.worker.executor.runs.watch import FunctionWatch
 
 def descend(depth):
     if depth:
@@ -49,11 +49,11 @@ gc.collect()
 print(gc.isenabled())
 """
 READERS = {
-    "brokers.sqlite.deadlocks": ("is_only_thread", ""),
+    "brokers.sqlite.storage.deadlocks": ("is_only_thread", ""),
     "embedded.recycling": ("is_replacement", ""),
     "system.fork_guard": ("_must_wait", ""),
     "worker.executor.importing": ("_importing_line", ""),
-    "worker.executor.leftovers": ("_is_in_anyio_thread", "None"),
+    "worker.executor.runs.leftovers": ("_is_in_anyio_thread", "None"),
     "worker.executor.stacks": ("report", "SimpleNamespace(send=id), {Run(): ''}"),
 }
 

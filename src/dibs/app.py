@@ -32,7 +32,7 @@ from dibs.header import Header
 from dibs.job import Job, Prepared, check_calls
 from dibs.ledger.job_info import Page
 from dibs.limit import Limit, Unique
-from dibs.model import codec, sizes
+from dibs.model import sizes
 from dibs.model.amounts import ABOVE_ZERO, FINITE, check_seconds
 from dibs.model.backoff import Backoff
 from dibs.model.deaths import DeadJob, DeathHandler
@@ -43,6 +43,7 @@ from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
 from dibs.model.names import check_id, check_queue_name, warn_if_too_long
 from dibs.model.options import Options, Policy, TaskOptions, split_options
 from dibs.model.privacy import PrivateTasks
+from dibs.model.serialization import codec
 from dibs.operations.schedules import Schedules
 from dibs.operations.search import JobFilters, check_timeout, find_jobs
 from dibs.outcome import FannedOut, Outcome
@@ -638,7 +639,7 @@ class Dibs:
         running event loop, the jobs run in another thread. Outside tests, a failure is printed unless your own
         logging takes it.
         """
-        from dibs.execution.drain import drain  # noqa: PLC0415 -- a producer does not need asyncio
+        from dibs.execution.drain.drain import drain  # noqa: PLC0415 -- a producer does not need asyncio
 
         outcomes: list[Outcome] = []
         drained = frozenset[str]()
@@ -886,7 +887,7 @@ class Dibs:
         return task
 
     def _register(self, task: AnyTask, *, is_named: bool) -> AnyTask:
-        from dibs.functions.function import is_interactive  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.functions.signature import is_interactive  # noqa: PLC0415 -- keeps `import dibs` light
 
         if (other := self._tasks.get(task.name)) is not None:
             raise BadTask(f"A task named {task.name!r} already exists: {other.function!r}. Give name=.")

@@ -87,7 +87,7 @@ class Control:
                 workers. The ledger supplies the members of families, and all names if the app has none.
             workers: the result of `workers()`, if you have it. This saves asking the workers again.
         """
-        from dibs.operations.status import RollCall, gather_status  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.reports.status import RollCall, gather_status  # noqa: PLC0415 -- keeps `import dibs` light
 
         if self._is_empty():
             return []
@@ -102,8 +102,8 @@ class Control:
 
     def forecast(self, *names: str) -> dict[str, Forecast]:
         """Return when each queue will be empty at its current rates, by name. See `queues` for `names`."""
-        from dibs.operations.forecast import forecast_queues  # noqa: PLC0415 -- keeps `import dibs` light
-        from dibs.operations.status import gather_app_status  # noqa: PLC0415
+        from dibs.operations.reports.forecast import forecast_queues  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.reports.status import gather_app_status  # noqa: PLC0415
 
         status = gather_app_status(self._app, [check_text("queue", name) for name in names])
         return forecast_queues(self._broker, status)
@@ -116,7 +116,7 @@ class Control:
         Raises:
             UnknownJob: there is no such job.
         """
-        from dibs.operations.stack import read_stack  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.reports.stack import read_stack  # noqa: PLC0415 -- keeps `import dibs` light
 
         return read_stack(self._broker, self._app.job(id).info())
 
@@ -166,7 +166,7 @@ class Control:
         Raises:
             BadOption: an argument is invalid.
         """
-        from dibs.operations.errors import find_errors  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.reports.errors import find_errors  # noqa: PLC0415 -- keeps `import dibs` light
 
         ledger = None if self._is_empty() else self._broker.ledger
         return find_errors(ledger, since, until, task=task, error=error, limit=limit)
@@ -178,7 +178,7 @@ class Control:
             since, until: an aware datetime, or an age as seconds or a timedelta. The default is the last hour. The
                 range is rounded outwards, and reaches back 30 days at most.
         """
-        from dibs.operations.task_report import report_tasks  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.reports.task_report import report_tasks  # noqa: PLC0415 -- keeps `import dibs` light
 
         return report_tasks(None if self._is_empty() else self._broker.ledger, since, until)
 
@@ -236,7 +236,7 @@ class Control:
             BadOption: no id or filter is given, or one is None, empty or invalid. Nothing was changed.
             UnknownQueue: `queue` does not exist.
         """
-        from dibs.operations.rescheduling import spread  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.actions.rescheduling import spread  # noqa: PLC0415 -- keeps `import dibs` light
 
         selection, starts = _select_strictly(ids, filters, is_all=all), spread(per_second)
         note = "" if per_second is None else f"{float(per_second):g} per second"
@@ -261,7 +261,7 @@ class Control:
             BadOption: no id or filter is given, or both, or one is None, empty or invalid. Nothing was changed.
             UsageError: a job is in RabbitMQ's delay queues, where it stays. The other jobs were changed.
         """
-        from dibs.operations.retrying import retry  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.actions.retry_now import retry  # noqa: PLC0415 -- keeps `import dibs` light
 
         retries = retry(self._broker, ids, filters, is_all=all)
         retries.raise_if_refused(self._broker)
@@ -277,7 +277,7 @@ class Control:
         Raises:
             BadOption: no id or filter is given, or both, or one is None, empty or invalid. Nothing was changed.
         """
-        from dibs.operations.cancelling import cancel  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.actions.cancelling import cancel  # noqa: PLC0415 -- keeps `import dibs` light
 
         return cancel(self._broker, ids, filters)
 
@@ -303,13 +303,13 @@ class Control:
             task: the task's full name. A name that the app does not have is logged as a warning.
             duration: seconds or a timedelta after which the pause ends. Default: it lasts until `resume_task`.
         """
-        from dibs.operations.rescheduling import pause_task  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.actions.rescheduling import pause_task  # noqa: PLC0415 -- keeps `import dibs` light
 
         pause_task(self._broker, task, duration, known=self._app.tasks, has_app=self._has_app())
 
     def resume_task(self, task: str) -> None:
         """End the pause of this task, if it is paused. On RabbitMQ, its jobs can take 30 seconds to start."""
-        from dibs.operations.rescheduling import resume_task  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.actions.rescheduling import resume_task  # noqa: PLC0415 -- keeps `import dibs` light
 
         resume_task(self._broker, task, has_app=self._has_app())
 
@@ -338,7 +338,7 @@ class Control:
             UnknownQueue: the queue does not exist.
             UsageError: the state is invalid, or it is "delayed" on RabbitMQ.
         """
-        from dibs.operations.purging import purge  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.actions.purging import purge  # noqa: PLC0415 -- keeps `import dibs` light
 
         if check_text("state", state) not in {"ready", "delayed"}:
             raise BadOption(f'state={state!r}: must be "ready" or "delayed". To delete dead letters, use drop().')
@@ -353,7 +353,7 @@ class Control:
             since, until: an aware datetime, or an age as seconds or a timedelta.
             limit: the most records to return.
         """
-        from dibs.operations.audit import read_audit  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.actions.audit import read_audit  # noqa: PLC0415 -- keeps `import dibs` light
 
         return read_audit(None if self._is_empty() else self._broker.ledger, since, until, limit)
 
@@ -480,7 +480,7 @@ class Control:
         return self._app._view  # noqa: SLF001 -- not part of the public interface
 
     def _record(self, action: str, target: str) -> None:
-        from dibs.operations.audit import record  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.actions.audit import record  # noqa: PLC0415 -- keeps `import dibs` light
 
         record(self._broker, action, [target])
 
@@ -493,7 +493,7 @@ class Control:
         note: str = "",
     ) -> int:
         """Call `change` for each selected queue, and return the sum. The audit gets one record, with the `note`."""
-        from dibs.operations import audit, reach  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.actions import audit, impact  # noqa: PLC0415 -- only operators need it
 
         broker = self._broker
         details = ", ".join(filter(None, [audit.describe_filters(filters, selection.ids), note]))
@@ -508,7 +508,7 @@ class Control:
             return set[str]().union(*self._in_each(filters.get("queue"), ids_in))
 
         with audit.as_one_action():
-            audit.count_others(action, lambda: reach.of_search(broker, action, find_ids))
+            audit.count_others(action, lambda: impact.of_search(broker, action, find_ids))
             return sum(self._in_each(filters.get("queue"), change_one))
 
     def _has_app(self) -> bool:

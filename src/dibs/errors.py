@@ -39,7 +39,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 
 from dibs.model.message import Delivery
-from dibs.model.raised import cause_class, error_class, gist, raised_in
+from dibs.model.tracebacks import cause_class, error_class, gist, raised_in
 
 
 class DibsError(Exception):

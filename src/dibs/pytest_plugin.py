@@ -22,7 +22,7 @@ def dibs_sandbox(_dibs_sandbox: Sandbox) -> Sandbox:
 @pytest.fixture
 def _dibs_sandbox(request: pytest.FixtureRequest) -> Iterator[Sandbox]:
     """Open the sandbox. This is separate, because a project's override of `dibs_sandbox` may need other fixtures."""
-    from dibs.model.raised import gist  # noqa: PLC0415
+    from dibs.model.tracebacks import gist  # noqa: PLC0415
     from dibs.testing import Sandbox  # noqa: PLC0415 -- pytest loads this plugin in every run
 
     with Sandbox() as sandbox:

@@ -20,7 +20,7 @@ from dibs.execution.hooks import Around, Integration
 from dibs.model.deaths import DeadJob
 from dibs.model.headers import ON_DEAD
 from dibs.model.options import find_snooze
-from dibs.model.raised import gist
+from dibs.model.tracebacks import gist
 from dibs.model.url import mask
 from dibs.outcome import JobInterrupted, Snooze
 from dibs.text.extras import install_command

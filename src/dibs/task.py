@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from dibs.errors import BadArguments, BadOption
 from dibs.header import Header, name_of
 from dibs.job import Ended, Job, Prepared
-from dibs.model import codec
 from dibs.model.checkpoints import UNSAVED
 from dibs.model.headers import CHECKPOINT, KEYWORDS, MAX_TAGS, NO_DEBOUNCE, OWN_TAGS, RETRIES, TAGS, TAGS_OFF, TIMEOUT
 from dibs.model.keys import DRAFT
@@ -21,17 +20,18 @@ from dibs.model.lazy_types import lazy_type
 from dibs.model.message import Message
 from dibs.model.names import check_task_name
 from dibs.model.options import Options, Policy, replace_checked
+from dibs.model.serialization import codec
 from dibs.model.tags import check_tag_name, make_tags
 from dibs.process.threads import in_thread
 from dibs.text import migration_hints, notices
 
 if TYPE_CHECKING:
     from dibs.flows.inputs import After
-    from dibs.functions.function import Selector, Signature
     from dibs.functions.keys import KeyRule
+    from dibs.functions.signature import Selector, Signature
 else:
-    Selector = lazy_type("dibs.functions.function", "Selector")
-    Signature = lazy_type("dibs.functions.function", "Signature")
+    Selector = lazy_type("dibs.functions.signature", "Selector")
+    Signature = lazy_type("dibs.functions.signature", "Signature")
 
 P = ParamSpec("P")
 #: What a call returns: for a coroutine function the coroutine.
@@ -412,7 +412,7 @@ def make_task(
         BadName, BadOption: the name, a tag, `unique`, `limit` or `fair` is invalid.
     """
     from dibs.functions.decorated import make_signature  # noqa: PLC0415 -- slow import
-    from dibs.functions.function import check_function, is_async, task_name  # noqa: PLC0415
+    from dibs.functions.signature import check_function, is_async, task_name  # noqa: PLC0415
 
     check_function(function)
     chosen = check_task_name(task_name(function) if name is None else name)

@@ -8,10 +8,10 @@ from msgspec.structs import replace
 
 from dibs.brokers import batches
 from dibs.brokers.batches import Columns, DoneGroup, Group, join, parts_of, ungrouped, with_outcomes
-from dibs.brokers.sql.held import Held
+from dibs.brokers.sql.consumer.held import Held
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Done, Released, Run
-from dibs.worker.supervisor.runs import Runs
+from dibs.worker.supervisor.executors.runs import Runs
 from tests.support.grouping import as_done
 
 COMMON = Message(body=b"", queue="q", id="", priority=7, content_type="application/json")

@@ -8,8 +8,9 @@ from contextlib import closing
 import pytest
 
 from dibs import Backoff, BadOption, Dibs, Limit, UsageError
-from dibs.brokers.rabbitmq.gate import consumer as rabbit_consumer
-from dibs.brokers.sql import paused_jobs, set_aside
+from dibs.brokers.rabbitmq.gate.consumer import consumer as rabbit_consumer
+from dibs.brokers.sql.pauses import paused_jobs
+from dibs.brokers.sql.pauses import search as set_aside
 from dibs.client import unserved
 from dibs.model.message import now_ms
 from tests.conftest import make_world
@@ -236,7 +237,7 @@ def test_a_paused_job_keeps_its_place_in_an_order(sql_shop):
 @pytest.mark.everyday("postgres")
 def test_a_burst_does_not_wait_for_the_jobs_behind_a_paused_one(shop, monkeypatch):
     monkeypatch.setattr(rabbit_consumer, "_PAUSE_DELAY", 3600.0)
-    monkeypatch.setattr("dibs.execution.drain._TIMEOUT", 3600.0)  # like a worker, it must not give up
+    monkeypatch.setattr("dibs.execution.drain.drain._TIMEOUT", 3600.0)  # like a worker, it must not give up
     post = shop.app.task(name="post", limit=Limit("line", ordered=True))(lambda: None)
     shop.control.pause_task("post")
     post.enqueue()

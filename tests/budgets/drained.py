@@ -13,7 +13,7 @@ from pathlib import Path
 
 import dibs
 from dibs.brokers.batches import Columns
-from dibs.brokers.sql.recorder import Recorder
+from dibs.brokers.sql.ledger.recorder import Recorder
 from dibs.cli.main import main
 from tests.support.batching import fix_window
 

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs
-from dibs.brokers.postgres.connection import PostgresConnection
+from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from tests.support.tracing import tracing
 
 pytestmark = pytest.mark.everyday

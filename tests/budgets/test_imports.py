@@ -33,7 +33,7 @@ def test_who_registers_no_function_loads_nothing_that_looks_into_them() -> None:
 
     loaded = set(ran.stdout.split())
     assert "dibs.app" in loaded
-    assert {"dibs.functions.function", "dibs.execution.lifespan"} & loaded == set()
+    assert {"dibs.functions.signature", "dibs.execution.lifespan"} & loaded == set()
 
 
 def test_a_worker_loads_nothing_that_its_broker_does_not_need(shared_world: World) -> None:

@@ -27,7 +27,7 @@ if __name__ == "__main__":
     if role == "batches":
         prefetch.AHEAD = prefetch.RECALL_AFTER = 60.0
     elif role == "saves":
-        from dibs.brokers.rabbitmq.queues import checkpoints
+        from dibs.brokers.rabbitmq.queues.consumer import checkpoints
 
         checkpoints.FIRST_WRITE = 0.0
     else:

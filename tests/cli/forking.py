@@ -15,7 +15,7 @@ from dibs.cli.main import main
 PRELOADED = [
     "app",
     "worker.loading",
-    "functions.function",
+    "functions.signature",
     "brokers.sql.broker",
     "brokers.sqlite.engine",
     "brokers.rabbitmq.broker",

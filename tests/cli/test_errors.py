@@ -5,7 +5,7 @@ import shlex
 import pytest
 
 from dibs import BadOption
-from dibs.brokers.tables import releases
+from dibs.brokers.tables.ledger import releases
 from dibs.model.message import Message
 from tests.cli.test_dead import bury
 

@@ -18,8 +18,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from dibs.brokers.contract import QueueInfo
 from dibs.errors import BrokerBusy
 from dibs.worker.frames import Ready
-from dibs.worker.supervisor import health
-from dibs.worker.supervisor.probes import serving
+from dibs.worker.supervisor.monitoring import health
+from dibs.worker.supervisor.monitoring.probes import serving
 from tests.cli.conftest import Shell
 from tests.cli.test_limits import open_app
 from tests.support.proxy import Proxy
@@ -214,9 +214,9 @@ def test_a_supervisor_that_does_not_turn_is_not_well() -> None:
     from typing import cast
 
     from dibs.worker.supervisor.broker_client import BrokerClient
-    from dibs.worker.supervisor.health import STUCK_AFTER, Health
+    from dibs.worker.supervisor.monitoring.health import STUCK_AFTER, Health
+    from dibs.worker.supervisor.monitoring.snapshots import SnapshotPublisher
     from dibs.worker.supervisor.shutdown import Shutdown
-    from dibs.worker.supervisor.snapshots import SnapshotPublisher
 
     health = Health(cast("BrokerClient", None), cast("SnapshotPublisher", None), cast("Shutdown", None))
     well = health.is_well

@@ -11,8 +11,8 @@ from urllib.parse import urlsplit
 import pytest
 
 from dibs import BrokerBusy, BrokerUnavailable, Dibs, Job, ResultPending
-from dibs.brokers.postgres.login import Login
-from dibs.brokers.postgres.open_sockets import OPEN
+from dibs.brokers.postgres.libpq.login import Login
+from dibs.brokers.postgres.libpq.open_sockets import OPEN
 from dibs.cli.main import main
 from dibs.outcome import Dead, Done
 from dibs.process import deadlines, threads

@@ -4,7 +4,7 @@ import subprocess
 from contextlib import closing
 
 from dibs.model.message import now_ms
-from dibs.schedules.members import Member
+from dibs.schedules.registrations import Member
 from tests.compat.releases import PYTHONS
 from tests.compat.test_schedules import tick_until
 from tests.schedules.fleet import Fleet

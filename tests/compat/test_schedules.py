@@ -4,7 +4,7 @@ from contextlib import closing, suppress
 
 from dibs import BrokerBusy, Every
 from dibs.model.message import now_ms
-from dibs.schedules.members import Member
+from dibs.schedules.registrations import Member
 from tests.compat.releases import PYTHONS
 from tests.schedules.fleet import Fleet, stop
 from tests.schedules.stage import stored

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs, Limit, Unique
-from dibs.brokers.sql import pruner
+from dibs.brokers.sql.consumer import pruner
 from tests.brokers.sql.test_flows import count_rows
 from tests.compat.test_versions import Version
 from tests.conformance.flowing import Mill, shape

@@ -2,7 +2,7 @@
 
 from dibs import Dibs
 from dibs.model.message import now_ms
-from dibs.schedules.members import Member
+from dibs.schedules.registrations import Member
 from tests.conformance.gated import Shop, work
 from tests.support.waiting import until
 

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs
-from dibs.brokers.tables import arrivals
+from dibs.brokers.tables.ledger import arrivals
 from dibs.model.message import now_ms
 from dibs.outcome import Cancelled, Done
 from tests.support.waiting import job, receive, until

@@ -14,7 +14,7 @@ from dibs import BadOption, BrokerBusy, Dibs, Every, UnknownQueue
 from dibs.client.deferred import DeferredBroker
 from dibs.ledger.audit import KEEP, AuditRecord
 from dibs.model.message import now_ms
-from dibs.operations import audit
+from dibs.operations.actions import audit
 from dibs.operations.limits import reset_limit, set_limit
 from tests.conformance.asking import drain_until, found
 from tests.support.waiting import until
@@ -67,7 +67,7 @@ def test_each_call_of_control_leaves_one_record(app, monkeypatch):
 
 
 def test_the_audit_is_bounded_and_is_read_by_range(app, monkeypatch):
-    monkeypatch.setattr("dibs.brokers.tables.audit.MOST_RECORDS", 3)
+    monkeypatch.setattr("dibs.brokers.tables.ledger.audit.MOST_RECORDS", 3)
     start = now_ms() - 60_000
     for number in (0, 1, 2, 3, 3):
         app.broker.record_action(AuditRecord(at=start + number, action="pause", count=number, user="a\0'<b>"))
@@ -135,7 +135,7 @@ def test_a_failed_record_warns_and_the_action_stands(local, monkeypatch, caplog)
     def refuse(*_, **__):
         raise BrokerBusy("The disk is full.")
 
-    monkeypatch.setattr("dibs.brokers.tables.audit.store", refuse)
+    monkeypatch.setattr("dibs.brokers.tables.ledger.audit.store", refuse)
 
     local.control.pause("emails")
 

@@ -9,9 +9,9 @@ from msgspec.structs import asdict, replace
 
 from dibs.brokers.batches import DoneGroup, Group, join, parts_of
 from dibs.brokers.postgres import results as postgres_results
-from dibs.brokers.sql import cancels, claims
+from dibs.brokers.sql import cancel_requests, claims
 from dibs.brokers.sql.claims import ClaimedGroup
-from dibs.brokers.sql.recorder import Recorder
+from dibs.brokers.sql.ledger.recorder import Recorder
 from dibs.brokers.sql.split_batch import split
 from dibs.brokers.sqlite import results as sqlite_results
 from dibs.errors import ReceiptLost
@@ -313,7 +313,7 @@ def test_a_cancel_request_names_its_job_in_a_group_and_ends_with_it(world):
     assert {status(broker, each.message.id) for each in got} == {"done"}
     assert requested() == []
     with broker._engine.snapshot() as connection:
-        assert cancels.requested(connection) == set()
+        assert cancel_requests.requested(connection) == set()
 
 
 @on("sqlite", "postgres")

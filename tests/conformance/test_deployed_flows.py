@@ -9,11 +9,11 @@ import pytest
 from dibs import Bury, Done, Limit, Unique
 from dibs.brokers.contract import DrainCheck
 from dibs.client.gating import Gating
-from dibs.execution.drain import drain
-from dibs.execution.drain_reconciling import DrainReconciling
+from dibs.execution.drain.drain import drain
+from dibs.execution.drain.reconciling import DrainReconciling
 from dibs.flows import deadlocks
 from dibs.model.message import now_ms
-from dibs.schedules.members import Member
+from dibs.schedules.registrations import Member
 from tests.conformance.asking import a_run, status
 from tests.support.waiting import receive, receive_nothing, until
 

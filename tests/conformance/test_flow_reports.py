@@ -6,9 +6,10 @@ from contextlib import contextmanager
 import pytest
 
 from dibs import BadOption, Done, UnknownJob
-from dibs.brokers.rabbitmq.gate import flow_list, flow_state
-from dibs.brokers.sql import flow_report
-from dibs.brokers.tables import ledger
+from dibs.brokers.rabbitmq.gate.flows import listing
+from dibs.brokers.rabbitmq.gate.flows import state as flow_state
+from dibs.brokers.sql.flows import report as flow_report
+from dibs.brokers.tables.ledger import reports as ledger
 from dibs.operations.flows import report
 from tests.conformance.asking import a_run, snapshot
 from tests.conformance.flowing import Mill, shape
@@ -48,7 +49,7 @@ def test_the_list_has_stalled_flows_first_and_finished_ones_last(mill):
 
 @pytest.mark.everyday
 def test_children_stand_between_their_parent_and_the_job_that_needs_it(mill, monkeypatch):
-    monkeypatch.setattr(flow_list, "PAGE", 2)
+    monkeypatch.setattr(listing, "PAGE", 2)
     monkeypatch.setattr(flow_state, "MIN_HELD", 1)  # the next owner reads a snapshot
     monkeypatch.setattr(ledger, "_TIMED_AT_ONCE", 2)
     first = mill.number.prepare(0)

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.tables import job_counts
+from dibs.brokers.tables.ledger import job_counts
 from dibs.ledger.job_info import STATUSES
 from dibs.operations.search import select_jobs
 from dibs.outcome import Dead

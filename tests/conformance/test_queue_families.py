@@ -7,7 +7,7 @@ import pytest
 
 from dibs import BadName, Dibs, Every, UnknownQueue
 from dibs.brokers.contract import Queue
-from dibs.operations.status import gather_app_status
+from dibs.operations.reports.status import gather_app_status
 from dibs.testing import Sandbox
 from dibs.tools.doctor import backlog
 from dibs.tools.doctor.snapshot import gather

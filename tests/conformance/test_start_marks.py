@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from dibs import Dead, Released, RetryIn
 from dibs.model.checkpoints import after_snooze
 from dibs.model.merging import refresh
-from dibs.model.starts import has_start_mark, with_start_mark, with_void_mark
+from dibs.model.start_marks import has_start_mark, with_start_mark, with_void_mark
 from tests.conformance.asking import a_run, life
 from tests.support.waiting import TIMEOUT, job, receive
 

@@ -6,8 +6,8 @@ import pytest
 
 from dibs import Dead, Dibs, Limit
 from dibs.model.message import now_ms
-from dibs.operations.status import gather_app_status
-from dibs.operations.stuck import Stuck, find_stuck
+from dibs.operations.reports.status import gather_app_status
+from dibs.operations.reports.stuck import Stuck, find_stuck
 from tests.conformance.asking import snapshot
 from tests.conformance.flowing import Mill
 from tests.conformance.gated import Shop, work

@@ -10,7 +10,7 @@ from dibs.ledger.periods import DAY, HOUR
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import MINUTE
 from dibs.model.message import now_ms
-from dibs.operations.task_report import report_tasks
+from dibs.operations.reports.task_report import report_tasks
 from dibs.outcome import Cancelled, Dead, Done, Released, RetryIn, Run
 from tests.conformance.test_statistics import settle
 from tests.support.waiting import job, until

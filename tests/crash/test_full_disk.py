@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from dibs.brokers import connect
 from dibs.errors import StoreUnusable
 from dibs.model.message import now_ms
-from dibs.model.raised import error_class
 from dibs.model.selection import EVERY
+from dibs.model.tracebacks import error_class
 from dibs.outcome import Dead, Done, RetryIn, Run
 from dibs.tools.doctor.diagnosis import diagnose
 from dibs.tools.doctor.snapshot import DoctorSnapshot

@@ -14,8 +14,10 @@ from dibs import AccessRefused, BrokerBusy, BrokerError, Dead, Dibs, Done, Resul
 from dibs.brokers import connect
 from dibs.brokers.rabbitmq.amqp import probe
 from dibs.brokers.rabbitmq.amqp.channel import Channel
-from dibs.brokers.rabbitmq.gate import backlog, intake, leader, leader_state, participant
+from dibs.brokers.rabbitmq.gate.consumer import participant
 from dibs.brokers.rabbitmq.gate.decisions import renewals
+from dibs.brokers.rabbitmq.gate.leader import backlog, intake, leader
+from dibs.brokers.rabbitmq.gate.leader import state as leader_state
 from dibs.brokers.rabbitmq.gate.protocol import TICK
 from dibs.brokers.rabbitmq.queues.topology import Topology
 from dibs.model.keys import Keys, with_keys

@@ -12,8 +12,8 @@ import pytest
 
 from dibs import Dead, Done
 from dibs.brokers import connect
-from dibs.brokers.rabbitmq.queues import checkpoints
 from dibs.brokers.rabbitmq.queues.batch import batch_of
+from dibs.brokers.rabbitmq.queues.consumer import checkpoints
 from dibs.errors import BrokerError
 from dibs.model.keys import Keys, with_keys
 from dibs.tools.chaos.tasks import NAMESPACE, PLAIN

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from dibs.worker.supervisor.slow_starts import SlowStarts
+from dibs.worker.supervisor.executors.slow_starts import SlowStarts
 
 APP = """\
 import os, time
@@ -25,7 +25,7 @@ def hang():
 WORKER = """\
 import sys, time
 from dibs.cli.main import main
-from dibs.worker.supervisor import slow_starts
+from dibs.worker.supervisor.executors import slow_starts
 
 starts = slow_starts.SlowStarts()
 slow_starts._PATIENCE, slow_starts.SlowStarts = 0.05, lambda: starts

@@ -27,7 +27,7 @@ from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
 from dibs.model.error_groups import kind_of, message_of
 from dibs.model.message import now_ms
-from dibs.operations.status import StatusSnapshot
+from dibs.operations.reports.status import StatusSnapshot
 from tests.dashboard.conftest import FLAGS, find_browser
 from tests.dashboard.looking import Mode, eye
 from tests.dashboard.serving import serving

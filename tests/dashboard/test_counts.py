@@ -70,7 +70,10 @@ def test_a_search_counts_tags_and_arguments_but_no_private_job(scene):
 @pytest.mark.usefixtures("short_pages")
 @pytest.mark.parametrize(
     ("bound", "query"),
-    [("brokers.tables.job_counts.MOST_READ", ""), ("operations.argument_scan.MOST_SEARCHED", "&tags=customer_id=7")],
+    [
+        ("brokers.tables.ledger.job_counts.MOST_READ", ""),
+        ("operations.argument_scan.MOST_SEARCHED", "&tags=customer_id=7"),
+    ],
 )
 def test_a_number_that_is_not_exact_says_so(scene, monkeypatch, bound, query):
     monkeypatch.setattr("dibs.operations.counting._MOST_UNFINISHED", 3)

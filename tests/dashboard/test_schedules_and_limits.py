@@ -169,7 +169,7 @@ def test_a_job_ages_its_queue_only_while_it_waits_for_a_worker(world, monkeypatc
             metrics.get('limit_oldest_waiting_seconds{limit="api"}', -1) // 3500,
         )
 
-    for module in ("dashboard.site", "operations.status", "metrics.limits"):
+    for module in ("dashboard.site", "operations.reports.status", "metrics.limits"):
         monkeypatch.setattr(f"dibs.{module}.now_ms", lambda: now_ms() + 3_600_000)
     with open_app(world) as app, closing(Shop(app)) as shop, client_of(app) as client:
         job = shop.limited.using(queue="other").enqueue("swordfish")

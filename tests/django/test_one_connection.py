@@ -177,7 +177,7 @@ def test_a_request_that_holds_the_write_lock_does_not_wait_to_declare_a_queue(pr
 
     seen = project.shell("""
         import threading
-        from dibs.brokers.sqlite.store import Store
+        from dibs.brokers.sqlite.storage.store import Store
         from shop.models import Order
         job = double.enqueue(1)
         threading.Thread(target=lambda: threading.Event().wait(), daemon=True).start()

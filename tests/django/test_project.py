@@ -16,17 +16,21 @@ def test_the_package_uses_only_the_public_api_with_named_exceptions():
     private = {name for name in dir(dibs.Dibs("memory://")) if name[0] == "_" and name[1] != "_"}
 
     ours = {name for name in imported - files.keys() if belongs_to(name, "dibs")}
-    for_flows = {"dibs.flows.graph", "dibs.job", "dibs.model.codec"}  # a flow's members, and placeholders
+    for_flows = {
+        "dibs.flows.graph",
+        "dibs.job",
+        "dibs.model.serialization.codec",
+    }  # a flow's members, and placeholders
     for_flows.add("dibs.model.headers")  # those that children do not inherit
     for_flows.add("dibs.model.body")  # the arguments of a result, unless they have placeholders
-    for_flows.add("dibs.model.conversions")  # how to send a value that Django refuses
-    for_systems = {"dibs.system.children", "dibs.system.forks", "dibs.system.tether", "dibs.text.commands"}
+    for_flows.add("dibs.model.serialization.conversions")  # how to send a value that Django refuses
+    for_systems = {"dibs.system.children", "dibs.system.forks", "dibs.system.parent_watch", "dibs.text.commands"}
     for_systems.add("dibs.system.thread_stacks")  # tells an interrupted query from a later one
     for_names = {"dibs.brokers.url", "dibs.model.names"}  # of brokers, and of queue families
     for_logins = {"dibs.brokers", "dibs.brokers.postgres.url_options", "dibs.client.logins", "dibs.model.url"}
     others = {"dibs", "dibs.dashboard", "dibs.current", "dibs.functions.decorators", "dibs.text.spelling"}
     others.add("dibs.worker.django_advice")  # where a line of manage.py belongs
-    others |= {"dibs.execution.error_text", "dibs.model.raised"}  # the cause of a `Retry`
+    others |= {"dibs.execution.error_text", "dibs.model.tracebacks"}  # the cause of a `Retry`
     assert ours == {*others, *for_names, *for_flows, *for_systems, *for_logins}
     assert private.intersection(re.findall(r"(?:\.|def )(_\w+)", source)) == {
         "_transactions",

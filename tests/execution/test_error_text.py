@@ -9,7 +9,7 @@ import pytest
 from dibs import Bury, Dibs, Ended, JobFailed, Retry
 from dibs.execution.error_text import describe, original_error
 from dibs.model.error_groups import kind_of, message_of
-from dibs.model.raised import CLASS_LINE, error_class, gist, last_class, raised_in, without_frames
+from dibs.model.tracebacks import CLASS_LINE, error_class, gist, last_class, raised_in, without_frames
 from dibs.outcome import ERROR_BYTES, clip_error
 from dibs.testing import Sandbox
 

@@ -13,8 +13,8 @@ from dibs.model.headers import TAGS
 from dibs.model.keys import Keys, read_keys, with_keys
 from dibs.model.merging import start_debounce
 from dibs.operations.schedule_catalog import describe_late, selection_of
-from dibs.schedules.catalog import Catalog, TaskEntry, pack_catalog
-from dibs.schedules.members import Member
+from dibs.schedules.registrations import Member
+from dibs.schedules.task_catalog import Catalog, TaskEntry, pack_catalog
 
 API = Limit("api", running=2)
 OPTIONS = [

@@ -28,7 +28,7 @@ from dibs import (
 )
 from dibs.execution.run import Call, Unwatched
 from dibs.model.message import now_ms
-from dibs.model.raised import raised_in
+from dibs.model.tracebacks import raised_in
 from dibs.outcome import ERROR_BYTES, RESULT_BYTES
 
 pytestmark = pytest.mark.core

@@ -132,7 +132,7 @@ def test_each_parameter_gets_its_own_warning_also_in_a_coroutine(app):
 
 @pytest.mark.parametrize(("hint", "value"), [(int, 1), (str | None, "a"), (None, 1.5), (dict, {"a": [1, {"b": 2}]})])
 def test_plain_json_is_not_compared_part_by_part(app, monkeypatch, hint, value):
-    monkeypatch.delattr("dibs.functions.changes._Comparison")
+    monkeypatch.delattr("dibs.functions.round_trip._Comparison")
 
     assert echo_task(app, hint).enqueue(value).status() == "ready"
 

@@ -6,7 +6,7 @@ import traceback
 import pytest
 
 from dibs.model.error_groups import kind_of, message_of
-from dibs.model.raised import CLASS_LINE
+from dibs.model.tracebacks import CLASS_LINE
 from dibs.outcome import clip_error
 
 pytestmark = pytest.mark.core

@@ -13,8 +13,8 @@ from dibs import Every
 from dibs.cli import formatting
 from dibs.cli.amounts import read_age
 from dibs.dashboard import wording as dashboard
-from dibs.model.ranges import Range, read_range
-from dibs.model.typed_amounts import parse_duration, parse_rate
+from dibs.model.parsing.amounts import parse_duration, parse_rate
+from dibs.model.parsing.ranges import Range, read_range
 from dibs.schedules.records import tick_id, to_moment
 from dibs.schedules.status import format_rule, format_time
 from dibs.text.logformat import TextFormatter

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from dibs.model.raised import gist, raised_in
+from dibs.model.tracebacks import gist, raised_in
 from dibs.outcome import ERROR_BYTES, clip_error
 
 pytestmark = pytest.mark.core

@@ -6,7 +6,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from dibs.errors import BadOption
-from dibs.model.ranges import read_range
+from dibs.model.parsing.ranges import read_range
 
 pytestmark = pytest.mark.core
 

@@ -5,13 +5,13 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs
-from dibs.brokers.sql import purging
-from dibs.brokers.tables.ledger import TableLedger
+from dibs.brokers.sql.admin import purging
+from dibs.brokers.tables.ledger.reports import TableLedger
 from dibs.model.message import now_ms
-from dibs.operations import audit, cancelling
+from dibs.operations.actions import audit, cancelling
+from dibs.operations.actions.cancelling import Cancellation
 from dibs.operations.argument_scan import ArgumentScan
 from dibs.operations.arguments import ArgumentNames
-from dibs.operations.cancelling import Cancellation
 from dibs.operations.counting import count_by_status
 from dibs.operations.finding import JobSearch
 from dibs.operations.search import select_jobs
@@ -58,7 +58,7 @@ class Mill:
 
 @pytest.fixture
 def mill(shared_world, monkeypatch):
-    for name in ("operations.batches._BATCH", "brokers.tables.calls.AT_ONCE"):
+    for name in ("operations.batches._BATCH", "brokers.tables.ledger.calls.AT_ONCE"):
         monkeypatch.setattr(f"dibs.{name}", 2)
     with closing(Dibs(shared_world.url, namespace=getattr(shared_world, "namespace", ""))) as app:
         yield Mill(add_tasks(app))
@@ -102,7 +102,7 @@ def test_the_ledger_selects_unfinished_jobs_as_its_list_does(mill, monkeypatch):
     mill.bury()
 
     for most_tagged in (0, 100):
-        monkeypatch.setattr("dibs.brokers.tables.unfinished._MOST_TAGGED", most_tagged)
+        monkeypatch.setattr("dibs.brokers.tables.ledger.unfinished._MOST_TAGGED", most_tagged)
         for filters, count in [
             ({"queue": "default"}, 4),
             ({"queue": "other"}, 0),
@@ -227,7 +227,7 @@ def test_dead_letters_of_jobs_that_were_enqueued_after_the_start_stay(mill, monk
 def test_a_replay_takes_the_letters_from_before_the_clock_was_set_back(mill, monkeypatch):
     mill.send(1)
     mill.bury()
-    for module in ("control", "model.selection", "brokers.sql.dead", "brokers.sql.engine"):
+    for module in ("control", "model.selection", "brokers.sql.admin.dead_letters", "brokers.sql.engine"):
         monkeypatch.setattr(f"dibs.{module}.now_ms", lambda: 1000)
 
     assert mill.app.control.replay(all=True) == 1

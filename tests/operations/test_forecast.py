@@ -13,8 +13,8 @@ from dibs.errors import LedgerUnavailable
 from dibs.ledger.forecast import Arrivals
 from dibs.ledger.snapshot import ExecutorInfo
 from dibs.ledger.tally import MinuteSums
-from dibs.operations.forecast import forecast_queues
-from dibs.operations.status import StatusSnapshot
+from dibs.operations.reports.forecast import forecast_queues
+from dibs.operations.reports.status import StatusSnapshot
 
 START = 1_800_000_000_000 + 17_000
 

@@ -6,8 +6,9 @@ from contextlib import closing
 import pytest
 
 from dibs import BadOption, Dibs, Limit, Retry, Unique, current_job
-from dibs.operations import audit, batches
-from dibs.operations.cancelling import Cancellation
+from dibs.operations import batches
+from dibs.operations.actions import audit
+from dibs.operations.actions.cancelling import Cancellation
 from dibs.testing import Sandbox
 from tests.cli.test_limits import open_app
 from tests.conformance.gated import Shop, work

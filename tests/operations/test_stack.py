@@ -7,7 +7,7 @@ import pytest
 
 from dibs import Dibs, WorkerInfo
 from dibs.model.message import now_ms
-from dibs.operations import stack
+from dibs.operations.reports import stack
 from dibs.version import VERSION
 from tests.support.waiting import receive, until
 

@@ -10,7 +10,7 @@ from dibs.cli import status as status_command
 from dibs.dashboard.source import DataSource
 from dibs.errors import BrokerBusy, BrokerUnavailable, LedgerUnavailable
 from dibs.model.message import new_id, now_ms
-from dibs.operations.status import gather_app_status
+from dibs.operations.reports.status import gather_app_status
 from dibs.tools.doctor.snapshot import gather
 from dibs.tools.top.snapshot import look
 from dibs.version import VERSION

@@ -8,7 +8,7 @@ import pytest
 
 from dibs import BrokerBusy, Dibs, WorkerInfo, current_job
 from dibs.model.message import new_id, now_ms
-from dibs.schedules.members import Member
+from dibs.schedules.registrations import Member
 from tests.support.waiting import until
 
 START = dt.datetime(2030, 1, 7, 0, 0, 30, tzinfo=dt.UTC)

@@ -261,7 +261,7 @@ def test_an_unknown_zone_and_a_damaged_row_stop_no_other_schedule(stage, caplog)
 
 @on("sqlite")
 def test_a_worker_that_cannot_get_the_lock_does_not_tick(stage, monkeypatch):
-    monkeypatch.setattr("dibs.brokers.sqlite.worker_session._TIMEOUT", 0.05)
+    monkeypatch.setattr("dibs.brokers.sqlite.consumer.worker_session._TIMEOUT", 0.05)
     app = stage.app(schedule=MINUTELY)
     scheduler = stage.start(app).scheduler
     scheduler.poll()

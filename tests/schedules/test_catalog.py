@@ -7,7 +7,7 @@ from dibs import Dibs, Every, Limit, Unique
 from dibs.model.headers import ORIGIN
 from dibs.model.keys import Keys, read_keys
 from dibs.schedules.live_workers import LiveWorkers
-from dibs.schedules.members import Member
+from dibs.schedules.registrations import Member
 
 API = Limit("api", running=1)
 

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from dibs import BrokerBusy
-from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.tools.chaos import ticks as chaos_ticks
 from dibs.tools.chaos.plan import Plan
 from dibs.tools.chaos.server import Outage

@@ -6,9 +6,9 @@ from contextlib import closing
 import pytest
 
 from dibs import Every
-from dibs.brokers.rabbitmq.ledger import standstill
+from dibs.brokers.rabbitmq.ledger import health as standstill
 from dibs.brokers.rabbitmq.schedules import log
-from dibs.schedules.members import Member
+from dibs.schedules.registrations import Member
 from tests.schedules.stage import Stage, history, stored
 from tests.support.rabbit_node import Node
 from tests.support.waiting import until

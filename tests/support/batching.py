@@ -9,7 +9,8 @@ import sys
 
 from dibs.cli.main import main
 from dibs.worker.executor import outbox
-from dibs.worker.supervisor import child, prefetch
+from dibs.worker.supervisor import prefetch
+from dibs.worker.supervisor.executors import child
 
 
 def fix_window():

@@ -11,9 +11,9 @@ import pytest
 
 from dibs.brokers import batches
 from dibs.brokers.batches import Group, join, parts_of, with_outcomes
-from dibs.brokers.postgres.consumer import PostgresConsumer
-from dibs.brokers.sql.consumer import SqlConsumer
-from dibs.brokers.sql.held import Held
+from dibs.brokers.postgres.consumer.consumer import PostgresConsumer
+from dibs.brokers.sql.consumer.consumer import SqlConsumer
+from dibs.brokers.sql.consumer.held import Held
 from dibs.outcome import Done
 
 

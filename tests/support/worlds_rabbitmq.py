@@ -18,7 +18,7 @@ from dibs.brokers.contract import Broker, Consumer
 from dibs.brokers.rabbitmq.broker import RabbitBroker
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Entry
-from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
+from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.topology import DELAY_STEP, Names
 from tests.support.rabbit_node import Node
 from tests.support.waiting import until

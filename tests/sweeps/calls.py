@@ -12,7 +12,7 @@ from pathlib import Path
 
 import dibs
 from dibs import Cron, Dibs, Limit, ResultPending, Unique
-from dibs.brokers.sql import cancel_backlog
+from dibs.brokers.sql.flows import cancel_backlog
 from dibs.model.message import new_id
 from tests.support.tracing import tracing
 from tests.support.waiting import TIMEOUT

@@ -174,7 +174,7 @@ def failing_postgres(hits, sqlstate):
     """The server gets a statement that fails instead, whether dibs uses psycopg's cursor or its libpq."""
     from psycopg import Cursor
 
-    from dibs.brokers.postgres.connection import PostgresConnection
+    from dibs.brokers.postgres.libpq.connection import PostgresConnection
 
     send, execute, failing = PostgresConnection._send, Cursor.execute, failing_statement(sqlstate)
 

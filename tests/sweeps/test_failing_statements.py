@@ -23,7 +23,7 @@ from typing import NamedTuple
 import pytest
 
 from dibs import UnknownJob
-from dibs.brokers.sql import cancel_backlog
+from dibs.brokers.sql.flows import cancel_backlog
 from tests.support.grouping import grouping_fixture, is_on  # noqa: F401
 from tests.support.waiting import until
 from tests.support.workers import ROOT

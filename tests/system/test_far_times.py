@@ -8,7 +8,7 @@ import pytest
 
 from dibs import Dibs
 from dibs.model.message import to_datetime
-from dibs.worker.executor.alarms import Alarms
+from dibs.worker.executor.runs.alarms import Alarms
 from tests.support.waiting import TIMEOUT
 
 YEAR = 365 * 86400

@@ -9,7 +9,7 @@ import pytest
 
 from dibs import Dibs
 from dibs.brokers.sqlite.diagnostics import look
-from dibs.brokers.sqlite.filesystem import is_shared
+from dibs.brokers.sqlite.storage.filesystem import is_shared
 from dibs.errors import StoreUnusable
 from dibs.system import synced_folders
 from dibs.system.files import file_uri

@@ -10,7 +10,8 @@ from contextlib import ExitStack, closing
 import pytest
 
 from dibs.brokers import connect
-from dibs.brokers.sqlite import fairlock, migration, results
+from dibs.brokers.sqlite import results
+from dibs.brokers.sqlite.storage import fair_lock, migration
 from dibs.outcome import Done
 from dibs.process.readable import is_readable
 from dibs.system.fifos import REPORTS_DEATHS
@@ -93,14 +94,14 @@ def test_the_end_of_a_job_wakes_each_of_its_waiters(open_broker, folder, monkeyp
 
 
 def test_a_waiting_writer_gets_the_next_turn(folder, monkeypatch):
-    monkeypatch.setattr(fairlock, "_TIMEOUT", 3600.0)
+    monkeypatch.setattr(fair_lock, "_TIMEOUT", 3600.0)
     order = []
 
     def write(lock, name):
         with lock.turn(time.monotonic() + 3600):
             order.append(name)
 
-    with closing(fairlock.FairLock(folder)) as first, closing(fairlock.FairLock(folder)) as second:
+    with closing(fair_lock.FairLock(folder)) as first, closing(fair_lock.FairLock(folder)) as second:
         with ThreadPoolExecutor() as threads, first.turn(time.monotonic() + 3600):
             threads.submit(write, second, "second")
             until(lambda: second._waiting is not None)

@@ -10,7 +10,7 @@ import pytest
 from dibs.brokers.contract import QueueInfo
 from dibs.errors import BrokerBusy
 from dibs.ledger.job_info import Backlog, JobInfo
-from dibs.model.facts import Facts, FileFacts, ManagementFacts, PolicyFacts, ServerFacts, StoreFacts
+from dibs.model.diagnostics import Facts, FileFacts, ManagementFacts, PolicyFacts, ServerFacts, StoreFacts
 from dibs.tools.doctor.diagnosis import diagnose
 from dibs.tools.doctor.finding import count
 from dibs.tools.doctor.overdue import compare

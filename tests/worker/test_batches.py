@@ -15,7 +15,7 @@ from dibs.worker import mirror
 from dibs.worker.executor import outbox
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.frames import Finished, FrameReader, RecycleRequest, Start, TimerStarted, pack
-from dibs.worker.supervisor.link import Channels, Link
+from dibs.worker.supervisor.executors.link import Channels, Link
 
 pytestmark = [pytest.mark.core, pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the mirror")]
 

@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.core]
 
 JOBS = """
 from dibs.brokers.sql.broker import SqlBroker
-from dibs.worker.executor import watch
+from dibs.worker.executor.runs import watch
 
 send = SqlBroker.send
 

@@ -27,7 +27,7 @@ def test_a_worker_without_an_executor_is_not_ready_and_exits(project):
         app.queue("default")
     """)
     (project.folder / "sitecustomize.py").write_text(
-        "import dibs.worker.supervisor.pause as pause; pause._BACKOFF = pause.Backoff(first=0.01, jitter=False)"
+        "import dibs.worker.supervisor.backoff as pause; pause._BACKOFF = pause.Backoff(first=0.01, jitter=False)"
     )
 
     with project.worker("--metrics", "127.0.0.1:0", PYTHONPATH=str(project.folder)) as worker:

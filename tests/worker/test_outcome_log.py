@@ -26,7 +26,7 @@ FILE_AND_CONSOLE = """
 file = logging.FileHandler(HOME / "app.log")
 file.setFormatter(logging.Formatter("%(job)s %(levelname)s %(reason)s", defaults={"job": "-", "reason": "-"}))
 logging.basicConfig(handlers=[file, logging.StreamHandler()])
-dibs.worker.executor.outcome_writer._TIMEOUT = 600  # or a busy machine lets a job crash before a record is confirmed
+dibs.worker.executor.logs.outcome_writer._TIMEOUT = 600  # or a busy machine lets a job crash before its confirmation
 """
 BLOCKED = """
 class Blocked(logging.Handler):
@@ -104,7 +104,7 @@ async def crash():
 
 
 def test_a_blocked_handler_holds_neither_the_outcome_nor_the_next_job(project):
-    project.write(TASKS + BLOCKED + "dibs.worker.executor.outcome_writer._TIMEOUT = 0.05\n")
+    project.write(TASKS + BLOCKED + "dibs.worker.executor.logs.outcome_writer._TIMEOUT = 0.05\n")
     failed, file = project.enqueue("fail"), project.folder / "app.log"
 
     with project.worker():

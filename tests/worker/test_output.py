@@ -12,7 +12,7 @@ import termios
 
 import pytest
 
-from dibs.worker.executor.streams import escape_unprintable
+from dibs.worker.executor.runs.streams import escape_unprintable
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.core

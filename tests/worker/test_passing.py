@@ -8,9 +8,9 @@ from dibs import Dibs
 from dibs.brokers.reconciling import find_standing
 from dibs.model.keys import KEYS, Keys, to_header
 from dibs.model.message import new_id, now_ms
-from dibs.schedules.catalog import Catalog, TaskEntry, pack_catalog
-from dibs.schedules.members import Member
-from dibs.worker.supervisor.passing import Passing
+from dibs.schedules.registrations import Member
+from dibs.schedules.task_catalog import Catalog, TaskEntry, pack_catalog
+from dibs.worker.supervisor.rerouting import Passing
 from tests.support.waiting import until
 
 SOURCE = """

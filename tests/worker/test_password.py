@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from dibs import AccessRefused, BadOption, Dibs
-from dibs.brokers.rabbitmq.queues import outcomes
+from dibs.brokers.rabbitmq.queues.consumer import outcomes
 from dibs.errors import BrokerUnavailable
 from dibs.outcome import Done
 from dibs.worker.frames import LoginAnswer, LoginBegun, pack

@@ -47,10 +47,10 @@ if TYPE_CHECKING:
     from dibs.brokers.reconciling import Reconciler
     from dibs.brokers.schedules import Scheduler, ScheduleStore
     from dibs.ledger.audit import AuditRecord
-    from dibs.model.facts import Facts
+    from dibs.model.diagnostics import Facts
     from dibs.model.pauses import PausedTask
-    from dibs.model.starts import MarkAnswer
-    from dibs.schedules.members import Member
+    from dibs.model.start_marks import MarkAnswer
+    from dibs.schedules.registrations import Member
 
 #: Seconds that `DrainCheck` may block: less than a delivery may wait to be received.
 _QUICK_ANSWER = 0.02
@@ -519,7 +519,7 @@ class Consumer(Protocol):
         ...
 
     def mark_start(self, delivery: Delivery) -> Future[MarkAnswer]:
-        """Store a delivery's start mark durably, unless its attempt has one. See `dibs.model.starts`.
+        """Store a delivery's start mark durably, unless its attempt has one. See `dibs.model.start_marks`.
 
         A later delivery of that attempt has the mark in its message, or gets the answer "found". The owner adds a
         mark that was stored or found to the delivery that it settles. A retry and a death then end the mark, and a

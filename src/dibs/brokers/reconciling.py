@@ -30,8 +30,8 @@ from msgspec.structs import replace
 from dibs.model.keys import Keys, read_keys, replace_keys
 from dibs.model.merging import count_as_call, is_debounced_late
 from dibs.model.message import Message, now_ms
-from dibs.schedules.catalog import DerivedOptions, TaskEntry, pack_catalog, unpack_catalog
-from dibs.schedules.members import Member
+from dibs.schedules.registrations import Member
+from dibs.schedules.task_catalog import DerivedOptions, TaskEntry, pack_catalog, unpack_catalog
 
 #: A batch ends with the job that reaches either bound.
 BATCH_JOBS, BATCH_BYTES = 200, 1024 * 1024

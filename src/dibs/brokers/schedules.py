@@ -13,9 +13,9 @@ from dibs.ledger.job_info import JobInfo
 from dibs.model.message import Message
 from dibs.schedules.changes import Change, Table, TickEnded, apply, summarize_error
 from dibs.schedules.live_workers import LiveWorkers
-from dibs.schedules.members import Member, reconcile, up_since
 from dibs.schedules.planning import decide
 from dibs.schedules.records import Definition, Record
+from dibs.schedules.registrations import Member, reconcile, up_since
 
 if TYPE_CHECKING:
     import logging

@@ -1,4 +1,4 @@
-"""The argparse types of flags that take a duration or a rate. `dibs.model.typed_amounts` has the syntax."""
+"""The argparse types of flags that take a duration or a rate. `dibs.model.parsing.amounts` has the syntax."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from dibs.errors import BadOption
-from dibs.model.typed_amounts import TypedRate, parse_duration, parse_rate, parse_seconds
+from dibs.model.parsing.amounts import TypedRate, parse_duration, parse_rate, parse_seconds
 
 _Value = TypeVar("_Value")
 

@@ -19,13 +19,13 @@ from dibs.cli.padding import has_padding, remove_padding
 from dibs.errors import LedgerUnavailable, StoreUnusable, UnknownJob, UnknownQueue, UnknownSchedule, UsageError
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import now_ms
-from dibs.operations.audit import acting
+from dibs.operations.actions.audit import acting
 from dibs.text.commands import url_setting
 from dibs.text.escaping import trimmed, visible
 from dibs.worker.loading import load_app
 
 if TYPE_CHECKING:
-    from dibs.model.ranges import Range
+    from dibs.model.parsing.ranges import Range
 
 #: The exit code when the user does not confirm.
 DECLINED = 3
@@ -94,7 +94,7 @@ def typed_range(options: argparse.Namespace, default: float | None) -> Range:
     Raises:
         BadOption: a time is invalid or ambiguous, or the range is empty.
     """
-    from dibs.model.ranges import read_range  # noqa: PLC0415 -- keeps `dibs enqueue` fast
+    from dibs.model.parsing.ranges import read_range  # noqa: PLC0415 -- keeps `dibs enqueue` fast
 
     return read_range(options.start, options.end, now=now_ms(), default=default)
 
@@ -187,7 +187,7 @@ def find_queues(app: Dibs, names: Collection[str] = ()) -> frozenset[str]:
 
 def find_workers(app: Dibs) -> list[WorkerInfo] | None:
     """Return the live workers, or None without a ledger and during an alarm."""
-    from dibs.operations.status import call_roll  # noqa: PLC0415 -- keeps `dibs enqueue` fast
+    from dibs.operations.reports.status import call_roll  # noqa: PLC0415 -- keeps `dibs enqueue` fast
 
     return call_roll(app.broker).known_workers
 

@@ -24,13 +24,13 @@ from dibs.cli.location import print_broker
 from dibs.errors import UsageError
 from dibs.header import name_of
 from dibs.ledger.job_info import ENDED, STATUSES, JobInfo, JobSelection
-from dibs.operations import audit
+from dibs.operations.actions import audit
+from dibs.operations.actions.cancelling import Cancellation
+from dibs.operations.actions.requested_cancels import leave_out_requested
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.batches import raise_if_gap, read_batches, require_values
-from dibs.operations.cancelling import Cancellation
 from dibs.operations.finding import JobSearch
-from dibs.operations.flow_place import find_pending
-from dibs.operations.requested_cancels import leave_out_requested
+from dibs.operations.flows.place import find_pending
 from dibs.text.escaping import visible
 
 _SAID: dict[CancelAnswer, str] = {

@@ -39,9 +39,9 @@ from dibs.errors import AccessRefused, BadOption, LedgerUnavailable, UnknownQueu
 from dibs.ledger.privacy import conceal_letters
 from dibs.model.error_groups import group_letters
 from dibs.model.names import check_queue_name
-from dibs.operations import audit, reach
+from dibs.operations.actions import audit, impact
+from dibs.operations.actions.rescheduling import spread
 from dibs.operations.arguments import ArgumentNames
-from dibs.operations.rescheduling import spread
 from dibs.operations.search import DeadFilters, check_group, select_dead
 from dibs.operations.tag_search import is_term, parse_terms
 from dibs.outcome import DeadLetter, Reason
@@ -444,10 +444,10 @@ def _change(options: argparse.Namespace, verb: Literal["replay", "drop"]) -> int
             _warn_of_group(options)
         must_ask = counts and not (verb == "replay" and ids)
         if must_ask and not options.yes:
-            print_others(verb, reach.of_jobs(app.broker, verb, all_found))
+            print_others(verb, impact.of_jobs(app.broker, verb, all_found))
         if must_ask and not confirm_removal(options, _question(app, verb, counts), app.broker, counts):
             return DECLINED
-        audit.count_others(verb, lambda: reach.of_jobs(app.broker, verb, all_found))
+        audit.count_others(verb, lambda: impact.of_jobs(app.broker, verb, all_found))
         done = _carry_out(app, verb, found, filters, options.per_second)
         others = audit.others(verb)
         if done and verb == "replay":

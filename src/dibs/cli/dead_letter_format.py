@@ -10,7 +10,7 @@ from typing import Any
 from dibs.cli.formatting import age, count, header_lines, iso, pretty, room_for, text_of
 from dibs.model.error_groups import LetterGroup
 from dibs.model.headers import user_headers
-from dibs.model.raised import gist
+from dibs.model.tracebacks import gist
 from dibs.operations.tag_search import format_tags
 from dibs.outcome import DeadLetter
 from dibs.text.escaping import visible

@@ -16,7 +16,7 @@ from dibs.cli.filters import add_error, known_tasks, resolve_task
 from dibs.cli.formatting import age, clock, count, cut, iso, room_for, span
 from dibs.cli.location import print_broker
 from dibs.ledger.error_report import ErrorGroup, ErrorReport
-from dibs.model.ranges import Range
+from dibs.model.parsing.ranges import Range
 from dibs.text.commands import command
 
 _DAY = 86400

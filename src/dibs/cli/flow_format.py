@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 from dibs.brokers.flows.contract import Neighbours
 from dibs.ledger.job_info import JobInfo
-from dibs.operations import reach
-from dibs.operations.flow_place import FlowPlace
+from dibs.operations.actions import impact
+from dibs.operations.flows.place import FlowPlace
 from dibs.text.logformat import one_line
 
 
@@ -46,4 +46,4 @@ def print_others(action: str, others: int | None) -> None:
     """Say how many other jobs an action changes, if any. It goes to stderr, because scripts read the answer."""
     if others != 0:
         sys.stdout.flush()
-        print(f"dibs: {reach.as_sentence(action, others)}", file=sys.stderr)
+        print(f"dibs: {impact.as_sentence(action, others)}", file=sys.stderr)

@@ -20,7 +20,7 @@ from dibs.cli.formatting import age, clock_seconds, iso, span
 from dibs.cli.location import print_broker
 from dibs.errors import LedgerUnavailable, UsageError
 from dibs.ledger.flow_info import FLOW_STATUSES, MOST_FLOWS, FlowBox, FlowInfo
-from dibs.model.raised import gist
+from dibs.model.tracebacks import gist
 from dibs.operations.flows.report import describe_counts, describe_depth, name_box
 from dibs.text.commands import command
 from dibs.text.logformat import one_line

@@ -16,9 +16,9 @@ from dibs.cli.flow_format import flow_lines
 from dibs.cli.formatting import describe_pause
 from dibs.ledger.privacy import for_operator
 from dibs.operations.arguments import ArgumentNames
-from dibs.operations.flow_place import read_place
+from dibs.operations.flows.place import read_place
 from dibs.operations.limits import find_fanned_out, read_blockers
-from dibs.operations.waits import describe_remedy
+from dibs.operations.reports.waits import describe_remedy
 from dibs.text.commands import command
 
 _DESCRIPTION = """\

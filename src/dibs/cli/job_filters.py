@@ -13,7 +13,7 @@ from dibs.cli.arguments import add_range, find_workers, typed_range
 from dibs.cli.catching_up import catching_up
 from dibs.cli.filters import resolve_task, warn_if_unknown
 from dibs.errors import UnknownJob, UsageError
-from dibs.model.ranges import Range
+from dibs.model.parsing.ranges import Range
 from dibs.operations.search import JobFilters
 from dibs.operations.tag_search import is_term, parse_terms
 

@@ -15,9 +15,9 @@ from msgspec.structs import asdict
 from dibs.brokers.gate import Blocker
 from dibs.cli.formatting import age, clock, count, cut, header_lines, iso, pretty, span, text_of
 from dibs.ledger.job_info import JobInfo, Progress, RunInfo
-from dibs.model.raised import gist
+from dibs.model.tracebacks import gist
 from dibs.operations.arguments import ArgumentNames
-from dibs.operations.flow_place import shown_status
+from dibs.operations.flows.place import shown_status
 from dibs.operations.tag_search import format_tags
 from dibs.text.escaping import amount, visible
 from dibs.text.rates import format_rate

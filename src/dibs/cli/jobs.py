@@ -27,7 +27,7 @@ from dibs.cli.job_filters import add_filters, read_filters, read_times
 from dibs.cli.location import print_broker
 from dibs.errors import UsageError
 from dibs.ledger.job_info import STATUSES, JobInfo, Page
-from dibs.model.ranges import Range
+from dibs.model.parsing.ranges import Range
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.finding import TIMEOUT, Found, JobSearch
 from dibs.operations.search import JobFilters

@@ -23,7 +23,7 @@ from dibs.cli.location import describe_broker, print_broker
 from dibs.errors import BadOption, BrokerBusy, BrokerUnavailable
 from dibs.model.keys import MAX_RUNNING, SECOND
 from dibs.model.message import now_ms
-from dibs.model.typed_amounts import TypedRate
+from dibs.model.parsing.amounts import TypedRate
 from dibs.operations.limits import find_fanned_out, read_limits, reset_limit, set_limit
 from dibs.text.commands import command
 from dibs.text.escaping import amount, trimmed, visible

@@ -22,7 +22,7 @@ from dibs.cli.padding import remove_padding
 from dibs.errors import BrokerError, DibsError, UsageError
 from dibs.model.names import is_family
 from dibs.model.url import mask
-from dibs.operations import audit
+from dibs.operations.actions import audit
 from dibs.text.escaping import visible
 from dibs.tools.harness.screen import Screen
 from dibs.tools.move.mover import Mover

@@ -108,7 +108,7 @@ class Parser(argparse.ArgumentParser):
 
 def _join_time(words: Sequence[str]) -> str | None:
     """Return the longest time or age that consists of the first two or more words."""
-    from dibs.model.typed_times import parse_time  # noqa: PLC0415 -- keeps `dibs --help` fast
+    from dibs.model.parsing.times import parse_time  # noqa: PLC0415 -- keeps `dibs --help` fast
 
     for count in range(len(words), 1, -1):
         text = " ".join(words[:count])

@@ -16,10 +16,10 @@ from dibs.cli.location import describe_broker, print_broker
 from dibs.errors import BrokerError, LedgerUnavailable, UsageError
 from dibs.ledger.job_info import JobSelection, Matches, SelectedJob, Status
 from dibs.model.message import now_ms
-from dibs.operations import audit, reach
+from dibs.operations.actions import audit, impact
+from dibs.operations.actions.cancelling import Cancellation
+from dibs.operations.actions.purging import purge
 from dibs.operations.batches import in_batches, read_batches
-from dibs.operations.cancelling import Cancellation
-from dibs.operations.purging import purge
 from dibs.text.commands import command
 from dibs.text.escaping import visible
 
@@ -54,13 +54,13 @@ def run(options: argparse.Namespace) -> int:
     """Ask, purge, and say how many jobs were deleted and which are left."""
     with open_app(options) as app, suggesting_queues(app.broker, [options.queue]):
         broker, queue, is_all = app.broker, options.queue, options.state == "all"
-        states = reach.purgeable_states(broker) if is_all else [options.state]
-        if options.state == "delayed" and "delayed" not in reach.purgeable_states(broker):
+        states = impact.purgeable_states(broker) if is_all else [options.state]
+        if options.state == "delayed" and "delayed" not in impact.purgeable_states(broker):
             cancel = command("cancel", q=queue, state="delayed", app=options.app or None, url=options.url)
             raise UsageError(f"RabbitMQ can't purge delayed messages. Cancel them instead: {cancel}")
         must_cancel = is_all and "delayed" not in states
         if not options.yes:
-            print_others("purge", reach.of_purge(broker, queue, states))
+            print_others("purge", impact.of_purge(broker, queue, states))
         kind = "queued" if is_all else options.state
         asked = None if options.yes else now_ms()
         if not confirm(options, f"Delete every {kind} message of {queue} at {describe_broker(app)}?"):

@@ -24,8 +24,8 @@ from dibs.cli.arguments import (
 )
 from dibs.cli.formatting import describe_pause
 from dibs.cli.location import describe_broker
-from dibs.operations.forecast import forecast_queues
-from dibs.operations.status import gather_app_status
+from dibs.operations.reports.forecast import forecast_queues
+from dibs.operations.reports.status import gather_app_status
 from dibs.system.console import accepts_escapes
 from dibs.text.commands import command
 from dibs.text.spelling import did_you_mean

@@ -17,9 +17,9 @@ from dibs.cli.job_filters import add_ids_or_terms, raise_if_unknown, separate_id
 from dibs.cli.location import print_broker
 from dibs.errors import UsageError
 from dibs.ledger.job_info import JobInfo, SelectedJob
+from dibs.operations.actions.retry_now import retry
 from dibs.operations.limits import read_blockers
-from dibs.operations.retrying import retry
-from dibs.operations.waits import describe_remedy, find_pauses
+from dibs.operations.reports.waits import describe_remedy, find_pauses
 from dibs.text.commands import command
 from dibs.text.escaping import visible
 

@@ -17,8 +17,8 @@ from dibs.cli.formatting import clock_seconds, count, span
 from dibs.cli.location import describe_broker
 from dibs.errors import AccessRefused, BrokerError
 from dibs.model.names import check_queue_name
-from dibs.operations.status import StatusSnapshot, gather_app_status
-from dibs.operations.stuck import Stuck, find_stuck
+from dibs.operations.reports.status import StatusSnapshot, gather_app_status
+from dibs.operations.reports.stuck import Stuck, find_stuck
 from dibs.system import sockets
 from dibs.text.commands import command
 from dibs.text.escaping import visible

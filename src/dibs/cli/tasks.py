@@ -14,7 +14,7 @@ from dibs.cli.catching_up import catching_up, warn_if_incomplete
 from dibs.cli.formatting import clock, count, iso, span
 from dibs.cli.location import describe_broker
 from dibs.ledger.task_sums import OTHER, TaskReport, TaskStats
-from dibs.model.ranges import Range
+from dibs.model.parsing.ranges import Range
 from dibs.text.commands import command
 from dibs.text.escaping import visible
 

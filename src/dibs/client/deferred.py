@@ -19,8 +19,8 @@ from dibs.errors import BrokerBusy, UnknownQueue, UsageError
 from dibs.model.message import Message
 from dibs.model.selection import EVERY, Selection
 from dibs.schedules.changes import Change, Put, apply
-from dibs.schedules.members import Member
 from dibs.schedules.records import Record
+from dibs.schedules.registrations import Member
 
 if TYPE_CHECKING:
     from dibs.ledger.audit import AuditRecord

@@ -16,10 +16,10 @@ from dibs.dashboard.source import DataSource
 from dibs.errors import UnknownQueue
 from dibs.ledger.job_info import Matches
 from dibs.model.message import now_ms
-from dibs.model.typed_amounts import parse_rate, parse_seconds
-from dibs.operations import audit, reach
+from dibs.model.parsing.amounts import parse_rate, parse_seconds
+from dibs.operations.actions import audit, impact
+from dibs.operations.actions.retry_now import find_retries, retry
 from dibs.operations.limits import reset_limit, set_limit
-from dibs.operations.retrying import find_retries, retry
 from dibs.operations.search import DeadFilters
 from dibs.text.rates import format_period
 
@@ -158,7 +158,7 @@ def _find_rate(source: DataSource, name: str) -> tuple[float, int | None]:
 
 def _ask_purge(source: DataSource, form: Form) -> Confirmation:
     queue = form.one("queue")
-    others = reach.as_sentence("purge", source.reach_of_purge(queue))
+    others = impact.as_sentence("purge", source.reach_of_purge(queue))
     later = "spared" if source.broker.capabilities.counts_held else "deleted too, until you answer"
     text, hint = f"Delete all queued jobs in queue {queue} permanently?", f"Jobs that arrive from now on are {later}."
     return Confirmation(text, {"asked": now_ms()}, hint=hint, others=others)
@@ -171,7 +171,7 @@ def _purge(source: DataSource, form: Form) -> int:
 def _ask_cancel(source: DataSource, form: Form) -> Confirmation:
     # Also for a waiting job: it may start before the answer.
     warning = "If the job is running, other jobs of its executor may be restarted."
-    others = reach.as_sentence("cancel", reach.of_jobs(source.broker, "cancel", [form.one("id")]))
+    others = impact.as_sentence("cancel", impact.of_jobs(source.broker, "cancel", [form.one("id")]))
     return Confirmation(f"Cancel job {form.one('id')}?", warning=warning, others=others)
 
 
@@ -213,7 +213,7 @@ def _drop_all(source: DataSource, form: Form) -> int:
 
 
 def _count_others(source: DataSource, change: Change, parts: Iterable[frozenset[str]]) -> None:
-    audit.count_others(change, lambda: reach.of_jobs(source.broker, change, _united(parts)))
+    audit.count_others(change, lambda: impact.of_jobs(source.broker, change, _united(parts)))
 
 
 def _united(parts: Iterable[frozenset[str]]) -> frozenset[str]:
@@ -282,8 +282,8 @@ def _queues(source: DataSource, form: Form) -> list[str]:
 def _ask_drop(source: DataSource, form: Form) -> Confirmation:
     letters = form.letters()
     text = f"Drop {_letters(sum(map(len, letters.values())))}?"
-    others = reach.of_jobs(source.broker, "drop", _united(letters.values()))
-    return Confirmation(text, warning=source.describe_namespaces(letters), others=reach.as_sentence("drop", others))
+    others = impact.of_jobs(source.broker, "drop", _united(letters.values()))
+    return Confirmation(text, warning=source.describe_namespaces(letters), others=impact.as_sentence("drop", others))
 
 
 def _letters(count: int) -> str:
@@ -301,11 +301,11 @@ def _all_fitting(change: Change) -> Callable[[DataSource, Form], Confirmation]:
             counts = {queue: len(ids) for queue, ids in found.items()}
         count, queues = sum(counts.values()), [queue for queue in counts if counts[queue]]
         text = f"{change.capitalize()} {_letters(count)} {_describe_filters(source, form)}?"
-        others = reach.of_search(
+        others = impact.of_search(
             source.broker, change, lambda: _united((found or _fitting(source, form, asked)).values())
         )
         about, warning = confirmed.write_fields(asked, count, found), source.describe_namespaces(queues)
-        return Confirmation(text, about, warning, others=reach.as_sentence(change, others))
+        return Confirmation(text, about, warning, others=impact.as_sentence(change, others))
 
     return ask
 
@@ -421,7 +421,7 @@ def message_for(did: str | None, count: str | None, others: str | None) -> str |
     if number == 0 and ACTIONS[did].if_none:
         return ACTIONS[did].if_none
     message = ACTIONS[did].message.replace("{n}", "?" if number is None else str(number))
-    return f"{message} {reach.as_sentence(did.removesuffix('-all'), _read_count(others or '0'))}".rstrip()
+    return f"{message} {impact.as_sentence(did.removesuffix('-all'), _read_count(others or '0'))}".rstrip()
 
 
 def _read_count(text: str | None) -> int | None:

@@ -12,12 +12,12 @@ from dibs.dashboard.pages.jobs import JobsQuery, select
 from dibs.dashboard.source import DataSource
 from dibs.ledger.job_info import JobSelection, Matches, SelectedJob, Status
 from dibs.model.message import now_ms
-from dibs.operations import reach
+from dibs.operations.actions import impact
+from dibs.operations.actions.cancelling import Cancellation
+from dibs.operations.actions.requested_cancels import leave_out_requested
+from dibs.operations.actions.retry_now import start_now
 from dibs.operations.batches import raise_if_gap
-from dibs.operations.cancelling import Cancellation
 from dibs.operations.finding import JobSearch
-from dibs.operations.requested_cancels import leave_out_requested
-from dibs.operations.retrying import start_now
 from dibs.operations.search import JobFilters
 
 _DELAYED: frozenset[Status] = frozenset({"delayed"})
@@ -102,7 +102,7 @@ def ask_cancel(source: DataSource, form: Form) -> Confirmation:
         text = "No job is left to cancel." if chosen.left_out else "None of these jobs is unfinished."
         return chosen.ask(text, Matches([]), "")
     warning = f"{_CANCEL_WARNING} {source.describe_namespaces(found.queues)}".strip()
-    others = reach.as_sentence("cancel", found.count_others())
+    others = impact.as_sentence("cancel", found.count_others())
     return chosen.ask(f"Cancel {found.describe()}?", Matches(found.jobs, found.gap), warning, others)
 
 

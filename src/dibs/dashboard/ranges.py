@@ -7,7 +7,7 @@ import msgspec
 from dibs.dashboard.page import BadQuery, Query
 from dibs.dashboard.zones import shown_zone
 from dibs.errors import BadOption
-from dibs.model.ranges import Range, read_range
+from dibs.model.parsing.ranges import Range, read_range
 
 #: The ranges that take one click, with their length in seconds.
 PRESETS = {"1h": 3600, "6h": 21_600, "24h": 86_400, "7d": 604_800, "30d": 2_592_000}

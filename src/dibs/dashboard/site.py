@@ -36,7 +36,7 @@ from dibs.metrics.exposition import CONTENT_TYPE, render
 from dibs.metrics.families import of_queues, of_workers
 from dibs.metrics.limits import of_limits
 from dibs.model.message import now_ms
-from dibs.operations.audit import acting
+from dibs.operations.actions.audit import acting
 from dibs.operations.tag_search import is_term
 from dibs.process.threads import wrap_future
 from dibs.text.spelling import full_task_name

@@ -28,18 +28,18 @@ from dibs.ledger.releases import Release
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.metrics.schedules import measure_schedules
 from dibs.model.message import now_ms
+from dibs.model.parsing.ranges import Range
 from dibs.model.pauses import PausedTask
-from dibs.model.ranges import Range
-from dibs.operations import audit, reach
+from dibs.operations.actions import audit, impact
+from dibs.operations.actions.purging import purge
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.finding import Found, JobSearch
-from dibs.operations.flow_place import FlowPlace, read_place
-from dibs.operations.forecast import forecast_queues
+from dibs.operations.flows.place import FlowPlace, read_place
 from dibs.operations.limits import find_fanned_out, read_limits
-from dibs.operations.purging import purge
+from dibs.operations.reports.forecast import forecast_queues
+from dibs.operations.reports.status import StatusSnapshot, gather_app_status
 from dibs.operations.schedules import Schedules
 from dibs.operations.search import DeadFilters, JobFilters, select_dead, select_jobs
-from dibs.operations.status import StatusSnapshot, gather_app_status
 from dibs.operations.tag_hints import explain_no_match
 from dibs.operations.tag_search import parse_search
 from dibs.process.cache import Cached, CachedByKey
@@ -296,7 +296,7 @@ class DataSource:
 
     def reach_of_purge(self, queue: str) -> int | None:
         """Count the other jobs that `purge` would cancel."""
-        return reach.of_purge(self.broker, queue, reach.purgeable_states(self.broker))
+        return impact.of_purge(self.broker, queue, impact.purgeable_states(self.broker))
 
     def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:
         """Cancel jobs."""

@@ -12,9 +12,9 @@ from markupsafe import Markup, escape
 from dibs.dashboard.zones import local
 from dibs.ledger.audit import describe_action, describe_source, describe_user
 from dibs.model.message import now_ms
-from dibs.model.raised import gist
 from dibs.model.selection import exact_pattern
-from dibs.operations.flow_place import shown_status
+from dibs.model.tracebacks import gist
+from dibs.operations.flows.place import shown_status
 from dibs.operations.tag_search import format_tags
 from dibs.schedules.records import to_ms
 from dibs.schedules.status import format_rule, format_time

@@ -25,7 +25,7 @@ from dibs.django.calls import project_time, restore_arguments, restore_task, rou
 from dibs.django.privacy import protect_private_jobs
 from dibs.django.results import FANNED_OUT, BadReturnValue, attempts_of, new_result, read_errors, task_error, update
 from dibs.execution.error_text import class_path, original_error
-from dibs.model.raised import last_class
+from dibs.model.tracebacks import last_class
 
 #: Each job has a context of its own, so nothing resets this.
 CURRENT_RUN: ContextVar[TaskRun | None] = ContextVar("dibs-django-run", default=None)

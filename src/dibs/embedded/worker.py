@@ -15,7 +15,7 @@ from dibs.embedded.monitor import Monitor
 from dibs.embedded.protocol import Launch
 from dibs.errors import BadOption, UsageError
 from dibs.functions.origins import Origins
-from dibs.model.numpy_scalars import from_numpy
+from dibs.model.serialization.numpy_scalars import from_numpy
 from dibs.process.threads import resolve, wrap_future
 
 

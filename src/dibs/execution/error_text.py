@@ -1,10 +1,10 @@
-"""Writes the text that is stored of an exception, so that `dibs.model.raised` can read its classes from it."""
+"""Writes the text that is stored of an exception, so that `dibs.model.tracebacks` can read its classes from it."""
 
 from __future__ import annotations
 
 import traceback
 
-from dibs.model.raised import CLASS_LINE, cause_class, frames_in, last_class, with_cause_class
+from dibs.model.tracebacks import CLASS_LINE, cause_class, frames_in, last_class, with_cause_class
 from dibs.outcome import Retry, clip_error
 
 

@@ -11,18 +11,18 @@ from msgspec.structs import replace
 from dibs.brokers.contract import Merged
 from dibs.current import CurrentJob, arguments_of
 from dibs.errors import BadArguments
-from dibs.model import codec
 from dibs.model.deaths import DeathHandler
 from dibs.model.headers import user_headers
 from dibs.model.lazy_types import lazy_type
 from dibs.model.message import Message
+from dibs.model.serialization import codec
 from dibs.text import notices
 
 if TYPE_CHECKING:
-    from dibs.functions.function import Signature
+    from dibs.functions.signature import Signature
     from dibs.task import AnyTask
 else:
-    Signature = lazy_type("dibs.functions.function", "Signature")
+    Signature = lazy_type("dibs.functions.signature", "Signature")
 
 Send = Callable[[Sequence[Message]], Merged]
 

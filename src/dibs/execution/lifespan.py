@@ -10,7 +10,7 @@ from typing import Any
 from dibs.errors import BadTask
 from dibs.execution.hooks import TakesCall, name_of
 from dibs.functions.annotations import signature_of
-from dibs.functions.function import is_async
+from dibs.functions.signature import is_async
 
 Hook = Callable[[], Any]
 

@@ -16,7 +16,7 @@ import msgspec
 from dibs.execution.unknown_tasks import unknown_since
 from dibs.model.headers import FLOW
 from dibs.model.message import Message
-from dibs.model.raised import gist, raised_in
+from dibs.model.tracebacks import gist, raised_in
 from dibs.model.url import mask
 from dibs.outcome import Dead, Outcome, RetryIn
 from dibs.text.logformat import indented, one_line

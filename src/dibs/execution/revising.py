@@ -20,7 +20,7 @@ from dibs.model.message import Message
 from dibs.task import AnyTask
 
 if TYPE_CHECKING:
-    from dibs.schedules.catalog import DerivedOptions
+    from dibs.schedules.task_catalog import DerivedOptions
 
 _Arguments = tuple[Sequence[Any], Mapping[str, Any]]
 #: A header that counts the deliveries that replaced keys. Two versions must not requeue each other's jobs forever.

@@ -18,15 +18,15 @@ from dibs.execution.exits import exit_child, is_success
 from dibs.execution.hooks import Hooks
 from dibs.execution.unfinished_work import DecoratedBody, is_unevaluated
 from dibs.job import Prepared
-from dibs.model import codec
 from dibs.model.checkpoints import after_snooze
-from dibs.model.conversions import is_job, refuse_value
 from dibs.model.headers import SNOOZE_REASON
 from dibs.model.keys import read_keys
 from dibs.model.message import Message, now_ms, without_headers
 from dibs.model.options import Policy, find_pause, find_snooze
 from dibs.model.results import describe_too_large
-from dibs.model.value_paths import find_unwritable, format_path
+from dibs.model.serialization import codec
+from dibs.model.serialization.conversions import is_job, refuse_value
+from dibs.model.serialization.value_paths import find_unwritable, format_path
 from dibs.outcome import (
     LOG_LINES,
     RESULT_BYTES,
@@ -51,8 +51,8 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
 
     from dibs.execution.saving import Saver
-    from dibs.functions.function import Signature
     from dibs.functions.keys import KeyRule
+    from dibs.functions.signature import Signature
 
 #: Seconds that a drained job waits for another job, which another process may be running.
 _TIMEOUT = 5.0

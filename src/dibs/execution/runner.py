@@ -29,14 +29,14 @@ from dibs.model.message import Message, now_ms
 from dibs.model.options import Policy
 from dibs.model.privacy import PrivateTasks
 from dibs.model.results import done_with
-from dibs.model.starts import bury_lost_run, has_start_mark
+from dibs.model.start_marks import bury_lost_run, has_start_mark
 from dibs.outcome import Dead, FannedOut, Outcome, RetryIn, clip_error
 from dibs.task import AnyTask, Task
 from dibs.text.spelling import advise_other_import
 
 if TYPE_CHECKING:
     from dibs.functions.keys import KeyRule
-    from dibs.schedules.catalog import DerivedOptions
+    from dibs.schedules.task_catalog import DerivedOptions
 
 _Loaded = tuple[AnyTask, DecoratedBody | None]
 #: The shortest and the longest delay, in seconds, before a job of an unknown task is delivered again.

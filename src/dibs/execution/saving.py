@@ -22,7 +22,7 @@ from dibs.text import notices
 
 if TYPE_CHECKING:
     from dibs.current import Watch
-    from dibs.functions.function import Signature
+    from dibs.functions.signature import Signature
 
 
 class Saver:

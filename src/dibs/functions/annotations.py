@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from dibs.model.codec import SCALARS, one_line
-from dibs.model.decoders import make_decoder
+from dibs.model.serialization.codec import SCALARS, one_line
+from dibs.model.serialization.decoders import make_decoder
 
 #: The levels, and the items per level, from which the type of a value is described.
 _LEVELS, _ITEMS = 2, 100
@@ -85,7 +85,7 @@ def find_problem(hint: Any) -> str | None:
     """Return why an annotation, or a part of it, cannot be restored from JSON."""
     if hint in (Any, typing.NoReturn, typing.Never, *SCALARS):
         return None
-    from dibs.functions.changes import find_unknown_class  # noqa: PLC0415 -- simple tasks need no `msgspec.inspect`
+    from dibs.functions.round_trip import find_unknown_class  # noqa: PLC0415 -- simple tasks need no `msgspec.inspect`
 
     try:
         unknown = find_unknown_class(make_decoder(hint).type)

@@ -15,10 +15,10 @@ import msgspec
 
 from dibs.errors import BadArguments, BadTask
 from dibs.functions.decorators import OuterParameters, read_parameters
-from dibs.functions.function import Selector, Signature
+from dibs.functions.signature import Selector, Signature
 
 if TYPE_CHECKING:
-    from dibs.functions.function import Inputs
+    from dibs.functions.signature import Inputs
 
 _T = TypeVar("_T")
 

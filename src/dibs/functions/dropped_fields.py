@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from dibs.errors import BadArguments
-from dibs.model import codec
-from dibs.model.value_paths import Path, format_path
+from dibs.model.serialization import codec
+from dibs.model.serialization.value_paths import Path, format_path
 
 #: The most fields that a warning names.
 _NAMED = 5

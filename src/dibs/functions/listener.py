@@ -23,7 +23,7 @@ class Listener(msgspec.Struct, frozen=True):
 
 def make_listener(function: Callable[[Message], Any], policy: Policy, options: Options) -> Listener:
     """Check a function and return it as a listener, or raise `BadTask`."""
-    from dibs.functions.function import check_function, is_async  # noqa: PLC0415 -- keeps `import dibs` light
+    from dibs.functions.signature import check_function, is_async  # noqa: PLC0415 -- keeps `import dibs` light
 
     check_function(function)
     return Listener(function, policy, options, is_async(function))

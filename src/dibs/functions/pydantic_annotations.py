@@ -16,8 +16,8 @@ from typing import Any
 import msgspec
 
 from dibs.functions.annotations import find_problem
-from dibs.model.decoders import make_decoder
-from dibs.model.pydantic_values import is_from_pydantic, make_adapter
+from dibs.model.serialization.decoders import make_decoder
+from dibs.model.serialization.pydantic_values import is_from_pydantic, make_adapter
 
 _NOT_CONTAINERS = (None, typing.Annotated, typing.Literal, typing.Union, types.UnionType)
 

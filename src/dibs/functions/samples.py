@@ -15,8 +15,8 @@ from typing import Any
 
 import msgspec
 
-from dibs.model.codec import SCALARS
-from dibs.model.value_paths import field_names
+from dibs.model.serialization.codec import SCALARS
+from dibs.model.serialization.value_paths import field_names
 
 #: A shorter list is compared item by item.
 _FEWEST_ITEMS = 16

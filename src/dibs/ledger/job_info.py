@@ -10,7 +10,7 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 
 from dibs.errors import BadOption
-from dibs.model import raised
+from dibs.model import tracebacks
 from dibs.model.message import to_datetime
 from dibs.model.selection import TagFilter
 from dibs.model.values import Value
@@ -89,7 +89,7 @@ class RunInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     @property
     def error_class(self) -> str | None:
         """The full path of the exception's class, such as `shop.errors.OutOfStock`. None without an exception."""
-        return raised.error_class(self.error)
+        return tracebacks.error_class(self.error)
 
 
 class JobInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
@@ -177,7 +177,7 @@ class JobInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     @property
     def error_class(self) -> str | None:
         """The full path of the exception's class, such as `shop.errors.OutOfStock`. None without an exception."""
-        return raised.error_class(self.error)
+        return tracebacks.error_class(self.error)
 
     @property
     def error_group(self) -> str | None:

@@ -15,7 +15,7 @@ from typing import Any
 
 from dibs.errors import BadOption
 from dibs.model.message import LONGEST_DELAY
-from dibs.model.numpy_scalars import from_numpy
+from dibs.model.serialization.numpy_scalars import from_numpy
 
 #: The bounds of "above 0" and of "any finite number".
 ABOVE_ZERO, FINITE = math.ulp(0.0), sys.float_info.max

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from dibs.model.raised import Frame, frames_in, last_class, last_gist, without_message, wrapped_in
+from dibs.model.tracebacks import Frame, frames_in, last_class, last_gist, without_message, wrapped_in
 
 if TYPE_CHECKING:
     from dibs.outcome import Cause

@@ -23,7 +23,7 @@ NO_DEBOUNCE = "dibs-no-debounce"
 SET_ASIDE = "dibs-set-aside"
 #: The checkpoints of a job whose task has any. See `dibs.model.checkpoints`.
 CHECKPOINT = "dibs-checkpoint"
-#: The attempt that a job with `on_crash="bury"` has started. Other values are void. See `dibs.model.starts`.
+#: The attempt that a job with `on_crash="bury"` has started. Other values are void. See `dibs.model.start_marks`.
 STARTED = "dibs-started"
 #: How often the job has snoozed, and the reason of its last snooze, unless it has failed since. That may be "".
 SNOOZES, SNOOZE_REASON = "dibs-snoozes", "dibs-snooze-reason"
@@ -31,7 +31,7 @@ SNOOZES, SNOOZE_REASON = "dibs-snoozes", "dibs-snooze-reason"
 ON_DEAD = "dibs-on-dead"
 #: A schedule's job: the schedule's name, the tick in ms since 1970, and the ms until the following tick.
 SCHEDULE, TICK, TICK_DISTANCE = "dibs-schedule", "dibs-tick", "dibs-tick-distance"
-#: Which options of a schedule's stored call are its own. See `dibs.schedules.catalog.Origin`.
+#: Which options of a schedule's stored call are its own. See `dibs.schedules.task_catalog.Origin`.
 ORIGIN = "dibs-origin"
 #: The names of the tags that the call set. The job still lacks the tags from its arguments.
 OWN_TAGS = "dibs-own-tags"

@@ -23,7 +23,7 @@ from dibs.model.backoff import Backoff
 from dibs.model.headers import RETRIES, TICK_DISTANCE, TIMEOUT
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, LONGEST_DELAY, Message, new_id, now_ms
 from dibs.model.names import check_id, check_queue_name
-from dibs.model.numpy_scalars import from_numpy
+from dibs.model.serialization.numpy_scalars import from_numpy
 from dibs.outcome import Bury, JobTimeout, Retry, Snooze
 from dibs.text import migration_hints
 from dibs.text.spelling import did_you_mean

@@ -12,8 +12,8 @@ from dibs.brokers.gate import Blocker, GateReport, KeyInfo, make_report
 from dibs.errors import BadOption, BrokerError
 from dibs.ledger.job_info import JobInfo
 from dibs.model.keys import PRIVATE, Declared, RateOverride, check_limit_name, check_rate, check_running
-from dibs.operations.audit import record
-from dibs.operations.flow_place import find_pending
+from dibs.operations.actions.audit import record
+from dibs.operations.flows.place import find_pending
 from dibs.operations.search import check_text
 from dibs.text.escaping import amount
 

@@ -9,7 +9,7 @@ from msgspec.structs import astuple, replace
 
 from dibs.limit import Limit, Unique, check_names
 from dibs.model.key_names import KeyNames
-from dibs.schedules.catalog import PLAIN, Catalog, DerivedOptions, TaskEntry
+from dibs.schedules.task_catalog import PLAIN, Catalog, DerivedOptions, TaskEntry
 from dibs.task import AnyTask
 
 

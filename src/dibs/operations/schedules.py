@@ -14,17 +14,17 @@ from dibs.client.guard import guarded_methods
 from dibs.errors import BadName, BadOption, BadTask, MessageTooLarge, UnknownSchedule
 from dibs.functions.origins import Origins
 from dibs.job import Job, Prepared, Source
-from dibs.model import codec
 from dibs.model.message import Message, new_id, now_ms
 from dibs.model.names import check_name
 from dibs.model.options import Options
+from dibs.model.serialization import codec
 from dibs.schedules import changes
-from dibs.schedules.catalog import Catalog, Origin, follow, pack_catalog, with_origin
 from dibs.schedules.changes import Change, Put, Ran, Remove, Restore, SetPaused, TickEnded, amend
 from dibs.schedules.info import ScheduleInfo
-from dibs.schedules.members import pack
 from dibs.schedules.records import CALL_BYTES, NAME_BYTES, Definition, Record, time_after, times_of
+from dibs.schedules.registrations import pack
 from dibs.schedules.rules import Cron, Every
+from dibs.schedules.task_catalog import Catalog, Origin, follow, pack_catalog, with_origin
 from dibs.task import AnyTask, without_draft
 
 
@@ -228,7 +228,7 @@ class Schedules:
 
     def _record(self, action: str, name: str) -> None:
         """Record an operator's change. An application that manages its users' schedules would flood the audit."""
-        from dibs.operations import audit  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.actions import audit  # noqa: PLC0415 -- keeps `import dibs` light
 
         if audit.is_operator():
             audit.record(self._broker, action, [name])

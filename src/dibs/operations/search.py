@@ -16,8 +16,8 @@ from dibs.ledger.job_info import STATUSES, JobInfo, JobSelection, Page, Status, 
 from dibs.ledger.ledger import Ledger
 from dibs.model.amounts import check_integer, check_seconds
 from dibs.model.message import now_ms
-from dibs.model.numpy_scalars import from_numpy
 from dibs.model.selection import Selection, TagFilter
+from dibs.model.serialization.numpy_scalars import from_numpy
 from dibs.model.sizes import check_batch
 from dibs.model.tags import check_tag_name, tag_text
 from dibs.schedules.records import to_ms

@@ -16,7 +16,7 @@ from dibs.errors import BadName, BadOption, UnknownSchedule
 from dibs.model.body import as_written, is_same_call
 from dibs.model.headers import DJANGO_KEYWORDS, KEYWORDS
 from dibs.model.message import Message, without_headers
-from dibs.model.raised import raised_in
+from dibs.model.tracebacks import raised_in
 from dibs.schedules.records import MAX_SCHEDULES, Definition, Position, Record, Tick, TickStatus, tick_id
 from dibs.schedules.stalls import find_skipping
 from dibs.text.spelling import describe_unknown

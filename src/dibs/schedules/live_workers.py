@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from dibs.schedules import stalls
-from dibs.schedules.catalog import Catalog, follow, unpack_catalog
-from dibs.schedules.members import Member
 from dibs.schedules.records import Definition
+from dibs.schedules.registrations import Member
+from dibs.schedules.task_catalog import Catalog, follow, unpack_catalog
 
 
 class LiveWorkers:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 from typing import get_args
 
-from dibs.model.zone_names import AMBIGUOUS_NAMES, format_zone
+from dibs.model.parsing.zone_names import AMBIGUOUS_NAMES, format_zone
 from dibs.schedules.info import ScheduleInfo, ScheduleStatus
 from dibs.schedules.records import to_moment, to_ms
 from dibs.schedules.rules import MILLISECOND, Cron

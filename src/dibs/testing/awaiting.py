@@ -13,7 +13,7 @@ from dibs.brokers.memory.engine import MemoryEngine
 from dibs.brokers.memory.session import MemoryWorkerSession, OrderedJobTable
 from dibs.brokers.pacing import interval_us
 from dibs.brokers.sql.claims import Claim
-from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.job_table import QueueHead
 from dibs.brokers.sqlite.tables.claimed import CLAIMED, read_claim
 from dibs.brokers.tables.connection import Connection

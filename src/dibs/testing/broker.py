@@ -14,10 +14,10 @@ from typing import Protocol
 from dibs.brokers.contract import Consumer, Merged
 from dibs.brokers.memory.engine import MemoryEngine
 from dibs.brokers.sql import workers
+from dibs.brokers.sql.app_scope import Ownership
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sql.gate import choosing, merges
-from dibs.brokers.sql.ledger import SqlLedger
-from dibs.brokers.sql.ownership import Ownership
+from dibs.brokers.sql.ledger.ledger import SqlLedger
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sqlite.tables.job_table import JOBS
 from dibs.errors import ResultPending

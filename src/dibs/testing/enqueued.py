@@ -11,7 +11,7 @@ import msgspec
 
 from dibs.app import Dibs
 from dibs.errors import BadArguments, BadTask
-from dibs.functions.function import Signature
+from dibs.functions.signature import Signature
 from dibs.ledger.job_info import Status
 from dibs.model.flows import known_arguments
 from dibs.model.headers import FLOW, user_headers

@@ -8,9 +8,9 @@ from contextlib import ExitStack, closing
 from typing import cast
 
 from dibs.app import APPS, Dibs
-from dibs.brokers.sql.scheduler import SqlScheduler
+from dibs.brokers.sql.schedules.scheduler import SqlScheduler
 from dibs.model.message import now_ms
-from dibs.schedules.members import Member
+from dibs.schedules.registrations import Member
 from dibs.testing.worker import InlineWorker
 
 

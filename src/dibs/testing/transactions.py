@@ -14,14 +14,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from dibs.brokers.postgres.caller_kind import is_postgres
+from dibs.brokers.postgres.caller.kind import is_postgres
 from dibs.brokers.sqlite import caller_transaction
 from dibs.testing.django_blocks import DjangoBlocks, is_in_test_case
 from dibs.testing.sqlalchemy_blocks import SqlAlchemyBlocks
 from dibs.text import notices
 
 if TYPE_CHECKING:
-    from dibs.brokers.postgres.commit_listener import CommitListener
+    from dibs.brokers.postgres.caller.commit_listener import CommitListener
 
 Action = Callable[[], object]
 
@@ -105,7 +105,7 @@ class WatchedConnections:
                 connection.set_trace_callback(None)
 
     def _listen(self) -> CommitListener:
-        from dibs.brokers.postgres.commit_listener import CommitListener  # noqa: PLC0415 -- needs the extra
+        from dibs.brokers.postgres.caller.commit_listener import CommitListener  # noqa: PLC0415 -- needs the extra
 
         with self._lock:
             self._listener = self._listener or CommitListener(self._committed.append)

@@ -15,13 +15,13 @@ from contextvars import Context, ContextVar, copy_context
 
 from dibs.app import Dibs
 from dibs.current import watch_here
-from dibs.execution.drain import drain
+from dibs.execution.drain.drain import drain
 from dibs.model.message import Message
 from dibs.model.options import CHECK_AT
 from dibs.outcome import Outcome
 from dibs.testing.broker import SandboxBroker
 from dibs.testing.history import RecordedJob
-from dibs.testing.rebookings import Rebookings
+from dibs.testing.loop_guard import Rebookings
 from dibs.testing.transactions import WatchedConnections
 
 #: Seconds after which other threads no longer wait for a turn. The running job may be waiting for one of them.

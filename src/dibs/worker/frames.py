@@ -20,7 +20,7 @@ from dibs.ledger.stack import StackFrame
 from dibs.model.deaths import DeathHandler
 from dibs.model.message import Message
 from dibs.outcome import Outcome, Reason
-from dibs.schedules.catalog import DerivedOptions, TaskEntry
+from dibs.schedules.task_catalog import DerivedOptions, TaskEntry
 
 _LENGTH = struct.Struct(">I")
 _NO_LENGTH = bytes(4)

@@ -19,16 +19,16 @@ from dibs.system.signals import WAKING, accept
 from dibs.worker.executor.executor import Executor
 from dibs.worker.executor.importing import import_app
 from dibs.worker.executor.ipc import SupervisorLine
-from dibs.worker.executor.isolation import Isolation
-from dibs.worker.executor.leftovers import Leftovers
-from dibs.worker.executor.log_setup import mark_default_level
+from dibs.worker.executor.logs.log_setup import mark_default_level
+from dibs.worker.executor.pools.thread_pool import serve
+from dibs.worker.executor.runs.isolation import Isolation
+from dibs.worker.executor.runs.leftovers import Leftovers
+from dibs.worker.executor.runs.streams import escape_unprintable, flush_each_line
 from dibs.worker.executor.stop_signals import outlast_stop_signals
-from dibs.worker.executor.streams import escape_unprintable, flush_each_line
-from dibs.worker.executor.thread_pool import serve
 from dibs.worker.frames import Setup, StartFailed
 
 if TYPE_CHECKING:
-    from dibs.worker.executor.template import Template
+    from dibs.worker.executor.preload.template import Template
 
 
 def main(descriptor: int, permits: int, *, is_template: bool) -> None:
@@ -42,12 +42,12 @@ def main(descriptor: int, permits: int, *, is_template: bool) -> None:
     setup = line.set_up()
     template = None
     if is_template:
-        from dibs.worker.executor.template import Template  # noqa: PLC0415
+        from dibs.worker.executor.preload.template import Template  # noqa: PLC0415
 
         template = Template(line, setup)
     executor = _load(line, setup, template)
     if executor.find_async() is not None:
-        from dibs.worker.executor.asyncio_pool import serve_on_loop  # noqa: PLC0415 -- asyncio costs 10 MB, even if nothing is async
+        from dibs.worker.executor.pools.asyncio_pool import serve_on_loop  # noqa: PLC0415 -- asyncio costs 10 MB, even if nothing is async
 
         serve_on_loop(executor)
     else:

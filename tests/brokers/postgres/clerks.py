@@ -5,8 +5,9 @@ from contextlib import contextmanager
 
 import pytest
 
-from dibs.brokers.postgres import database, job_table
+from dibs.brokers.postgres import database
 from dibs.brokers.postgres.session import PostgresSession
+from dibs.brokers.postgres.tables import job_table
 from dibs.brokers.sql import workers
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction

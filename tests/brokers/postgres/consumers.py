@@ -5,8 +5,11 @@ from collections import Counter
 
 import pytest
 
-from dibs.brokers.postgres import consumer_thread, depths, liveness, pipelining, wakeups
-from dibs.brokers.sql import pruner, recorder
+from dibs.brokers.postgres import wakeups
+from dibs.brokers.postgres.consumer import depths, fast_path, liveness
+from dibs.brokers.postgres.consumer import thread as consumer_thread
+from dibs.brokers.sql.consumer import pruner
+from dibs.brokers.sql.ledger import recorder
 from tests.support.waiting import job, receive, until
 
 HOUR = 3600.0
@@ -28,7 +31,7 @@ def no_polling_fixture(monkeypatch):
 def no_upkeep_fixture(monkeypatch, long_lease):
     monkeypatch.setattr(pruner, "_EVERY", math.inf)
     monkeypatch.setattr(recorder, "_WRITE_AFTER", math.inf)
-    monkeypatch.setattr(pipelining, "_LOOK_LASTS", HOUR)
+    monkeypatch.setattr(fast_path, "_LOOK_LASTS", HOUR)
     monkeypatch.setattr(liveness, "_LOOK_EVERY", HOUR)
     monkeypatch.setattr(consumer_thread, "_CLOCK_EVERY", HOUR)
     monkeypatch.setattr(depths.Depths, "step", lambda _: None)

@@ -7,8 +7,9 @@ from contextlib import closing, contextmanager
 import pytest
 
 from dibs import Dibs
-from dibs.brokers.postgres import database, liveness
-from dibs.brokers.postgres.gate_table import PostgresGateTable
+from dibs.brokers.postgres import database
+from dibs.brokers.postgres.consumer import liveness
+from dibs.brokers.postgres.tables.gate_table import PostgresGateTable
 from tests.conformance.gated import Shop
 from tests.support.waiting import TIMEOUT, until
 

@@ -6,7 +6,8 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from dibs.brokers.postgres import consumer_thread, worker_session
+from dibs.brokers.postgres.consumer import thread as consumer_thread
+from dibs.brokers.postgres.consumer import worker_session
 from dibs.brokers.sql import claims
 from dibs.errors import BrokerError
 from dibs.model.message import now_ms

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from dibs.brokers.postgres import job_table
+from dibs.brokers.postgres.tables import job_table
 from dibs.brokers.sql import claims
 from dibs.model.message import now_ms
 from dibs.outcome import Cancelled, Dead, Done, Released, RetryIn, Run

@@ -5,8 +5,8 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs, Limit
-from dibs.brokers.postgres import depths
-from dibs.brokers.tables.history import Begun
+from dibs.brokers.postgres.consumer import depths
+from dibs.brokers.tables.ledger.history import Begun
 
 pytestmark = pytest.mark.everyday
 

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Unique
-from dibs.brokers.postgres.mailbox import Mailbox, Requests
+from dibs.brokers.postgres.consumer.mailbox import Mailbox, Requests
 from dibs.errors import BrokerUnavailable
 from dibs.ledger.job_info import Note, Progress
 from dibs.model.message import Delivery

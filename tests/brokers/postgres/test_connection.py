@@ -8,10 +8,10 @@ import pytest
 
 from dibs.brokers import read
 from dibs.brokers.postgres import database
-from dibs.brokers.postgres.binding import bind
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.errors import ConnectionLost, Refused
+from dibs.brokers.postgres.libpq.binding import bind
 from tests.support.proxy import Proxy
 
 pytestmark = pytest.mark.everyday

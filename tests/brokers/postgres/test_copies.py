@@ -5,8 +5,8 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.postgres import restoring
-from dibs.brokers.postgres.worker_session import PostgresWorkerSession
+from dibs.brokers.postgres.consumer import restoring
+from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
 from dibs.errors import BrokerUnavailable
 from dibs.model.message import now_ms
 from dibs.outcome import Done

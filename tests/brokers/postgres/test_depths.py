@@ -2,8 +2,8 @@
 
 import pytest
 
-from dibs.brokers.postgres import depths
-from dibs.brokers.tables.history import Begun
+from dibs.brokers.postgres.consumer import depths
+from dibs.brokers.tables.ledger.history import Begun
 from dibs.outcome import Done
 from tests.brokers.postgres.consumers import hold
 from tests.support.waiting import job, until

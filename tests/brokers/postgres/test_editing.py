@@ -6,7 +6,7 @@ from importlib import resources
 import pytest
 
 from dibs.brokers.postgres.editing import collect, swap
-from dibs.brokers.tables import arrivals, error_counts, letter_groups
+from dibs.brokers.tables.ledger import arrivals, error_counts, letter_groups
 
 
 def test_swap_replaces_each_occurrence():

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from dibs import Dibs, JobExists
 from dibs.brokers.flows.table import FlowTable
 from dibs.brokers.postgres import database, shared_session
-from dibs.brokers.postgres.pipelining import PipeliningConsumer
-from dibs.brokers.postgres.worker_session import PostgresWorkerSession
+from dibs.brokers.postgres.consumer.fast_path import PipeliningConsumer
+from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
 from dibs.brokers.sql.split_batch import split
 from dibs.model.flows import Stencil, with_membership
 from dibs.outcome import Dead, Done

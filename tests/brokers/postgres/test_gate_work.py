@@ -8,10 +8,12 @@ import pytest
 
 from dibs import Done, Released
 from dibs.brokers.postgres import shared_session
-from dibs.brokers.postgres.worker_session import PostgresWorkerSession
-from dibs.brokers.sql import pruner, recorder, scheduler
-from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
+from dibs.brokers.sql.consumer import pruner
+from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.gate import merges
+from dibs.brokers.sql.ledger import recorder
+from dibs.brokers.sql.schedules import scheduler
 from tests.brokers.postgres.clerks import outlast_transactions
 from tests.brokers.postgres.gate_races import HOUR, open_shop_fixture, race_fixture  # noqa: F401
 from tests.support.waiting import receive

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dibs.brokers.postgres import job_table
+from dibs.brokers.postgres.tables import job_table
 from dibs.brokers.sql.job_table import Cutoff
 from dibs.errors import BrokerError
 from dibs.model.message import now_ms

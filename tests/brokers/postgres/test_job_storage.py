@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from dibs.brokers.postgres import enqueueing
-from dibs.brokers.postgres.job_table import PostgresJobTable
+from dibs.brokers.postgres.tables.job_table import PostgresJobTable
 from dibs.brokers.sql.job_table import JobTable
 from dibs.ledger.statistics import MINUTE
 from dibs.model.headers import TAGS

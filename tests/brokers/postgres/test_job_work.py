@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.sql import cancels
+from dibs.brokers.sql import cancel_requests
 from dibs.brokers.sql.job_table import Cutoff
 from dibs.brokers.sql.transitions import Transaction
 from dibs.brokers.tables import queries
@@ -87,7 +87,7 @@ def cost_of_each_step(clerk, doomed):
     measure("drop", lambda changing: changing.drop([(dropped.receipt[0], dropped.message.id)]))
     measure("cancel waiting", lambda _: clerk.cancel(released.message.id))
     measure("cancel running", lambda _: clerk.cancel(running.message.id))
-    measure("find cancels", lambda _: cancels.held_by(clerk.connection, clerk.id))
+    measure("find cancels", lambda _: cancel_requests.held_by(clerk.connection, clerk.id))
     measure("recover", lambda _: clerk.recover(doomed))
     measure("hold", lambda changing: changing.hold_for_move([lost.receipt[0]], 1))
     measure("return", lambda changing: changing.return_from_move([lost.receipt[0]]))

@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from dibs import Done, Released
-from dibs.brokers.postgres.job_table import PostgresJobTable
+from dibs.brokers.postgres.tables.job_table import PostgresJobTable
 from tests.brokers.postgres.gate_races import ids, open_shop_fixture, race_fixture  # noqa: F401
 from tests.support.waiting import receive, until
 

@@ -5,8 +5,8 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from dibs.brokers.postgres import liveness
-from dibs.brokers.postgres.worker_session import PostgresWorkerSession
+from dibs.brokers.postgres.consumer import liveness
+from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
 from dibs.brokers.sql.workers import CLAIM_BITS
 from dibs.errors import ReceiptLost
 from dibs.outcome import Done

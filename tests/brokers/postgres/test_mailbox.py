@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.postgres.mailbox import Mailbox
+from dibs.brokers.postgres.consumer.mailbox import Mailbox
 from dibs.errors import BrokerBusy
 
 

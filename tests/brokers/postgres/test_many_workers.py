@@ -4,10 +4,10 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from dibs.brokers.postgres import liveness
-from dibs.brokers.postgres.worker_session import PostgresWorkerSession
-from dibs.brokers.sql.scheduler import SqlScheduler
-from dibs.schedules.members import Member
+from dibs.brokers.postgres.consumer import liveness
+from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
+from dibs.brokers.sql.schedules.scheduler import SqlScheduler
+from dibs.schedules.registrations import Member
 from tests.brokers.postgres.consumers import long_lease_fixture  # noqa: F401
 from tests.brokers.postgres.test_liveness import advisory_locks, make_steady
 from tests.support.waiting import until

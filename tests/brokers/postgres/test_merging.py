@@ -7,7 +7,7 @@ import pytest
 
 from dibs import Done, RetryIn
 from dibs.brokers.postgres import database
-from dibs.brokers.postgres.job_table import PostgresJobTable
+from dibs.brokers.postgres.tables.job_table import PostgresJobTable
 from tests.brokers.postgres.gate_races import HOUR, ids, open_shop_fixture, race_fixture  # noqa: F401
 from tests.support.waiting import TIMEOUT, receive, until
 

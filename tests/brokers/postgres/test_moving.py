@@ -7,7 +7,7 @@ import pytest
 
 from dibs.brokers.postgres import engine
 from dibs.brokers.postgres.clock import ServerClock
-from dibs.brokers.sql import moving
+from dibs.brokers.sql.admin import moving
 from dibs.errors import HandoverUncertain, UsageError
 from dibs.model.message import now_ms
 from dibs.outcome import Done

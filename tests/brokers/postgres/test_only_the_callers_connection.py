@@ -9,8 +9,8 @@ from sqlalchemy import create_engine
 
 from dibs import Dibs, JobExists, Limit, StoreUnusable, Unique, UsageError
 from dibs.brokers.postgres import installer
-from dibs.brokers.postgres.caller_address import is_same_database
-from dibs.brokers.postgres.caller_connection import adopt
+from dibs.brokers.postgres.caller.address import is_same_database
+from dibs.brokers.postgres.caller.connection import adopt
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.url import read
 from tests.support.drivers import DRIVERS, connect

@@ -3,7 +3,7 @@
 import pytest
 
 from dibs import Limit
-from dibs.brokers.postgres.order_table import PostgresOrderTable
+from dibs.brokers.postgres.tables.order_table import PostgresOrderTable
 from dibs.brokers.sql.gate.ordering import OrderCheck
 from tests.brokers.postgres.gate_races import HOUR, open_shop_fixture, race_fixture  # noqa: F401
 

@@ -4,10 +4,11 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.postgres import errors, liveness, worker_session
-from dibs.brokers.postgres.pipelining import PipeliningConsumer
-from dibs.brokers.sql.consumer import SqlConsumer
-from dibs.brokers.sql.held import Held
+from dibs.brokers.postgres import errors
+from dibs.brokers.postgres.consumer import liveness, worker_session
+from dibs.brokers.postgres.consumer.fast_path import PipeliningConsumer
+from dibs.brokers.sql.consumer.consumer import SqlConsumer
+from dibs.brokers.sql.consumer.held import Held
 from dibs.errors import AccessRefused, BrokerBusy, BrokerUnavailable, StoreGone
 from dibs.outcome import Done
 from tests.brokers.postgres.consumers import hold, long_lease_fixture, no_polling_fixture, status  # noqa: F401

@@ -11,8 +11,8 @@ import pytest
 
 from dibs import Dibs
 from dibs.brokers.postgres import database, producer, shared_session
-from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.errors import ConnectionLost
+from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.errors import AccessRefused, BrokerBusy, HandoverUncertain, JobExists
 from tests.support.proxy import Proxy
 from tests.support.waiting import TIMEOUT, job, receive, until

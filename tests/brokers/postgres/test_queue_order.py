@@ -4,7 +4,7 @@ import select
 
 import pytest
 
-from dibs.brokers.postgres.mailbox import Mailbox, Requests
+from dibs.brokers.postgres.consumer.mailbox import Mailbox, Requests
 from dibs.model.message import Delivery
 from dibs.outcome import Released
 from tests.support.waiting import TIMEOUT, job, receive

@@ -3,8 +3,8 @@
 import pytest
 
 from dibs import Limit
-from dibs.brokers.postgres.pace_table import PostgresPaceTable
-from dibs.brokers.sql import pruner
+from dibs.brokers.postgres.tables.pace_table import PostgresPaceTable
+from dibs.brokers.sql.consumer import pruner
 from tests.brokers.postgres.gate_races import HOUR, ids, open_shop_fixture, race_fixture  # noqa: F401
 
 pytestmark = pytest.mark.everyday

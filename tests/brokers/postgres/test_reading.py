@@ -65,7 +65,7 @@ def broker(postgres_world, monkeypatch):
     """A broker whose statistics date from empty tables. Its reads take few jobs at once and never run out of time."""
     monkeypatch.setattr(queries, "_FEW", 50)
     monkeypatch.setattr("dibs.brokers.tables.ready._FRONT", 50)
-    monkeypatch.setattr("dibs.brokers.sql.dead.BATCH", 50)
+    monkeypatch.setattr("dibs.brokers.sql.admin.dead_letters.BATCH", 50)
     monkeypatch.setitem(queries.jobs.__kwdefaults__, "budget", 60)
     made = postgres_world.open()
     made.queues()

@@ -7,8 +7,9 @@ from urllib.parse import urlsplit
 import pytest
 
 from dibs import Dibs
-from dibs.brokers.postgres import liveness, login
+from dibs.brokers.postgres.consumer import liveness
 from dibs.brokers.postgres.database import Database
+from dibs.brokers.postgres.libpq import login
 from dibs.outcome import Done
 from tests.brokers.postgres.consumers import HOUR, hold, let_judge_fixture, long_lease_fixture, status  # noqa: F401
 from tests.brokers.postgres.test_liveness import advisory_locks

@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 from dibs.brokers import faults
-from dibs.brokers.postgres import consumer_thread
+from dibs.brokers.postgres.consumer import thread as consumer_thread
 from dibs.errors import BrokerError
 from dibs.model.backoff import Backoff
 from dibs.outcome import Done

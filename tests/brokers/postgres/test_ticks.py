@@ -3,7 +3,7 @@
 import pytest
 
 from dibs import Every
-from dibs.brokers.postgres.job_table import PostgresJobTable
+from dibs.brokers.postgres.tables.job_table import PostgresJobTable
 from tests.brokers.postgres.gate_races import race_fixture  # noqa: F401
 from tests.schedules.stage import history, on, stage_fixture, stored  # noqa: F401
 

@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from dibs.brokers.postgres import producer, typed_enqueue
+from dibs.brokers.postgres import fast_path, producer
 from dibs.brokers.postgres.errors import Refused
 from dibs.brokers.sql.rows import NewJobs
 from dibs.cli.main import main
@@ -16,7 +16,7 @@ from tests.support.waiting import TIMEOUT, until
 
 pytestmark = pytest.mark.everyday
 
-MANY = typed_enqueue._MANY
+MANY = fast_path._MANY
 LARGE = b"some words " * 10_000
 LATER = now_ms() + 100 * HOUR * 1000
 TYPED = [
@@ -33,7 +33,7 @@ TABLES = "calls", "states", "bodies", "tags", "queues"
 
 
 def function_for(sent):
-    call = typed_enqueue.to_call(NewJobs(sent, ""), skew=0, is_new_queue=False, notify=True)
+    call = fast_path.to_call(NewJobs(sent, ""), skew=0, is_new_queue=False, notify=True)
     return call and call[0]
 
 
@@ -51,7 +51,7 @@ def send_each_kind(broker):
 
 
 @pytest.mark.parametrize("skew", [0, 1000 * HOUR])
-@pytest.mark.parametrize(("count", "function"), [(1, typed_enqueue.ONE), (MANY, typed_enqueue.ALIKE)], ids=["1", "n"])
+@pytest.mark.parametrize(("count", "function"), [(1, fast_path.ONE), (MANY, fast_path.ALIKE)], ids=["1", "n"])
 def test_the_rows_are_those_of_the_call_with_json(postgres_world, monkeypatch, count, function, skew):
     sends = [sorted(messages(count, **fields), key=lambda each: each.id) for fields in TYPED + OTHERS]
     for odd in ("NULL, {é}", '"\\'):
@@ -70,7 +70,7 @@ def test_the_rows_are_those_of_the_call_with_json(postgres_world, monkeypatch, c
 
     assert set(map(function_for, sends[: len(TYPED)] + sends[-2:])) == {function}
     typed = rows_in("typed")
-    monkeypatch.setattr(typed_enqueue, "to_call", lambda *_, **__: None)
+    monkeypatch.setattr(fast_path, "to_call", lambda *_, **__: None)
 
     assert typed == rows_in("untyped")
 
@@ -162,9 +162,7 @@ def test_an_old_snapshot_and_stale_statistics_add_no_work(postgres_world, new_cl
     postgres_world.sql("ANALYZE dibs.dibs_calls, dibs.dibs_states")
 
     def store_and_refuse():
-        statement, arguments = typed_enqueue.to_call(
-            NewJobs(messages(count), ""), skew=0, is_new_queue=True, notify=True
-        )
+        statement, arguments = fast_path.to_call(NewJobs(messages(count), ""), skew=0, is_new_queue=True, notify=True)
         answers = clerk.connection.executemany(statement, [(*arguments, "0", "0")] * 2)
         assert [row[0] == "{}" for row in answers] == [True, False]
 

@@ -9,7 +9,7 @@ from itertools import takewhile
 import pytest
 
 from dibs.brokers.postgres import installer, rights
-from dibs.brokers.postgres.binding import quote
+from dibs.brokers.postgres.libpq.binding import quote
 from dibs.cli.main import main
 
 KNOWN = installer.objects()

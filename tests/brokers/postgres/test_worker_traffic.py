@@ -6,7 +6,9 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs
-from dibs.brokers.postgres import consumer_thread, pipelining, wakeups
+from dibs.brokers.postgres import wakeups
+from dibs.brokers.postgres.consumer import fast_path
+from dibs.brokers.postgres.consumer import thread as consumer_thread
 from dibs.outcome import Done
 from dibs.process.readable import is_readable
 from tests.brokers.postgres.consumers import HOUR, long_lease_fixture, no_polling_fixture, no_upkeep_fixture  # noqa: F401
@@ -98,7 +100,7 @@ def test_a_claimed_job_does_not_wait_for_the_next_statement(postgres_world, monk
         shared._connection.execute("SELECT 1").fetchall()
         was_woken.append(is_readable(consumer, 0.0))
 
-    monkeypatch.setattr(pipelining.PipeliningConsumer, "look_around", look_around)
+    monkeypatch.setattr(fast_path.PipeliningConsumer, "look_around", look_around)
     postgres_world.open().send([job("a")])
     until(lambda: was_woken)
 

@@ -4,8 +4,8 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.rabbitmq.queues import checkpoint_queues, checkpoints, start_marks
-from dibs.brokers.rabbitmq.queues.checkpoint_queues import queue_of
+from dibs.brokers.rabbitmq.queues.consumer import checkpoint_queues, checkpoints, start_marks
+from dibs.brokers.rabbitmq.queues.consumer.checkpoint_queues import queue_of
 from dibs.brokers.rabbitmq.queues.topology import Names
 from tests.brokers.rabbitmq.test_checkpoint_queues import kill, queues, start, store, take
 from tests.brokers.rabbitmq.test_start_marks import mark

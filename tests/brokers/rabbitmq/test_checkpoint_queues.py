@@ -11,8 +11,8 @@ from dibs import Cancelled, Dead, Dibs, Done, Released, RetryIn
 from dibs.brokers import connect
 from dibs.brokers.contract import Queue, are_drained
 from dibs.brokers.rabbitmq.ledger.entries import Noted
-from dibs.brokers.rabbitmq.queues import checkpoints
-from dibs.brokers.rabbitmq.queues.checkpoint_queues import CheckpointQueues, queue_of
+from dibs.brokers.rabbitmq.queues.consumer import checkpoints
+from dibs.brokers.rabbitmq.queues.consumer.checkpoint_queues import CheckpointQueues, queue_of
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.model.keys import Keys, with_keys
 from dibs.model.message import now_ms
@@ -176,7 +176,7 @@ def test_a_redelivered_job_that_does_not_run_keeps_its_values_and_leaves_no_queu
 
 
 def test_a_redelivered_job_of_a_paused_task_is_set_aside_with_its_values(world, monkeypatch):
-    monkeypatch.setattr("dibs.brokers.rabbitmq.gate.consumer._PAUSE_DELAY", 0.2)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.gate.consumer.consumer._PAUSE_DELAY", 0.2)
     broker, consumer, published = start(world)
     store(consumer, published, last=1)
     broker.pause_task(PausedTask(task="long", since=now_ms()))

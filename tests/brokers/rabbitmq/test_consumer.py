@@ -18,9 +18,9 @@ from dibs.brokers.contract import Consumer, Queue
 from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.amqp.channel import MOST_CONSUMERS
 from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
-from dibs.brokers.rabbitmq.queues.settlement import Acknowledger
+from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
+from dibs.brokers.rabbitmq.queues.consumer.mailbox import Mailbox
+from dibs.brokers.rabbitmq.queues.consumer.settlement import Acknowledger
 from dibs.errors import AccessRefused, DibsError
 from dibs.outcome import Dead, Done, Released, RetryIn
 from tests.support.proxy import Proxy

@@ -5,7 +5,7 @@ from contextlib import closing
 import httpx
 
 from dibs import Dibs
-from dibs.brokers.rabbitmq.ledger import index
+from dibs.brokers.rabbitmq.ledger.index import index
 from dibs.cli.catching_up import warn_if_incomplete
 from dibs.model.message import now_ms
 from tests.dashboard.serving import served

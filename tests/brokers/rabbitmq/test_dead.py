@@ -10,7 +10,7 @@ import pytest
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker, Queue
-from dibs.brokers.rabbitmq.admin.deadscan import DeadScan
+from dibs.brokers.rabbitmq.admin.dead_scan import DeadScan
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.url import parse
 from dibs.errors import BrokerBusy
@@ -100,7 +100,7 @@ def test_one_that_is_killed_while_it_changes_loses_nothing(world: RabbitWorld, v
     broker = open_empty(world)
     ids = lay(world, 3000)
     script = (
-        "from dibs.brokers.rabbitmq.admin.deadscan import DeadScan\n"
+        "from dibs.brokers.rabbitmq.admin.dead_scan import DeadScan\n"
         "from dibs.model.selection import Selection\n"
         f"broker = connect({world.url!r}, namespace={world.namespace!r})\n"
         "delete, count = DeadScan.delete, []\n"
@@ -264,7 +264,7 @@ def test_nothing_that_the_dead_lie_in_drops_any(world: RabbitWorld, rabbit_node:
 
 
 def test_a_walk_holds_few_of_large_letters(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dibs.brokers.rabbitmq.admin.deadscan._WINDOW_BYTES", 20 * 200)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.admin.dead_scan._WINDOW_BYTES", 20 * 200)
     broker = open_empty(world)
     ids = lay(world, 400)
 

@@ -7,7 +7,7 @@ from itertools import count
 import pika
 import pytest
 
-from dibs.brokers.rabbitmq.admin import deadscan
+from dibs.brokers.rabbitmq.admin import dead_scan
 from dibs.brokers.rabbitmq.admin.browser import Browser
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.model.selection import Selection
@@ -63,7 +63,7 @@ def test_a_scan_ends_although_letters_arrive_after_every_batch(world):
 
     with (
         world.channel() as channel,
-        deadscan.DeadScan("a", broker._names, broker._address, deletes=False, may_declare=True, timeout=30) as scan,
+        dead_scan.DeadScan("a", broker._names, broker._address, deletes=False, may_declare=True, timeout=30) as scan,
     ):
         channel.confirm_delivery()
         for number, batch in enumerate(scan.batches()):
@@ -161,7 +161,7 @@ def test_a_scan_that_never_empties_the_queue_ends(world, monkeypatch):
     broker = open_empty(world)
     ids = lay(world, 3)
     numbers, real = count(), Browser.subscribe
-    monkeypatch.setattr(deadscan, "_ROUNDS", 3)
+    monkeypatch.setattr(dead_scan, "_ROUNDS", 3)
 
     with world.channel() as channel:
         channel.confirm_delivery()

@@ -4,7 +4,7 @@ from contextlib import closing, suppress
 
 import pytest
 
-from dibs.brokers.rabbitmq.admin import deadscan
+from dibs.brokers.rabbitmq.admin import dead_scan
 from dibs.errors import BrokerError
 from tests.brokers.rabbitmq.test_dead import open_empty, seen
 from tests.brokers.rabbitmq.test_delivery_limit import publish
@@ -16,12 +16,12 @@ pytestmark = [pytest.mark.releases, pytest.mark.everyday]
 
 @pytest.mark.filterwarnings("ignore:Reading the dead letters")
 def test_a_letter_that_the_server_redelivers_to_its_reader_is_not_a_duplicate(rabbit_node, monkeypatch):
-    monkeypatch.setattr(deadscan, "_FIRST_WINDOW", 1)
+    monkeypatch.setattr(dead_scan, "_FIRST_WINDOW", 1)
     with closing(RabbitWorld(rabbit_node)) as world:
         broker = open_empty(world)
         publish(world, *({"message_id": name, "headers": {"dibs-put": f"{name}-0"}} for name in "xy"))
 
-        with deadscan.DeadScan(
+        with dead_scan.DeadScan(
             "a", broker._names, broker._address, deletes=True, may_declare=True, timeout=30
         ) as reader:
             batches = reader.batches()

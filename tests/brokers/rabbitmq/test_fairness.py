@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.rabbitmq.queues import receiver, subscription
+from dibs.brokers.rabbitmq.queues.consumer import receiver, subscription
 from dibs.model.backoff import Backoff
 from dibs.outcome import Done
 from tests.support.waiting import job, receive, until

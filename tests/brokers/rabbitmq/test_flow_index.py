@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Dropped, FanOut, Purged, Replayed
-from dibs.brokers.rabbitmq.ledger.index import Index
+from dibs.brokers.rabbitmq.ledger.index.index import Index
 from dibs.ledger.job_info import Progress
 from tests.brokers.rabbitmq.test_index import NOW, handed_over, info, over, tell
 

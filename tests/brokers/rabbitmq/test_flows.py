@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from dibs import Dead, Dibs, Done, Limit, MessageTooLarge
 from dibs.brokers.contract import are_drained
 from dibs.brokers.flows import records
-from dibs.brokers.rabbitmq.gate import consumer as gated
+from dibs.brokers.rabbitmq.gate.consumer import consumer as gated
 from dibs.brokers.rabbitmq.ledger import journal
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.batch import batch_of

@@ -6,11 +6,12 @@ from contextlib import closing
 import pytest
 
 from dibs.brokers.contract import Queue
-from dibs.brokers.rabbitmq.ledger import entries, index
+from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Ended, Enqueued, ReleaseSeen
-from dibs.brokers.rabbitmq.ledger.index import Index
+from dibs.brokers.rabbitmq.ledger.index import index
+from dibs.brokers.rabbitmq.ledger.index.index import Index
 from dibs.model.message import new_id, now_ms
-from dibs.operations.errors import find_errors
+from dibs.operations.reports.errors import find_errors
 from tests.brokers.rabbitmq.test_reading import handed_over, ids, ledger_of, open_at, write
 from tests.support.waiting import until
 from tests.support.worlds_rabbitmq import RabbitWorld

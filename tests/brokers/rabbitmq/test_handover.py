@@ -23,7 +23,7 @@ from dibs.brokers.rabbitmq.amqp.connection import Confirm
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher
 from dibs.brokers.rabbitmq.broker import RabbitBroker
 from dibs.brokers.rabbitmq.queues.batch import batch_of
-from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
+from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.topology import Topology
 from dibs.brokers.url import parse

@@ -1,11 +1,11 @@
 """The parts of a job's history, and its stored form. `test_index.py` tests them together."""
 
-from dibs.brokers.rabbitmq.ledger import rows
 from dibs.brokers.rabbitmq.ledger.entries import GATED, Began, Ended, Enqueued
 from dibs.brokers.rabbitmq.ledger.history.call import RecordedCall
 from dibs.brokers.rabbitmq.ledger.history.notes import Notes
 from dibs.brokers.rabbitmq.ledger.history.outcomes import Outcomes
 from dibs.brokers.rabbitmq.ledger.history.runs import Runs
+from dibs.brokers.rabbitmq.ledger.index import rows
 from dibs.brokers.tables.states import DEAD, DONE, READY
 
 

@@ -17,10 +17,10 @@ import pytest
 from dibs.brokers import connect
 from dibs.brokers.contract import Consumer, Queue
 from dibs.brokers.rabbitmq.broker import RabbitBroker
-from dibs.brokers.rabbitmq.queues import subscription
-from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.queues.held import HeldMessage
-from dibs.brokers.rabbitmq.queues.requeues import RequeueCounter
+from dibs.brokers.rabbitmq.queues.consumer import subscription
+from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
+from dibs.brokers.rabbitmq.queues.consumer.held import HeldMessage
+from dibs.brokers.rabbitmq.queues.consumer.requeues import RequeueCounter
 from dibs.errors import ReceiptLost
 from dibs.model.message import Delivery
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
@@ -155,7 +155,9 @@ def test_what_is_settled_while_it_is_lost_is_settled_when_it_comes_back(
 
 
 def test_an_acknowledgement_that_never_arrived_is_made_good(world, rabbit_node, monkeypatch):
-    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.outcomes._LOGIN_TIMEOUT", 0)  # the silence stops a login too
+    monkeypatch.setattr(
+        "dibs.brokers.rabbitmq.queues.consumer.outcomes._LOGIN_TIMEOUT", 0
+    )  # the silence stops a login too
     world.open().send([job("a", str(number).encode()) for number in range(5)])
     with (
         Proxy(rabbit_node.port) as proxy,

@@ -232,8 +232,8 @@ def test_a_queue_limit_is_named(rabbit_node, caplog, queues, delay):
 
 @pytest.mark.everyday
 def test_a_retry_that_a_queue_limit_holds_back_is_logged(rabbit_node, caplog, monkeypatch):
-    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.republisher._FIRST_REPORT", 0.05)
-    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.republisher._NEXT_REPORT", 3600.0)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.consumer.retry_publisher._FIRST_REPORT", 0.05)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.consumer.retry_publisher._NEXT_REPORT", 3600.0)
     recover = Producer._recover
 
     async def recover_after_the_first_report(*arguments):

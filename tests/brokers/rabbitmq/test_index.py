@@ -15,9 +15,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dibs.brokers.rabbitmq.ledger import entries, index
+from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Began, Dropped, Ended, Enqueued, Entry, Interrupted, Purged, Replayed
-from dibs.brokers.rabbitmq.ledger.index import Index, Overtaken
+from dibs.brokers.rabbitmq.ledger.index import index
+from dibs.brokers.rabbitmq.ledger.index.index import Index, Overtaken
 from dibs.brokers.tables import queries
 from dibs.ledger.job_info import JobInfo
 from dibs.model.message import new_id, now_ms

@@ -37,9 +37,9 @@ from dibs.brokers.rabbitmq.ledger.entries import (
 )
 from dibs.brokers.rabbitmq.ledger.journal import Journal
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader
-from dibs.brokers.rabbitmq.queues import outcomes
-from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.queues.held import ChannelSession
+from dibs.brokers.rabbitmq.queues.consumer import outcomes
+from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
+from dibs.brokers.rabbitmq.queues.consumer.held import ChannelSession
 from dibs.brokers.url import parse
 from dibs.errors import BadURL, BrokerError, LedgerUnavailable
 from dibs.ledger.job_info import Note, Progress

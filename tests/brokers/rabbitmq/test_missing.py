@@ -12,9 +12,9 @@ from pika.channel import Channel as PikaChannel
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Consumer, Queue
-from dibs.brokers.rabbitmq.queues import subscription
-from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.queues.held import ChannelSession
+from dibs.brokers.rabbitmq.queues.consumer import subscription
+from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
+from dibs.brokers.rabbitmq.queues.consumer.held import ChannelSession
 from dibs.errors import BrokerError
 from dibs.model.backoff import Backoff
 from dibs.outcome import Done

@@ -3,7 +3,7 @@
 from contextlib import closing
 
 from dibs.brokers import faults
-from dibs.brokers.rabbitmq.queues import subscription
+from dibs.brokers.rabbitmq.queues.consumer import subscription
 from dibs.model.backoff import Backoff
 from tests.support.waiting import job, receive, until
 from tests.support.worlds_rabbitmq import RabbitWorld

@@ -18,9 +18,10 @@ import pytest
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker
 from dibs.brokers.rabbitmq.broker import RabbitBroker
-from dibs.brokers.rabbitmq.ledger import entries, index, ledger
+from dibs.brokers.rabbitmq.ledger import entries, ledger
 from dibs.brokers.rabbitmq.ledger.entries import Ended, Enqueued, Entry
-from dibs.brokers.rabbitmq.ledger.index import Index
+from dibs.brokers.rabbitmq.ledger.index import index
+from dibs.brokers.rabbitmq.ledger.index.index import Index
 from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader
 from dibs.errors import LedgerUnavailable
@@ -188,8 +189,8 @@ def test_the_other_reader_takes_over_when_the_first_one_goes(world: RabbitWorld)
 def test_a_reader_that_is_stopped_holds_up_no_other_and_harms_nothing_when_it_goes_on(
     world: RabbitWorld, is_writing: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dibs.brokers.rabbitmq.ledger.follower._DEAD_AFTER", 0.2)
-    monkeypatch.setattr("dibs.brokers.rabbitmq.ledger.indexfile._BUSY", 0.2)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.ledger.index.follower._DEAD_AFTER", 0.2)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.ledger.index.index_file._BUSY", 0.2)
     mine = world.open()
     # The reader's own thread replaces its index when it wakes, so the lock is held by another connection.
     begin = (

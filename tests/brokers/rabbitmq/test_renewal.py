@@ -17,8 +17,8 @@ from dibs.brokers import connect
 from dibs.brokers.contract import Consumer, Queue
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.queues import renewal
-from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
+from dibs.brokers.rabbitmq.queues.consumer import renewal
+from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
 from tests.support.proxy import Proxy
 from tests.support.rabbit_node import Node

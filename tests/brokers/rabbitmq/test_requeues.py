@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.rabbitmq.queues import republisher as records
+from dibs.brokers.rabbitmq.queues.consumer import retry_publisher as records
 from dibs.outcome import Done, Released
 from dibs.worker.supervisor.crashes import OF_ANY_CAUSE, judge_return
 from tests.support.waiting import is_idle_while_full, job, receive, until

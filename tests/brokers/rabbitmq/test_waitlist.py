@@ -5,9 +5,9 @@ from collections import Counter
 
 import pytest
 
-from dibs.brokers.rabbitmq.gate import waitlist
-from dibs.brokers.rabbitmq.gate.lines import LANE, Ticket
-from dibs.brokers.rabbitmq.gate.waitlist import Limits, Waitlist
+from dibs.brokers.rabbitmq.gate.leader import waitlist
+from dibs.brokers.rabbitmq.gate.leader.wait_queues import LANE, Ticket
+from dibs.brokers.rabbitmq.gate.leader.waitlist import Limits, Waitlist
 from dibs.model.keys import Keys
 
 

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from dibs.brokers.rabbitmq.amqp import codec
-from dibs.brokers.rabbitmq.queues import fastpath, wire
+from dibs.brokers.rabbitmq.queues import fast_path, wire
 from dibs.model.message import Message, new_id
 from dibs.outcome import ERROR_BYTES
 
@@ -269,8 +269,8 @@ def test_the_short_way_writes_what_the_long_way_does(
     reply_to: str | None, enqueued: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     message = msgspec.structs.replace(a_job(), enqueued=enqueued)
-    short = fastpath.encode(message, "0123-45", reply_to)
-    monkeypatch.setattr(fastpath, "encode", lambda *_: None)
+    short = fast_path.encode(message, "0123-45", reply_to)
+    monkeypatch.setattr(fast_path, "encode", lambda *_: None)
 
     long = wire.encode(message, "0123-45", reply_to=reply_to)
 
@@ -334,7 +334,7 @@ def test_the_short_way_reads_what_the_long_way_does_even_of_damaged_bytes(
         for change in (1, 0x80)
     ]
     short = [read(each) for each in damaged]
-    monkeypatch.setattr(fastpath, "decode", lambda _: None)
+    monkeypatch.setattr(fast_path, "decode", lambda _: None)
 
     long = [read(each) for each in damaged]
 
@@ -374,8 +374,8 @@ def test_tags_are_read_on_the_fast_path_as_on_the_slow_one(monkeypatch):
     message = msgspec.structs.replace(a_job(), headers={"dibs-tags": {"order": "7", "ü": ""}})
     data = wire.encode(message, "0123-45")
     fast = wire.decode(data, b"", "q", redelivered=False)
-    assert fastpath.decode(data).headers == message.headers
+    assert fast_path.decode(data).headers == message.headers
 
-    monkeypatch.setattr(fastpath, "decode", lambda _: None)
+    monkeypatch.setattr(fast_path, "decode", lambda _: None)
 
     assert wire.decode(data, b"", "q", redelivered=False) == fast

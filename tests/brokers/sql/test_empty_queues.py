@@ -7,12 +7,12 @@ from itertools import count
 import pytest
 
 from dibs.brokers.contract import DrainCheck, Queue
-from dibs.brokers.postgres import depths
-from dibs.brokers.sql import pruner
+from dibs.brokers.postgres.consumer import depths
 from dibs.brokers.sql.broker import SqlBroker
-from dibs.brokers.sqlite.depths import Depths
-from dibs.brokers.tables import errors, history
-from dibs.brokers.tables.history import Begun
+from dibs.brokers.sql.consumer import pruner
+from dibs.brokers.sqlite.consumer.depths import Depths
+from dibs.brokers.tables.ledger import errors, history
+from dibs.brokers.tables.ledger.history import Begun
 from dibs.cli.main import main
 from dibs.ledger.periods import window
 from dibs.model.message import now_ms

@@ -4,8 +4,8 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.tables import error_counts
-from dibs.brokers.tables.error_counts import Failed
+from dibs.brokers.tables.ledger import error_counts
+from dibs.brokers.tables.ledger.error_counts import Failed
 from dibs.ledger.periods import DAY, HOUR
 from dibs.model.error_groups import kind_of
 from dibs.model.message import now_ms

@@ -5,7 +5,9 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs, Done
-from dibs.brokers.sql import broker, cancel_backlog, canceller, dead, transitions
+from dibs.brokers.sql import broker, transitions
+from dibs.brokers.sql.admin import dead_letters
+from dibs.brokers.sql.flows import cancel_backlog, canceller
 from tests.brokers.sql.test_flows import count_rows
 from tests.conformance.flowing import Mill
 from tests.conftest import make_world
@@ -100,7 +102,7 @@ def test_a_worker_takes_over_when_the_caller_has_made_no_progress_for_a_while(mi
 
 
 def test_a_worker_completes_the_drop_of_a_caller_that_has_died(mill, monkeypatch):
-    monkeypatch.setattr(dead, "complete_cancels", lambda *_: None)
+    monkeypatch.setattr(dead_letters, "complete_cancels", lambda *_: None)
     job = deep(mill, mill.number.prepare(1))
     drop(mill, job)
     assert job.status() == "dead"

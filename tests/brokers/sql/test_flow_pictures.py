@@ -6,7 +6,9 @@ import pytest
 
 from dibs import Dibs, UnknownJob
 from dibs.brokers.flows.table import FlowTable
-from dibs.brokers.sql import flow_report, pictures, pruner
+from dibs.brokers.sql.consumer import pruner
+from dibs.brokers.sql.flows import pictures
+from dibs.brokers.sql.flows import report as flow_report
 from dibs.brokers.sql.transitions import Transaction
 from tests.brokers.sql.test_flows import count_rows
 from tests.conformance.flowing import Mill, shape
@@ -129,7 +131,7 @@ def test_the_picture_follows_a_replayed_letter(mill):
 def test_a_letter_that_an_older_version_has_dropped_is_noticed_within_a_day(mill, monkeypatch):
     letter, _ = with_letter(mill)
     prune(mill)
-    monkeypatch.setattr("dibs.brokers.sql.pictures.follow", lambda *_: None)
+    monkeypatch.setattr("dibs.brokers.sql.flows.pictures.follow", lambda *_: None)
 
     mill.app.control.drop([letter.id])
     prune(mill, later=2 * DAY)

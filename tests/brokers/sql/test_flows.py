@@ -7,8 +7,9 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs, Done, JobExists
-from dibs.brokers.sql import flows, pruner
-from dibs.brokers.sqlite import repairs
+from dibs.brokers.sql.consumer import pruner
+from dibs.brokers.sql.flows import changes as flows
+from dibs.brokers.sqlite.consumer import older_versions
 from dibs.outcome import FannedOut
 from dibs.tools.move.mover import Mover
 from tests.conformance.flowing import Mill
@@ -168,8 +169,8 @@ def test_a_move_leaves_unfinished_flows_and_takes_the_letters_of_finished_ones(m
 
 @pytest.mark.long
 def test_ends_that_another_program_recorded_are_found_page_by_page(local, tmp_path, monkeypatch):
-    monkeypatch.setattr(repairs, "_SWEPT_AT_ONCE", 3)
-    monkeypatch.setattr(repairs, "_COMPARE_EVERY", 0)
+    monkeypatch.setattr(older_versions, "_SWEPT_AT_ONCE", 3)
+    monkeypatch.setattr(older_versions, "_COMPARE_EVERY", 0)
     jobs = [local.total.enqueue([local.number.prepare(0).output for _ in range(4)]) for _ in range(3)]
     with closing(sqlite3.connect(tmp_path / "local.db")) as other, other:
         other.execute("UPDATE dibs_jobs SET state = 4, result = CAST('2' AS BLOB) WHERE task = 'number'")
@@ -184,7 +185,7 @@ def test_a_page_of_the_comparison_sorts_nothing_and_scans_no_table(local, tmp_pa
     local.number.enqueue(0)
 
     with closing(sqlite3.connect(tmp_path / "local.db")) as connection:
-        found = connection.execute(f"EXPLAIN QUERY PLAN {repairs._STEPS}", {"flow": "", "step": 0, "most": 1})
+        found = connection.execute(f"EXPLAIN QUERY PLAN {older_versions._STEPS}", {"flow": "", "step": 0, "most": 1})
         plan = "\n".join(row[-1] for row in found)
 
     assert "dibs_flows_open" in plan

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from dibs.brokers.postgres.connection import PostgresConnection
+from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.brokers.tables import queries
-from dibs.brokers.tables.letter_groups import summarize
+from dibs.brokers.tables.ledger.letter_groups import summarize
 from dibs.cli.filters import known_tasks
 from dibs.ledger.job_info import JobSelection
 from dibs.ledger.periods import HOUR

@@ -2,8 +2,8 @@
 
 import pytest
 
+from dibs.brokers.sql.consumer.claim_state import Outlook
 from dibs.brokers.sql.job_table import QueueHead
-from dibs.brokers.sql.outlook import Outlook
 
 NOW = 1000
 

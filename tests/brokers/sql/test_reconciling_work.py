@@ -5,9 +5,9 @@ from contextlib import closing, nullcontext
 import pytest
 
 from dibs import Dibs, Limit
-from dibs.brokers.postgres.worker_session import PostgresWorkerSession
+from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
 from dibs.brokers.reconciling import BATCH_JOBS
-from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from tests.brokers.sql.test_empty_queues import ROWS_READ
 from tests.conformance.deploying import Deployments, Worker, ids
 

@@ -5,8 +5,8 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.sql import recorder
-from dibs.brokers.tables import task_sums
+from dibs.brokers.sql.ledger import recorder
+from dibs.brokers.tables.ledger import task_sums
 from dibs.errors import ReceiptLost, StoreUnusable
 from dibs.ledger import periods
 from dibs.model.message import now_ms

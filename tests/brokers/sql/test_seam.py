@@ -53,7 +53,7 @@ def test_only_the_job_table_and_the_gate_have_statements_that_change_jobs():
         "dibs.brokers.sqlite.tables.job_table",
         "dibs.brokers.sqlite.tables.gate_table",
         "dibs.brokers.tables.pruning",  # deletes jobs that have already ended
-        "dibs.brokers.sqlite.migration",
+        "dibs.brokers.sqlite.storage.migration",
     }
 
 
@@ -74,7 +74,7 @@ def test_only_the_transitions_change_jobs_and_report_their_ends():
 
     assert modules_with(calls, SQL_BROKER) == {
         "dibs.brokers.sql.transitions",
-        "dibs.brokers.sql.flow_transitions",
+        "dibs.brokers.sql.flows.transitions",
         "dibs.brokers.sql.reconciling.revisions",
     }
 
@@ -90,5 +90,5 @@ def test_the_contract_has_one_implementation_for_sql_and_one_for_rabbitmq():
         if marks & {getattr(member, "name", None) for member in node.body}
     }
 
-    passes_on = "dibs.brokers.postgres.consumer"  # to the shared consumer, on its thread
+    passes_on = "dibs.brokers.postgres.consumer.consumer"  # to the shared consumer, on its thread
     assert {name.split(".")[2] for name in modules - {passes_on}} == {"sql", "rabbitmq"}

@@ -13,10 +13,12 @@ from typing import Any
 
 import pytest
 
-from dibs.brokers.sql import cancels, counts, dead, ledger, rows, runs
-from dibs.brokers.sql import consumer as consumers
+from dibs.brokers.sql import cancel_requests, rows
+from dibs.brokers.sql.admin import counts, dead_letters
 from dibs.brokers.sql.broker import SqlBroker
-from dibs.brokers.sqlite import depths
+from dibs.brokers.sql.consumer import consumer as consumers
+from dibs.brokers.sql.ledger import ledger, runs
+from dibs.brokers.sqlite.consumer import depths
 from dibs.brokers.sqlite.tables import job_table
 from dibs.brokers.sqlite.tables.job_table import _FINISH_RANGE, _FINISH_TOGETHER, _READY, JOBS
 from dibs.brokers.tables import pruning, queries, tags
@@ -70,24 +72,24 @@ _NAMED = defaultdict(lambda: 1)
         (job_table._REMOVE, (1, 1), "INTEGER PRIMARY KEY (rowid=?)"),
         (job_table._REQUEUE_WORKER, (1, 1, 1, 1), "INDEX dibs_running (state=? AND receipt>? AND receipt<?)"),
         (
-            dead.WINDOW,
+            dead_letters.WINDOW,
             _NAMED,
             "INDEX dibs_dead (state=? AND queue=? AND ended>? AND ended<?",
         ),
-        (dead.CAUSES, _NAMED, "INDEX dibs_dead (state=? AND queue=? AND ended>?)"),
+        (dead_letters.CAUSES, _NAMED, "INDEX dibs_dead (state=? AND queue=? AND ended>?)"),
         (runs._ADD_DEAD, (1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
-        (dead.NAMED, _NAMED, "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
-        (dead._PLACE, ("a", "a"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
-        (dead._LETTER, (1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
-        (dead.SMALL_LETTERS, ("[]",), "INTEGER PRIMARY KEY (rowid=?)"),
+        (dead_letters.NAMED, _NAMED, "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
+        (dead_letters._PLACE, ("a", "a"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
+        (dead_letters._LETTER, (1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
+        (dead_letters.SMALL_LETTERS, ("[]",), "INTEGER PRIMARY KEY (rowid=?)"),
         (job_table._REPLAY, (1, 1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
         (job_table._DROP, (1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
-        (cancels.FIND, ("[]", ""), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
+        (cancel_requests.FIND, ("[]", ""), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (job_table._CANCELLABLE, (), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (job_table._CANCEL_KEPT, (1, "a"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (job_table._CANCEL_UNKEPT, (), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
-        (cancels.END, (), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
-        (cancels.HELD, (1, 1), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
+        (cancel_requests.END, (), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
+        (cancel_requests.HELD, (1, 1), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (queries.EXISTING, ("[]", "", "b"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (ledger._RUNNERS, (1, "[]"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (queries.BY_ID, ("a", "", "b"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
@@ -145,7 +147,7 @@ def test_each_statement_is_served_by_its_index(
     assert uses(plan, index), plan
     assert not any(step.startswith("SCAN dibs_jobs") for step in plan), plan
     # Sorting the few that are running, or named by the caller, is fine.
-    if statement not in {dead.NAMED, counts._RUNNING}:
+    if statement not in {dead_letters.NAMED, counts._RUNNING}:
         assert not any("TEMP B-TREE" in step for step in plan), plan
 
 
@@ -468,7 +470,7 @@ def test_paging_goes_on_from_the_beginning_when_its_place_is_gone(broker: SqlBro
 
 
 def test_replaying_more_than_a_batch_replays_each_once(broker: SqlBroker, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dead, "BATCH", 10)
+    monkeypatch.setattr(dead_letters, "BATCH", 10)
     broker.send([job("a", str(number).encode()) for number in range(25)])
     consumer = broker.consume(["a"], limit=25)
     consumer.settle([(delivery, Dead("failed", "boom")) for delivery in receive(consumer, 25)])

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dibs.brokers.sqlite import depths
+from dibs.brokers.sqlite.consumer import depths
 from dibs.outcome import Done
 from tests.support.threadless import no_threads
 from tests.support.waiting import job, receive, until

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from dibs.brokers.sqlite import fairlock
-from dibs.brokers.sqlite.errors import Busy
-from dibs.brokers.sqlite.fairlock import FairLock
+from dibs.brokers.sqlite.storage import fair_lock
+from dibs.brokers.sqlite.storage.errors import Busy
+from dibs.brokers.sqlite.storage.fair_lock import FairLock
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.core
@@ -62,7 +62,7 @@ def test_a_stuck_line_is_passed_over_with_one_thread_however_often(
     lines: tuple[FairLock, FairLock], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, other = lines
-    monkeypatch.setattr(fairlock, "_TIMEOUT", 0.01)
+    monkeypatch.setattr(fair_lock, "_TIMEOUT", 0.01)
     other._timeout = 0.01
     before = set(threading.enumerate())
 
@@ -122,7 +122,7 @@ def test_a_line_is_passed_over_where_no_thread_can_wait_in_it(
     def fail(_: object) -> None:  # as from Python 3.12 on when it ends
         raise RuntimeError("can't create new thread at interpreter shutdown")
 
-    monkeypatch.setattr(fairlock._Waiter, "start", fail)
+    monkeypatch.setattr(fair_lock._Waiter, "start", fail)
 
     with one.turn(soon()), other.turn(soon()):
         pass

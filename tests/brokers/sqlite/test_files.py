@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from dibs.brokers.sqlite import files as files_module
-from dibs.brokers.sqlite.files import Files
+from dibs.brokers.sqlite.storage import files as files_module
+from dibs.brokers.sqlite.storage.files import Files
 
 pytestmark = pytest.mark.core
 

@@ -19,7 +19,7 @@ app, is_importing = dibs.Dibs(sys.argv[1]), threading.Event()
 fork_guard._POLL = 1.2  # lets the other thread go on from the import to opening the file
 
 def slow_down(event, arguments):
-    if event == "import" and arguments[0] == "dibs.brokers.sqlite.store":
+    if event == "import" and arguments[0] == "dibs.brokers.sqlite.storage.store":
         is_importing.set()
         time.sleep(0.5)
     elif event == "sqlite3.connect" and threading.current_thread() is not threading.main_thread():
@@ -39,7 +39,8 @@ print(os.waitstatus_to_exitcode(os.wait()[1]))
 BESIDE = """
 import ctypes, os, sqlite3, sys, threading
 import dibs
-from dibs.brokers.sqlite import caller_transaction, forking, space, store
+from dibs.brokers.sqlite import caller_transaction
+from dibs.brokers.sqlite.storage import forking, space, store
 
 url, step, kind = sys.argv[1:]
 app = dibs.Dibs(url, handover_timeout=2 if (step, kind) == ("commit", "c") else 30)  # only that child must time out

@@ -23,9 +23,10 @@ from dibs import Dibs
 from dibs.brokers.memory import database as memory
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sql.rows import NewJobs
-from dibs.brokers.sqlite import files, forking, group_commit
-from dibs.brokers.sqlite.errors import translated
-from dibs.brokers.sqlite.wal_checkpoints import Checkpoints
+from dibs.brokers.sqlite import group_commit
+from dibs.brokers.sqlite.storage import files, forking
+from dibs.brokers.sqlite.storage.errors import translated
+from dibs.brokers.sqlite.storage.wal_checkpoints import Checkpoints
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, DibsError, HandoverUncertain, JobExists, StoreGone, StoreUnusable, UsageError
 from dibs.model.message import Message, now_ms

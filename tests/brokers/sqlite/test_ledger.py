@@ -12,13 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from dibs.brokers.sql import cancels, pruner
+from dibs.brokers.sql import cancel_requests
 from dibs.brokers.sql.broker import SqlBroker
-from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.sql.consumer import pruner
+from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.sqlite import notifier, results, session
 from dibs.brokers.sqlite.results import ResultWaiter
-from dibs.brokers.tables import history
+from dibs.brokers.tables.ledger import history
 from dibs.errors import BrokerUnavailable, JobExists
 from dibs.ledger.job_info import Ending, Note, Progress
 from dibs.model.message import new_id, now_ms
@@ -534,7 +535,7 @@ def test_a_look_for_requests_is_taken_once_a_batch(world: SqliteWorld) -> None:
     consumer.settle([(delivery, Done(b"1", run=Run(1, 2))) for delivery in got])
 
     consumer._connection.set_trace_callback(None)
-    assert seen.count(cancels._REQUESTED) == 1
+    assert seen.count(cancel_requests._REQUESTED) == 1
     assert len(seen) <= 50 + 10
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.workers import Worker
 from dibs.brokers.sqlite.liveness import Liveness, Membership, examine
 from dibs.brokers.sqlite.notifier import MEMBERS, fifo_path

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from dibs import BrokerBusy, Dibs
-from dibs.brokers.sqlite import transactions
+from dibs.brokers.sqlite.storage import transactions
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.core

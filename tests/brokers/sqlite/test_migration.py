@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from dibs.brokers.sqlite import migration
-from dibs.brokers.sqlite.store import Store
+from dibs.brokers.sqlite.storage import migration
+from dibs.brokers.sqlite.storage.store import Store
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import StoreGone, StoreUnusable
 from dibs.model.message import DEFAULT_KEEP, now_ms
@@ -158,7 +158,7 @@ def test_a_process_of_the_old_version_is_told_and_changes_nothing(
     world: SqliteWorld, older: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patched:
-        patched.setattr("dibs.brokers.sqlite.store.SCHEMA_VERSION", older)
+        patched.setattr("dibs.brokers.sqlite.storage.store.SCHEMA_VERSION", older)
         patched.setattr(migration, "OLDER", ())
         patched.setattr("dibs.brokers.tables.schema.ADDITIONS", {})
         old = Store(world.path, timeout=5.0, may_create=False, may_share=False, is_checked=True)
@@ -168,7 +168,7 @@ def test_a_process_of_the_old_version_is_told_and_changes_nothing(
 
         patched.undo()
         world.open().queues()
-        patched.setattr("dibs.brokers.sqlite.store.SCHEMA_VERSION", older)
+        patched.setattr("dibs.brokers.sqlite.storage.store.SCHEMA_VERSION", older)
 
         with pytest.raises(StoreGone, match=f"changed to schema version {SCHEMA_VERSION}"), old.write(connection):
             connection.execute("UPDATE dibs_queues SET name = 'b'")
@@ -197,7 +197,7 @@ def test_who_is_killed_in_the_middle_leaves_the_old_file_and_the_next_one_migrat
 ) -> None:
     place = {"copied": "_MOVE_AWAY", "moved": "_BRING", "brought": "_BRING"}[step] + f"[{older}]"
     script = f"""
-from dibs.brokers.sqlite import migration
+from dibs.brokers.sqlite.storage import migration
 statements = migration.{place}
 class Killing:
     def __iter__(self):

@@ -10,7 +10,7 @@ import sqlalchemy
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from dibs import BrokerBusy, Dibs, JobExists, StoreUnusable, UsageError
-from dibs.brokers.sqlite import transactions
+from dibs.brokers.sqlite.storage import transactions
 from tests.support.waiting import TIMEOUT, until
 from tests.support.worlds_sqlite import Process
 

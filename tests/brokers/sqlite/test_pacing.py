@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from dibs import Dibs, Done, Limit, RetryIn, Unique
-from dibs.brokers.sql import pruner
+from dibs.brokers.sql.consumer import pruner
 from dibs.brokers.sql.gate import choosing, ordering
 from dibs.model import message
 from dibs.model.keys import Terms

@@ -9,7 +9,7 @@ import pytest
 
 from dibs import Dibs, Unique
 from dibs.brokers.sql import rows
-from dibs.brokers.sqlite import worker_session
+from dibs.brokers.sqlite.consumer import worker_session
 from dibs.errors import StoreUnusable
 from dibs.model.selection import EVERY
 from dibs.outcome import Cancelled, Dead, Done, Released, RetryIn

@@ -19,9 +19,9 @@ from pathlib import Path
 import pytest
 
 from dibs.brokers.sql.rows import NewJobs
-from dibs.brokers.sqlite import files, filesystem
-from dibs.brokers.sqlite.errors import translate
 from dibs.brokers.sqlite.group_commit import PendingWrite
+from dibs.brokers.sqlite.storage import files, filesystem
+from dibs.brokers.sqlite.storage.errors import translate
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BadURL, BrokerBusy, StoreGone, StoreUnusable
 from dibs.outcome import Done

@@ -9,9 +9,9 @@ from msgspec.structs import astuple
 
 from dibs import Dibs, Done
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.index import Index
+from dibs.brokers.rabbitmq.ledger.index.index import Index
 from dibs.brokers.sql import claims, rows
-from dibs.brokers.sqlite import repairs
+from dibs.brokers.sqlite.consumer import older_versions
 from dibs.brokers.tables import pruning, queries, schema, tags
 from dibs.ledger.job_info import JobSelection
 from dibs.model.message import now_ms
@@ -93,8 +93,8 @@ def test_tags_are_removed_with_their_job(app, work, file):
 
 
 def test_tags_that_an_older_version_left_match_nothing_and_are_swept(app, work, file, monkeypatch):
-    monkeypatch.setattr(repairs, "_SWEPT_AT_ONCE", 2)
-    monkeypatch.setattr(repairs, "_SWEEP_EVERY", 0)
+    monkeypatch.setattr(older_versions, "_SWEPT_AT_ONCE", 2)
+    monkeypatch.setattr(older_versions, "_SWEEP_EVERY", 0)
     app.enqueue_many(work.using(id=name).prepare(1) for name in "abcdefg")
     file.execute("DELETE FROM dibs_jobs WHERE id > 'b'")
     work.using(id="c").enqueue(None)

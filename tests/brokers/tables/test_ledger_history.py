@@ -8,7 +8,8 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.tables import history, schema
+from dibs.brokers.tables import schema
+from dibs.brokers.tables.ledger import history
 from dibs.ledger.periods import DAY
 from dibs.ledger.statistics import MINUTE
 from dibs.ledger.tally import MinuteSums

@@ -4,7 +4,7 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from dibs.brokers.tables import history, releases, task_sums
+from dibs.brokers.tables.ledger import history, releases, task_sums
 from dibs.ledger import periods
 from dibs.ledger.periods import DAY, HOUR
 from dibs.ledger.statistics import MINUTE

@@ -8,14 +8,14 @@ import traceback
 
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate import consumer as rabbit_consumer
-from dibs.brokers.rabbitmq.queues import checkpoints as rabbit_checkpoints
+from dibs.brokers.rabbitmq.gate.consumer import consumer as rabbit_consumer
+from dibs.brokers.rabbitmq.queues.consumer import checkpoints as rabbit_checkpoints
 from dibs.execution.run import Call, Unwatched
 from dibs.ledger.job_info import Note
 from dibs.model.checkpoints import count_snoozes
 from dibs.model.message import now_ms
 from dibs.outcome import Cancelled, Released, Run
-from dibs.schedules.members import Member
+from dibs.schedules.registrations import Member
 from tests.conformance.asking import snapshot
 from tests.support import grouping
 from tests.support.remote import CONTEXT

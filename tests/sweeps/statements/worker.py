@@ -54,7 +54,7 @@ class Plan:
 
 
 def break_sqlite(plan):
-    from dibs.brokers.sqlite.deadlocks import OwnConnection
+    from dibs.brokers.sqlite.storage.deadlocks import OwnConnection
 
     def failing(method):
         def run(connection, statement, *values):
@@ -78,7 +78,7 @@ def failing_statement(sqlstate):
 
 
 def break_postgres(plan):
-    from dibs.brokers.postgres.connection import PostgresConnection
+    from dibs.brokers.postgres.libpq.connection import PostgresConnection
 
     send, failing = PostgresConnection._send, failing_statement(plan.error)
 
@@ -91,9 +91,9 @@ def break_postgres(plan):
 def break_rabbitmq(plan):
     from dibs.brokers.rabbitmq.amqp import codec
     from dibs.brokers.rabbitmq.amqp.channel import Channel
-    from dibs.brokers.rabbitmq.queues import checkpoints, republisher
+    from dibs.brokers.rabbitmq.queues.consumer import checkpoints, retry_publisher
 
-    republisher._FIRST_REPORT, checkpoints.FIRST_WRITE = 0.5, 0.0
+    retry_publisher._FIRST_REPORT, checkpoints.FIRST_WRITE = 0.5, 0.0
     call, frames = Channel.call, Channel.frames
 
     def spoil(channel):
@@ -123,10 +123,11 @@ def break_rabbitmq(plan):
 
 def main():
     from dibs.brokers import faults
-    from dibs.brokers.sql import cancel_backlog
+    from dibs.brokers.sql.flows import cancel_backlog
     from dibs.cli.main import main as run
     from dibs.model.backoff import Backoff
-    from dibs.worker.supervisor import health, pause
+    from dibs.worker.supervisor import backoff as pause
+    from dibs.worker.supervisor.monitoring import health
     from tests.support import grouping
 
     faults.LASTS_AFTER, health._FRESH = 1.0, 0.2

@@ -13,7 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from dibs.brokers.contract import Queue
-from dibs.brokers.rabbitmq.ledger import follower
+from dibs.brokers.rabbitmq.ledger.index import follower
 from dibs.cli.main import _parser
 from dibs.model.message import new_id, now_ms
 from dibs.outcome import Dead

@@ -57,7 +57,7 @@ def test_a_member_that_waits_at_the_gate_beside_an_idle_worker_is_not_stuck(shar
 
     scenes = []
     monkeypatch.setattr("dibs.tools.doctor.snapshot._STUCK_AFTER", -1000)
-    monkeypatch.setattr("dibs.brokers.rabbitmq.gate.flow_releases.WINDOW", 1)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.gate.flows.releases.WINDOW", 1)
     with open_app(shared_world) as app:
         mill = Mill(app)
         first, waiter = mill.number.prepare(1), mill.number.prepare(2)

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from dibs.ledger.job_info import JobInfo
-from dibs.model.facts import Facts
+from dibs.model.diagnostics import Facts
 from dibs.tools.doctor.overdue import MissingJobs
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 from tests.tools.doctor.looking import found

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from dibs import Dibs
 from dibs.brokers.gate import GateReport, Group, make_report
 from dibs.client.gating import Gating
-from dibs.model.facts import Unreconciled
+from dibs.model.diagnostics import Unreconciled
 from dibs.model.keys import Keys, Terms
 from dibs.tools.doctor.limits import check_gate
 from tests.cli.test_limits import block, open_app

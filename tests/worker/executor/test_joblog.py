@@ -13,7 +13,7 @@ import pytest
 from dibs import CurrentJob, Message
 from dibs.current import RUNNING, Watch
 from dibs.outcome import LOG_LINES
-from dibs.worker.executor.joblog import JobLog
+from dibs.worker.executor.logs.job_log import JobLog
 
 pytestmark = pytest.mark.core
 

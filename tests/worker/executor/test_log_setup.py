@@ -13,7 +13,7 @@ import pytest
 
 from dibs import Dibs
 from dibs.current import RUNNING
-from dibs.worker.executor.log_setup import listen, mark_default_level
+from dibs.worker.executor.logs.log_setup import listen, mark_default_level
 from dibs.worker.executor.own_code import OwnCode
 from tests.worker.executor.test_joblog import FakeWatch, running
 

@@ -15,9 +15,9 @@ from typing import cast
 import pytest
 
 from dibs.model.message import Message
-from dibs.worker.executor import relay
 from dibs.worker.executor.ipc import SupervisorLine
-from dibs.worker.executor.relay import Relay, SlotThread
+from dibs.worker.executor.pools import relay
+from dibs.worker.executor.pools.relay import Relay, SlotThread
 from dibs.worker.frames import Start
 from tests.support.waiting import TIMEOUT, until
 

@@ -17,11 +17,11 @@ import pytest
 
 from dibs.model.message import Message
 from dibs.outcome import JobCancelled, JobTimeout
-from dibs.worker.executor.alarms import Alarms
-from dibs.worker.executor.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
 from dibs.worker.executor.ipc import SupervisorLine
-from dibs.worker.executor.notes import ProgressSender
-from dibs.worker.executor.watch import FunctionWatch, Interrupter
+from dibs.worker.executor.runs.alarms import Alarms
+from dibs.worker.executor.runs.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
+from dibs.worker.executor.runs.notes import ProgressSender
+from dibs.worker.executor.runs.watch import FunctionWatch, Interrupter
 from dibs.worker.frames import Frame, RecycleRequest
 from tests.support.threadless import no_threads
 
@@ -333,7 +333,7 @@ def test_a_tracer_still_works_after_an_interrupt_was_taken_back():
     """Python 3.11 loops for ever in a traced call while it expects an asynchronous exception."""
     script = (
         "import sys, threading, types\n"
-        "from dibs.worker.executor.interrupters import ThreadInterrupter\n"
+        "from dibs.worker.executor.runs.interrupters import ThreadInterrupter\n"
         "ThreadInterrupter(None).settle(types.SimpleNamespace(is_raised=True, thread=threading.get_ident()))\n"
         "sys.settrace(lambda *_: None)\n"
         "(lambda: print('traced'))()\n"

@@ -6,7 +6,7 @@ import pytest
 
 from dibs import Done, Message
 from dibs.outcome import Run
-from dibs.worker.supervisor.activity import Activity
+from dibs.worker.supervisor.monitoring.activity import Activity
 
 pytestmark = pytest.mark.core
 

@@ -14,16 +14,16 @@ from dibs.functions.decorated import make_signature
 from dibs.ledger.job_info import Note, Progress
 from dibs.model.checkpoints import UNSAVED, Saved, follows_death, mark_resumed, read_saved, with_checkpoint
 from dibs.model.message import Delivery
-from dibs.worker.executor import save_wait, saves
-from dibs.worker.executor import watch as watch_module
-from dibs.worker.executor.notes import ProgressSender
-from dibs.worker.executor.watch import ExecutorWatch
+from dibs.worker.executor.runs import save_wait, saves
+from dibs.worker.executor.runs import watch as watch_module
+from dibs.worker.executor.runs.notes import ProgressSender
+from dibs.worker.executor.runs.watch import ExecutorWatch
 from dibs.worker.frames import SaveRequest
-from dibs.worker.supervisor import note_collector
 from dibs.worker.supervisor.cancelling import final
-from dibs.worker.supervisor.child import Child
 from dibs.worker.supervisor.crashes import OF_ANY_CAUSE, OF_DEATHS, judge_return, prepare_rerun
-from dibs.worker.supervisor.report import report
+from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.features import note_collector
+from dibs.worker.supervisor.monitoring.report import report
 
 pytestmark = pytest.mark.core
 

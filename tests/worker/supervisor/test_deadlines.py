@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from dibs.worker.frames import CancelRuns, TimerStarted
-from dibs.worker.supervisor.deadlines import Cancels, TimeLimits
+from dibs.worker.supervisor.executors.deadlines import Cancels, TimeLimits
 
 pytestmark = pytest.mark.core
 

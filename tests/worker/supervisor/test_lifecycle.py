@@ -2,7 +2,7 @@
 
 import pytest
 
-from dibs.worker.supervisor.lifecycle import Lifecycle
+from dibs.worker.supervisor.executors.lifecycle import Lifecycle
 
 pytestmark = pytest.mark.core
 

@@ -7,7 +7,7 @@ import pytest
 from dibs.model.message import Delivery, Message
 from dibs.system import permits
 from dibs.worker.frames import FrameReader, RecycleRequest, pack
-from dibs.worker.supervisor.link import Channels, Link
+from dibs.worker.supervisor.executors.link import Channels, Link
 
 pytestmark = pytest.mark.core
 

@@ -14,14 +14,14 @@ from dibs import BadOption, CurrentJob
 from dibs.ledger.job_info import Note, Progress
 from dibs.model.message import Delivery, Message
 from dibs.outcome import LOG_LINES
-from dibs.worker.executor.alarms import Alarms
 from dibs.worker.executor.ipc import SupervisorLine
-from dibs.worker.executor.notes import ProgressSender
-from dibs.worker.executor.watch import ExecutorWatch
+from dibs.worker.executor.runs.alarms import Alarms
+from dibs.worker.executor.runs.notes import ProgressSender
+from dibs.worker.executor.runs.watch import ExecutorWatch
 from dibs.worker.frames import Frame, ProgressFrame
 from dibs.worker.supervisor.broker_client import BrokerClient
-from dibs.worker.supervisor.child import Child
-from dibs.worker.supervisor.note_collector import NoteCollector
+from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.features.note_collector import NoteCollector
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.core

@@ -5,10 +5,10 @@ from types import SimpleNamespace
 import pytest
 
 from dibs import Dead, Message
-from dibs.worker.supervisor import outcome_sender
-from dibs.worker.supervisor.deadlines import TimeLimits
-from dibs.worker.supervisor.lifecycle import Lifecycle
-from dibs.worker.supervisor.outcome_sender import OutcomeSender
+from dibs.worker.supervisor.executors.deadlines import TimeLimits
+from dibs.worker.supervisor.executors.lifecycle import Lifecycle
+from dibs.worker.supervisor.monitoring import outcome_sender
+from dibs.worker.supervisor.monitoring.outcome_sender import OutcomeSender
 
 pytestmark = pytest.mark.core
 

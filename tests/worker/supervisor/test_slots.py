@@ -14,10 +14,10 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Dead, Outcome, Released, RetryIn, Run
-from dibs.worker.supervisor.child import Child
 from dibs.worker.supervisor.crashes import CRASH_LIMIT, OF_ANY_CAUSE, OF_DEATHS, RedeliveryLimits
-from dibs.worker.supervisor.executor_process import ExecutorExit
-from dibs.worker.supervisor.lifecycle import Lifecycle
+from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.executors.executor_process import ExecutorExit
+from dibs.worker.supervisor.executors.lifecycle import Lifecycle
 from dibs.worker.supervisor.prefetch import PrefetchWindow
 from dibs.worker.supervisor.slots import Slots
 

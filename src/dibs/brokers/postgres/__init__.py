@@ -1,5 +1,5 @@
 """`postgresql://`: the SQL broker's engine for a PostgreSQL server.
 
 `engine.py` and `session.py` implement `dibs.brokers.sql.engine`. `database.py` opens every connection,
-`connection.py` runs statements on one, and `installer.py` creates the objects of `schema/`.
+`libpq/connection.py` runs statements on one, and `installer.py` creates the objects of `schema/`.
 """

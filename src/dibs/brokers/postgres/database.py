@@ -9,9 +9,10 @@ import time
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from dibs.brokers.postgres import binding, errors, installer, login, url_options
+from dibs.brokers.postgres import errors, installer, url_options
 from dibs.brokers.postgres.clock import ServerClock
-from dibs.brokers.postgres.connection import PostgresConnection
+from dibs.brokers.postgres.libpq import binding, login
+from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.brokers.postgres.statements import REPLACED
 from dibs.brokers.postgres.statements.queue_list import with_unlisted
 from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, StoreUnusable

@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from dibs.brokers.contract import READ_ON, Capabilities, Consumer
-from dibs.brokers.postgres import diagnostics, installer, trial
-from dibs.brokers.postgres.connection import PostgresConnection
+from dibs.brokers.postgres import installer
+from dibs.brokers.postgres.admin import diagnostics, storage_check
 from dibs.brokers.postgres.database import Database
+from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.brokers.postgres.producer import BODY_BYTES, FREQUENT, Producer
 from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.postgres.shared_session import SharedSession
@@ -20,14 +21,14 @@ from dibs.brokers.sql.engine import CAPABILITIES, Engine
 from dibs.brokers.sql.rows import NewJobs
 from dibs.errors import AccessRefused, BrokerBusy, BrokerUnavailable
 from dibs.ledger.job_info import Ending
-from dibs.model.facts import Facts
+from dibs.model.diagnostics import Facts
 from dibs.model.url import Address
 from dibs.process.lazy_property import LazyProperty
 
 if TYPE_CHECKING:
-    from dibs.brokers.postgres.caller_session import CallerSessions
-    from dibs.brokers.postgres.caller_transaction import CallerTransactions
-    from dibs.brokers.postgres.consumer import PostgresConsumer
+    from dibs.brokers.postgres.caller.session import CallerSessions
+    from dibs.brokers.postgres.caller.transaction import CallerTransactions
+    from dibs.brokers.postgres.consumer.consumer import PostgresConsumer
     from dibs.brokers.postgres.results import Results
 
 #: The most seconds that a health check waits for each step.
@@ -80,7 +81,7 @@ class PostgresEngine(Engine):
 
     def consume(self, queues: Sequence[str], *, prefix: str) -> Consumer:
         """See `Engine.consume`. The shared connection is closed until its next use, so that a worker has only one."""
-        from dibs.brokers.postgres.consumer import PostgresConsumer  # noqa: PLC0415 -- producers do not need it
+        from dibs.brokers.postgres.consumer.consumer import PostgresConsumer  # noqa: PLC0415 -- producers do not need it
 
         self._shared.close()
         consumer = PostgresConsumer(self._database, queues, prefix=prefix)
@@ -106,7 +107,7 @@ class PostgresEngine(Engine):
             return  # this worker needs no further connection, and its own errors still fail its probes
         timeout = min(self._database.timeout, _CHECK_TIMEOUT)
         with self._shared.lend(timeout) as session:
-            trial.run(session, self._database)
+            storage_check.run(session, self._database)
 
     def _can_connect(self) -> bool:
         """Open the shared connection with one attempt, because a probe cannot wait for a server that is full."""
@@ -143,13 +144,13 @@ class PostgresEngine(Engine):
 
     @LazyProperty
     def _callers(self) -> CallerTransactions:
-        from dibs.brokers.postgres.caller_transaction import CallerTransactions  # noqa: PLC0415
+        from dibs.brokers.postgres.caller.transaction import CallerTransactions  # noqa: PLC0415
 
         return CallerTransactions(self._database, self._shared.lend)
 
     @LazyProperty
     def _caller_sessions(self) -> CallerSessions:
-        from dibs.brokers.postgres.caller_session import CallerSessions  # noqa: PLC0415
+        from dibs.brokers.postgres.caller.session import CallerSessions  # noqa: PLC0415
 
         return CallerSessions(self._database, self._shared.lend)
 

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from dibs.brokers.postgres.binding import storable
+from dibs.brokers.postgres.libpq.binding import storable
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.gate.parking import gated_ids
 from dibs.brokers.sql.rows import shift

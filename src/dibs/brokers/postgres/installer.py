@@ -13,8 +13,8 @@ import time
 from importlib import resources
 
 from dibs.brokers.postgres import rights, url_options
-from dibs.brokers.postgres.binding import dollar_quote, literal, qualify, quote
-from dibs.brokers.postgres.connection import PostgresConnection
+from dibs.brokers.postgres.libpq.binding import dollar_quote, literal, qualify, quote
+from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.errors import BrokerBusy, StoreGone
 from dibs.model.url import Address
 from dibs.text import notices

@@ -1,4 +1,4 @@
-"""Reads what the server knows about workers: whether one is alive, and its status. `liveness.py` writes both."""
+"""Reads from the server whether a worker is alive, and its status. `consumer/liveness.py` writes both."""
 
 from __future__ import annotations
 

@@ -16,9 +16,9 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
-from dibs.brokers.postgres import enqueueing, errors, timeouts, typed_enqueue
-from dibs.brokers.postgres.connection import Cursor, PostgresConnection
+from dibs.brokers.postgres import enqueueing, errors, fast_path, timeouts
 from dibs.brokers.postgres.database import Database
+from dibs.brokers.postgres.libpq.connection import Cursor, PostgresConnection
 from dibs.brokers.postgres.shared_session import SharedSession
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction, transaction
@@ -42,7 +42,7 @@ _MANY_MEMBERS = 15_000
 _LOCK_TIMEOUT, _REPEATED_LOCK_TIMEOUT = 1.0, 0.05
 _LIMIT_WAITS = "SELECT set_config('lock_timeout', ?, true)"
 #: Parsing and planning it would take a tenth of the time of an enqueue.
-FREQUENT = (typed_enqueue.ONE,)
+FREQUENT = (fast_path.ONE,)
 # The default method, pglz, would take most of the time of a large job. Readers get plain bytes either way.
 _PREFER_LZ4 = "SELECT dibs_prefer_compression_1('lz4')"
 #: The server compresses rows from about this size.
@@ -210,7 +210,7 @@ class Producer:
         """Queue the statement that stores a call's jobs."""
         jobs, notify = call.jobs, self._database.may_notify
         skew = call.skew = self._database.clock.skew
-        encoded = typed_enqueue.to_call(jobs, skew=skew, is_new_queue=bool(new_queues), notify=notify)
+        encoded = fast_path.to_call(jobs, skew=skew, is_new_queue=bool(new_queues), notify=notify)
         if encoded is None:
             encoded = enqueueing.ENQUEUE, (enqueueing.encode(jobs, skew=skew, queues=new_queues, notify=notify),)
             connection.timeout += timeouts.seconds_for(len(jobs.members))

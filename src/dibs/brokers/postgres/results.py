@@ -15,12 +15,12 @@ from concurrent.futures import Future
 from contextlib import AbstractContextManager
 
 from dibs.brokers.postgres import wakeups
-from dibs.brokers.postgres.binding import quote
-from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.database import Database
+from dibs.brokers.postgres.libpq.binding import quote
+from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.gate import merges
-from dibs.brokers.sql.watchers import FORGOTTEN, Watchers
+from dibs.brokers.sql.ledger.watchers import FORGOTTEN, Watchers
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable
 from dibs.ledger.job_info import Ending
 from dibs.process.closing import close_with

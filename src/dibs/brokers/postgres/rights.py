@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from dibs.brokers.postgres.binding import literal, quote
+from dibs.brokers.postgres.libpq.binding import literal, quote
 
 #: Takes the schema's name. Returns NULL if dibs is not installed there, and otherwise a JSON list of the rights that
 #: the role lacks. `to_regclass` also sees a table that is newer than the snapshot, but it fails without USAGE.

@@ -6,10 +6,10 @@ from contextlib import AbstractContextManager, suppress
 
 from dibs.brokers.faults import WorkersUnknown
 from dibs.brokers.postgres import peers, wakeups
-from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.errors import ConnectionLost
-from dibs.brokers.postgres.job_table import PostgresJobTable
+from dibs.brokers.postgres.libpq.connection import PostgresConnection
+from dibs.brokers.postgres.tables.job_table import PostgresJobTable
 from dibs.brokers.sql.changes import Changes
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.workers import Worker

@@ -12,9 +12,9 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 
-from dibs.brokers.postgres import login
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.errors import ConnectionLost
+from dibs.brokers.postgres.libpq import login
 from dibs.brokers.postgres.session import PostgresSession
 from dibs.errors import BrokerBusy, BrokerError
 from dibs.process.deadlines import limited, wait_while_answered

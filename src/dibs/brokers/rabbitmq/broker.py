@@ -28,7 +28,7 @@ from dibs.brokers.rabbitmq.queues.topology import FLOWS, GATE, LOST, Names, Topo
 from dibs.brokers.rabbitmq.url_options import Retention, read_retention
 from dibs.errors import AccessRefused, BadOption, BrokerUnavailable, LedgerUnavailable, UnknownQueue, UsageError
 from dibs.model import sizes
-from dibs.model.facts import Facts, ManagementFacts
+from dibs.model.diagnostics import Facts, ManagementFacts
 from dibs.model.headers import FLOW
 from dibs.model.message import Message, now_ms
 from dibs.model.names import DEAD_SUFFIX, REMEMBERED_QUEUES, is_family
@@ -41,12 +41,12 @@ from dibs.system.forks import PID, PerProcess
 
 # These are imported on first use: importing all of them takes longer than a query of the ledger.
 if TYPE_CHECKING:
-    from dibs.brokers.rabbitmq.admin.deadletters import DeadQueue
+    from dibs.brokers.rabbitmq.admin.dead_letters import DeadQueue
     from dibs.brokers.rabbitmq.admin.move_sink import RabbitSink
     from dibs.brokers.rabbitmq.admin.move_source import RabbitSource
-    from dibs.brokers.rabbitmq.gate.consumer import GatedConsumer
+    from dibs.brokers.rabbitmq.gate.consumer.consumer import GatedConsumer
     from dibs.brokers.rabbitmq.gate.context import GateContext
-    from dibs.brokers.rabbitmq.gate.flows import RabbitFlows
+    from dibs.brokers.rabbitmq.gate.flows.report import RabbitFlows
     from dibs.brokers.rabbitmq.gate.operations import RabbitGate
     from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
     from dibs.brokers.rabbitmq.queues.producer import Producer
@@ -131,7 +131,7 @@ class RabbitBroker:
                 has_flows |= FLOW in message.headers
         producer = self._producer()
         if has_flows:
-            from dibs.brokers.rabbitmq.queues.flow_batch import mixed_batch  # noqa: PLC0415
+            from dibs.brokers.rabbitmq.queues.flows.batch import mixed_batch  # noqa: PLC0415
 
             batch, messages = mixed_batch(
                 messages, self._names, reply_to=self.reply_queue, is_call=merges, has_ledger=self._has_ledger
@@ -158,8 +158,8 @@ class RabbitBroker:
 
     def consume(self, queues: Sequence[str], *, limit: int) -> GatedConsumer:
         """Begin to receive from these queues. See `Broker.consume`."""
-        from dibs.brokers.rabbitmq.gate.consumer import GatedConsumer  # noqa: PLC0415
-        from dibs.brokers.rabbitmq.queues.receiver import Receiver  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.gate.consumer.consumer import GatedConsumer  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver  # noqa: PLC0415
         from dibs.brokers.rabbitmq.schedules.scheduler import RabbitScheduler  # noqa: PLC0415
 
         streams = self._streams if self._has_ledger else None
@@ -325,7 +325,7 @@ class RabbitBroker:
     @property
     def flows(self) -> RabbitFlows:
         """What the gate's owner knows about flows. See `Broker.flows`."""
-        from dibs.brokers.rabbitmq.gate.flows import RabbitFlows  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.gate.flows.report import RabbitFlows  # noqa: PLC0415
 
         return RabbitFlows(self.gate)
 
@@ -518,8 +518,8 @@ class RabbitBroker:
             producer.flush_ledger()
 
     def _dead_letters(self, queue: str) -> DeadQueue:
-        from dibs.brokers.rabbitmq.admin.deadletters import DeadQueue  # noqa: PLC0415
-        from dibs.brokers.rabbitmq.admin.deadscan import DeadScan  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.admin.dead_letters import DeadQueue  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.admin.dead_scan import DeadScan  # noqa: PLC0415
 
         scan = partial(
             DeadScan, queue, self._names, self._address, may_declare=self._may_declare, timeout=self._timeout

@@ -20,24 +20,26 @@ from dibs.brokers.contract import (
     QueueInfo,
     ignore_batch,
 )
-from dibs.brokers.sql import cancels, counts, pauses, queue_list
-from dibs.brokers.sql.canceller import complete_cancels
-from dibs.brokers.sql.dead import BATCH, DeadLetters, write_batch
+from dibs.brokers.sql import cancel_requests, queue_list
+from dibs.brokers.sql.admin import counts
+from dibs.brokers.sql.admin.dead_letters import BATCH, DeadLetters, write_batch
+from dibs.brokers.sql.admin.moving import SqlSink, SqlSource
+from dibs.brokers.sql.admin.purging import purge
+from dibs.brokers.sql.app_scope import CLAIM, Ownership
 from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.sql.failover import at_most_once, repeatable
+from dibs.brokers.sql.flows.canceller import complete_cancels
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.gate.report import SqlGate
-from dibs.brokers.sql.ledger import SqlLedger
-from dibs.brokers.sql.moving import SqlSink, SqlSource
-from dibs.brokers.sql.ownership import CLAIM, Ownership
-from dibs.brokers.sql.paused_jobs import set_pause
-from dibs.brokers.sql.purging import purge
+from dibs.brokers.sql.ledger.ledger import SqlLedger
+from dibs.brokers.sql.pauses import pause_table
+from dibs.brokers.sql.pauses.paused_jobs import set_pause
 from dibs.brokers.sql.rows import NewJobs
-from dibs.brokers.sql.schedules import SqlSchedules
+from dibs.brokers.sql.schedules.store import SqlSchedules
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.tables import queries
 from dibs.errors import BrokerError, UnknownQueue
-from dibs.model.facts import Facts
+from dibs.model.diagnostics import Facts
 from dibs.model.message import Message
 from dibs.model.names import is_family
 from dibs.model.pauses import PausedTask
@@ -47,7 +49,7 @@ from dibs.text.commands import command
 from dibs.text.spelling import nearest
 
 if TYPE_CHECKING:
-    from dibs.brokers.sql.flow_report import SqlFlows
+    from dibs.brokers.sql.flows.report import SqlFlows
     from dibs.ledger.audit import AuditRecord
 
 # Served by the primary key.
@@ -195,7 +197,7 @@ class SqlBroker:
     @repeatable
     def paused_tasks(self) -> list[PausedTask]:
         with self._engine.session() as session, session.read():
-            return list(pauses.read(session.connection, self._prefix, session.jobs.skew).values())
+            return list(pause_table.read(session.connection, self._prefix, session.jobs.skew).values())
 
     @at_most_once
     def retry(self, ids: Sequence[str]) -> list[str]:
@@ -233,7 +235,7 @@ class SqlBroker:
 
     @at_most_once
     def record_action(self, record: AuditRecord) -> None:
-        from dibs.brokers.tables import audit  # noqa: PLC0415 -- only operators need it
+        from dibs.brokers.tables.ledger import audit  # noqa: PLC0415 -- only operators need it
 
         with self._engine.session() as session, session.write():
             prefix = self._ownership.prefix_of(session.connection, record.targets)
@@ -252,7 +254,7 @@ class SqlBroker:
     @property
     def flows(self) -> SqlFlows:
         """The links between the jobs of flows."""
-        from dibs.brokers.sql.flow_report import SqlFlows  # noqa: PLC0415 -- most programs have no flows
+        from dibs.brokers.sql.flows.report import SqlFlows  # noqa: PLC0415 -- most programs have no flows
 
         return SqlFlows(self._engine, self._prefix, has_app=self._ownership.has_app)
 
@@ -297,7 +299,7 @@ class SqlBroker:
     @repeatable
     def _find_pending(self, ids: Collection[str]) -> Collection[str]:
         with self._engine.session() as session, session.read():
-            return cancels.find_pending(session.connection, ids)
+            return cancel_requests.find_pending(session.connection, ids)
 
     def _dead_letters(self, queue: str) -> DeadLetters:
         self._check(queue)

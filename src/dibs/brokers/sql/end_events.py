@@ -10,7 +10,7 @@ import functools
 from collections.abc import Callable, Sequence
 
 from dibs.brokers.sql.changes import JobEnded
-from dibs.brokers.sql.schedule_table import ScheduleTable, lock_name
+from dibs.brokers.sql.schedules.schedule_table import ScheduleTable, lock_name
 from dibs.brokers.tables.connection import Connection
 from dibs.model.headers import SCHEDULE
 from dibs.model.message import now_ms

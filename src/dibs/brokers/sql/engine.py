@@ -20,11 +20,11 @@ from dibs.brokers.sql.rows import MAX_BODY_BYTES, NewJobs
 from dibs.brokers.sql.settlement import Receipt, Settled
 from dibs.brokers.sql.workers import Worker
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.history import Begun
+from dibs.brokers.tables.ledger.history import Begun
 from dibs.errors import BrokerError
 from dibs.ledger.job_info import Ending
 from dibs.ledger.snapshot import WorkerInfo
-from dibs.model.facts import Facts
+from dibs.model.diagnostics import Facts
 from dibs.model.message import Delivery, now_ms
 
 _T = TypeVar("_T")

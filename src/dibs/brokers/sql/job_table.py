@@ -19,8 +19,8 @@ from dibs.brokers.sql.claims import Claim
 from dibs.brokers.sql.gate.table import GateTable
 from dibs.brokers.sql.settlement import Receipt, Settlement
 from dibs.brokers.sql.split_batch import SplitBatch
-from dibs.brokers.tables import history
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.ledger import history
 from dibs.brokers.tables.states import DELAYED, DUE, PARKED, READY, RUNNING, STALLED
 from dibs.ledger.tally import MinuteSums
 from dibs.model.message import Message, now_ms
@@ -45,7 +45,8 @@ COUNT_DUE = " + ".join(
     for part in WAITING["ready"][1:]
 )
 
-#: Why waiting jobs get another due time. `set_aside.py` explains "set aside"; "spread" is for a replay with a rate.
+#: Why waiting jobs get another due time. `pauses/search.py` explains "set aside"; "spread" is for a replay with a
+#: rate.
 Rescheduling = Literal["set aside", "resume", "retry", "spread"]
 #: The jobs to which each change applies. A job may have moved on since it was found.
 RESCHEDULABLE: dict[Rescheduling, str] = {

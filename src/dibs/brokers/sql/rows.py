@@ -19,9 +19,9 @@ from dibs.brokers.tables.schema import select_list
 from dibs.brokers.tables.states import DEAD, DELAYED, PENDING, READY, STALLED
 from dibs.errors import JobExists, MessageTooLarge
 from dibs.ledger.job_info import BODY_BYTES
-from dibs.model.codec import ENCODER
 from dibs.model.headers import FLOW
 from dibs.model.message import Message, now_ms
+from dibs.model.serialization.codec import ENCODER
 from dibs.model.sizes import HEADER_DEPTH
 from dibs.outcome import DeadLetter
 
@@ -30,7 +30,7 @@ STATE_BITS = 2
 #: The largest body. SQLite refuses rows over a billion bytes by default; this leaves room for headers and an error.
 MAX_BODY_BYTES = 512 * 1024 * 1024
 #: The least seconds for which a member of a flow is kept, so that an end which an older version records is seen.
-#: The steps of a finished flow are kept as long. After that, `pictures.py` has its picture.
+#: The steps of a finished flow are kept as long. After that, `flows/pictures.py` has its picture.
 FLOW_KEEP = 600.0
 
 
@@ -143,7 +143,7 @@ class NewJobs:
                     "Nothing was stored. Store large data elsewhere and pass a reference."
                 )
         if members := [message for message in messages if FLOW in message.headers]:
-            from dibs.brokers.sql.pending import to_stored  # noqa: PLC0415 -- most programs have no flows
+            from dibs.brokers.sql.flows.pending import to_stored  # noqa: PLC0415 -- most programs have no flows
 
             self.members, self.messages = members, to_stored(messages)
         self.rows = [to_row(message, prefix) for message in self.messages]

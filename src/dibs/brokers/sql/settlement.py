@@ -10,13 +10,13 @@ from msgspec.structs import replace
 
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.changes import JobEnded
-from dibs.brokers.sql.runs import RunRow
+from dibs.brokers.sql.ledger.runs import RunRow
 from dibs.brokers.sql.split_batch import SplitBatch
 from dibs.brokers.tables.states import DELAYED, READY
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE, body_note
 from dibs.model.headers import CHECKPOINT, STARTED
 from dibs.model.message import Delivery, Message, now_ms
-from dibs.model.starts import with_void_mark
+from dibs.model.start_marks import with_void_mark
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, Released, RetryIn, Run
 
 #: `Delivery.receipt`: the job's `seq`, and the number that identifies its claim.

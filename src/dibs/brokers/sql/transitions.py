@@ -5,7 +5,7 @@
 
 The methods of `Transaction` follow a job's life. The consequences are written once, after them:
 `_insert` for a new job, `line_up` for a job that waits, `_requeue` for a job that lost its holder, and `_end` for
-every way in which a job ends. `flow_transitions.py` has those for the other jobs of a flow, and
+every way in which a job ends. `flows/transitions.py` has those for the other jobs of a flow, and
 `reconciling/revisions.py` those of new keys. Only two shortcuts of an engine bypass this module: the insert and the
 exchange of plain jobs, which have no consequences but wake-ups and statistics.
 """
@@ -23,13 +23,16 @@ from msgspec.structs import replace
 from dibs.brokers import pacing
 from dibs.brokers.batches import ungrouped
 from dibs.brokers.contract import CancelAnswer, PurgeState
-from dibs.brokers.sql import cancels, claims, end_events, pauses, rows, runs, set_aside, snoozes, workers
+from dibs.brokers.sql import cancel_requests, claims, end_events, rows, snoozes, workers
 from dibs.brokers.sql.changes import ALL, Changes, EndStatus, JobEnded
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.gate import merges, ordering, parking
 from dibs.brokers.sql.gate.pace_table import UnusedStart
 from dibs.brokers.sql.gate.table import unindex
 from dibs.brokers.sql.job_table import Cutoff, JobTable, Place, Removed, Rescheduling
+from dibs.brokers.sql.ledger import runs
+from dibs.brokers.sql.pauses import pause_table as pauses
+from dibs.brokers.sql.pauses import search as set_aside
 from dibs.brokers.sql.settlement import Receipt, Settled, Settlement
 from dibs.brokers.sql.split_batch import SplitBatch, split
 from dibs.brokers.tables import pruning, tags
@@ -42,11 +45,11 @@ from dibs.model.merging import Merges, is_debounced
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.pauses import PausedTask, next_check
 from dibs.model.selection import visible_tags
-from dibs.model.starts import with_start_mark
+from dibs.model.start_marks import with_start_mark
 from dibs.outcome import DeadLetter, Done, FannedOut, Released, RetryIn
 
 if TYPE_CHECKING:
-    from dibs.brokers.sql.flow_transitions import FlowTransitions
+    from dibs.brokers.sql.flows.transitions import FlowTransitions
 
 _ADD_QUEUE = "INSERT INTO dibs_queues (name) VALUES (?) ON CONFLICT DO NOTHING"
 
@@ -322,7 +325,9 @@ class Transaction:
             jobs = {given: found.get(job_id, job_id) for given, job_id in jobs.items()}
             if new := set(found.values()) - ids:
                 locked = {*locked, *self._jobs.lock_jobs(self._connection, new)}
-        answers, receipts = cancels.request(self._connection, jobs, locked, prefix=self._prefix, now=self._jobs.now())
+        answers, receipts = cancel_requests.request(
+            self._connection, jobs, locked, prefix=self._prefix, now=self._jobs.now()
+        )
         self.changes.cancelling.update(receipt >> workers.CLAIM_BITS for receipt in receipts)
         self._cancel_requested([jobs[given] for given, answer in answers.items() if answer == "cancelled"])
         return answers
@@ -495,7 +500,7 @@ class Transaction:
         if settlement.logs:
             runs.store_logs(self._connection, settlement.logs)
         if settlement.failed:
-            from dibs.brokers.sql import failures  # noqa: PLC0415 -- producers do not need it
+            from dibs.brokers.sql.ledger import failures  # noqa: PLC0415 -- producers do not need it
 
             failures.record(self._connection, settlement.failed, prefix=self._prefix, now=self._jobs.now())
 
@@ -573,18 +578,18 @@ class Transaction:
 
     def _apply_cancels(self, ids: Iterable[str]) -> set[str]:
         """Resolve the cancel requests for jobs that have stopped running, and return the ids that had one."""
-        requested = cancels.requested(self._connection)
+        requested = cancel_requests.requested(self._connection)
         if requested and (requested := requested.intersection(ids)):
             self._cancel_requested(requested)
         return requested
 
     def _cancel_requested(self, ids: Collection[str]) -> None:
         """Cancel these jobs, which have a request and do not run, with the jobs that they wait for."""
-        pending = cancels.find_pending(self._connection, ids)
+        pending = cancel_requests.find_pending(self._connection, ids)
         waiting = self.flows().find_waiting(pending) if pending else []
         if waiting:
             self.changes.marked.update(step.job for step in waiting)
-            cancels.withdraw(self._connection, self.changes.marked)
+            cancel_requests.withdraw(self._connection, self.changes.marked)
         members = _members(self._resolve_requests())
         if waiting or members:
             self.flows().cancel(waiting, members)
@@ -593,7 +598,7 @@ class Transaction:
         """Cancel members of any namespace, or ask their workers to. The caller tells their flows about the ends."""
         locked = self._jobs.lock_jobs(self._connection, ids)
         jobs = {job_id: job_id for job_id in ids}
-        _, receipts = cancels.request(self._connection, jobs, locked, prefix="", now=self._jobs.now())
+        _, receipts = cancel_requests.request(self._connection, jobs, locked, prefix="", now=self._jobs.now())
         self.changes.cancelling.update(receipt >> workers.CLAIM_BITS for receipt in receipts)
         return _members(self._resolve_requests())
 
@@ -604,7 +609,7 @@ class Transaction:
         events = _events(cancelled, "cancelled")
         self._end_waiting(events, deleted=[job.id for job in cancelled if job.keep <= 0])
         self.changes.has_private_end |= any(job.private for job in cancelled)
-        cancels.delete_resolved(self._connection)
+        cancel_requests.delete_resolved(self._connection)
         return events
 
     def _delete(self, events: list[JobEnded], ids: Collection[str]) -> None:
@@ -634,7 +639,7 @@ class Transaction:
 
     def flows(self, prefix: str | None = None) -> FlowTransitions:
         """Return the transitions of flows. New flows get the namespace `prefix`, by default the transaction's."""
-        from dibs.brokers.sql.flow_transitions import FlowTransitions  # noqa: PLC0415 -- most programs have no flows
+        from dibs.brokers.sql.flows.transitions import FlowTransitions  # noqa: PLC0415 -- most programs have no flows
 
         return FlowTransitions(self, self._connection, self._jobs, self._prefix if prefix is None else prefix)
 

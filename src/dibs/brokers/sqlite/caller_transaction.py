@@ -14,18 +14,18 @@ from typing import Any, NoReturn
 
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction
-from dibs.brokers.sqlite.deadlocks import file_of
-from dibs.brokers.sqlite.errors import Busy, translated
 from dibs.brokers.sqlite.group_commit import outcome_of
 from dibs.brokers.sqlite.savepoints import keep_open
-from dibs.brokers.sqlite.store import busy_text, check_known, check_owner, open_connection
+from dibs.brokers.sqlite.storage.deadlocks import file_of
+from dibs.brokers.sqlite.storage.errors import Busy, translated
+from dibs.brokers.sqlite.storage.store import busy_text, check_known, check_owner, open_connection
+from dibs.brokers.sqlite.storage.transactions import begin
 from dibs.brokers.sqlite.tables.job_table import JOBS
-from dibs.brokers.sqlite.transactions import begin
 from dibs.brokers.tables import schema
 from dibs.errors import BadOption, BrokerBusy, DibsError, StoreUnusable, UsageError
 from dibs.process.lending import Lent
 
-#: In older versions, a checkpoint of the caller's connection can corrupt the file. See `wal_checkpoints.py`.
+#: In older versions, a checkpoint of the caller's connection can corrupt the file. See `storage/wal_checkpoints.py`.
 _SAFE_CHECKPOINTS = (3, 51, 3)
 
 

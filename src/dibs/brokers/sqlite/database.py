@@ -9,13 +9,13 @@ import threading
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 
-from dibs.brokers.sqlite.deadlocks import refuse_reentry
+from dibs.brokers.sqlite.consumer.worker_session import SqliteWorkerSession
 from dibs.brokers.sqlite.group_commit import GroupCommit
 from dibs.brokers.sqlite.notifier import IdleWorkers
 from dibs.brokers.sqlite.results import ResultWaiter, Waiters
 from dibs.brokers.sqlite.session import SqliteSession
-from dibs.brokers.sqlite.store import Store
-from dibs.brokers.sqlite.worker_session import SqliteWorkerSession
+from dibs.brokers.sqlite.storage.deadlocks import refuse_reentry
+from dibs.brokers.sqlite.storage.store import Store
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable
 from dibs.process.closing import close_with
 from dibs.process.deadlines import limited

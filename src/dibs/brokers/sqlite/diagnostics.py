@@ -19,16 +19,16 @@ from pathlib import Path
 import msgspec
 
 from dibs.brokers.sql.workers import Worker, read_all, receipts_of
-from dibs.brokers.sqlite import migration
-from dibs.brokers.sqlite.errors import is_corrupt, translate
-from dibs.brokers.sqlite.filesystem import check_mount, check_synced, explain_read_only, is_shared
 from dibs.brokers.sqlite.liveness import HELD, Liveness, examine, lock_path
-from dibs.brokers.sqlite.locks import readers, writers
-from dibs.brokers.sqlite.path_checks import check_place, check_reachable
+from dibs.brokers.sqlite.storage import migration
+from dibs.brokers.sqlite.storage.errors import is_corrupt, translate
+from dibs.brokers.sqlite.storage.filesystem import check_mount, check_synced, explain_read_only, is_shared
+from dibs.brokers.sqlite.storage.locks import readers, writers
+from dibs.brokers.sqlite.storage.path_checks import check_place, check_reachable
 from dibs.brokers.tables.schema import SCHEMA_VERSION, read_version, statements
 from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, READY, RUNNING
 from dibs.errors import BrokerError, StoreUnusable
-from dibs.model.facts import FileFacts, StoreFacts, WorkerRow
+from dibs.model.diagnostics import FileFacts, StoreFacts, WorkerRow
 from dibs.system.files import HAS_MODES, disk_space, file_uri
 from dibs.system.mounts import find_filesystem
 from dibs.system.processes import is_stopped

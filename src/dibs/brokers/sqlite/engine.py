@@ -13,22 +13,23 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from dibs.brokers.contract import Capabilities
-from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.engine import CAPABILITIES, Engine
 from dibs.brokers.sql.rows import NewJobs
-from dibs.brokers.sql.trial import try_jobs
-from dibs.brokers.sqlite import caller_transaction, diagnostics, forking
+from dibs.brokers.sql.storage_check import try_jobs
+from dibs.brokers.sqlite import caller_transaction, diagnostics
 from dibs.brokers.sqlite.database import OpenDatabase
-from dibs.brokers.sqlite.deadlocks import TIMEOUT, blocks_wal, refuse_deadlock, refuse_reentry
 from dibs.brokers.sqlite.group_commit import PendingWrite
-from dibs.brokers.sqlite.permissions import open_file
 from dibs.brokers.sqlite.session import SqliteSession
-from dibs.brokers.sqlite.space import Space
-from dibs.brokers.sqlite.store import Store, check_path
+from dibs.brokers.sqlite.storage import forking
+from dibs.brokers.sqlite.storage.deadlocks import TIMEOUT, blocks_wal, refuse_deadlock, refuse_reentry
+from dibs.brokers.sqlite.storage.permissions import open_file
+from dibs.brokers.sqlite.storage.space import Space
+from dibs.brokers.sqlite.storage.store import Store, check_path
 from dibs.brokers.tables.schema import SCHEMA_VERSION, write_version
 from dibs.errors import BrokerBusy, DibsError
 from dibs.ledger.job_info import Ending
-from dibs.model.facts import Facts
+from dibs.model.diagnostics import Facts
 from dibs.model.url import Address
 from dibs.process.interruptions import ensuring
 from dibs.system.forks import PerProcess
@@ -101,7 +102,7 @@ class SqliteEngine(Engine):
 
         If no transaction is open, one is begun, as the `sqlite3` module does before an INSERT. Idle workers notice
         the jobs within a second of the commit. Before SQLite 3.51.3, the connection's automatic checkpoints are
-        switched off; see `wal_checkpoints.py`. See `caller_transaction.unwrap` for the kinds of connections.
+        switched off; see `storage/wal_checkpoints.py`. See `caller_transaction.unwrap` for the kinds of connections.
 
         Raises:
             UsageError: the connection is to another file, or is in autocommit mode without a transaction.

@@ -20,10 +20,10 @@ from pathlib import Path
 
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction
-from dibs.brokers.sqlite import deadlocks
-from dibs.brokers.sqlite.errors import is_uncertain
 from dibs.brokers.sqlite.notifier import IdleWorkers
-from dibs.brokers.sqlite.store import Store
+from dibs.brokers.sqlite.storage import deadlocks
+from dibs.brokers.sqlite.storage.errors import is_uncertain
+from dibs.brokers.sqlite.storage.store import Store
 from dibs.brokers.sqlite.tables.job_table import FAULTS, INSERT_ONE, JOBS
 from dibs.errors import BrokerBusy, BrokerError, DibsError, HandoverUncertain
 from dibs.model.names import REMEMBERED_QUEUES

@@ -25,10 +25,10 @@ from dibs.brokers.sql.workers import CLAIM_BITS, Worker, receipts_of
 from dibs.brokers.sqlite import restores
 from dibs.brokers.sqlite.notifier import MEMBERS, IdleWorkers, fifo_path
 from dibs.brokers.sqlite.peer_monitor import PeerMonitor
-from dibs.brokers.sqlite.permissions import make_directory, make_file
-from dibs.brokers.sqlite.space import shrinking
-from dibs.brokers.sqlite.store import Store
-from dibs.brokers.sqlite.wal_checkpoints import WAL_BYTES, wal_bytes
+from dibs.brokers.sqlite.storage.permissions import make_directory, make_file
+from dibs.brokers.sqlite.storage.space import shrinking
+from dibs.brokers.sqlite.storage.store import Store
+from dibs.brokers.sqlite.storage.wal_checkpoints import WAL_BYTES, wal_bytes
 from dibs.brokers.tables.states import RUNNING
 from dibs.errors import BrokerBusy, BrokerError, StoreGone
 from dibs.model.message import now_ms

@@ -13,7 +13,7 @@ import zlib
 from collections.abc import Iterable
 from pathlib import Path
 
-from dibs.brokers.sqlite.permissions import open_file
+from dibs.brokers.sqlite.storage.permissions import open_file
 from dibs.system.fifos import poke
 from dibs.system.files import write_at
 

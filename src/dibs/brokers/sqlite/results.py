@@ -15,10 +15,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from dibs.brokers.sql.gate import merges
-from dibs.brokers.sql.watchers import FORGOTTEN, Watchers
-from dibs.brokers.sqlite.forking import NO_FORK
+from dibs.brokers.sql.ledger.watchers import FORGOTTEN, Watchers
 from dibs.brokers.sqlite.notifier import map_file, mask_of
-from dibs.brokers.sqlite.store import Store
+from dibs.brokers.sqlite.storage.forking import NO_FORK
+from dibs.brokers.sqlite.storage.store import Store
 from dibs.errors import BrokerError, BrokerUnavailable
 from dibs.ledger.job_info import Ending
 from dibs.process.readable import is_readable

@@ -14,12 +14,12 @@ import msgspec
 from dibs.brokers.sql.changes import Changes
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.workers import Worker
-from dibs.brokers.sqlite import deadlocks, errors, space
 from dibs.brokers.sqlite.liveness import Liveness, examine, snapshot_path
-from dibs.brokers.sqlite.locks import writers
 from dibs.brokers.sqlite.notifier import CANCELS, IdleWorkers, fifo_path
 from dibs.brokers.sqlite.results import Waiters
-from dibs.brokers.sqlite.store import Store
+from dibs.brokers.sqlite.storage import deadlocks, errors, space
+from dibs.brokers.sqlite.storage.locks import writers
+from dibs.brokers.sqlite.storage.store import Store
 from dibs.brokers.sqlite.tables.job_table import JOBS, SqliteJobTable
 from dibs.errors import BrokerError
 from dibs.ledger.snapshot import WorkerInfo

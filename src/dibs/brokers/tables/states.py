@@ -14,7 +14,7 @@
 
 Times are in ms since 1970. Parked, pending and stalled jobs have no state of their own, because older workers must
 leave them alone: to those they are delayed jobs that never become due. `brokers.sql.gate` explains parking, and
-`brokers.sql.pending` the other two.
+`brokers.sql.flows.pending` the other two.
 
 Statements rely on the order of the states: `state < RUNNING` waits, `state < DEAD` has not ended, and
 `state >= DONE` is pruned in time. They must have a state in their text and not as a parameter, because a database

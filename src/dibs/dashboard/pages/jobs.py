@@ -16,8 +16,8 @@ from dibs.ledger.job_info import ENDED, STATUSES, Page, Status
 from dibs.model.message import now_ms, to_datetime
 from dibs.operations.argument_scan import NOT_INSIDE
 from dibs.operations.finding import Found
+from dibs.operations.reports.status import StatusSnapshot
 from dibs.operations.search import JobFilters
-from dibs.operations.status import StatusSnapshot
 from dibs.text.spelling import nearest
 
 _ROWS = 50

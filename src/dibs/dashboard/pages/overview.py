@@ -18,9 +18,9 @@ from dibs.dashboard.wording import duration, number
 from dibs.dashboard.zones import shown_zone
 from dibs.ledger import periods, slots
 from dibs.ledger.statistics import MINUTE, Minute
-from dibs.model.ranges import Range
-from dibs.operations.status import StatusSnapshot
-from dibs.operations.stuck import Stuck, find_stuck
+from dibs.model.parsing.ranges import Range
+from dibs.operations.reports.status import StatusSnapshot
+from dibs.operations.reports.stuck import Stuck, find_stuck
 
 _DEFAULT_RANGE = "1h"
 #: How far back the timeline goes, in ms.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dibs.brokers.contract import Broker
 from dibs.brokers.flows.rules import SEEN
-from dibs.operations import audit
+from dibs.operations.actions import audit
 from dibs.operations.flows.report import MOST_DRAWN
 
 

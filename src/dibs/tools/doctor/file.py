@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dibs.model.facts import FileFacts, StoreFacts
+from dibs.model.diagnostics import FileFacts, StoreFacts
 from dibs.model.url import of_file
 from dibs.system.files import HAS_MODES
 from dibs.system.identity import user_id

@@ -6,7 +6,7 @@ from typing import Literal
 
 import msgspec
 
-from dibs.model.facts import ServerFacts
+from dibs.model.diagnostics import ServerFacts
 from dibs.text.commands import shell
 
 #: "problem": jobs are lost, stuck or refused, or soon will be. "warning": they may be. "note": information.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from urllib.parse import quote
 
-from dibs.model.facts import PostgresFacts, SnapshotHolder
+from dibs.model.diagnostics import PostgresFacts, SnapshotHolder
 from dibs.text.commands import url_setting
 from dibs.text.spelling import list_names
 from dibs.tools.doctor.finding import Finding, count

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from dibs.model.facts import Denial, ServerFacts
+from dibs.model.diagnostics import Denial, ServerFacts
 from dibs.text.commands import shell
 from dibs.tools.doctor.finding import Finding
 from dibs.tools.doctor.snapshot import DoctorSnapshot

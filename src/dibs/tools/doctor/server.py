@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 
 from dibs.model.checkpoints import CHECKPOINT_BYTES
-from dibs.model.facts import PolicyFacts, ServerFacts
+from dibs.model.diagnostics import PolicyFacts, ServerFacts
 from dibs.text.commands import shell
 from dibs.tools.doctor.finding import Finding
 from dibs.tools.doctor.snapshot import DoctorSnapshot

@@ -16,12 +16,12 @@ from dibs.functions.annotations import BadAnnotation
 from dibs.ledger.job_info import Backlog, JobInfo, JobSelection, Status
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import Minute
-from dibs.model.facts import Facts
+from dibs.model.diagnostics import Facts
 from dibs.model.headers import FLOW
 from dibs.model.names import family_of, is_family
 from dibs.model.pauses import PausedTask
+from dibs.operations.reports.status import LedgerUnread, RollCall, call_roll, gather_status, refresh_within
 from dibs.operations.schedule_report import describe
-from dibs.operations.status import LedgerUnread, RollCall, call_roll, gather_status, refresh_within
 from dibs.schedules.info import ScheduleInfo
 from dibs.schedules.records import Definition, Record
 from dibs.text.commands import command

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dibs.model.facts import Difference, ServerFacts
+from dibs.model.diagnostics import Difference, ServerFacts
 from dibs.model.names import DEAD_SUFFIX
 from dibs.tools.doctor.finding import Finding, count, delete_queue
 from dibs.tools.doctor.snapshot import DoctorSnapshot

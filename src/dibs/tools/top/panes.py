@@ -9,7 +9,7 @@ import msgspec
 from dibs.brokers.contract import QueueInfo
 from dibs.ledger.slots import busy, running
 from dibs.ledger.snapshot import Running, WorkerInfo, total_memory
-from dibs.operations.flow_place import shown_status
+from dibs.operations.flows.place import shown_status
 from dibs.operations.tag_search import format_tags
 from dibs.tools.top import wording
 from dibs.tools.top.cells import Span, StyledLine, cut, fit, left, one_line, right, width_of

@@ -16,7 +16,7 @@ from dibs.app import Dibs
 from dibs.errors import DibsError
 from dibs.model.backoff import Backoff
 from dibs.model.message import now_ms
-from dibs.operations import audit, reach
+from dibs.operations.actions import audit, impact
 from dibs.tools.top.cells import one_line
 from dibs.tools.top.snapshot import TopSnapshot, look
 from dibs.tools.top.view import Operation
@@ -148,5 +148,5 @@ def carry_out(app: Dibs, operation: Operation) -> str:
 
 
 def _others(action: str) -> str:
-    clause = reach.as_clause(action, audit.others(action))
+    clause = impact.as_clause(action, audit.others(action))
     return clause and f"; {clause}"

@@ -12,9 +12,9 @@ from dibs.ledger.forecast import Forecast
 from dibs.ledger.job_info import JobInfo, Page
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import MINUTE, Failure, Minute
-from dibs.model.raised import gist
-from dibs.operations.forecast import forecast_queues
-from dibs.operations.status import gather_app_status
+from dibs.model.tracebacks import gist
+from dibs.operations.reports.forecast import forecast_queues
+from dibs.operations.reports.status import gather_app_status
 from dibs.operations.tag_hints import explain_no_match
 from dibs.tools.top.cells import one_line
 

@@ -27,19 +27,19 @@ from dibs.system import inspection
 from dibs.system.green import has_green_threads
 from dibs.task import AnyTask, Task
 from dibs.worker.executor import stacks
-from dibs.worker.executor.alarms import Alarms
-from dibs.worker.executor.explanations import explain_loop
 from dibs.worker.executor.greenlets import find_gevent, start_new_thread
 from dibs.worker.executor.importing import absolute_url
 from dibs.worker.executor.ipc import SupervisorLine
-from dibs.worker.executor.isolation import Isolation
-from dibs.worker.executor.leftovers import Leftovers
-from dibs.worker.executor.log_setup import listen
 from dibs.worker.executor.logins import serve_logins
-from dibs.worker.executor.notes import ProgressSender
+from dibs.worker.executor.logs.log_setup import listen
 from dibs.worker.executor.own_code import OwnCode
-from dibs.worker.executor.start_wait import StartWait
-from dibs.worker.executor.watch import FunctionWatch, Interrupter
+from dibs.worker.executor.runs.alarms import Alarms
+from dibs.worker.executor.runs.explanations import explain_loop
+from dibs.worker.executor.runs.isolation import Isolation
+from dibs.worker.executor.runs.leftovers import Leftovers
+from dibs.worker.executor.runs.notes import ProgressSender
+from dibs.worker.executor.runs.start_wait import StartWait
+from dibs.worker.executor.runs.watch import FunctionWatch, Interrupter
 from dibs.worker.frames import Overruled, Ready, Revise, Revised, Setup, Start, StartFailed, TasksLoaded, TimerStarted
 from dibs.worker.other_apps import advise_unknown, find_other_apps
 
@@ -76,7 +76,7 @@ def find_async(app: Dibs, lifespan: Lifespan) -> str | None:
 
 
 class Executor:
-    """The state and the steps that `thread_pool.py` and `asyncio_pool.py` share."""
+    """The state and the steps that `pools/thread_pool.py` and `pools/asyncio_pool.py` share."""
 
     def __init__(
         self, line: SupervisorLine, app: Dibs, setup: Setup, isolation: Isolation, leftovers: Leftovers

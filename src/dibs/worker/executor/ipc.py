@@ -28,9 +28,9 @@ from dibs.system.permits import close, keep_private, poll_with_permits, take
 from dibs.system.polling import poll_for
 from dibs.system.sockets import send_socket
 from dibs.text.logformat import one_line
+from dibs.worker.executor.logs.outcome_writer import OutcomeWriter
 from dibs.worker.executor.memory_limit import MemoryLimit
 from dibs.worker.executor.outbox import Outbox
-from dibs.worker.executor.outcome_writer import OutcomeWriter
 from dibs.worker.frames import (
     CancelRuns,
     Finished,

@@ -22,26 +22,26 @@ from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.deaths import with_follow_ups
 from dibs.model.message import Delivery, now_ms
 from dibs.model.privacy import PrivateTasks
-from dibs.model.starts import MarkAnswer
+from dibs.model.start_marks import MarkAnswer
 from dibs.model.url import Address
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn, Run
 from dibs.process.readable import is_readable
-from dibs.schedules.members import Member
+from dibs.schedules.registrations import Member
 from dibs.worker.frames import Ready, Revised, TasksLoaded
 from dibs.worker.options import WorkerOptions
-from dibs.worker.supervisor.child import Child
+from dibs.worker.supervisor.backoff import RetryPause
 from dibs.worker.supervisor.consuming import consume
 from dibs.worker.supervisor.crashes import OF_ANY_CAUSE, OF_DEATHS
-from dibs.worker.supervisor.outcome_sender import OutcomeSender
-from dibs.worker.supervisor.passing import Passing
-from dibs.worker.supervisor.pause import RetryPause
-from dibs.worker.supervisor.reconciling import Reconciling
-from dibs.worker.supervisor.report import ids, report
-from dibs.worker.supervisor.scheduling import Scheduling
+from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.features.reconciling import Reconciling
+from dibs.worker.supervisor.features.scheduling import Scheduling
+from dibs.worker.supervisor.monitoring.outcome_sender import OutcomeSender
+from dibs.worker.supervisor.monitoring.report import ids, report
+from dibs.worker.supervisor.rerouting import Passing
 
 if TYPE_CHECKING:
     from dibs.metrics.tally import OutcomeCounters
-    from dibs.worker.supervisor.dead_pruner import DeadPruner
+    from dibs.worker.supervisor.features.dead_pruner import DeadPruner
 
 log = logging.getLogger("dibs.worker")
 
@@ -119,7 +119,7 @@ class BrokerClient:
         self.scheduling.start(self._consumer.schedule(member), is_burst=options.is_burst)
         self.reconciling = Reconciling(self._consumer.reconcile(member), member, ready)
         if ready.keep_dead is not None:
-            from dibs.worker.supervisor.dead_pruner import DeadPruner  # noqa: PLC0415 -- most apps do not need it
+            from dibs.worker.supervisor.features.dead_pruner import DeadPruner  # noqa: PLC0415 -- most apps do not need it
 
             own = connect(address, namespace=ready.namespace, may_declare=ready.may_declare, may_create=False)
             self._pruner = DeadPruner(own, self.queues, ready.keep_dead, is_burst=options.is_burst)

@@ -1,7 +1,7 @@
 """Cancels the jobs that this worker holds.
 
-An unstarted job ends at once, and a running job is interrupted in its executor. `watchdog.py` handles jobs that
-ignore the interrupt.
+An unstarted job ends at once, and a running job is interrupted in its executor. `watchdog.py` handles jobs
+that ignore the interrupt.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from dibs.model.message import Delivery
 from dibs.outcome import Cancelled, FannedOut, Outcome, Released, RetryIn
 from dibs.worker.options import INTERRUPT_TIMEOUT
 from dibs.worker.supervisor.broker_client import BrokerClient
-from dibs.worker.supervisor.child import Child
+from dibs.worker.supervisor.executors.child import Child
 from dibs.worker.supervisor.slots import Slots
 
 

@@ -21,10 +21,10 @@ from dibs.model.checkpoints import count_crash, excuse, mark_resumed
 from dibs.model.headers import SNOOZE_REASON
 from dibs.model.keys import read_keys
 from dibs.model.message import Delivery, without_headers
-from dibs.model.starts import bury_lost_run, has_start_mark
+from dibs.model.start_marks import bury_lost_run, has_start_mark
 from dibs.outcome import Dead, Outcome, Released, RetryIn, Run
 from dibs.worker.frames import TimerStarted
-from dibs.worker.supervisor.executor_process import ExecutorExit
+from dibs.worker.supervisor.executors.executor_process import ExecutorExit
 
 #: A job is buried after this many crashes without a new checkpoint, and after `_MOST_CRASHES` in any case.
 CRASH_LIMIT = 3

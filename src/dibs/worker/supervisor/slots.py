@@ -10,9 +10,8 @@ from collections.abc import Collection, Sequence
 
 from dibs.brokers.batches import Ended, Group, join, parts_of
 from dibs.model.message import Delivery
-from dibs.model.starts import has_start_mark
+from dibs.model.start_marks import has_start_mark
 from dibs.outcome import Cancelled, Released
-from dibs.worker.supervisor.child import Child
 from dibs.worker.supervisor.crashes import (
     KEPT_FREE,
     OF_DEATHS,
@@ -24,7 +23,8 @@ from dibs.worker.supervisor.crashes import (
     put_off,
     rate_interval,
 )
-from dibs.worker.supervisor.executor_process import ExecutorExit
+from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.executors.executor_process import ExecutorExit
 
 #: A backlog is cut into about this many pieces for each executor, so that its groups stay large. A batch is a backlog
 #: if it has over `_FEW` jobs more than the worker has slots.

@@ -26,7 +26,7 @@ from dibs.brokers.url import read, scheme_of
 from dibs.errors import AppNotFound, DibsError
 from dibs.ledger.job_info import Note
 from dibs.model.headers import CHECKPOINT
-from dibs.model.starts import bury_lost_run, has_start_mark
+from dibs.model.start_marks import bury_lost_run, has_start_mark
 from dibs.outcome import Cancelled, Outcome, Released
 from dibs.system.children import reap_orphans
 from dibs.system.cpus import usable_cpus
@@ -54,29 +54,29 @@ from dibs.worker.frames import (
     Warned,
 )
 from dibs.worker.options import WorkerOptions
-from dibs.worker.supervisor.activity import Activity
-from dibs.worker.supervisor.awaited_saves import AwaitedSaves
+from dibs.worker.supervisor.backoff import RetryPause
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.cancelling import Canceller, final
-from dibs.worker.supervisor.child import Child
-from dibs.worker.supervisor.executor_process import ExecutorExit, make_room_for
+from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.executors.executor_process import ExecutorExit, make_room_for
+from dibs.worker.supervisor.executors.slow_starts import SlowStarts
+from dibs.worker.supervisor.executors.template import Template
+from dibs.worker.supervisor.features.awaited_saves import AwaitedSaves
+from dibs.worker.supervisor.features.note_collector import NoteCollector
+from dibs.worker.supervisor.features.start_marks import StartMarker
 from dibs.worker.supervisor.logins import ExecutorLogin, LoginLine
-from dibs.worker.supervisor.note_collector import NoteCollector
-from dibs.worker.supervisor.pause import RetryPause
+from dibs.worker.supervisor.monitoring.activity import Activity
+from dibs.worker.supervisor.monitoring.report import ids, suggest_cancel
+from dibs.worker.supervisor.monitoring.snapshots import SnapshotPublisher
+from dibs.worker.supervisor.monitoring.stacks import StackTaker
 from dibs.worker.supervisor.prefetch import BATCHES, most_held
-from dibs.worker.supervisor.report import ids, suggest_cancel
 from dibs.worker.supervisor.shutdown import STOP_TIMEOUT, Shutdown, end_executors
 from dibs.worker.supervisor.signals import Signals, Stopped
 from dibs.worker.supervisor.slots import Slots
-from dibs.worker.supervisor.slow_starts import SlowStarts
-from dibs.worker.supervisor.snapshots import SnapshotPublisher
-from dibs.worker.supervisor.stacks import StackTaker
-from dibs.worker.supervisor.start_marks import StartMarker
-from dibs.worker.supervisor.template import Template
 from dibs.worker.supervisor.watchdog import Watchdog
 
 if TYPE_CHECKING:
-    from dibs.worker.supervisor.health import Health
+    from dibs.worker.supervisor.monitoring.health import Health
 
 log = logging.getLogger("dibs.worker")
 
@@ -143,7 +143,7 @@ class Supervisor:
         self._serving: AbstractContextManager[None] = nullcontext()
         self._listening = ExitStack()
         if options.metrics:
-            from dibs.worker.supervisor import health, probes  # noqa: PLC0415 -- an HTTP server takes 4 MB
+            from dibs.worker.supervisor.monitoring import health, probes  # noqa: PLC0415 -- takes 4 MB
 
             self._health = health.Health(self._client, self._snapshots, self._shutdown)
             self._serving = probes.serving(options.metrics, self._health)

@@ -8,9 +8,9 @@ from dibs.brokers.flows import records
 from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Ended, Replayed
 from dibs.brokers.rabbitmq.ledger.history.job import JobHistory
 from dibs.brokers.rabbitmq.ledger.history.outcomes import ENDS
-from dibs.brokers.rabbitmq.queues import flow_outcomes
-from dibs.brokers.rabbitmq.queues.flow_batch import REPLAY_STEP, advance
-from dibs.brokers.rabbitmq.queues.held import GatedReceipt, key_of
+from dibs.brokers.rabbitmq.queues.consumer import flow_outcomes
+from dibs.brokers.rabbitmq.queues.consumer.held import GatedReceipt, key_of
+from dibs.brokers.rabbitmq.queues.flows.batch import REPLAY_STEP, advance
 from dibs.model.covering import COVERS
 from dibs.model.flows import Stencil, membership_of, with_membership
 from dibs.model.keys import to_header

@@ -5,13 +5,14 @@ from collections import deque
 
 import msgspec
 
-from dibs.brokers.rabbitmq.gate import backlog, protocol
-from dibs.brokers.rabbitmq.gate.leader_state import LeaderState
+from dibs.brokers.rabbitmq.gate import protocol
+from dibs.brokers.rabbitmq.gate.consumer.worker_state import WorkerState
+from dibs.brokers.rabbitmq.gate.leader import backlog
+from dibs.brokers.rabbitmq.gate.leader.state import LeaderState
 from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, Offer, Question
-from dibs.brokers.rabbitmq.gate.worker_state import WorkerState
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Merged
-from dibs.brokers.rabbitmq.queues.stamp import Stamp, new_stamp
+from dibs.brokers.rabbitmq.queues.gate_stamp import Stamp, new_stamp
 from dibs.model.keys import Keys, with_keys
 from dibs.model.message import Message
 

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from dibs.brokers.flows import records
-from dibs.brokers.rabbitmq.gate import flow_state
+from dibs.brokers.rabbitmq.gate.flows import state as flow_state
 from dibs.model.keys import Keys
 from tests.brokers.rabbitmq.gate.flow_simulation import FlowServer, member
 from tests.brokers.rabbitmq.gate.simulation import LIMITED, SKIPPING, UNIQUE

@@ -5,22 +5,22 @@ from types import SimpleNamespace
 
 import pytest
 
-from dibs.brokers.rabbitmq.gate.backlog import GatedJobs
+from dibs.brokers.rabbitmq.gate.decisions.barriers import Markers, Orphans
 from dibs.brokers.rabbitmq.gate.decisions.cancelling import Canceller
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.debouncing import Debouncer
 from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
-from dibs.brokers.rabbitmq.gate.decisions.markers import Markers, Orphans
 from dibs.brokers.rabbitmq.gate.decisions.merging import Merger
 from dibs.brokers.rabbitmq.gate.decisions.renewals import RENEW_AFTER, Renewals
 from dibs.brokers.rabbitmq.gate.decisions.reports import Reports
 from dibs.brokers.rabbitmq.gate.decisions.step import Step
 from dibs.brokers.rabbitmq.gate.decisions.takeover import RESIGN_AFTER, Takeover
+from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJobs
+from dibs.brokers.rabbitmq.gate.leader.waitlist import Waitlist
+from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry
 from dibs.brokers.rabbitmq.gate.protocol import CancelNotice, Gone, Marker
-from dibs.brokers.rabbitmq.gate.waitlist import Waitlist
-from dibs.brokers.rabbitmq.gate.worker_registry import WorkerRegistry
 from dibs.brokers.rabbitmq.ledger.control import ControlState
-from dibs.brokers.rabbitmq.queues.stamp import Stamp
+from dibs.brokers.rabbitmq.queues.gate_stamp import Stamp
 from dibs.errors import BrokerUnavailable
 from dibs.model.keys import Keys, with_keys
 from dibs.model.message import Message

@@ -5,7 +5,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from dibs import Dibs, Header, Limit, Unique
-from dibs.model.facts import Unreconciled
+from dibs.model.diagnostics import Unreconciled
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.everyday("rabbitmq"), pytest.mark.parametrize("world", ["rabbitmq"], indirect=True)]

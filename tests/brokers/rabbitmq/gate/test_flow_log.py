@@ -8,7 +8,9 @@ import pytest
 from dibs import Dibs, Done
 from dibs.brokers import faults
 from dibs.brokers.flows.contract import FlowSummary
-from dibs.brokers.rabbitmq.gate import flow_link, flow_releases, flow_state
+from dibs.brokers.rabbitmq.gate.flows import link as flow_link
+from dibs.brokers.rabbitmq.gate.flows import releases as flow_releases
+from dibs.brokers.rabbitmq.gate.flows import state as flow_state
 from dibs.errors import BrokerError
 from dibs.model.backoff import Backoff
 from tests.conformance.asking import a_run

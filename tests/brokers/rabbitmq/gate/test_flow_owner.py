@@ -8,7 +8,9 @@ import pytest
 
 from dibs.brokers.flows import records
 from dibs.brokers.flows.records import Record
-from dibs.brokers.rabbitmq.gate import flow_reader, flow_releases, flow_state
+from dibs.brokers.rabbitmq.gate.flows import reader as flow_reader
+from dibs.brokers.rabbitmq.gate.flows import releases as flow_releases
+from dibs.brokers.rabbitmq.gate.flows import state as flow_state
 from dibs.brokers.rabbitmq.gate.protocol import LogPart, Marker
 from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Dropped, Ended
 from dibs.ledger.job_info import Progress

@@ -6,10 +6,10 @@ import msgspec
 import pytest
 
 from dibs import Dibs, Done, Limit
+from dibs.brokers.rabbitmq.gate.consumer.worker_state import WorkerState
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, Offer, Order
-from dibs.brokers.rabbitmq.gate.worker_state import WorkerState
-from dibs.brokers.rabbitmq.ledger import standstill
-from dibs.brokers.rabbitmq.queues.stamp import new_token
+from dibs.brokers.rabbitmq.ledger import health as standstill
+from dibs.brokers.rabbitmq.queues.gate_stamp import new_token
 from dibs.model.keys import MAX_RUNNING, Keys
 from tests.conformance.asking import snapshot
 from tests.conformance.gated import API, work

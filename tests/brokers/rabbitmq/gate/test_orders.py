@@ -6,9 +6,10 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate import flow_releases, flow_state
 from dibs.brokers.rabbitmq.gate.decisions import renewals
-from dibs.brokers.rabbitmq.queues import stamp
+from dibs.brokers.rabbitmq.gate.flows import releases as flow_releases
+from dibs.brokers.rabbitmq.gate.flows import state as flow_state
+from dibs.brokers.rabbitmq.queues import gate_stamp
 from dibs.brokers.rabbitmq.queues.batch import batch_of
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.model.keys import Keys, Terms, with_keys
@@ -62,7 +63,7 @@ def test_a_key_stays_closed_until_the_retry_is_read(server, as_members, dies):
     queue.is_slow = False
     server.run()
     assert [(job.message.id, job.message.attempt) for job in worker.jobs.values()] == [("a", 2)]
-    assert stamp.POSITION not in worker.message("a").headers
+    assert gate_stamp.POSITION not in worker.message("a").headers
 
 
 @either_kind
@@ -149,8 +150,8 @@ def test_a_move_takes_a_retry_before_the_jobs_behind_it(server):
 
 def test_the_jobs_of_a_batch_get_rising_places_from_a_coarse_clock(monkeypatch):
     places = []
-    monkeypatch.setattr(stamp.time, "time_ns", lambda: 10**18)
-    monkeypatch.setattr(stamp.wire, "encode", lambda *_, gate, **__: places.append(gate["place"]))
+    monkeypatch.setattr(gate_stamp.time, "time_ns", lambda: 10**18)
+    monkeypatch.setattr(gate_stamp.wire, "encode", lambda *_, gate, **__: places.append(gate["place"]))
 
     batch_of([with_keys(Message(body=b"", queue="q", id=job_id), ORDERED) for job_id in "abc"], Names(""))
 

@@ -7,14 +7,14 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.rabbitmq.gate import backlog
+from dibs.brokers.rabbitmq.gate.consumer.reservation import Reservation
 from dibs.brokers.rabbitmq.gate.decisions import lineup, renewals, takeover
-from dibs.brokers.rabbitmq.gate.intake import Intake
+from dibs.brokers.rabbitmq.gate.leader import backlog
+from dibs.brokers.rabbitmq.gate.leader.intake import Intake
+from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry
 from dibs.brokers.rabbitmq.gate.protocol import Order
-from dibs.brokers.rabbitmq.gate.reservation import Reservation
-from dibs.brokers.rabbitmq.gate.worker_registry import WorkerRegistry
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.queues.stamp import new_stamp
+from dibs.brokers.rabbitmq.queues.gate_stamp import new_stamp
 from dibs.errors import BrokerUnavailable
 from dibs.model.keys import Keys
 from tests.brokers.rabbitmq.gate.simulation import MAX_SILENCE, SKIPPING, UNIQUE, Server

@@ -8,7 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from dibs.brokers.gate import KeyChoice
-from dibs.brokers.rabbitmq.gate import flow_state, pace_book
+from dibs.brokers.rabbitmq.gate.flows import state as flow_state
+from dibs.brokers.rabbitmq.gate.leader import rate_state
 from dibs.brokers.rabbitmq.gate.protocol import Paces, Question
 from dibs.model.keys import MAX_RUNNING, Keys, RateOverride
 from tests.brokers.rabbitmq.gate.flow_simulation import FlowServer
@@ -163,7 +164,7 @@ def test_declined_jobs_give_their_starts_back(server, is_owner_replaced):
 )
 def test_a_declined_job_gives_its_start_back_as_far_as_later_starts_allow(steps, opens):
     """A letter starts a job, a minus declines it, and a dot is half an hour."""
-    book, terms, now = pace_book.PaceBook("owner"), replace(SLOW.own_terms, burst=3), 0
+    book, terms, now = rate_state.PaceBook("owner"), replace(SLOW.own_terms, burst=3), 0
     book.advance(now, is_log_read=True, is_log_expected=True)
 
     for step in steps.split():
@@ -217,7 +218,7 @@ def test_a_jump_of_the_clock_releases_one_burst(server, jump):
 
 
 def test_idle_keys_leave_the_memory_and_the_log(server, monkeypatch):
-    monkeypatch.setattr(pace_book, "_PAGE", 7)
+    monkeypatch.setattr(rate_state, "_PAGE", 7)
     server.worker(99)
     for number in range(20):
         server.enqueue(f"slow{number}", replace(SLOW, by=f"{number:x}"))

@@ -5,17 +5,17 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate import flow_releases
 from dibs.brokers.rabbitmq.gate.decisions import reconciling
+from dibs.brokers.rabbitmq.gate.flows import releases as flow_releases
 from dibs.brokers.rabbitmq.gate.protocol import PlainAnswer, Question, Revised, Revision
 from dibs.brokers.rabbitmq.ledger.entries import Reconciled
-from dibs.brokers.rabbitmq.queues.stamp import Stamp
-from dibs.model.facts import Unreconciled
+from dibs.brokers.rabbitmq.queues.gate_stamp import Stamp
+from dibs.model.diagnostics import Unreconciled
 from dibs.model.keys import KEYS, Keys, read_keys, to_header, with_keys
 from dibs.model.message import Message
 from dibs.model.pauses import PausedTask
-from dibs.schedules.catalog import Catalog, TaskEntry, pack_catalog
-from dibs.schedules.members import Member
+from dibs.schedules.registrations import Member
+from dibs.schedules.task_catalog import Catalog, TaskEntry, pack_catalog
 from tests.brokers.rabbitmq.gate.flow_simulation import FlowServer, FlowWorker, member
 from tests.brokers.rabbitmq.gate.simulation import LIMITED, UNIQUE, transmit
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dibs.brokers.postgres.editing import swap
-from dibs.brokers.tables import arrivals
+from dibs.brokers.tables.ledger import arrivals
 
 # Served by the primary keys. OFFSET keeps the planner from reading all jobs for a join.
 _NEWEST = """

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from dibs.brokers.postgres.binding import ByColumns
 from dibs.brokers.postgres.editing import swap
-from dibs.brokers.tables import error_counts, letter_groups
+from dibs.brokers.postgres.libpq.binding import ByColumns
+from dibs.brokers.tables.ledger import error_counts, letter_groups
 
 # Served by dibs_error_counts_in_order. The rows of one key add up, and there are as many as concurrent writers.
 # The first INSERT always conflicts, with a row that is locked already. It is an UPDATE that needs no join.

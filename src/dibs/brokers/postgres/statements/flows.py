@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from dibs.brokers.flows import listing, statements
 from dibs.brokers.flows.statements import IDS, STEP_COLUMNS
-from dibs.brokers.postgres.binding import ByColumns
 from dibs.brokers.postgres.editing import swap
-from dibs.brokers.sql import picture_list, pictures
+from dibs.brokers.postgres.libpq.binding import ByColumns
+from dibs.brokers.sql.flows import picture_list, pictures
 
 _TEXTS = {"job", "flow", "namespace", "state", "task", "queue", "cause", "detail", "input"}
 _ENDED_COLUMNS = (*STEP_COLUMNS, "detail", "result")

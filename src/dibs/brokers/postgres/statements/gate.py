@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from dibs.brokers.postgres.editing import swap
-from dibs.brokers.sql import pruner, scheduler
-from dibs.brokers.sql.cancel_backlog import ANY_FLOW
+from dibs.brokers.sql.consumer import pruner
+from dibs.brokers.sql.flows.cancel_backlog import ANY_FLOW
 from dibs.brokers.sql.gate import covers, merges, order_table, pace_table, report
 from dibs.brokers.sql.gate.lines import FAIR
 from dibs.brokers.sql.gate.table import HEADER
+from dibs.brokers.sql.schedules import scheduler
 
 _JOIN = """
 WITH counted AS (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dibs.brokers.postgres.editing import swap
-from dibs.brokers.tables import job_counts
+from dibs.brokers.tables.ledger import job_counts
 from dibs.brokers.tables.queries import LETTER_GROUP
 
 _EACH_QUEUE = "queue = ANY (ARRAY(SELECT name FROM dibs_queues WHERE name BETWEEN :low AND :high))"

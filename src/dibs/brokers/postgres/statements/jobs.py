@@ -6,9 +6,11 @@ They have only lookups by key. If the statistics date from empty tables, a join 
 
 from __future__ import annotations
 
-from dibs.brokers.postgres.binding import ByColumns
 from dibs.brokers.postgres.editing import swap
-from dibs.brokers.sql import cancels, pending, runs
+from dibs.brokers.postgres.libpq.binding import ByColumns
+from dibs.brokers.sql import cancel_requests
+from dibs.brokers.sql.flows import pending
+from dibs.brokers.sql.ledger import runs
 from dibs.brokers.tables import tags
 from dibs.brokers.tables.states import RUNNING
 
@@ -41,10 +43,10 @@ INSERT INTO dibs_tags (job, name, text) SELECT * FROM unnest(CAST(? AS text[]), 
 """)
 
 REPLACED = {
-    cancels.FIND: _FIND,
-    cancels.REQUEST: _REQUEST,
-    cancels.END: _END,
-    cancels.HELD: _HELD,
+    cancel_requests.FIND: _FIND,
+    cancel_requests.REQUEST: _REQUEST,
+    cancel_requests.END: _END,
+    cancel_requests.HELD: _HELD,
     pending.EXPIRING: swap(pending.EXPIRING, "dibs_jobs", "dibs_calls"),
     runs.ADD_LOST: _ADD_LOST,
     tags.INSERT: _ADD_TAGS,

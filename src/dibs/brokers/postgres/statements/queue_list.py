@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dibs.brokers.postgres.editing import swap
 from dibs.brokers.sql import queue_list
-from dibs.brokers.tables import history, occupied
+from dibs.brokers.tables import occupied
+from dibs.brokers.tables.ledger import history
 
 _UNLISTED = swap(queue_list.UNLISTED, "dibs_jobs", "dibs_states")
 _EVERY_QUEUE = f"""

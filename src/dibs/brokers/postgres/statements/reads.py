@@ -6,9 +6,11 @@ from __future__ import annotations
 import re
 
 from dibs.brokers.postgres.editing import swap
-from dibs.brokers.sql import dead, moving, ownership, snoozes
+from dibs.brokers.sql import app_scope, snoozes
+from dibs.brokers.sql.admin import dead_letters, moving
 from dibs.brokers.sql.gate import covers
-from dibs.brokers.tables import calls, history, letter_groups, queries, ready, tags, timings, unfinished
+from dibs.brokers.tables import queries, ready, tags
+from dibs.brokers.tables.ledger import calls, history, letter_groups, timings, unfinished
 from dibs.brokers.tables.queries import FITS, IN_SCOPE
 from dibs.brokers.tables.schema import select_list
 from dibs.brokers.tables.states import CANCELLED, DONE, READY
@@ -53,7 +55,7 @@ _NEXT_TO_MOVE = f"""
 """
 # Served by dibs_dead alone, and then by the primary keys. The wide rows of other groups' letters are never read.
 _DEAD_RANGE = f"""
-FROM dibs_jobs WHERE seq = ANY(ARRAY(SELECT seq {swap(dead.RANGE, "dibs_jobs", "dibs_states")}))
+FROM dibs_jobs WHERE seq = ANY(ARRAY(SELECT seq {swap(dead_letters.RANGE, "dibs_jobs", "dibs_states")}))
 AND lane IS NOT NULL ORDER BY ended, seq
 """
 
@@ -123,14 +125,14 @@ AND CASE WHEN name = :name AND text BETWEEN :low AND :high AND number < :before 
 
 _SELECTING_BY_STATE = (
     *(queries.BY_SEQ, queries.FITTING_AMONG, calls.AMONG, ready.DUE, ready.PARKED),
-    *(history.OVER, history.DEAD, history.DEAD_LAST, dead.SMALL_LETTERS),
+    *(history.OVER, history.DEAD, history.DEAD_LAST, dead_letters.SMALL_LETTERS),
     *(moving.NEXT["delayed"], moving.NEXT["dead"], moving.NEXT_PARKED, moving.NEXT_DUE),
     *(moving.MARKED, *moving.COUNT_STAYING),
     *(letter_groups.WITHOUT_ROW, letter_groups.EXAMPLES),
 )
 _SELECTING_BY_ID = (
     *(queries.BY_ID, queries.BY_IDS, queries.DETAILS, queries.PLACES_OF_IDS, queries.ENDINGS, queries.EXISTING),
-    *(queries.FITTING_TAGGED, calls.BODIES, history.RUNS, history.FAILED_LAST, dead.NAMED, ownership.JOBS_IN),
+    *(queries.FITTING_TAGGED, calls.BODIES, history.RUNS, history.FAILED_LAST, dead_letters.NAMED, app_scope.JOBS_IN),
     *(moving.PARKED_AMONG, snoozes.SNOOZED, covers.JOBS, timings.JOBS, unfinished.NAMED),
 )
 
@@ -143,7 +145,10 @@ _OWN = {
     **{statement: _by_state(statement) for statement in _SELECTING_BY_STATE},
     **{statement: _by_id(statement) for statement in _SELECTING_BY_ID},
     **{statement: _by_state(own) for statement, own in _BACKLOG.items()},
-    **{each: _by_state(swap(each, dead.RANGE, _DEAD_RANGE)) for each in (dead.WINDOW, dead.CAUSES)},
+    **{
+        each: _by_state(swap(each, dead_letters.RANGE, _DEAD_RANGE))
+        for each in (dead_letters.WINDOW, dead_letters.CAUSES)
+    },
     queries.FITTING: _by_state(_FITTING),
     calls.NEWEST: _by_state(_CALLS),
     unfinished.IN_STATES: _by_state(swap(unfinished.IN_STATES, f"IN ({unfinished.PLACES})", _UNFINISHED)),

@@ -26,7 +26,7 @@ from dibs.brokers.rabbitmq.amqp.publisher import Publisher
 from dibs.brokers.rabbitmq.ledger.streams import STREAM
 from dibs.brokers.rabbitmq.queues.topology import ARGUMENTS, LEVELS, QUORUM, Names, level_arguments
 from dibs.errors import BrokerUnavailable
-from dibs.model.facts import Denial, Difference, Right, ServerFacts
+from dibs.model.diagnostics import Denial, Difference, Right, ServerFacts
 from dibs.model.url import Address
 
 #: Seconds that the server may take to say that it takes a message, or why not.

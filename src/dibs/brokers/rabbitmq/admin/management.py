@@ -19,7 +19,7 @@ import msgspec
 
 from dibs.brokers.rabbitmq.amqp import login
 from dibs.brokers.rabbitmq.queues.topology import Names
-from dibs.model.facts import ManagementFacts, PolicyFacts
+from dibs.model.diagnostics import ManagementFacts, PolicyFacts
 from dibs.model.url import Address
 
 #: Seconds for one answer.

@@ -9,8 +9,8 @@ from collections.abc import Generator, Sequence
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.move_contract import MoveItem, apart
 from dibs.brokers.rabbitmq.gate.drainer import Drainer
-from dibs.brokers.rabbitmq.gate.flows import RabbitFlows
-from dibs.brokers.rabbitmq.gate.leader import GateLeader
+from dibs.brokers.rabbitmq.gate.flows.report import RabbitFlows
+from dibs.brokers.rabbitmq.gate.leader.leader import GateLeader
 from dibs.brokers.rabbitmq.gate.operations import RabbitGate
 from dibs.model.flows import membership_of
 from dibs.model.message import Message

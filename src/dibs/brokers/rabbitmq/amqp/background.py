@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine
 from contextvars import copy_context
 from typing import Any
 
-from dibs.brokers.rabbitmq.amqp.guest import GUEST
+from dibs.brokers.rabbitmq.amqp.shared_loop import GUEST
 
 
 class BackgroundTasks:

@@ -23,8 +23,8 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import errors, login
 from dibs.brokers.rabbitmq.amqp.background import wait_at_most
 from dibs.brokers.rabbitmq.amqp.connection import Connection, connect
-from dibs.brokers.rabbitmq.amqp.guest import GUEST, Guest
 from dibs.brokers.rabbitmq.amqp.loop import WAKES, Loop
+from dibs.brokers.rabbitmq.amqp.shared_loop import GUEST, Guest
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, UsageError
 from dibs.model.backoff import Backoff
 from dibs.model.url import Address

@@ -18,7 +18,7 @@ from contextvars import Context
 from typing import Any, TypeVarTuple
 
 from dibs.brokers.rabbitmq.amqp.green_threads import hidden_from_other_greenlets
-from dibs.brokers.rabbitmq.amqp.guest import GUEST, Guest
+from dibs.brokers.rabbitmq.amqp.shared_loop import GUEST, Guest
 from dibs.process.threads import Pool
 from dibs.process.uwsgi import is_uwsgi_master
 from dibs.system.forks import PID

@@ -7,11 +7,12 @@
 The owner is the single active consumer of the reports, in any one of the workers. It keeps every gated job
 unacknowledged until the job has ended, and sends copies to the workers in numbered orders. A key is in use exactly
 while a worker's newest report, or an order that this report does not cover, has a job with that key. The owner stores
-only pauses and slow starts, in the log of flows (`pace_book.py`): its successor receives the same jobs and reports.
+only pauses and slow starts, in the log of flows (`leader/rate_state.py`): its successor receives the same jobs and
+reports.
 
 The owner also reads the log of flows, `dibs.gate.flows`, into tables, and treats each member that is ready as a gated
-job. A worker stores a member's end in that log before it reports. See `flow_state.py`.
+job. A worker stores a member's end in that log before it reports. See `flows/state.py`.
 
-`leader_state.py` with its parts in `decisions/`, `worker_registry.py`, `worker_state.py`, `pace_book.py` and
-`reservation.py` need no connection and no clock.
+`leader/state.py` with its parts in `decisions/`, `leader/worker_registry.py`, `consumer/worker_state.py`,
+`leader/rate_state.py` and `consumer/reservation.py` need no connection and no clock.
 """

@@ -18,10 +18,10 @@ from dibs.brokers.move_contract import BATCH
 from dibs.brokers.rabbitmq.amqp.background import wait_at_most
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.election import Candidate
+from dibs.brokers.rabbitmq.gate.consumer.reporter import Reporter
 from dibs.brokers.rabbitmq.gate.context import GateContext
-from dibs.brokers.rabbitmq.gate.leader import GateLeader
+from dibs.brokers.rabbitmq.gate.leader.leader import GateLeader
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Offer, Order
-from dibs.brokers.rabbitmq.gate.reporter import Reporter
 from dibs.errors import BrokerError, BrokerUnavailable
 
 #: Seconds that a takeover may last while its owner keeps sending orders, and between checks for errors.

@@ -15,7 +15,7 @@ from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.gate.protocol import Answer, Order, Signal, decode
-from dibs.brokers.rabbitmq.queues.stamp import new_token
+from dibs.brokers.rabbitmq.queues.gate_stamp import new_token
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import AccessRefused, BrokerError
 from dibs.model.message import new_id

@@ -19,10 +19,10 @@ from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, FlowQuery, FlowRead, Question, Topic, to_jobs
 from dibs.brokers.rabbitmq.gate.rpc_client import RpcClient
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, LimitSet, RateSet
-from dibs.brokers.rabbitmq.queues.flow_log import log_batch
+from dibs.brokers.rabbitmq.queues.flows.log import log_batch
 from dibs.brokers.rabbitmq.queues.topology import GATE
 from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, LedgerUnavailable, UsageError
-from dibs.model.facts import Unreconciled
+from dibs.model.diagnostics import Unreconciled
 from dibs.model.headers import FLOW
 from dibs.model.keys import RateOverride
 from dibs.model.message import Message, new_id, now_ms
@@ -31,7 +31,7 @@ from dibs.process.closing import close_with
 from dibs.process.threads import resolve
 
 if TYPE_CHECKING:
-    from dibs.brokers.rabbitmq.gate.leader import GateLeader
+    from dibs.brokers.rabbitmq.gate.leader.leader import GateLeader
     from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
 
 #: Seconds that counting waits for the owner, which does not answer while it takes over.
@@ -222,7 +222,7 @@ class RabbitGate:
             not self._is_in_use() and self._depth(self.context.names.gate_jobs) is None
         ):  # the control stream may have been deleted
             return None
-        from dibs.brokers.rabbitmq.gate.leader import GateLeader  # noqa: PLC0415 -- most apps never need it
+        from dibs.brokers.rabbitmq.gate.leader.leader import GateLeader  # noqa: PLC0415 -- most apps never need it
 
         self.context.producer().link.repeat(self.context.declare, self.context.timeout, "declaring the gate's queues")
         return GateLeader(self.context)

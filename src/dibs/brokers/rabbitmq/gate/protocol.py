@@ -12,14 +12,14 @@ from dibs.brokers.gate import Blocker, GateReport, KeyChoice
 from dibs.brokers.pacing import Pace
 from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.amqp.channel import Envelope
-from dibs.brokers.rabbitmq.queues.flow_log import to_log
+from dibs.brokers.rabbitmq.queues.flows.log import to_log
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.reconciling import Standing
 from dibs.ledger.flow_info import FlowInfo, FlowStatus
-from dibs.model.facts import Unreconciled
+from dibs.model.diagnostics import Unreconciled
 from dibs.model.keys import Keys, Terms
 from dibs.model.message import Message, new_id
-from dibs.schedules.members import Member
+from dibs.schedules.registrations import Member
 
 #: Seconds between reports, and between orders, while nothing happens.
 TICK = 1.0

@@ -13,12 +13,13 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 import msgspec
 
-from dibs.brokers.rabbitmq.ledger import merges
+from dibs.brokers.rabbitmq.ledger.index import merges
 from dibs.brokers.rabbitmq.ledger.replies import Replies, made_at
 from dibs.brokers.rabbitmq.ledger.streams import Streams
-from dibs.brokers.tables import queries, releases
+from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.ledger import TableLedger
+from dibs.brokers.tables.ledger import releases
+from dibs.brokers.tables.ledger.reports import TableLedger
 from dibs.brokers.tables.ready import ready_times
 from dibs.brokers.tables.states import DELAYED, PARKED, PENDING
 from dibs.errors import BrokerBusy
@@ -44,7 +45,7 @@ from dibs.process.closing import close_with
 from dibs.system.forks import PerProcess
 
 if TYPE_CHECKING:
-    from dibs.brokers.rabbitmq.ledger.follower import Follower
+    from dibs.brokers.rabbitmq.ledger.index.follower import Follower
     from dibs.ledger.releases import Release
     from dibs.ledger.timing import Timing
 
@@ -326,7 +327,7 @@ class RabbitLedger(TableLedger):
         opened = self._opened.get()
         with opened.lock:
             if opened.follower is None:
-                from dibs.brokers.rabbitmq.ledger.follower import Follower  # noqa: PLC0415 -- slow to load
+                from dibs.brokers.rabbitmq.ledger.index.follower import Follower  # noqa: PLC0415 -- slow to load
 
                 opened.follower = Follower(self._address, self._streams, timeout=self._timeout)
                 close_with(self, opened.follower)
@@ -430,7 +431,7 @@ def _find_oldest(
     connection: sqlite3.Connection, queues: Collection[str], running: Collection[str], *, with_parked: bool
 ) -> dict[str, tuple[str, int]]:
     """The index lists running jobs as ready, and keeps the time of a replay outside the job's row."""
-    from dibs.brokers.rabbitmq.ledger.rows import DECODER  # noqa: PLC0415 -- loaded with the index
+    from dibs.brokers.rabbitmq.ledger.index.rows import DECODER  # noqa: PLC0415 -- loaded with the index
 
     oldest = {}
     for queue in queues:
@@ -479,7 +480,7 @@ def _count(
     connection: Connection, selection: JobSelection, running: dict[str, tuple[Running, WorkerInfo]]
 ) -> JobCounts:
     """Count the running jobs apart, because the index has them as waiting and lacks their starts."""
-    from dibs.brokers.tables import job_counts  # noqa: PLC0415 -- only operators need it
+    from dibs.brokers.tables.ledger import job_counts  # noqa: PLC0415 -- only operators need it
 
     now = now_ms()
 

@@ -18,7 +18,7 @@ from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.trial import try_size
+from dibs.brokers.rabbitmq.amqp.storage_check import try_size
 from dibs.brokers.rabbitmq.ledger.fitting import fit_entries
 
 _log = logging.getLogger("dibs.rabbitmq")

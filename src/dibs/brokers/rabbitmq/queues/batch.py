@@ -13,7 +13,7 @@ from dibs.brokers.rabbitmq.amqp.publisher import PublishState
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Entry, Replayed
 from dibs.brokers.rabbitmq.queues import wire
-from dibs.brokers.rabbitmq.queues.stamp import address_to_gate, new_stamp
+from dibs.brokers.rabbitmq.queues.gate_stamp import address_to_gate, new_stamp
 from dibs.brokers.rabbitmq.queues.topology import (
     DELAY_STEP,
     FLOWS,

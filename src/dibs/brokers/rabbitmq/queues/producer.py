@@ -23,7 +23,7 @@ from dibs.brokers.rabbitmq.amqp.channel import Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
-from dibs.brokers.rabbitmq.amqp.trial import try_publish, try_size
+from dibs.brokers.rabbitmq.amqp.storage_check import try_publish, try_size
 from dibs.brokers.rabbitmq.amqp.watchdog import ConfirmWatchdog
 from dibs.brokers.rabbitmq.ledger import control, entries
 from dibs.brokers.rabbitmq.ledger.entries import Entry

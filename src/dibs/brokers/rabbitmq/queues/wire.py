@@ -15,8 +15,8 @@ from typing import Any
 import msgspec
 
 from dibs.brokers.rabbitmq.amqp import codec
-from dibs.brokers.rabbitmq.queues import fastpath
-from dibs.brokers.rabbitmq.queues.fastpath import Plain
+from dibs.brokers.rabbitmq.queues import fast_path
+from dibs.brokers.rabbitmq.queues.fast_path import Plain
 from dibs.model.merging import mark_replay
 from dibs.model.message import DEFAULT_PRIORITY, Message, new_id
 from dibs.model.sizes import HEADER_BYTES
@@ -152,7 +152,7 @@ def encode(
         gate: the stamp of a job for the gate's queue.
     """
     is_plain = death is None and gate is None and _optional_values(message) == _DEFAULTS
-    if is_plain and (plain := fastpath.encode(message, put, reply_to)) is not None:
+    if is_plain and (plain := fast_path.encode(message, put, reply_to)) is not None:
         return plain
     kept, original = _split(message)
     properties = {
@@ -186,7 +186,7 @@ def decode(
     data: bytes, body: bytes, queue: str, *, redelivered: bool, make_id: Callable[[], str] = new_id
 ) -> Received:
     """Decode a delivery from its properties (`data`) and body. Never fails. `make_id` supplies a missing id."""
-    if (plain := fastpath.decode(data)) is not None:
+    if (plain := fast_path.decode(data)) is not None:
         return _read_plain(plain, body, queue, redelivered=redelivered)
     properties = codec.decode(data)
     table = properties.get("headers") or {}
@@ -277,7 +277,7 @@ def _split(message: Message) -> tuple[dict[str, Any], dict[str, Any]]:
 
 def _own_headers(message: Message, put: str, death: Death | None) -> dict[str, Any]:
     headers: dict[str, Any] = {"dibs-put": put}
-    if (enqueued := fastpath.enqueued_header(message)) is not None:
+    if (enqueued := fast_path.enqueued_header(message)) is not None:
         headers["dibs-enqueued"] = enqueued
     for (header, _), value, default in zip(_OPTIONAL.values(), _optional_values(message), _DEFAULTS, strict=True):
         if value != default:

@@ -17,9 +17,9 @@ from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.election import Candidate, subscribe
 from dibs.brokers.rabbitmq.ledger import control
 from dibs.brokers.rabbitmq.ledger.entries import InUse
-from dibs.brokers.rabbitmq.ledger.standstill import Standstill
-from dibs.brokers.rabbitmq.queues.receiver import Receiver
-from dibs.brokers.rabbitmq.queues.stamp import new_token
+from dibs.brokers.rabbitmq.ledger.health import Standstill
+from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
+from dibs.brokers.rabbitmq.queues.gate_stamp import new_token
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.rabbitmq.schedules import topology
 from dibs.brokers.rabbitmq.schedules.leader import ScheduleLeader
@@ -28,7 +28,7 @@ from dibs.brokers.rabbitmq.schedules.outbox import Outbox
 from dibs.brokers.rabbitmq.schedules.state import Joined, Left
 from dibs.brokers.rabbitmq.schedules.tracker import Tracker
 from dibs.errors import DibsError, LedgerUnavailable
-from dibs.schedules.members import Member
+from dibs.schedules.registrations import Member
 
 _log = logging.getLogger("dibs.rabbitmq")
 

@@ -20,9 +20,9 @@ from dibs.model.message import now_ms
 from dibs.schedules import stalls
 from dibs.schedules.changes import Change, amend
 from dibs.schedules.live_workers import LiveWorkers
-from dibs.schedules.members import Member, reconcile, up_since
 from dibs.schedules.planning import decide
 from dibs.schedules.records import Record
+from dibs.schedules.registrations import Member, reconcile, up_since
 
 #: The longest sleep in seconds, after which the owner notices a jump of the clock.
 _POLL = 1.0

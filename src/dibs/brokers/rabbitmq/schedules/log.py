@@ -21,7 +21,7 @@ from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection, resolve
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.ledger.reader import Batch, Start, StreamAssembler, StreamReader, end_of
-from dibs.brokers.rabbitmq.queues.stamp import new_token
+from dibs.brokers.rabbitmq.queues.gate_stamp import new_token
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.rabbitmq.schedules.state import Entry, Event, Staged, State
 from dibs.brokers.rabbitmq.schedules.topology import log_name

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.probe import exists
-from dibs.brokers.rabbitmq.queues.receiver import Receiver
+from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
 from dibs.brokers.rabbitmq.schedules import topology
 from dibs.brokers.schedules import check_overlap
-from dibs.schedules.members import Member, unpack
+from dibs.schedules.registrations import Member, unpack
 
 if TYPE_CHECKING:
     from concurrent.futures import Future

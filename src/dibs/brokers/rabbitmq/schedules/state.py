@@ -10,8 +10,8 @@ import msgspec
 from dibs.model.message import Message
 from dibs.schedules import changes
 from dibs.schedules.changes import Change, TickEnded
-from dibs.schedules.members import Member
 from dibs.schedules.records import Record
+from dibs.schedules.registrations import Member
 
 #: "sent" means that the log has the job's copy, but the server's confirm is not recorded.
 Stage = Literal["unsent", "sent", "stored"]

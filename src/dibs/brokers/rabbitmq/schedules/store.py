@@ -25,8 +25,8 @@ from dibs.brokers.rabbitmq.schedules.state import State
 from dibs.brokers.schedules import check_overlap
 from dibs.errors import BrokerUnavailable
 from dibs.schedules.changes import Change, Put, Ran, Restore, apply
-from dibs.schedules.members import Member
 from dibs.schedules.records import Record
+from dibs.schedules.registrations import Member
 
 _T = TypeVar("_T")
 

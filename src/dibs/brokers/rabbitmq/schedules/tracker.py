@@ -21,7 +21,7 @@ from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of
 from dibs.brokers.rabbitmq.ledger.replies import Replies
 from dibs.brokers.rabbitmq.ledger.streams import Streams
-from dibs.brokers.rabbitmq.queues.receiver import Receiver
+from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.topology import GATE, Topology
 from dibs.brokers.rabbitmq.schedules.log import ScheduleLog
 from dibs.brokers.rabbitmq.schedules.state import Event, LedgerRead, Stage, Staged, Unfinished

@@ -12,12 +12,12 @@ from msgspec.structs import replace
 from dibs.brokers.gate import Blocker, GateReport, Group, KeyChoice, LimitInfo, find_blockers, make_report
 from dibs.brokers.pacing import Pace
 from dibs.brokers.sql import queue_list
+from dibs.brokers.sql.app_scope import Ownership
 from dibs.brokers.sql.engine import Engine
 from dibs.brokers.sql.failover import at_most_once, repeatable
 from dibs.brokers.sql.gate import covers, numbers, order_table, pace_table
 from dibs.brokers.sql.gate.lines import FAIR
 from dibs.brokers.sql.gate.table import HEADER, HOLDERS, decode_keys
-from dibs.brokers.sql.ownership import Ownership
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.tables import states
 from dibs.brokers.tables.connection import Connection

@@ -19,8 +19,8 @@ from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.gate.numbers import debounce_hold
 from dibs.brokers.sql.reconciling import roster
 from dibs.brokers.tables.connection import Connection
-from dibs.model.facts import Unreconciled
-from dibs.schedules.catalog import TaskEntry
+from dibs.model.diagnostics import Unreconciled
+from dibs.schedules.task_catalog import TaskEntry
 
 #: In place of a queue's name: for the common row, and for that of `seal`.
 COMMON, _SEAL = "", "#"

@@ -19,8 +19,8 @@ from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.errors import BrokerError
 from dibs.model.keys import KEYS, read_keys
 from dibs.model.message import Delivery, Message
-from dibs.schedules.catalog import PLAIN, unpack_catalog
-from dibs.schedules.members import Member
+from dibs.schedules.registrations import Member
+from dibs.schedules.task_catalog import PLAIN, unpack_catalog
 
 _LOG = logging.getLogger("dibs.worker")
 

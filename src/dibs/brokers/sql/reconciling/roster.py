@@ -15,8 +15,8 @@ from dibs.brokers.reconciling import Precedence
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.workers import COLUMNS, Worker
 from dibs.brokers.tables.connection import Connection
-from dibs.schedules.catalog import TaskEntry, unpack_catalog
-from dibs.schedules.members import Member
+from dibs.schedules.registrations import Member
+from dibs.schedules.task_catalog import TaskEntry, unpack_catalog
 
 _JOIN = """
 INSERT INTO dibs_catalogs AS known (worker, namespace, revision, member) VALUES (?, ?, 1, ?)

@@ -15,7 +15,7 @@ from dibs.brokers.sql.reconciling.reading import Outline, WaitingJob
 from dibs.brokers.sql.reconciling.roster import Roster
 from dibs.brokers.sql.workers import CLAIM_BITS
 from dibs.brokers.tables.connection import Connection
-from dibs.schedules.catalog import PLAIN
+from dibs.schedules.task_catalog import PLAIN
 
 #: The rows that one step reads after a step that found no job. That takes a few ms.
 _WIDE = 2000

@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from dibs.brokers.contract import PurgeState
-from dibs.brokers.sql import claims, pauses, rows, runs
+from dibs.brokers.sql import claims, rows
 from dibs.brokers.sql.job_table import (
     MARK_FOR_MOVE,
     MOVING,
@@ -29,13 +29,16 @@ from dibs.brokers.sql.job_table import (
     Removed,
     Rescheduling,
 )
+from dibs.brokers.sql.ledger import runs
+from dibs.brokers.sql.pauses import pause_table
 from dibs.brokers.sql.settlement import Receipt, Settlement
 from dibs.brokers.sql.split_batch import FinishedJobs
 from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
 from dibs.brokers.sqlite.tables.claimed import CLAIMED, read_claim
 from dibs.brokers.sqlite.tables.gate_table import SqliteGateTable
-from dibs.brokers.tables import history, pruning
+from dibs.brokers.tables import pruning
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.ledger import history
 from dibs.brokers.tables.schema import SCHEMA_VERSION, insert_into
 from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, PENDING, READY, RUNNING, STALLED
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE
@@ -64,7 +67,7 @@ _TAKEN = "SELECT +id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))
 _HEADS = f"""
 SELECT value, EXISTS (SELECT 1 FROM dibs_jobs WHERE state = {READY} AND queue = value),
        (SELECT min(due) FROM dibs_jobs WHERE state = {DELAYED} AND queue = value),
-       EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = value), {pauses.ANY}
+       EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = value), {pause_table.ANY}
 FROM {{queues}} WHERE NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = value AND paused = 1)
 """
 _PEEK = _HEADS.format(queues="json_each(?)")

@@ -24,7 +24,7 @@ from dibs.django.config import is_dibs, is_test_run, project_directory, settings
 from dibs.django.registry import app_for
 from dibs.django.worker import LAUNCH_VARIABLE
 from dibs.system.children import replace_process
-from dibs.system.tether import run_tethered
+from dibs.system.parent_watch import run_tethered
 
 _DIBS = (sys.executable, "-P", "-m", "dibs")
 #: Read by `dibs.text.commands`.

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from dibs.brokers.rabbitmq.gate.backlog import GatedJob
 from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
-from dibs.brokers.rabbitmq.gate.flow_state import FlowState
+from dibs.brokers.rabbitmq.gate.flows.state import FlowState
+from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJob
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.model.message import Message
 from dibs.outcome import Cancelled

@@ -13,10 +13,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from dibs.brokers.rabbitmq.gate.decisions.barriers import Change, Markers
 from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
-from dibs.brokers.rabbitmq.gate.decisions.markers import Change, Markers
-from dibs.brokers.rabbitmq.gate.flow_state import FlowState
-from dibs.brokers.rabbitmq.gate.worker_registry import Peer
+from dibs.brokers.rabbitmq.gate.flows.state import FlowState
+from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer
 from dibs.model.covering import FREED, find_kept_above, without_key
 from dibs.model.keys import Keys
 from dibs.model.message import Message

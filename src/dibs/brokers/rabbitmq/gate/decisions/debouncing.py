@@ -10,11 +10,11 @@ from collections import Counter
 from collections.abc import Iterable
 from functools import partial
 
-from dibs.brokers.rabbitmq.gate.backlog import GatedJob
+from dibs.brokers.rabbitmq.gate.decisions.barriers import Change, Markers
 from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
-from dibs.brokers.rabbitmq.gate.decisions.markers import Change, Markers
 from dibs.brokers.rabbitmq.gate.decisions.takeover import Takeover
-from dibs.brokers.rabbitmq.gate.worker_registry import Peer
+from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJob
+from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Merged
 from dibs.model.keys import Keys

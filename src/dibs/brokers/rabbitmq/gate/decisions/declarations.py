@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from dibs.brokers.rabbitmq.gate.worker_registry import Peer, WorkerRegistry
+from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer, WorkerRegistry
 from dibs.brokers.reconciling import Precedence, mark_disputed
-from dibs.schedules.catalog import TaskEntry, unpack_catalog
-from dibs.schedules.members import Member
+from dibs.schedules.registrations import Member
+from dibs.schedules.task_catalog import TaskEntry, unpack_catalog
 
 #: A task and a queue.
 Pair = tuple[str, str]

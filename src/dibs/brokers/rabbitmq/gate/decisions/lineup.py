@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Any
 
-from dibs.brokers.rabbitmq.gate.backlog import GatedJob, GatedJobs
-from dibs.brokers.rabbitmq.gate.decisions.markers import Markers, Orphans
+from dibs.brokers.rabbitmq.gate.decisions.barriers import Markers, Orphans
 from dibs.brokers.rabbitmq.gate.decisions.ordering import Ordering
 from dibs.brokers.rabbitmq.gate.decisions.step import Step
-from dibs.brokers.rabbitmq.gate.waitlist import Waitlist
-from dibs.brokers.rabbitmq.gate.worker_registry import WorkerRegistry
+from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJob, GatedJobs
+from dibs.brokers.rabbitmq.gate.leader.waitlist import Waitlist
+from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry
 from dibs.brokers.rabbitmq.ledger.control import ControlState
-from dibs.brokers.rabbitmq.queues.stamp import Stamp, new_token
+from dibs.brokers.rabbitmq.queues.gate_stamp import Stamp, new_token
 from dibs.model.merging import shares_content
 
 #: How many ended tokens are remembered.

@@ -7,12 +7,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate.backlog import GatedJob
 from dibs.brokers.rabbitmq.gate.decisions.cancelling import Canceller
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.debouncing import Debouncer
 from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup, remember
-from dibs.brokers.rabbitmq.gate.dispatch import STEP_BYTES
+from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJob
+from dibs.brokers.rabbitmq.gate.leader.dispatch import STEP_BYTES
 from dibs.brokers.rabbitmq.gate.protocol import CancelNotice
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Enqueued, Merged, Noted

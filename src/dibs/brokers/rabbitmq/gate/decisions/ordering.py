@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from dibs.brokers.rabbitmq.gate.backlog import GatedJob
-from dibs.brokers.rabbitmq.gate.decisions.markers import Change, Markers
-from dibs.brokers.rabbitmq.gate.waitlist import Waitlist
+from dibs.brokers.rabbitmq.gate.decisions.barriers import Change, Markers
+from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJob
+from dibs.brokers.rabbitmq.gate.leader.waitlist import Waitlist
 
 
 class Ordering:

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from functools import partial
 
+from dibs.brokers.rabbitmq.gate.decisions.barriers import Change, Markers
 from dibs.brokers.rabbitmq.gate.decisions.declarations import Pair
-from dibs.brokers.rabbitmq.gate.decisions.markers import Change, Markers
+from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer, WorkerRegistry
 from dibs.brokers.rabbitmq.gate.protocol import PlainAnswer, PlainQuestion
-from dibs.brokers.rabbitmq.gate.worker_registry import Peer, WorkerRegistry
 
 
 class PlainBacklog:

@@ -12,20 +12,20 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from operator import attrgetter
 
-from dibs.brokers.rabbitmq.gate.backlog import GatedJob, flow_lane
+from dibs.brokers.rabbitmq.gate.decisions.barriers import Markers
 from dibs.brokers.rabbitmq.gate.decisions.declarations import Declarations, Pair
 from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
-from dibs.brokers.rabbitmq.gate.decisions.markers import Markers
 from dibs.brokers.rabbitmq.gate.decisions.plain_backlog import PlainBacklog
 from dibs.brokers.rabbitmq.gate.decisions.rewriting import Rewriter
 from dibs.brokers.rabbitmq.gate.decisions.unreleased import UnreleasedMembers
+from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJob, flow_lane
+from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer
 from dibs.brokers.rabbitmq.gate.protocol import PlainAnswer, Revised
-from dibs.brokers.rabbitmq.gate.worker_registry import Peer
 from dibs.brokers.rabbitmq.ledger.entries import Reconciled
 from dibs.brokers.reconciling import BATCH_BYTES, BATCH_JOBS
-from dibs.model.facts import Unreconciled
+from dibs.model.diagnostics import Unreconciled
 from dibs.model.message import Message
-from dibs.schedules.catalog import PLAIN, TaskEntry
+from dibs.schedules.task_catalog import PLAIN, TaskEntry
 
 #: Ticks after which an unanswered batch is sent again. The order or the answer may have been lost.
 RESEND_AFTER = 30

@@ -6,12 +6,12 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate.backlog import GatedJob
 from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
 from dibs.brokers.rabbitmq.gate.decisions.takeover import Takeover
-from dibs.brokers.rabbitmq.gate.dispatch import STEP_BYTES
-from dibs.brokers.rabbitmq.gate.flow_releases import is_member_token
-from dibs.brokers.rabbitmq.gate.flow_state import FlowState
+from dibs.brokers.rabbitmq.gate.flows.releases import is_member_token
+from dibs.brokers.rabbitmq.gate.flows.state import FlowState
+from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJob
+from dibs.brokers.rabbitmq.gate.leader.dispatch import STEP_BYTES
 
 #: Ticks after which a job is republished, to avoid the consumer timeout and to limit the growth of the queue's log.
 RENEW_AFTER = 600

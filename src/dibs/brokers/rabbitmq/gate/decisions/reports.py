@@ -13,10 +13,10 @@ from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
 from dibs.brokers.rabbitmq.gate.decisions.merging import Merger
 from dibs.brokers.rabbitmq.gate.decisions.renewals import Renewals
 from dibs.brokers.rabbitmq.gate.decisions.takeover import Takeover
-from dibs.brokers.rabbitmq.gate.flow_releases import is_member_token
-from dibs.brokers.rabbitmq.gate.pace_book import PaceBook
+from dibs.brokers.rabbitmq.gate.flows.releases import is_member_token
+from dibs.brokers.rabbitmq.gate.leader.rate_state import PaceBook
+from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer
 from dibs.brokers.rabbitmq.gate.protocol import Gone, Report
-from dibs.brokers.rabbitmq.gate.worker_registry import Peer
 
 #: Ticks for which a replaced report stays unacknowledged, so that the jobs that it ended are acknowledged first.
 _LINGER = 2

@@ -9,14 +9,14 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate.backlog import GatedJob
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
 from dibs.brokers.rabbitmq.gate.decisions.merging import Merger
+from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJob
 from dibs.brokers.rabbitmq.gate.protocol import Revision
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Enqueued, Merged
-from dibs.brokers.rabbitmq.queues.stamp import enqueue_position
+from dibs.brokers.rabbitmq.queues.gate_stamp import enqueue_position
 from dibs.model.merging import is_debounced_late
 from dibs.model.message import was_sent_again
 

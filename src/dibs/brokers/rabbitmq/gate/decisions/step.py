@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from dibs.brokers.rabbitmq.gate.protocol import Answer, Gone, Marker, Order
 from dibs.brokers.rabbitmq.ledger.entries import Entry
-from dibs.brokers.rabbitmq.queues.stamp import Stamp
+from dibs.brokers.rabbitmq.queues.gate_stamp import Stamp
 from dibs.model.merging import DroppedHeader
 from dibs.model.message import Message
 

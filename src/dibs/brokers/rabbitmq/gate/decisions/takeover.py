@@ -10,10 +10,10 @@ A new owner starts and merges nothing until it has taken over:
 
 from __future__ import annotations
 
-from dibs.brokers.rabbitmq.gate.decisions.markers import Markers
+from dibs.brokers.rabbitmq.gate.decisions.barriers import Markers
 from dibs.brokers.rabbitmq.gate.decisions.step import Step
+from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry
 from dibs.brokers.rabbitmq.gate.protocol import Marker, Signal
-from dibs.brokers.rabbitmq.gate.worker_registry import WorkerRegistry
 from dibs.errors import BrokerUnavailable
 
 #: Ticks without a report until the owner sends itself a marker, and resigns: a partition may have replaced it.

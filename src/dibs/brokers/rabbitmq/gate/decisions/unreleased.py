@@ -10,18 +10,18 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.brokers.flows.table import HoldingFlowTable
-from dibs.brokers.rabbitmq.gate.backlog import GatedJob
 from dibs.brokers.rabbitmq.gate.decisions.declarations import Pair
 from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
-from dibs.brokers.rabbitmq.gate.flow_names import id_of
-from dibs.brokers.rabbitmq.gate.flow_reader import PART_BYTES
+from dibs.brokers.rabbitmq.gate.flows.names import id_of
+from dibs.brokers.rabbitmq.gate.flows.reader import PART_BYTES
+from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJob
 from dibs.brokers.rabbitmq.gate.protocol import Revision
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.model.body import Body, read_body
 from dibs.model.flows import known_arguments
 from dibs.model.headers import KEYWORDS, TAGS, read_tags
 from dibs.model.message import Message, without_headers
-from dibs.schedules.catalog import PLAIN, TaskEntry
+from dibs.schedules.task_catalog import PLAIN, TaskEntry
 
 _NULL = msgspec.Raw(b"null")
 

@@ -27,7 +27,7 @@ _EVER = 2**62
 
 
 class JobHistory(msgspec.Struct, gc=False):
-    """The merged entries of one job. `rows.py` converts it to and from its stored form."""
+    """The merged entries of one job. `index/rows.py` converts it to and from its stored form."""
 
     id: str
     call: RecordedCall = msgspec.field(default_factory=RecordedCall)

@@ -1,0 +1,1 @@
+"""Checks of a PostgreSQL server, for `dibs doctor` and the health check."""

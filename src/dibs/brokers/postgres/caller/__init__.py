@@ -1,0 +1,1 @@
+"""Enqueueing and reading on the application's own connection."""

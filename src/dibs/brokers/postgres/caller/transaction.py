@@ -1,0 +1,157 @@
+"""Stores jobs in the application's own transaction, with one statement that takes no lock but those of its ids.
+
+The caller may hold the last connection of a pool. So dibs' own is used only to create a missing schema, or to compare
+two databases whose addresses differ. New queues are not created here: see `dibs.brokers.sql.queue_list`.
+
+Each login is checked once, by queries that cannot fail, so the statement aborts no transaction unless the role or the
+schema has changed since then.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
+from typing import NamedTuple
+
+from dibs.brokers.postgres import enqueueing, installer, rights
+from dibs.brokers.postgres.caller.address import leads_to
+from dibs.brokers.postgres.caller.connection import CallerConnection, adopt
+from dibs.brokers.postgres.database import Database
+from dibs.brokers.postgres.editing import swap
+from dibs.brokers.sql.engine import Session
+from dibs.brokers.sql.rows import NewJobs
+from dibs.errors import AccessRefused, JobExists, StoreGone, UsageError
+from dibs.text import notices
+from dibs.text.commands import command
+
+_INSTALLATION = "SELECT dibs_installation_1()"
+#: The function to call, or NULL. The first one serves until a worker has upgraded the schema.
+# It reads the catalogs as tables. The session would cache a failed lookup by name, and miss a schema created next.
+_FUNCTION = f"""
+SELECT max(proname::text) FROM pg_proc WHERE proname IN ('dibs_enqueue_1', '{enqueueing.FUNCTION}')
+AND current_setting('server_encoding') = 'UTF8'
+AND pronamespace = (SELECT oid FROM pg_namespace WHERE nspname::text = $1)
+"""  # noqa: S608 -- of constants
+_LACKING = swap(rights.LACKING, "?", "$1")
+#: After `SET ROLE`, it differs from the login. Every statement has a parameter.
+_ROLE = "SELECT current_user::text || $1"
+#: Puts the server's time before a text.
+_TIMED = "SELECT floor(date_part('epoch', clock_timestamp()) * 1000)::bigint::text || ' ' || coalesce(({}), '')"
+#: The schema's id, or nothing if it has another version.
+_IDENTITY = f"""
+SELECT dibs_installation_1() FROM dibs_meta HAVING coalesce(max(version), 1) = {installer.SCHEMA_VERSION} AND $1 = ''
+"""  # noqa: S608 -- of constants
+_ENQUEUE = "SELECT {}($1) WHERE current_setting('transaction_read_only') = 'off'"
+
+
+class _Target(NamedTuple):
+    """The schema that a login leads to."""
+
+    installation: str
+    #: Stores jobs there.
+    statement: str
+
+
+class CallerTransactions:
+    """Thread-safe. It keeps no connection.
+
+    Args:
+        database: the broker's.
+        session: lends dibs' own connection to it.
+    """
+
+    def __init__(self, database: Database, session: Callable[[], AbstractContextManager[Session]]) -> None:
+        self._database = database
+        self._session = session
+        self._identity = _TIMED.format(database.qualify(_IDENTITY))
+        #: The logins that have passed the check.
+        self._logins: dict[tuple[object, ...], _Target] = {}
+        self._has_warned = False
+
+    def store(self, connection: object, jobs: NewJobs) -> None:
+        caller = adopt(connection)
+        if not jobs.messages:
+            return
+        if caller.inlines_parameters:
+            self._warn_if_private(jobs)
+        key = caller.key
+        try:
+            if target := self._logins.get(key):
+                with suppress(UsageError):  # the schema may have been created again, as between tests
+                    self._store(caller, jobs, target)
+                    return
+            target = self._logins[key] = self._check(caller)
+            self._store(caller, jobs, target)
+        except JobExists:
+            raise
+        except Exception:
+            self._logins.pop(key, None)
+            raise
+
+    def _store(self, caller: CallerConnection, jobs: NewJobs, target: _Target) -> None:
+        database, (installation, statement) = self._database, target
+        text = enqueueing.encode(
+            jobs, skew=database.clock.skew, installation=installation, notify=database.may_notify
+        )
+        if not (answer := self._fetch_timed(caller, statement, text)):
+            raise UsageError("The connection's transaction is read-only, or on a standby. Nothing was stored.")
+        enqueueing.check(answer, jobs, database.location)
+
+    def _fetch_timed(self, caller: CallerConnection, statement: str, text: str) -> str:
+        """Run a statement of the form `_TIMED`, and learn the server's time from it."""
+        asked = time.time()
+        answer: str = caller.fetch(statement, text)
+        now, _, value = answer.partition(" ")
+        self._database.clock.observe(int(now), asked=asked, answered=time.time())
+        return value
+
+    def _check(self, caller: CallerConnection) -> _Target:
+        """Raise unless the connection leads to the broker's schema, and may store jobs in it."""
+        database = self._database
+        if (function := caller.fetch(_FUNCTION, database.schema)) is None:
+            self._identify()
+            function = enqueueing.FUNCTION
+        if (answer := caller.fetch(_LACKING, database.schema)) is None:
+            raise self._elsewhere(caller)
+        if lacking := json.loads(answer):
+            more = f" and {len(lacking) - 1} more rights" if len(lacking) > 1 else ""
+            role = caller.fetch(_ROLE, "")
+            raise AccessRefused(
+                f"The connection's role lacks {lacking[0]}{more} in the database {caller.login['dbname']!r}. Nothing "
+                f"was stored. An administrator can grant them with the SQL from: {command('schema', role=role)}"
+            )
+        found = self._fetch_timed(caller, self._identity, "")
+        is_known = found and leads_to(caller, database, found)
+        if not is_known and found != self._identify():
+            raise self._elsewhere(caller)
+        return _Target(found, _TIMED.format(database.qualify(_ENQUEUE.format(function))))
+
+    def _identify(self) -> str:
+        """Return the schema's id from dibs' own connection, which creates the schema and checks its version."""
+        try:
+            return self._read_installation()
+        except StoreGone:  # the next connection creates it
+            return self._read_installation()
+
+    def _read_installation(self) -> str:
+        with self._session() as session, session.read():
+            installation: str = session.connection.execute(_INSTALLATION).fetchone()[0]
+        return installation
+
+    def _elsewhere(self, caller: CallerConnection) -> UsageError:
+        login = caller.login
+        return UsageError(
+            f"The connection is to another database ({login['dbname']!r} on {login['host']}) than the app's jobs, "
+            f"which are in {self._database.location}. Use a connection to the same database, or enqueue without one."
+        )
+
+    def _warn_if_private(self, jobs: NewJobs) -> None:
+        if not self._has_warned and any(message.is_private for message in jobs.messages):
+            self._has_warned = True
+            notices.log(
+                "The connection writes parameters into its statements, as psycopg2 does. The arguments of "
+                "private jobs are therefore visible in pg_stat_activity, and in the server's log after an error. To "
+                "avoid that, use psycopg 3 or asyncpg, or enqueue private jobs after the commit."
+            )

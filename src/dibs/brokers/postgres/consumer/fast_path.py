@@ -1,0 +1,158 @@
+"""The shared consumer with fewer round trips: plain jobs need no transaction, and a claim travels with a settle.
+
+    consumer.send_claims(room)  # only queued
+    consumer.settle(outcomes)  # one round trip for both
+    deliveries = consumer.collect_claims()
+
+In a backlog the claims go ahead, in a transaction of their own, and `collect_if_cleared` reads them meanwhile.
+The row locks of a claim and of plain outcomes end with their round trip, so a frozen worker blocks nobody.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+
+from dibs.brokers.batches import join
+from dibs.brokers.postgres import timeouts
+from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
+from dibs.brokers.postgres.libpq.connection import PostgresConnection, Reading
+from dibs.brokers.postgres.tables.job_table import PostgresJobTable
+from dibs.brokers.sql.consumer.consumer import SqlConsumer
+from dibs.brokers.sql.split_batch import SplitBatch
+from dibs.brokers.sql.transitions import Transaction
+from dibs.errors import BrokerError
+from dibs.model.headers import FLOW
+from dibs.model.message import Delivery
+from dibs.outcome import FannedOut
+
+#: Seconds for which claims go on without a look into all queues. A unique or limited job, or one that no notification
+#: announced, can wait that long behind a stream of plain jobs.
+_LOOK_LASTS = 0.1
+# A recovery locks the worker's row and then all flows, so a settle must not lock its flows first.
+_KEEP_WORKER = "SELECT FROM dibs_workers WHERE id = ? FOR KEY SHARE"
+
+
+class PipeliningConsumer(SqlConsumer):
+    _session: PostgresWorkerSession
+    _jobs: PostgresJobTable
+    _connection: PostgresConnection
+
+    def __init__(self, session: PostgresWorkerSession, queues: Sequence[str], *, prefix: str) -> None:
+        super().__init__(session, queues, prefix=prefix)
+        self.use_groups()
+        #: The queues that probably have plain jobs, in the order of their turns.
+        self._promising: list[str] = []
+        self._next_look = 0.0
+        #: Plain outcomes need no transaction. Their end events then come after the commit, and must store nothing.
+        self.settles_at_once = False
+        #: The queue, receipt and limit of each claim that is queued.
+        self._sent: list[tuple[str, int, int]] = []
+        #: The jobs of answered claims that are not held yet. After an error they are strays, which get requeued.
+        self._answered: Sequence[Delivery] = []
+        #: The last claims may have stopped at their bound in bytes.
+        self.is_cut = False
+
+    @property
+    def may_claim_unseen(self) -> bool:
+        """Whether `send_claims` would claim. Otherwise a look must come first."""
+        return bool(self._promising) and not (self._claimer.queues or self._is_strict)
+
+    def expect(self, queues: Iterable[str]) -> None:
+        """Take note of queues for which work was announced."""
+        self._promising += [queue for queue in queues if queue not in self._promising]
+
+    def send_claims(self, limit: int) -> None:
+        """Queue claims of at most `limit` plain jobs, unless a look must come first. Shares are equal."""
+        self._sent, self._answered = [], []
+        if not self.may_claim_unseen:
+            return
+        queues, receipt = self._promising[:limit], self._new_receipt()
+        share, rest = divmod(limit, len(queues))
+        for place, queue in enumerate(queues):
+            claim = queue, receipt, share + (place < rest)
+            self._sent.append(claim)
+            self._jobs.claim_next(self._connection, *claim, among=len(queues))
+
+    def collect_claims(self) -> Sequence[Delivery]:
+        """Return the jobs that `send_claims` has asked for, unless `collect_if_cleared` has returned them."""
+        if self._sent:
+            self._read_claims()
+        got, self._answered = self._answered, []
+        self._held.add(got)
+        return got
+
+    def collect_if_cleared(self) -> Sequence[Delivery]:
+        """Do as `collect_claims` for answered claims, if `without_paused` and `inspect` would do nothing."""
+        self._read_claims()
+        is_outdated = self._reconciler is not None and self._reconciler.looks_outdated(self._answered)
+        return [] if self._outlook.has_pauses or is_outdated else self.collect_claims()
+
+    def _read_claims(self) -> None:
+        sent, self._sent = self._sent, []
+        self.is_cut = False
+        for queue, receipt, share in sent:
+            claiming = Transaction(self._connection, self._jobs, self._prefix)
+            taken = claiming.claim(queue, receipt, share)
+            self._outlook.has_pauses = bool(self._jobs.has_pauses)
+            self._promising.remove(queue)
+            if len(taken) == share or claiming.is_full:
+                self._promising.append(queue)
+            self.is_cut |= claiming.is_full
+            self._answered = join(self._answered, taken) if self._answered else taken
+        if len(sent) == len(self._promising) > 1:  # each had its turn, so the largest share goes to the next
+            self._promising.append(self._promising.pop(0))
+        self._outlook.has_room = not self._promising
+
+    def look_around(self) -> None:
+        """Find the work that `send_claims` does not know of, if it is time. Call it after passing its jobs on."""
+        if time.monotonic() >= self._next_look:
+            self._look()
+
+    def _look(self) -> tuple[list[str], list[str]]:
+        ready, due = super()._look()
+        self._promising = [queue for queue in self._promising if queue in ready]
+        self.expect(ready)
+        self._next_look = time.monotonic() + _LOOK_LASTS
+        return ready, due
+
+    def _take(self, ready: list[str], due: Sequence[str], limit: int, is_reduced: bool) -> Sequence[Delivery]:
+        if self._claimer.queues or self._is_strict:
+            got = super()._take(ready, due, limit, is_reduced)
+            self.is_cut = self._claimer.has_more
+            return got
+        got, self.is_cut = (), False
+        try:
+            while self._promising and len(got) < limit and not self.is_cut:
+                self.send_claims(limit - len(got))
+                got = join(got, self.collect_claims())
+        except BrokerError:
+            if not got:  # otherwise they would stay held and never run; the next claim meets the error again
+                raise
+        self._claimer.has_more |= self.is_cut
+        return got
+
+    def _saving(self, size: int) -> AbstractContextManager[Transaction]:
+        del size
+        return self._without_transaction()
+
+    def _settling(self, batch: SplitBatch) -> AbstractContextManager[Transaction]:
+        if self.settles_at_once and batch.is_plain:
+            self._session.announce_ends()
+            return self._without_transaction()
+        return self._settling_in_transaction(batch)
+
+    @contextmanager
+    def _settling_in_transaction(self, batch: SplitBatch) -> Iterator[Transaction]:
+        with super()._settling(batch) as changing:
+            fan_outs = [outcome for _, outcome in batch.rest if isinstance(outcome, FannedOut)]
+            if has_flows := bool(fan_outs) or any(FLOW in each.message.headers for each, _ in batch.rest):
+                self._connection.execute(_KEEP_WORKER, (self._session.id,))
+                timeouts.extend(self._connection, sum(len(each.children) for each in fan_outs))
+            yield changing
+            if has_flows:
+                self._session.membership.renew_if_late()
+
+    def _without_transaction(self) -> AbstractContextManager[Transaction]:
+        return Reading(self._connection, Transaction(self._connection, self._jobs, self._prefix))

@@ -1,0 +1,413 @@
+"""The thread that owns a worker's only connection. It runs the shared `SqlConsumer`, scheduler and reconciler.
+
+Each turn records outcomes, claims what the owner has asked for, and keeps the lease. When the connection ends, the
+thread keeps the outcomes, connects again and compares: a job that the server says it holds unknowingly is requeued,
+and a job that it no longer holds is lost. A worker that was taken for dead joins again under a new id.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+import time
+from collections.abc import Mapping, Sequence
+from operator import attrgetter
+
+from dibs.brokers.faults import Rejected
+from dibs.brokers.postgres.consumer import liveness
+from dibs.brokers.postgres.consumer.fast_path import PipeliningConsumer
+from dibs.brokers.postgres.consumer.mailbox import Mailbox, Requests
+from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
+from dibs.brokers.postgres.database import Database
+from dibs.brokers.postgres.errors import ConnectionLost, Refused
+from dibs.brokers.postgres.wakeups import Polling
+from dibs.brokers.sql.claims import FREE_JOBS
+from dibs.brokers.sql.schedules.scheduler import SqlScheduler
+from dibs.brokers.sql.settlement import Receipt
+from dibs.brokers.sql.split_batch import SplitBatch, split
+from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, ReceiptLost, StoreGone
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.backoff import Backoff
+from dibs.model.headers import FLOW
+from dibs.model.keys import KEYS, Declared
+from dibs.outcome import Dead, Done, RetryIn
+from dibs.system.polling import poll_for
+
+_LOG = logging.getLogger("dibs.postgres")
+
+#: The pauses after failures. The first failure gets none, so a cut connection is back before others notice.
+_BACKOFF = Backoff(first=0.05, limit=2.0)
+#: Seconds between two warnings about the same cause of an outage.
+_WARN_EVERY = 60.0
+#: Seconds between two readings of the server's clock.
+_CLOCK_EVERY = 10.0
+#: From this many outcomes on, the claim goes ahead of them, so that the next jobs run while the server records them.
+_MANY_OUTCOMES = 32
+#: The most jobs that one turn claims. Outcomes wait for the whole turn, and a larger claim costs no less per job.
+_LARGEST_CLAIM = 512
+#: The most attempts to store rejected outcomes while the worker closes.
+_MOST_LAST_ATTEMPTS = 3
+#: The SQLSTATE with which a claim refuses a worker that has no row.
+_TAKEN_FOR_DEAD = "P0002"
+_receipt = attrgetter("receipt")
+
+
+class ConsumerThread:
+    """The constructor connects, and starts the thread. All methods but `is_connected` and `join` run on it."""
+
+    def __init__(self, database: Database, mailbox: Mailbox, queues: Sequence[str], *, prefix: str) -> None:
+        self._database = database
+        self._mailbox = mailbox
+        self._queues = queues
+        self._prefix = prefix
+        self._requests = Requests()
+        self._failures = 0
+        #: The last claim of `_exchange` has left no job in the queues.
+        self._has_drained = False
+        #: When each cause of the present outage was last logged.
+        self._warnings: dict[str, float] = {}
+        #: The receipts of a settle that has not been answered.
+        self._in_doubt: set[Receipt] = set()
+        self._next_comparison = math.inf
+        self._next_clock_reading = time.monotonic() + _CLOCK_EVERY
+        self._session = self._connect_first()
+        self._polling = Polling(is_notified=database.may_notify and not self._session.connection.is_pooled)
+        self._session.connection.before_waiting = mailbox.announce
+        self._waker = mailbox.for_thread.fileno()
+        self._events = poll_for(self._waker, self._session)
+        self._consumer = PipeliningConsumer(self._session, queues, prefix=prefix)
+        self.faults = self._consumer.faults
+        self._limits: Mapping[str, Declared] | None = None
+        self._status: WorkerInfo | None = None
+        self._scheduler: SqlScheduler | None = None
+        self._thread = threading.Thread(target=self._run, name="dibs-postgres-consumer", daemon=True)
+        self._thread.start()
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the connection is open, and a heartbeat was answered within the last third of a lease."""
+        session = self._session
+        left = session.membership.lease_end - time.monotonic()
+        return not session.connection.is_closed and left > liveness.LEASE * 2 / 3
+
+    def join(self, timeout: float) -> bool:
+        """Wait for the thread's end, and tell whether it came."""
+        self._thread.join(timeout)
+        return not self._thread.is_alive()
+
+    def _connect_first(self) -> PostgresWorkerSession:
+        """Wait for a server that is starting or full, as long as an enqueue would."""
+        deadline = time.monotonic() + self._database.timeout
+        failures = 0
+        while True:
+            try:
+                session = PostgresWorkerSession(self._database, self._queues, None)
+                break
+            except BrokerError as error:
+                failures += 1
+                if (left := deadline - time.monotonic()) <= 0 or not self._database.is_outage(error):
+                    raise
+                self._warn(error)
+                time.sleep(min(left, _BACKOFF.delay_after(failures)))
+        if session.connection.is_pooled:
+            _LOG.warning(
+                "This worker is connected through a pooler, so it polls for jobs, and if it dies, its jobs wait for "
+                "%g s. Give workers the server's direct URL. If each client has a session of its own, add pooler=off "
+                "to the URL. broker=%s",
+                liveness.LEASE,
+                self._database.location,
+            )
+        return session
+
+    def _run(self) -> None:
+        try:
+            self._serve()
+        except Exception as error:  # noqa: BLE001 -- the owner raises it
+            self._mailbox.fail(error, has_stopped=True)
+        finally:
+            self._session.connection.close()
+            self._mailbox.close()
+
+    def _serve(self) -> None:
+        mailbox = self._mailbox
+        while not mailbox.is_abandoned:
+            self._requests = mailbox.collect(self._requests)
+            is_closing, has_reconnected = self._requests.is_closing, False
+            try:
+                if self._session.connection.is_closed:
+                    self._reconnect()
+                    has_reconnected = True
+                if is_closing:
+                    self._record(split(self._requests.outcomes))
+                    self._consumer.close()
+                    return
+                self._turn()
+            except StoreGone:
+                raise
+            except BrokerError as error:
+                if is_closing and not self._is_worth_waiting(error):
+                    _LOG.warning("A worker could not give back its jobs, others will take them over: error=%s", error)
+                    return
+                self._report(error, has_reconnected=has_reconnected)
+                self._back_off(error)
+
+    def _is_worth_waiting(self, error: BrokerError) -> bool:
+        """Tell whether a worker that is closing must try again."""
+        if isinstance(error, BrokerUnavailable) or self._session.connection.is_closed:  # as after a refused login
+            return not self._failures or bool(self._requests.outcomes)
+        if isinstance(error, Rejected):  # a few more attempts store the other outcomes
+            return bool(self._requests.outcomes) and self._failures < _MOST_LAST_ATTEMPTS
+        return isinstance(error, BrokerBusy)
+
+    def _turn(self) -> None:
+        mailbox, polling = self._mailbox, self._polling
+        if self._failures:
+            self._show_status()  # it names the error, and the rest of this turn may fail again
+        if mailbox.is_strict:
+            self._consumer.use_strict_order()
+        if (limits := mailbox.limits) is not self._limits and limits is not None:
+            self._consumer.declare_limits(limits)
+            self._limits = limits
+        if mailbox.reconciler is not None and mailbox.reconciler.run(self._consumer):
+            mailbox.wake_owner()
+            polling.hurry()
+        if self._requests.starts:
+            self._mark_starts()
+        self._exchange()
+        self._run_schedules()
+        room = mailbox.room
+        if room and mailbox.is_in_background and self._consumer.may_claim_unseen:
+            polling.hurry()  # the next turn claims without a look, and records the newest outcomes too
+            self._consumer.keep_house()
+        elif room and (time.monotonic() >= polling.due or not mailbox.is_in_background):
+            self._claim(room)
+        else:
+            self._consumer.keep_house()
+        self._show_status()
+        self._keep_lease()
+        self._read_news()
+        may_have_work = time.monotonic() >= polling.due
+        if stack_requests := self._consumer.take_stack_requests():
+            mailbox.put_stack_requests(stack_requests)
+        cancelled = frozenset(map(_receipt, self._consumer.cancelled()))
+        mailbox.answer(self._requests.number, cancelled, may_have_work=may_have_work)
+        self._failures, self._warnings = 0, {}
+        if self.faults.has_any:
+            self.faults.succeed(self)
+        # An owner in the background wakes this thread when it has room again. Any other must be told when to ask.
+        self._wait(polls=bool(mailbox.room) or not (may_have_work or mailbox.is_in_background))
+
+    def _mark_starts(self) -> None:
+        """Store the start marks. If the connection is lost, the unanswered ones stay in the requests."""
+        starts = self._requests.starts
+        while starts:
+            delivery, answer = starts[0]
+            try:
+                answer.set_result(self._consumer.mark_start(delivery).result())
+            except BrokerError as error:
+                if self._session.connection.is_closed:
+                    raise
+                answer.set_exception(error)
+            del starts[0]
+            self._mailbox.wake_owner()
+
+    def _exchange(self) -> None:
+        """Record the outcomes, and claim. Few plain outcomes share the claim's round trip, and many follow it."""
+        mailbox, consumer = self._mailbox, self._consumer
+        consumer.settles_at_once = mailbox.is_in_background
+        batch = split(self._requests.outcomes)
+        is_backlog = batch.total >= _MANY_OUTCOMES and _may_be_overtaken(batch)
+        if self._requests.notes or not (batch.is_plain or is_backlog):
+            self._record(batch)
+        # After a failure the outcomes travel alone, so that the error of a claim cannot bury a job.
+        room = mailbox.room if mailbox.is_in_background and not self._failures else 0
+        if not (room and consumer.may_claim_unseen):
+            self._record(batch)
+            return
+        # A larger claim costs the server more, even for one job. If this one is full, the next turn claims the rest.
+        consumer.send_claims(min(room, FREE_JOBS if self._has_drained and not is_backlog else _LARGEST_CLAIM))
+        goes_ahead = is_backlog and bool(self._requests.outcomes)
+        if goes_ahead:
+            with self._session.connection.sending_ahead(self._pass_on_early):
+                self._record(batch)
+        else:
+            self._record(batch)
+        if claimed := consumer.collect_claims():
+            mailbox.put(consumer.inspect(consumer.without_paused(claimed)), is_cut=consumer.is_cut)
+        self._has_drained = not consumer.may_claim_unseen
+        if claimed or goes_ahead:
+            self._polling.hurry()
+            self._polling.plan(math.inf)
+            consumer.look_around()
+
+    def _pass_on_early(self) -> None:
+        """Give the owner the claimed jobs while the server records the outcomes."""
+        self._mailbox.put(self._consumer.collect_if_cleared(), is_cut=self._consumer.is_cut)
+        self._mailbox.announce()
+
+    def _record(self, batch: SplitBatch) -> None:
+        """Store the notes and the outcomes, which `batch` has. After an error, the rest stays in the requests."""
+        requests = self._requests
+        if requests.notes:
+            try:
+                self._consumer.note(requests.notes)
+            except Rejected as error:
+                _LOG.warning("The progress or the history of running jobs could not be stored. error=%s", error)
+            requests.notes = []
+            while requests.saves:
+                requests.saves.pop().set_result(None)
+                self._mailbox.wake_owner()
+        if not requests.outcomes:
+            return
+        try:
+            self._consumer.settle(batch)
+        except ReceiptLost as error:
+            self._mailbox.refuse(error.deliveries)
+        except BrokerError:
+            if self._session.connection.is_closed:
+                self._in_doubt = {each.receipt for each, _ in requests.outcomes} & self._consumer.held
+            raise
+        finally:
+            if self.faults.buried:
+                self._mailbox.wake_owner()
+        requests.outcomes = []
+        if not (batch.is_plain or requests.is_closing):
+            self._polling.hurry()  # an outcome may have freed a key, or made a job ready
+            self._read_news()  # the settle's own notification names the queues, so the claim needs no look
+
+    def _show_status(self) -> None:
+        status = self._mailbox.status
+        if status is not self._status and status is not None:
+            self._consumer.show(status)
+            self._status = status
+
+    def _run_schedules(self) -> None:
+        mailbox, member = self._mailbox, self._mailbox.member
+        if member is None:
+            if self._scheduler is not None:
+                self._scheduler.close()
+                self._scheduler = None
+            return
+        if self._scheduler is None:
+            self._scheduler, mailbox.next_schedule_poll = self._consumer.schedule(member), 0.0
+        is_due = mailbox.is_in_background and time.monotonic() >= mailbox.next_schedule_poll
+        if is_due or self._requests.polls_scheduler:
+            wait = self._scheduler.poll()
+            mailbox.next_schedule_poll, mailbox.is_caught_up = time.monotonic() + wait, self._scheduler.is_caught_up
+            self._requests.polls_scheduler = False
+
+    def _claim(self, room: int) -> None:
+        claimed = self._consumer.receive(room)
+        self._mailbox.put(claimed, is_cut=self._consumer.is_cut)
+        if claimed:
+            self._polling.hurry()
+        if len(claimed) < room:
+            self._polling.plan(self._consumer.timeout())
+
+    def _keep_lease(self) -> None:
+        membership = self._session.membership
+        if membership.tend():
+            self._polling.hurry()
+        if membership.lease_end != self._mailbox.lease_end:
+            self._mailbox.renew(membership.lease_end)
+        if time.monotonic() >= self._next_clock_reading:
+            self._database.read_clock(self._session.connection)
+            self._next_clock_reading = time.monotonic() + _CLOCK_EVERY
+        if time.monotonic() >= self._next_comparison:
+            self._session.requeue_strays(self._consumer.held)
+            self._next_comparison = math.inf
+
+    def _wait(self, *, polls: bool) -> None:
+        mailbox, session, now = self._mailbox, self._session, time.monotonic()
+        timeout = 0.0 if session.membership.has_cancels else session.membership.timeout()
+        if polls:
+            timeout = min(timeout, self._polling.due - now)
+        if mailbox.is_in_background and self._scheduler is not None:
+            timeout = min(timeout, mailbox.next_schedule_poll - now)
+        if mailbox.reconciler is not None:
+            timeout = min(timeout, mailbox.reconciler.timeout())
+        mailbox.announce()
+        for descriptor, _ in self._events.poll(max(0.0, timeout) * 1000):
+            if descriptor == self._waker:
+                mailbox.for_thread.clear()
+            else:
+                self._read_news(is_readable=True)
+
+    def _read_news(self, *, is_readable: bool = False) -> None:
+        if queues := self._session.read_news(is_readable=is_readable):
+            self._consumer.expect(queues)
+            self._polling.hurry()
+
+    def _reconnect(self) -> None:
+        earlier = self._session.membership.identity
+        self._session = session = PostgresWorkerSession(self._database, self._queues, earlier)
+        session.connection.before_waiting = self._mailbox.announce
+        self._events = poll_for(self._waker, session)
+        is_same = session.membership.identity == earlier
+        try:
+            held = session.requeue_strays(self._consumer.held)
+        except BrokerError:
+            session.connection.close()
+            raise
+        if is_same:  # only its own settle can have ended these
+            recorded = self._in_doubt - held
+            self._requests.outcomes = [each for each in self._requests.outcomes if each[0].receipt not in recorded]
+        self._in_doubt = set()
+        consumer = PipeliningConsumer(session, self._queues, prefix=self._prefix)
+        consumer.succeed(self._consumer, held)
+        self._consumer = consumer
+        self._limits = self._status = self._scheduler = None
+        # The last connection may still deliver a claim to the server.
+        self._next_comparison = time.monotonic() + liveness.LEASE
+        self._polling.hurry()
+        self._mailbox.keep_only(held)
+        self._mailbox.outage = None
+        if is_same:
+            _LOG.info("Connected to PostgreSQL again. broker=%s", self._database.location)
+        else:
+            _LOG.warning("This worker was taken for dead and has joined again. Its jobs were requeued.")
+
+    def _report(self, error: BrokerError, *, has_reconnected: bool) -> None:
+        if has_reconnected and isinstance(error, ConnectionLost):  # the server is up, so this is not an outage
+            error = BrokerError(f"Each new connection ends at once. {error}")
+        self.faults.fail(self, error)
+        self._mailbox.wake_owner()
+
+    def _warn(self, error: BrokerError) -> None:
+        """Log why there is no connection. The same cause is repeated only after `_WARN_EVERY` seconds."""
+        if time.monotonic() >= self._warnings.get(str(error), -math.inf) + _WARN_EVERY:
+            self._warnings[str(error)] = time.monotonic()
+            level = logging.WARNING if isinstance(error, BrokerUnavailable) else logging.ERROR
+            _LOG.log(level, "No connection to PostgreSQL; trying again. error=%s", error)
+
+    def _back_off(self, error: BrokerError) -> None:
+        mailbox = self._mailbox
+        self._failures += 1
+        if isinstance(error, Refused) and error.sqlstate == _TAKEN_FOR_DEAD:
+            self._session.connection.close()
+        if self._session.connection.is_closed:
+            mailbox.outage = error
+            self._warn(error)
+        else:
+            self._next_comparison = 0.0  # a part of a claim may have been committed
+            if self._failures > 1 or not isinstance(error, BrokerBusy):  # the loser of a deadlock just tries again
+                mailbox.fail(error)
+            self._keep_lease_despite_errors()
+        if self._failures > 1:
+            mailbox.sleep(min(_BACKOFF.delay_after(self._failures - 1), liveness.LEASE / 8))
+
+    def _keep_lease_despite_errors(self) -> None:
+        """A worker whose outcomes are refused, as on a full disk, is alive all the same."""
+        try:
+            self._keep_lease()
+        except BrokerError:
+            return  # the next turn reports it
+
+
+def _may_be_overtaken(batch: SplitBatch) -> bool:
+    """Tell whether a claim may go ahead of these outcomes: none requeues a job, frees a key or advances a flow."""
+    return all(
+        isinstance(outcome, Done | RetryIn | Dead) and delivery.message.headers.keys().isdisjoint((KEYS, FLOW))
+        for delivery, outcome in batch.rest
+    )

@@ -1,0 +1,142 @@
+"""One connection of a worker, with its lease, its wake-ups and its upkeep. A new connection needs a new session."""
+# ruff: noqa: S608 -- built from constants
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Collection, Sequence
+
+from dibs.brokers.postgres import peers, wakeups
+from dibs.brokers.postgres.consumer import liveness, restoring
+from dibs.brokers.postgres.consumer.depths import Depths
+from dibs.brokers.postgres.consumer.liveness import Identity, Membership
+from dibs.brokers.postgres.database import Database
+from dibs.brokers.postgres.session import PostgresSession
+from dibs.brokers.postgres.tables import job_table
+from dibs.brokers.sql.engine import WorkerSession
+from dibs.brokers.sql.settlement import Receipt
+from dibs.brokers.sql.transitions import transaction
+from dibs.brokers.sql.workers import Worker, receipts_of
+from dibs.brokers.tables.ledger.history import Begun
+from dibs.brokers.tables.states import RUNNING
+from dibs.ledger.snapshot import WorkerInfo
+
+#: Seconds between two notifications of ends. A caller keeps looking for longer than that after each.
+_ANNOUNCE_EVERY = 0.01
+#: Seconds that a statement waits for a lock. No heartbeat is sent meanwhile.
+_LOCK_TIMEOUT = 2.0
+#: Seconds between two readings of the other workers' statuses.
+_SURVEY_EVERY = 0.2
+
+# Served by dibs_running: one worker's receipts are a range.
+_HELD = f"SELECT seq, receipt FROM dibs_states WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?"
+
+
+class PostgresWorkerSession(PostgresSession, WorkerSession):
+    """See `WorkerSession`. It always counts as idle, because a notification reaches every listener.
+
+    Args:
+        queues: the names, with the namespace.
+        earlier: see `Membership`.
+    """
+
+    def __init__(self, database: Database, queues: Sequence[str], earlier: Identity | None) -> None:
+        connection, lock = liveness.connect(database, earlier, lock_timeout=_LOCK_TIMEOUT)
+        # Giving up on a slow server frees the worker's lock, which is pointless while the lease lasts.
+        connection.timeout = max(connection.timeout, liveness.LEASE)
+        try:
+            super().__init__(database, connection)
+            connection.prepare([*job_table.FREQUENT, *liveness.FREQUENT, wakeups.WAKE_WAITERS])
+            self.membership = Membership(database, self, queues, earlier, lock)
+            if earlier is None:
+                self.membership.recover_earlier_deaths()
+            for _ in restoring.correct(connection, queues):
+                self.membership.tend()
+        except BaseException:
+            connection.close()
+            raise
+        self._queues = {wakeups.WORK + queue: queue for queue in queues}
+        self._next_announcement = self._next_survey = 0.0
+        self._served_with_room: set[str] = set()
+        self._depths = Depths(self)
+        self.id = self.membership.identity.id
+        self.is_open = True
+
+    def fileno(self) -> int:
+        """Return the socket."""
+        return self._connection.fileno()
+
+    def timeout(self) -> float:
+        """Return infinity: the consumer's thread follows `Membership.timeout`."""
+        return math.inf
+
+    def read_news(self, *, is_readable: bool) -> list[str]:
+        """Consume the notifications, and return those of the worker's queues that have work.
+
+        Args:
+            is_readable: the socket has data. Otherwise only notifications that came with results are consumed.
+        """
+        if not (notifications := self._connection.notifications(reads=is_readable)):
+            return []
+        payloads = {payload for _, payload in notifications}
+        if wakeups.JOINED in payloads:
+            self.membership.expect_peer()
+        self.membership.has_cancels |= wakeups.CANCEL in payloads
+        return [self._queues[payload] for payload in payloads if payload in self._queues]
+
+    def tend(self) -> bool:
+        """Tell whether to look for cancel requests. The consumer's thread calls `Membership.tend`."""
+        has_cancels, self.membership.has_cancels = self.membership.has_cancels, False
+        return has_cancels
+
+    def set_idle(self, *, is_idle: bool) -> None:
+        """Do nothing."""
+
+    def is_idle(self) -> bool:
+        """Return True."""
+        return True
+
+    def is_alive(self, worker: Worker) -> bool:  # noqa: ARG002
+        """Return True. This worker removes the dead, and after a restart of the server the others need time."""
+        return True
+
+    def has_idle_worker(self, queue: str) -> bool:
+        """See `WorkerSession.has_idle_worker`. The answer can be a second old."""
+        if (now := time.monotonic()) >= self._next_survey:
+            self._served_with_room = peers.served_with_room(self._connection, self.id)
+            self._next_survey = now + _SURVEY_EVERY
+        return queue in self._served_with_room
+
+    def announce_ends(self) -> None:
+        """Queue a notification for the callers that wait for results. It wakes every listener, so it is rare."""
+        if self._database.may_notify and (now := time.monotonic()) >= self._next_announcement:
+            self._next_announcement = now + _ANNOUNCE_EVERY
+            self._connection.execute(wakeups.WAKE_WAITERS)
+
+    def requeue_strays(self, known: Collection[Receipt]) -> set[Receipt]:
+        """Requeue the jobs that this worker holds without knowing it. Return those of `known` that it holds."""
+        with self.read():
+            held = set(self._connection.execute(_HELD, receipts_of(self.id)))
+        if strays := held.difference(known):
+            with transaction(self) as changing:
+                changing.requeue_strays(strays)
+        return held - strays
+
+    def count_depths(self, minutes: Collection[Begun]) -> None:
+        """Leave the count to `repair`, so that a fault in it cannot fail a settle."""
+        self._depths.add(minutes)
+
+    def repair(self, held: Collection[Receipt]) -> None:  # noqa: ARG002
+        """Go on counting the waiting jobs."""
+        self._depths.step()
+
+    def publish_status(self, status: WorkerInfo) -> None:
+        self.membership.publish(status)
+
+    def close(self) -> None:
+        self.is_open = False
+        try:
+            self.membership.leave()
+        finally:
+            self._connection.close()

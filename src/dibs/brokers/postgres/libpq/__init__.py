@@ -1,0 +1,1 @@
+"""One connection to a PostgreSQL server: its login, its parameters and its pipeline."""

@@ -1,0 +1,1 @@
+"""PostgreSQL's implementations of `JobTable` and of the gate's tables."""

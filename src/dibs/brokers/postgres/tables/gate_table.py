@@ -1,0 +1,226 @@
+"""The gate's statements for PostgreSQL, where producers and workers write at the same time. See `schema/gate.sql`.
+
+Calls of one unique key merge in turns, and a claim never waits for a key. `gate_snapshot.py` reads the lines.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import chain, starmap
+from typing import Any
+
+import msgspec
+
+from dibs.brokers.pacing import MAX_STEP_BACK
+from dibs.brokers.postgres.clock import ServerClock
+from dibs.brokers.postgres.tables.gate_snapshot import Looks
+from dibs.brokers.postgres.tables.order_table import PostgresOrderTable
+from dibs.brokers.postgres.tables.pace_table import PostgresPaceTable
+from dibs.brokers.postgres.tables.turn_table import PostgresTurnTable
+from dibs.brokers.sql import rows
+from dibs.brokers.sql.gate import covers
+from dibs.brokers.sql.gate.lines import BEHIND
+from dibs.brokers.sql.gate.numbers import Numbers
+from dibs.brokers.sql.gate.table import GatedJob, GateTable, Header, InLine, Locked, Times, WaitingRow, to_jobs
+from dibs.brokers.sql.gate.turn_table import Value
+from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.states import PARKED
+from dibs.model.headers import SNOOZES
+from dibs.model.keys import KEYS, to_header
+
+#: The line of the calls that were stored in a caller's transaction, and are not merged yet.
+_UNMERGED = "!"
+_SNOOZED = f'"{SNOOZES}":'.encode()
+
+_FIND = "SELECT * FROM dibs_find_gated_1(?)"
+_FIND_UNMERGED = "SELECT * FROM dibs_find_unmerged_1(?, ?, ?)"
+_WAITING = "SELECT * FROM dibs_find_waiting_1(?)"
+_RUNNING = "SELECT * FROM dibs_find_running_1(?)"
+_DROP_CALLS = "SELECT dibs_drop_calls_1(?)"
+_TAKE_CONTENT = "SELECT dibs_take_content_1(?, ?, ?, ?)"
+# Served by the primary key.
+_SET_HEADERS = "UPDATE dibs_calls SET headers = ? WHERE seq = ?"
+_PARK = "SELECT dibs_park_1(?, ?)"
+_BLOCKED_QUEUES = "SELECT name FROM dibs_blocked_queues"
+# Served by dibs_waiting_news. A transaction that parks a job relies on its queue's row, and the lock excludes those.
+_FORGET_EMPTY_QUEUES = """
+DO $$ BEGIN
+    IF (SELECT true FROM dibs_blocked_queues ORDER BY name OFFSET 16 LIMIT 1) THEN
+        LOCK dibs_blocked_queues IN SHARE ROW EXCLUSIVE MODE NOWAIT;
+        DELETE FROM dibs_blocked_queues
+        WHERE (SELECT xid FROM dibs_waiting WHERE of_queue = name ORDER BY xid DESC LIMIT 1) IS NULL;
+    END IF;
+EXCEPTION WHEN lock_not_available THEN NULL;
+END $$
+"""
+_PROMOTE = """
+SELECT place, of_queue, rank, fair FROM dibs_promote_parked_1(?, ?, ?, ?)
+WHERE fair IS NOT NULL ORDER BY not_before, place
+"""
+_EXPIRED = "SELECT * FROM dibs_find_expired_1(?, ?, ?, ?)"
+_TRY_KEYS = "SELECT * FROM dibs_try_keys_1(?)"
+_MOVE = "SELECT dibs_move_parked_1(?, ?)"
+_HOLD_BACK = "SELECT dibs_hold_back_1(?, ?)"
+_REMOVE_STALE = "SELECT dibs_remove_stale_1(?)"
+_HOLD = f"SELECT {rows.columns(rows.ClaimedRow)} FROM dibs_hold_parked_1(?, ?, ?, ?, ?)"  # noqa: S608 -- of constants
+_MAKE_DURABLE = "SELECT set_config('synchronous_commit', 'on', true)"
+
+
+def forget_empty_queues(connection: Connection) -> None:
+    """Shorten a long list of blocked queues, which a freed key wakes. Call it outside a transaction."""
+    connection.execute(_FORGET_EMPTY_QUEUES).fetchall()
+
+
+class PostgresGateTable(GateTable):
+    """See `GateTable`. It belongs to one connection."""
+
+    def __init__(self, clock: ServerClock) -> None:
+        self._clock = clock
+        self.looks = Looks()
+        self.paces = self._paces = PostgresPaceTable(self.looks)
+        self.order = PostgresOrderTable(self.looks)
+        self.turns = PostgresTurnTable(self.looks)
+
+    def find(self, connection: Connection, ids: Sequence[str]) -> Iterable[GatedJob]:
+        return _to_jobs(connection.execute(_FIND, (list(ids),)))
+
+    def find_unmerged(self, connection: Connection, queues: Collection[str], most: int) -> list[GatedJob]:
+        found = [
+            connection.execute(_FIND_UNMERGED, (queue, page[0][1], most))
+            for queue in queues
+            for line, _, page in self.looks.read(connection).queues[queue].parts
+            if line == _UNMERGED and page
+        ]
+        return sorted((job for each in found for job in _to_jobs(each)), key=lambda job: job.seq)
+
+    def find_waiting(self, connection: Connection, unique: Collection[str]) -> Iterable[GatedJob]:
+        return _to_jobs(connection.execute(_WAITING, (list(unique),)))
+
+    def find_running(self, connection: Connection, unique: Collection[str]) -> Iterable[GatedJob]:
+        return _to_jobs(connection.execute(_RUNNING, (list(unique),)))
+
+    def drop_calls(self, connection: Connection, ids: Sequence[str]) -> None:
+        connection.execute(_DROP_CALLS, (list(ids),))
+
+    def take_content(self, connection: Connection, taken: Sequence[tuple[GatedJob, str]]) -> None:
+        values = [(job.id, call, job.headers.decode(), job.last_call) for job, call in taken]
+        connection.executemany(_TAKE_CONTENT, values)
+
+    def set_keys(self, connection: Connection, job: GatedJob) -> None:
+        headers = msgspec.json.decode(job.headers, type=dict[str, msgspec.Raw])
+        connection.execute(_SET_HEADERS, (_to_json({**headers, KEYS: to_header(job.keys)}), job.seq))
+
+    def set_headers(self, connection: Connection, job: GatedJob) -> None:
+        connection.execute(_SET_HEADERS, (job.headers.decode(), job.seq))
+
+    def park(self, connection: Connection, jobs: Sequence[GatedJob], waiting: Sequence[WaitingRow]) -> None:
+        parked = [
+            (
+                job.seq,
+                PARKED + job.not_before,
+                job.priority,
+                job.expires,
+                _to_json(to_header(job.keys)),
+                job.keys.unique or None,
+            )
+            for job in jobs
+        ]
+        connection.execute(_PARK, (_to_json(parked), _to_json(waiting)))
+        self.looks.discard()
+
+    def blocked_queues(self, connection: Connection) -> list[str]:
+        """Return the queues that ever had such a job. An exact answer would have to scan dead rows."""
+        return [name for (name,) in connection.execute(_BLOCKED_QUEUES)]
+
+    def look(self, connection: Connection, queues: Collection[str], prefix: str, wanted: int) -> None:
+        self.looks.take(connection, queues, prefix, wanted)
+        self._paces.follow_terms(connection)
+
+    def times(self, connection: Connection, queue: str) -> Times:
+        """See `GateTable.times`. A call that waits to be merged counts as due."""
+        found = self.looks.read(connection).queues[queue]
+        if found.is_paused:
+            return Times()
+        has_unmerged = any(line == _UNMERGED and page for line, _, page in found.parts)
+        expiry = None if found.deadline is None else found.deadline + 1
+        return Times(0 if has_unmerged else found.due, expiry, found.timers is not None, found.has_held_back)
+
+    def lines(self, connection: Connection, queue: str, wanted: int) -> list[tuple[str, Iterator[InLine]]]:
+        """See `GateTable.lines`. Each priority is a part of its own."""
+        found = self.looks.read(connection).queues[queue]
+        return [
+            (line, self.looks.follow(connection, (queue, line, rank), page, wanted))
+            for line, rank, page in found.parts
+            if page and line != _UNMERGED and not found.is_paused
+        ]
+
+    def woken_lines(
+        self, connection: Connection, queue: str, now: int, most: int
+    ) -> list[tuple[str, Iterator[InLine]]]:
+        return [
+            (line, chain(*(self.looks.follow(connection, (queue, line, rank), page, 1) for rank, page in parts)))
+            for line, parts in self.looks.read_woken(connection, queue, now, now + MAX_STEP_BACK, most)
+        ]
+
+    def numbers(self, connection: Connection, prefix: str) -> Numbers:  # noqa: ARG002
+        return self.looks.numbers
+
+    def holders(self, connection: Connection) -> list[Header]:
+        return [keys for _, keys in self.looks.read(connection).holders]
+
+    def covered(self, connection: Connection, keys: Collection[str]) -> dict[str, int]:
+        return self.looks.read_ahead(connection, keys, covers.count)
+
+    def promote(self, connection: Connection, queue: str, now: int, most: int) -> list[tuple[int, Value]]:
+        if (due := self.looks.read(connection).queues[queue].due) is None or due > now:
+            return []
+        self.looks.discard()
+        return [(seq, Value(*value)) for seq, *value in connection.execute(_PROMOTE, (queue, due, now, most))]
+
+    def find_expired(self, connection: Connection, queue: str, now: int, most: int) -> list[int]:
+        deadline = self.looks.read(connection).queues[queue].deadline
+        self.looks.discard()
+        return [seq for (seq,) in connection.execute(_EXPIRED, (queue, deadline, now, most))]
+
+    def lock_keys(self, connection: Connection, keys: Collection[str]) -> Locked:
+        """See `GateTable.lock_keys`. The holders are read by a later statement, whose snapshot follows the locks."""
+        busy = connection.execute(_TRY_KEYS, (list(keys),))
+        self.looks.discard_keys()
+        holders = self.looks.read_holders(connection)
+        # After the running jobs, so that a job that fans out in between is not missed.
+        covered = dict.fromkeys(keys, 0) | covers.count(connection, keys)
+        return Locked({key for (key,) in busy}, [*holders], covered)
+
+    def move(self, connection: Connection, lines: Mapping[str, Sequence[int]]) -> None:
+        """See `GateTable.move`. A job stays where it is if another transaction has locked it, or its order."""
+        for line, seqs in lines.items():
+            connection.execute(_HOLD_BACK if line.startswith(BEHIND) else _MOVE, (line, seqs))
+        self.looks.discard()
+
+    def remove_stale(self, connection: Connection, seqs: Sequence[int]) -> None:
+        connection.execute(_REMOVE_STALE, (seqs,))
+        self.looks.discard()
+
+    def hold(
+        self, connection: Connection, seqs: Sequence[int], queue: str, receipt: int, now: int
+    ) -> list[rows.ClaimedRow]:
+        limits = _to_json(self.looks.limits_of(seqs))
+        self.looks.discard()
+        held = starmap(rows.ClaimedRow, connection.execute(_HOLD, (seqs, queue, receipt, now, limits)))
+        return [rows.shift(row, -self._clock.skew) for row in held]
+
+    def make_durable(self, connection: Connection) -> None:
+        connection.execute(_MAKE_DURABLE)
+
+
+def _to_jobs(found: Iterable[Any]) -> Iterator[GatedJob]:
+    """Do as `to_jobs` for rows of `dibs_gated_job_1`."""
+    for *row, last_call in found:
+        for job in to_jobs([row]):
+            # The function takes `seq` for the age of a job that has not failed, but a snooze has replaced it too.
+            job.last_call = 0 if last_call == job.seq and _SNOOZED in job.headers else last_call
+            yield job
+
+
+def _to_json(value: object) -> str:
+    return msgspec.json.encode(value).decode()

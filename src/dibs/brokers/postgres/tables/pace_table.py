@@ -1,0 +1,104 @@
+"""The statements of rates and pauses for PostgreSQL. See `schema/rates.sql`.
+
+Only the holder of a key's lock changes its pace. A statement on timers skips those that are being replaced.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+
+from dibs.brokers.pacing import Pace
+from dibs.brokers.postgres.tables.gate_snapshot import Looks
+from dibs.brokers.sql.gate import lines, pace_table
+from dibs.brokers.sql.gate.numbers import Numbers
+from dibs.brokers.sql.gate.pace_table import PaceTable
+from dibs.brokers.tables.connection import Connection
+
+_AWAIT_KEYS = "SELECT dibs_await_keys_1(?)"
+# Served by the primary key.
+_STORE = """
+INSERT INTO dibs_rates (limit_key, noted_at, free_at_us, paused_until, idle_at)
+SELECT * FROM unnest(
+    CAST(? AS text[]), CAST(? AS bigint[]), CAST(? AS bigint[]), CAST(? AS bigint[]), CAST(? AS bigint[]))
+ON CONFLICT (limit_key) DO UPDATE SET noted_at = excluded.noted_at, free_at_us = excluded.free_at_us,
+    paused_until = excluded.paused_until, idle_at = excluded.idle_at
+"""
+# Served by the primary key. This lock holds up only a DELETE, as in `_FORGET`.
+_HOLD_PAUSES = """
+SELECT limit_key FROM unnest(CAST(? AS text[])) AS wanted, LATERAL (
+    SELECT limit_key FROM dibs_rates WHERE limit_key = wanted AND +paused_until > 0 FOR KEY SHARE SKIP LOCKED) AS held
+"""
+_FORGET = "SELECT dibs_forget_paces_1(?, ?)"
+_PRUNE = "SELECT dibs_prune_paces_1(?, ?)"
+_NEXT_WAKE = "SELECT dibs_next_wake_1(?, ?)"
+_SET_TIMERS = "SELECT dibs_set_timers_1(?, ?, ?)"
+# Served by dibs_timers_wake.
+_WAKE_ALL = """
+UPDATE dibs_timers SET wake = 0, xid = pg_current_xact_id()
+WHERE ctid = ANY(ARRAY(SELECT ctid FROM dibs_timers WHERE wake > 0 FOR UPDATE SKIP LOCKED))
+"""
+
+
+class PostgresPaceTable(PaceTable):
+    def __init__(self, looks: Looks) -> None:
+        self._looks = looks
+        #: The terms under which this connection has set timers.
+        self._timed_under: Numbers | None = None
+
+    def read(self, connection: Connection, keys: Collection[str]) -> dict[str, Pace]:
+        return self._looks.read_ahead(connection, keys, pace_table.read)
+
+    def store(self, connection: Connection, paces: Mapping[str, Pace]) -> None:
+        rows = [(key, each.noted_at, each.free_at_us, each.paused_until, each.idle_at) for key, each in paces.items()]
+        connection.execute(_STORE, list(zip(*sorted(rows), strict=True)))
+
+    def give_back(self, connection: Connection, starts: Sequence[pace_table.UnusedStart], now: int) -> None:
+        connection.execute(_AWAIT_KEYS, ([start.key for start in starts],))
+        self._looks.discard_keys()
+        pace_table.undo_starts(self, connection, starts, now)
+        self._looks.discard_keys()
+
+    def pause(self, connection: Connection, durations: Mapping[str, int], now: int, prefix: str) -> None:
+        """See `PaceTable.pause`. It waits for the claims that have locked these keys."""
+        connection.execute(_AWAIT_KEYS, (list(durations),))
+        self._looks.discard_keys()
+        pace_table.store_pauses(self, connection, durations, now, prefix)
+
+    def resume(self, connection: Connection, keys: Collection[str], now: int) -> int:
+        connection.execute(_AWAIT_KEYS, (list(keys),))
+        self._looks.discard_keys()
+        return pace_table.end_pauses(self, connection, keys, now)
+
+    def hold_pauses(self, connection: Connection, keys: Collection[str]) -> Collection[str]:
+        return {key for (key,) in connection.execute(_HOLD_PAUSES, (list(keys),))}
+
+    def forget(self, connection: Connection, keys: Collection[str]) -> None:
+        connection.execute(_FORGET, (list(keys), lines.resting(keys)))
+
+    def prune(self, connection: Connection, now: int, most: int) -> int:
+        return int(connection.execute(_PRUNE, (now, most)).fetchone()[0])
+
+    def next_wake(self, connection: Connection, queue: str, now: int) -> int | None:
+        timers = self._looks.read(connection).queues[queue].timers
+        if timers is not None and timers.first_wake > now:
+            return timers.first_wake
+        wake: int | None = connection.execute(_NEXT_WAKE, (queue, now)).fetchone()[0]
+        return wake
+
+    def set_timers(self, connection: Connection, wakes: Mapping[str, int], now: int) -> None:
+        connection.execute(_SET_TIMERS, (list(wakes), list(wakes.values()), now))
+        self._timed_under = self._timed_under or self._looks.numbers
+        self._looks.discard()
+
+    def wake_all(self, connection: Connection) -> None:
+        """See `PaceTable.wake_all`. It misses the timers of claims that are not committed; see `follow_terms`."""
+        connection.execute(_WAKE_ALL)
+        self._looks.discard()
+
+    def follow_terms(self, connection: Connection) -> None:
+        """Let all timers run out if the terms have changed since this connection has set some."""
+        before, after = self._timed_under, self._looks.numbers
+        if before and (before.declared, before.rates, before.held) != (after.declared, after.rates, after.held):
+            self.wake_all(connection)
+            self._looks.read(connection)
+            self._timed_under = None

@@ -1,0 +1,271 @@
+"""Adds gated jobs to a consumer. Until the gate is in use, it opens no connection and needs no permission for it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+from pika import exceptions
+
+from dibs.brokers.pacing import drops_limit, pause_of
+from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.probe import exists
+from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
+from dibs.brokers.rabbitmq.gate.consumer.health import GateHealth
+from dibs.brokers.rabbitmq.gate.consumer.reconciler import RabbitReconciler
+from dibs.brokers.rabbitmq.gate.consumer.reservation import Reservation
+from dibs.brokers.rabbitmq.gate.context import GateContext
+from dibs.brokers.rabbitmq.gate.protocol import TICK, Marker, to_jobs
+from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
+from dibs.brokers.rabbitmq.queues.consumer.fairness import PICKUP_TIMEOUT
+from dibs.brokers.rabbitmq.queues.consumer.held import GatedReceipt, HeldMessage, Replacement
+from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
+from dibs.brokers.rabbitmq.queues.consumer.strict_order import Precedence
+from dibs.brokers.rabbitmq.queues.gate_stamp import enqueue_position
+from dibs.brokers.rabbitmq.queues.topology import GATE
+from dibs.brokers.schedules import Scheduler
+from dibs.errors import AccessRefused, DibsError, ReceiptLost
+from dibs.model.backoff import Backoff
+from dibs.model.covering import covered_keys
+from dibs.model.keys import Declared, Keys, read_keys
+from dibs.model.merging import is_debounced_late
+from dibs.model.message import Delivery, Message, now_ms
+from dibs.model.pauses import in_force, mark_set_aside, next_check, split_paused
+from dibs.outcome import Cancelled, Dead, Done, FannedOut, RetryIn
+from dibs.schedules.registrations import Member
+
+if TYPE_CHECKING:
+    from dibs.brokers.rabbitmq.gate.consumer.participant import Participant
+
+#: With `ledger=off`, the pause between searches for the gate. It grows only while the server refuses them.
+_SEARCH = Backoff(first=5.0, limit=600.0, jitter=False)
+#: The round trips allowed for subscribing and receiving a plain job, and the maximum of that time in seconds.
+_ROUND_TRIPS, _LONGEST_WAIT = 10, 2.0
+#: Seconds for which a job of a paused task is delayed each time that it arrives.
+_PAUSE_DELAY = 30.0
+
+
+class GatedConsumer(RabbitConsumer):
+    def __init__(
+        self, receiver: Receiver, context: GateContext, start_scheduler: Callable[[Member], Scheduler]
+    ) -> None:
+        """Raises as `RabbitConsumer` does."""
+        self._context = context
+        self._participant: Participant | None = None
+        self._reconciler: RabbitReconciler | None = None
+        self._reservation = Reservation()
+        self._is_reserving = False
+        self.uses_gate = False
+        #: The deliveries whose outcomes may not have reached the log of flows, oldest first.
+        self._unlogged: deque[HeldMessage] = deque()
+        super().__init__(
+            receiver, names=context.names, handover_timeout=context.timeout, start_scheduler=start_scheduler
+        )
+        receiver.on_control = self._on_control
+        self._on_control()
+        self._search = None if context.has_ledger else receiver.link.begin(self._search_gate)  # keeps the task alive
+
+    def use_gate(self) -> None:
+        """Join the gate at the next `receive`. Thread-safe."""
+        if not self.uses_gate:
+            self.uses_gate = True
+            self._mailbox.wake()
+
+    @property
+    def is_logging(self) -> bool:
+        """Whether an outcome that may release further jobs is on its way to the log of flows. Thread-safe."""
+        return not all(map(_is_logged, self._unlogged.copy()))
+
+    def declare_limits(self, limits: Mapping[str, Declared]) -> None:
+        """Join the gate with these limits. See `Consumer.declare_limits`."""
+        self._check_process()
+        self.uses_gate = True
+        self._join().declare_limits(limits)
+
+    def reconcile(self, member: Member) -> RabbitReconciler:
+        """Take part in reconciling once the gate is in use. See `Consumer.reconcile`."""
+        self._check_process()
+        self._reconciler = RabbitReconciler(member, self._receiver, self._join_if_used)
+        if self._participant is not None:
+            self._participant.reconciler = self._reconciler
+            self._reconciler.report()
+        return self._reconciler
+
+    def timeout(self) -> float | None:
+        """Return a short timeout while room is reserved for jobs that may never arrive."""
+        return PICKUP_TIMEOUT if self._is_reserving else None
+
+    def receive(self, limit: int) -> list[Delivery]:
+        """Return at most `limit` deliveries of both kinds. See `Consumer.receive`."""
+        received = super().receive(limit)
+        return self._without_paused(received) if self._context.control.pauses and received else received
+
+    def _without_paused(self, received: list[Delivery]) -> list[Delivery]:
+        """Requeue the jobs of paused tasks with a delay, unless they are cancelled. Return the others."""
+        now, cancelled = now_ms(), {each.receipt for each in self.cancelled()}
+        pauses = in_force(self._context.control.pauses.values(), now)
+        free, stopped = split_paused([each for each in received if each.receipt not in cancelled], pauses, now)
+        if not stopped:
+            return received
+        # Such an owner sends a job only while it has not read the pause, or has already read its end.
+        is_race = self._participant is not None and self._participant.owner_knows_pauses
+        outcomes = []
+        for each, pause in stopped:
+            longest = min(TICK, _PAUSE_DELAY) if is_race and each.receipt.is_gated else _PAUSE_DELAY
+            until = next_check(pause, now, longest)
+            outcomes.append((each, RetryIn((until - now) / 1000, mark_set_aside(each.message, until))))
+        with contextlib.suppress(ReceiptLost):  # the server has requeued those
+            self.settle(outcomes)
+        self._mailbox.wake()  # the worker still has room
+        return free + [each for each in received if each.receipt in cancelled]
+
+    def _take(self, limit: int) -> list[Delivery]:
+        if not self.uses_gate:
+            plain = self._receiver.receive(limit)
+            # The gate may have been found just now, and the line above has consumed the wake-up.
+            return plain + self._join().take(limit - len(plain)) if self.uses_gate else plain
+        if (precedence := self._receiver.precedence) is not None:
+            return self._receive_in_order(precedence, limit)
+        participant, mailbox, reservation, now = self._join(), self._mailbox, self._reservation, time.monotonic()
+        has_plain = reservation.expects_plain(mailbox.overdue_count, now) or mailbox.has_arrivals
+        is_contested = has_plain and participant.has_backlog
+        share = reservation.gated_share(limit) if is_contested else min(limit, participant.arrived_count)
+        plain = self._receiver.receive(limit - share)
+        gated = participant.take(share if is_contested else limit - len(plain))
+        if share < limit:
+            reservation.offer_plain(
+                now + min(PICKUP_TIMEOUT + _ROUND_TRIPS * participant.reporter.latency, _LONGEST_WAIT)
+            )
+        reservation.count(len(gated), len(plain), is_contested=is_contested)
+        self._is_reserving = is_contested and len(gated) + len(plain) < limit
+        if self._is_reserving and (gated or plain):
+            mailbox.wake()  # one of the backlogs may have ended
+        return gated + plain
+
+    def _receive_in_order(self, precedence: Precedence, limit: int) -> list[Delivery]:
+        """Give the room to the kind of jobs that has the more urgent queue. Within a queue, the kinds share it."""
+        participant, queues = self._join(), self._receiver.queues
+        plain_rank, gated_rank = ranks = self._first_ranks(precedence)
+        precedence.last = gated_rank
+        participant.restrict(queues[: plain_rank + 1])
+        is_contested = plain_rank == gated_rank < len(queues)
+        share = self._reservation.gated_share(limit) if is_contested else limit if gated_rank < plain_rank else 0
+        plain = self._receiver.receive(limit - share)
+        gated = participant.take(limit - len(plain) if plain_rank == len(queues) else share)
+        self._reservation.count(len(gated), len(plain), is_contested=is_contested)
+        has_room = len(gated) + len(plain) < limit
+        self._is_reserving = has_room and gated_rank < len(queues)
+        if has_room and (gated or plain or ranks != self._first_ranks(precedence)):
+            self._mailbox.wake()  # `receive` has consumed the wake-up of that change
+        return gated + plain
+
+    def _first_ranks(self, precedence: Precedence) -> tuple[int, int]:
+        """Return the rank of the first queue that may have plain jobs, and the same for gated jobs."""
+        plain = min([precedence.first_unchecked(), *self._mailbox.arrived_ranks()])
+        return plain, self._join().first_rank(precedence.ranks)
+
+    def _disconnect(self, timeout: Callable[[], float] | None) -> None:
+        """Also leave the gate."""
+        participant = self._participant
+        if participant is None or not participant.link.is_alive:
+            super()._disconnect(timeout)
+            return
+        participant.take(0)
+        leaving = participant.link.begin(participant.leave) if participant.reporter.is_connected else None
+        try:
+            super()._disconnect(timeout)
+            if leaving is not None:
+                self._finish(participant.link, leaving, timeout)
+        finally:
+            participant.close()
+
+    def _prepare(
+        self, hold: HeldMessage, message: Message, outcome: Done | RetryIn | Dead | Cancelled | FannedOut
+    ) -> Replacement | None:
+        if isinstance(hold, GatedReceipt):
+            hold.is_retried, hold.pause = isinstance(outcome, RetryIn), pause_of(outcome)
+            hold.drops_limit = drops_limit(message, outcome)
+            hold.keeps_keys = isinstance(outcome, FannedOut) and covered_keys(outcome.message.headers) is not None
+        first = super()._prepare(hold, message, outcome)
+        if first is not None and isinstance(outcome, RetryIn) and _needs_position(message, outcome.message):
+            return replace(first, position=enqueue_position(message, 0 if hold.is_gated else hold.rank))
+        return first
+
+    def _on_flow_outcome(self, hold: HeldMessage) -> None:
+        self.use_gate()
+        while self._unlogged and _is_logged(self._unlogged[0]):
+            self._unlogged.popleft()
+        self._unlogged.append(hold)
+
+    def _dispatch(
+        self,
+        done: Sequence[HeldMessage],
+        records: Sequence[tuple[HeldMessage, Replacement]],
+        released: Sequence[tuple[HeldMessage, Message]],
+    ) -> None:
+        if (participant := self._participant) is not None:
+            gated = (
+                [hold for hold in done if hold.is_gated],
+                [each for each in records if each[0].is_gated],
+                [hold for hold, _ in released if hold.is_gated],
+            )
+            if any(gated):
+                participant.link.post(participant.settle, *gated)
+                done = [hold for hold in done if not hold.is_gated]
+                records = [each for each in records if not each[0].is_gated]
+                released = [each for each in released if not each[0].is_gated]
+        if done or records or released:
+            self._receiver.settle(done, records, released)
+
+    def _join_if_used(self) -> Participant | None:
+        return self._join() if self.uses_gate and not self.is_closed else None
+
+    def _join(self) -> Participant:
+        if self._participant is None:
+            from dibs.brokers.rabbitmq.gate.consumer.participant import Participant  # noqa: PLC0415 -- most apps never need it
+
+            receiver = self._receiver
+            health = GateHealth({} if receiver.roll is None else receiver.roll.errors, receiver.link, self._mailbox)
+            self._participant = Participant(self._context, receiver.queues, self._mailbox, health)
+            self._participant.reconciler = self._reconciler
+        return self._participant
+
+    def _on_control(self) -> None:
+        if self._participant is not None:
+            self._participant.on_control()
+        elif GATE in self._context.control.features:
+            self.use_gate()
+
+    async def _search_gate(self, _: Connection) -> None:
+        """Join the gate once it exists. Any producer can start a flow, which no task of this worker foretells."""
+        names, refusals = self._context.names, 0
+        with contextlib.suppress(exceptions.AMQPError, AccessRefused):  # the receiver reports both
+            if await exists(await self._receiver.link.connected(), names.gate_jobs):
+                self.use_gate()
+        while not self.uses_gate:
+            await asyncio.sleep(_SEARCH.delay_after(refusals + 1))
+            # The server logs an error for each question about a missing queue, but none for a returned message.
+            ask = partial(publish_confirmed, envelopes=[to_jobs(Marker(""), names)])
+            try:
+                states = await asyncio.wrap_future(self._context.producer().link.begin(ask))
+            except (exceptions.AMQPError, DibsError) as error:
+                refusals += isinstance(error, exceptions.ChannelClosedByBroker)
+            else:
+                if PublishState.RETURNED not in states:
+                    self.use_gate()
+
+
+def _needs_position(received: Message, requeued: Message) -> bool:
+    before, after = read_keys(received.headers) or Keys(), read_keys(requeued.headers) or Keys()
+    return (after.is_ordered and not before.is_ordered) or is_debounced_late(after)
+
+
+def _is_logged(hold: HeldMessage) -> bool:
+    """Tell whether a settled delivery is acknowledged, lost, or reported as ended."""
+    return hold.is_forgotten if isinstance(hold, GatedReceipt) else hold.is_over and hold.session is None

@@ -1,0 +1,325 @@
+"""A worker's gated jobs, from the owner's order to the report of their end.
+
+An end is reported after its retry or dead letter, its ledger entry, its `on_dead` jobs and its record in the log of
+flows are confirmed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.election import Candidate
+from dibs.brokers.rabbitmq.gate.consumer.health import GateHealth
+from dibs.brokers.rabbitmq.gate.consumer.reporter import Reporter
+from dibs.brokers.rabbitmq.gate.context import GateContext
+from dibs.brokers.rabbitmq.gate.leader.leader import GateLeader
+from dibs.brokers.rabbitmq.gate.protocol import TICK, Assignment, Offer, Order
+from dibs.brokers.rabbitmq.queues.consumer.fairness import PICKUP_TIMEOUT
+from dibs.brokers.rabbitmq.queues.consumer.held import GatedReceipt, HeldMessage, Replacement, key_of
+from dibs.brokers.rabbitmq.queues.consumer.mailbox import Mailbox
+from dibs.brokers.rabbitmq.queues.consumer.outcomes import OutcomeWriter
+from dibs.brokers.rabbitmq.queues.consumer.retry_publisher import Republisher
+from dibs.errors import DibsError
+from dibs.model.keys import Declared, Terms, running_of
+from dibs.model.message import Delivery, now_ms
+
+#: Seconds for which `Order.has_more` stays valid. A live owner repeats it at every tick.
+_HINT_LIFETIME = 2 * TICK
+#: Seconds after which an outcome is stored although no owner has confirmed that its run is over.
+_OVER_TIMEOUT = 5.0
+
+
+class Reconciling(Protocol):
+    """The part of a `RabbitReconciler` that runs on this I/O thread."""
+
+    def complete(self, offer: Offer) -> Offer:
+        """Return an offer with the fields for reconciling."""
+        ...
+
+    def on_order(self, order: Order, participant: Participant) -> None:
+        """Take what an order says about reconciling, before the worker can take its jobs."""
+        ...
+
+
+class Participant:
+    """Owns the worker's two connections for the gate."""
+
+    def __init__(self, context: GateContext, queues: Sequence[str], mailbox: Mailbox, health: GateHealth) -> None:
+        """Connect in the background. `mailbox` wakes the worker and tracks the deliveries that it has taken."""
+        self._context = context
+        self._queues = queues
+        self._mailbox = mailbox
+        self._health = health
+        #: Guards the next three attributes, which both threads write.
+        self._lock = threading.RLock()
+        self._arrived: deque[tuple[float, Delivery]] = deque()
+        #: How many more jobs the worker wants, and the number in the last report.
+        self._room = self._reported_room = 0
+        self._declared = Offer()
+        self._has_more_until = time.monotonic() + TICK  # gated jobs have the first turn
+        #: See `Order.first` and `Offer.strict`, and the latter in the last report.
+        self._first = ""
+        self._strict: tuple[str, ...] = ()
+        self._reported_strict: tuple[str, ...] = ()
+        self._receipts: dict[str, GatedReceipt] = {}
+        #: The outcomes that wait for `Order.over`, by token. Otherwise a call made after `result()` could be skipped.
+        self._withheld: dict[str, asyncio.TimerHandle] = {}
+        #: The receipts whose ends share one message to the log of flows, by the stand-in that publishes it.
+        self._joined: dict[HeldMessage, list[HeldMessage]] = {}
+        self._republisher = Republisher(context.names, context.producer, self._advance, self._advance, mailbox.report)
+        self._outcomes = OutcomeWriter(context.producer, self._advance_all, lambda: len(self._receipts))
+        self._leader: GateLeader | None = None
+        self.reconciler: Reconciling | None = None
+        #: Whether the owner keeps the jobs of paused tasks, which one of 0.3.0 does not.
+        self.owner_knows_pauses = False
+        self.reporter = Reporter(context, self)
+        self._worker_state = self.reporter.worker_state
+        self.link = Candidate(context.address, "gate-worker", self.reporter.serve)
+        self.link.post(health.watch, self.link)
+
+    def declare_limits(self, limits: Mapping[str, Declared]) -> None:
+        """Report these limits from now on."""
+        self._declared = Offer(
+            limits={name: running_of(declared) for name, declared in limits.items()},
+            terms={name: declared for name, declared in limits.items() if isinstance(declared, Terms)},
+            declared=time.time_ns(),
+        )
+        self.link.post(self.reporter.report_soon)
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether an error keeps it from hearing an owner."""
+        return self._health.has_failed
+
+    @property
+    def arrived_count(self) -> int:
+        """The number of deliveries that `take` would return at once."""
+        return len(self._arrived)
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether a gated job could start if the worker had room."""
+        return bool(self._arrived) or time.monotonic() < self._has_more_until
+
+    def first_rank(self, ranks: Mapping[str, int]) -> int:
+        """Return the rank of the first queue in which a gated job could start, or the number of queues."""
+        with self._lock:
+            found = [ranks.get(delivery.message.queue, 0) for _, delivery in self._arrived]
+            if time.monotonic() < self._has_more_until:
+                found.append(ranks.get(self._first, 0))
+        return min(found, default=len(ranks))
+
+    def restrict(self, queues: tuple[str, ...]) -> None:
+        """Ask only for jobs of these queues, in this order."""
+        self._strict = queues
+        if queues != self._reported_strict and self.has_backlog:
+            self._reported_strict = queues
+            self.link.post(self.reporter.report_soon)
+
+    def take(self, limit: int) -> list[Delivery]:
+        """Return at most `limit` deliveries, and offer the remaining room to the owner."""
+        with self._lock:
+            deliveries = [self._arrived.popleft()[1] for _ in range(min(limit, len(self._arrived)))]
+            before, self._room = self._room, limit - len(deliveries)
+            if deliveries:
+                self._mailbox.adopt(deliveries)
+            # Without a backlog the next tick is early enough, so plain jobs cause no reports.
+            if self._room > before and self.has_backlog:
+                self.link.post(self._report_room)
+        return deliveries
+
+    def on_control(self) -> None:
+        """Apply a change of the control stream. Thread-safe."""
+        with contextlib.suppress(DibsError):  # closed meanwhile
+            self.link.post(self._decline_arrived, lambda _, each: each.message.queue in self._context.control.paused)
+        if self._leader is not None:
+            self._leader.wake()
+
+    def close(self) -> None:
+        """Disconnect, and resign if this worker is the owner."""
+        self.link.close()
+        if self._leader is not None:
+            self._leader.close()
+
+    # The methods below run on the I/O thread.
+
+    def offer(self) -> Offer:
+        queues = [queue for queue in self._queues if queue not in self._context.control.paused]
+        with self._lock:
+            self._reported_room, self._reported_strict = self._room, self._strict
+            offer = replace(self._declared, queues=queues, room=self._room, flows=True, strict=self._reported_strict)
+        return replace(offer, reconciles=False) if self.reconciler is None else self.reconciler.complete(offer)
+
+    def on_connection(self, *, is_open: bool) -> None:
+        if not is_open:
+            self._has_more_until = 0.0
+            self._decline_arrived(lambda *_: True)
+            self._mailbox.mark_lost(self._receipts.values())
+        elif self._leader is None:
+            self._leader = GateLeader(self._context)
+            self._health.watch(self._leader.link)
+
+    def on_order(self, order: Order, jobs: Sequence[Assignment]) -> None:
+        now, had_backlog, first = time.monotonic(), self.has_backlog, self._first
+        self.owner_knows_pauses = order.member_serial is not None
+        if self.reconciler is not None:
+            self.reconciler.on_order(order, self)
+        self._health.on_order(held=len(self._worker_state.holds), is_full=self._worker_state.is_full)
+        with self._lock:
+            if order.has_more is not None:
+                self._first = order.first
+                self._has_more_until = now + _HINT_LIFETIME if order.has_more or len(jobs) > self._room else 0.0
+            for job in jobs:
+                if self._room > 0 and job.message.queue not in self._context.control.paused:
+                    self._room -= 1
+                    self._arrived.append((now, self._to_delivery(job)))
+                else:
+                    self._worker_state.decline(job.token)
+            if jobs or had_backlog != self.has_backlog or first != self._first:
+                self._mailbox.wake()
+            if jobs:  # before the worker can take them: a job that kills it at once must be counted
+                self.reporter.report_now()
+                asyncio.get_running_loop().call_later(PICKUP_TIMEOUT, self._check_pickup, now)
+            elif order.has_more:
+                self._report_room()
+        self._store_withheld(order.over)
+        for token in self._receipts.keys() & order.regained:
+            self._mailbox.mark_redelivered(self._receipts[token])
+        if cancelled := [self._receipts[token] for token in self._receipts.keys() & order.cancelled]:
+            self._decline_arrived(lambda _, delivery: delivery.receipt in cancelled)
+            self._mailbox.mark_cancelled(cancelled)
+
+    def settle(
+        self,
+        done: Sequence[HeldMessage],
+        records: Sequence[tuple[HeldMessage, Replacement]],
+        released: Sequence[HeldMessage],
+    ) -> None:
+        """Finish `done`, publish the replacements in `records`, and requeue `released`."""
+        for receipt, record in records:
+            gated = self._receipts[token := _token(receipt)]
+            receipt.replacement = replace(record, retried=token, position=record.position or gated.position)
+            if gated.drops_limit:
+                self._worker_state.drop_limit(token)
+            if gated.pause:  # other workers must stop at once, not when the outcome is stored
+                self._worker_state.pause(token, gated.pause, now_ms())
+                self.reporter.report_now()
+        over = [*done, *(receipt for receipt, _ in records)]
+        for receipt in over:
+            receipt.is_over = True
+            token = _token(receipt)
+            if not self._receipts[token].keeps_keys and self._worker_state.mark_over(token):
+                self._withheld[token] = asyncio.get_running_loop().call_later(
+                    _OVER_TIMEOUT, self._store_withheld, [token]
+                )
+                self.reporter.report_soon()
+        self._advance_all(receipt for receipt in over if _token(receipt) not in self._withheld)
+        for receipt in released:
+            if self._receipts[_token(receipt)].is_unstarted:
+                self._worker_state.decline(self._forget(receipt))
+            else:
+                self._worker_state.give_back(self._forget(receipt))
+
+    async def leave(self, connection: Connection) -> None:
+        """Release the unsettled jobs, store the pending outcomes, and send the last report."""
+        self._queues = ()
+        self._decline_arrived(lambda *_: True)
+        self.settle((), (), [receipt for receipt in self._receipts.values() if not receipt.is_over])
+        try:
+            if self._withheld:  # the owner may be leaving too, so wait only for the server's confirm
+                await self.reporter.flush()
+                self._store_withheld(list(self._withheld))
+            await self._republisher.finish()
+            await self._outcomes.finish()
+            await self._republisher.finish()  # the follow-ups of dead letters, and the ends of members
+        finally:
+            self._republisher.give_up()
+        await self.reporter.leave(connection)
+
+    def _report_room(self) -> None:
+        if self._room > self._reported_room:
+            self.reporter.report_soon()
+
+    def _to_delivery(self, job: Assignment) -> Delivery:
+        message = job.message
+        if job.hold.keys is None:  # it has expired by the owner's clock, and must not run without its keys
+            message = replace(message, expires=min(message.expires or 0, now_ms() - 1))
+        receipt = self._receipts[job.token] = GatedReceipt(key_of(message, job.token), job.position)
+        return Delivery(message=message, receipt=receipt, returns=message.returns)
+
+    def _check_pickup(self, arrival: float) -> None:
+        """Decline the jobs that the worker has not taken in time. Another worker may be idle."""
+        with self._lock:
+            if self._arrived and self._arrived[0][0] <= arrival:
+                self._room = 0
+                self._decline_arrived(lambda at, _: at <= arrival)
+
+    def _decline_arrived(self, matches: Callable[[float, Delivery], bool]) -> None:
+        with self._lock:
+            for entry in [entry for entry in self._arrived if matches(*entry)]:
+                self._arrived.remove(entry)
+                self._worker_state.decline(self._forget(entry[1].receipt))
+                self._mailbox.wake()  # so that the worker offers its room again
+        self.reporter.report_soon()
+
+    def _store_withheld(self, tokens: Sequence[str]) -> None:
+        due = [token for token in tokens if token in self._withheld]
+        for token in due:
+            self._withheld.pop(token).cancel()
+        self._advance_all(self._receipts[token] for token in due)
+
+    def _advance(self, receipt: HeldMessage) -> None:
+        receipts = self._joined.pop(receipt, [receipt])
+        for each in receipts:
+            each.replacement = None
+        self._advance_all(receipts)
+
+    def _advance_all(self, receipts: Iterable[HeldMessage]) -> None:
+        """Take the next step of each outcome. The step's confirm calls this method again."""
+        unrecorded, ends = [], []
+        for receipt in receipts:
+            if receipt.replacement is None and receipt.entry is None and receipt.follow_ups:
+                receipt.replacement, *receipt.follow_ups = receipt.follow_ups
+            if receipt.replacement is not None and receipt.replacement.is_end:
+                ends.append(receipt)
+            elif receipt.replacement is not None:
+                self._republisher.begin(receipt)
+            elif receipt.entry is not None:
+                unrecorded.append(receipt)
+            else:
+                gated = self._receipts[_token(receipt)]
+                if gated.on_acknowledged is not None:
+                    self._worker_state.after_end(_token(gated), gated.on_acknowledged)
+                keeps_place = gated.is_retried and gated.position > 0
+                self._worker_state.end(self._forget(receipt), keeps_place=keeps_place, keeps_keys=gated.keeps_keys)
+        if unrecorded:
+            self._outcomes.add(unrecorded)
+        if ends:
+            self._log_ends(ends)
+
+    def _log_ends(self, receipts: Sequence[HeldMessage]) -> None:
+        from dibs.brokers.rabbitmq.queues.consumer.flow_outcomes import join_ends  # noqa: PLC0415 -- most apps never need it
+
+        for write, joined in join_ends(receipts):
+            stand_in = HeldMessage(None)
+            stand_in.replacement, self._joined[stand_in] = write, joined
+            self._republisher.begin(stand_in)
+
+    def _forget(self, receipt: HeldMessage) -> str:
+        self._receipts.pop(token := _token(receipt)).is_forgotten = True
+        self.reporter.report_soon()
+        return token
+
+
+def _token(receipt: HeldMessage) -> str:
+    assert receipt.key is not None  # made in `_to_delivery`
+    return receipt.key[-1]

@@ -1,0 +1,108 @@
+"""Postpones work until all jobs and records that were stored before it have been read.
+
+The owner sends a numbered marker to the queue of jobs, and another to the log of flows. When they come back, it has
+read everything that was in front of them.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+
+import msgspec
+
+from dibs.brokers.rabbitmq.gate.decisions.step import Step
+from dibs.brokers.rabbitmq.gate.flows.state import FlowState
+from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer
+from dibs.brokers.rabbitmq.gate.protocol import Marker, Question
+
+
+class Asked(msgspec.Struct, frozen=True):
+    """A question to answer, and its delivery."""
+
+    question: Question
+    receipt: object
+
+
+class Selection(msgspec.Struct, frozen=True):
+    """A move or a purge whose jobs must be selected."""
+
+    peer: Peer
+
+
+class Orphans(msgspec.Struct, frozen=True):
+    """The jobs that a lost worker held. They may wait again."""
+
+    tokens: list[str]
+
+
+class Change(msgspec.Struct, frozen=True):
+    """A call that lets the jobs of an ordered, debounced or covered key start."""
+
+    apply: Callable[[], None]
+
+
+Work = Asked | Selection | Orphans | Change
+
+
+class _Deferred(msgspec.Struct, frozen=True):
+    """Work, with the markers that it awaits."""
+
+    marker: int
+    log_marker: int
+    work: Work
+
+
+class Markers:
+    """The markers in the queue of jobs. `name` is the term's name."""
+
+    def __init__(self, name: str, flows: FlowState, step: Step) -> None:
+        self._name = name
+        self._flows = flows
+        self._step = step
+        #: The counts of the last marker that was sent, and of the last one that came back.
+        self._sent = self._read = 0
+        self._deferred: deque[_Deferred] = deque()
+
+    @property
+    def has_read_any(self) -> bool:
+        """Whether a marker has come back from each queue."""
+        return self._read > 0 and self._flows.log.has_read(0)
+
+    def send(self) -> None:
+        """Send the next marker."""
+        self._sent += 1
+        self._step.to_jobs.append(Marker(self._name, self._sent))
+
+    def on_marker(self, marker: Marker) -> None:
+        """Handle a marker from the queue of jobs. It may be a former owner's."""
+        if marker.owner == self._name:
+            self._read = max(self._read, marker.count)
+
+    def tick(self) -> None:
+        """Repeat a marker that has not come back. A purge on the server may have removed it."""
+        if self._read < self._sent:
+            self._step.to_jobs.append(Marker(self._name, self._sent))
+
+    def advance(self, *, is_full: bool) -> None:
+        """Send the marker that deferred work awaits. `is_full` means that the owner cannot read more jobs for now."""
+        if self._deferred and self._deferred[-1].marker > self._sent:
+            self.send()
+        if is_full:  # a marker would not come back
+            self._read = self._sent
+            self._step.to_jobs.clear()
+
+    def defer(self, work: Work) -> None:
+        """Postpone work until all jobs and records that were stored before it have been read."""
+        self._deferred.append(_Deferred(self._sent + 1, self._flows.log.request_marker(), work))
+
+    def defer_after_jobs(self, work: Work) -> None:
+        """Postpone work until all jobs that were stored before it have been read. It needs no records."""
+        self._deferred.append(_Deferred(self._sent + 1, 0, work))
+
+    def take_due(self) -> Iterator[Work]:
+        """Remove and yield the work whose markers are back, oldest first."""
+        while self._deferred and self._deferred[0].marker <= self._read:
+            if not self._flows.has_read(self._deferred[0].log_marker):
+                return
+            yield self._deferred.popleft().work

@@ -1,0 +1,101 @@
+"""Names the members in the owner's tables by their id and their flow, so that a reused id is another job.
+
+The log and the ledger have plain ids. A name follows from the record alone, so the order of records does not matter.
+`queues/flows/batch.py` makes the id of each flow unique.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import sqlite3
+from collections.abc import Collection
+from functools import lru_cache
+
+from msgspec.structs import replace
+
+from dibs.brokers.flows.contract import Cause, Links, Member, Neighbours
+from dibs.brokers.flows.reading import listed
+from dibs.brokers.flows.records import Record
+from dibs.brokers.rabbitmq.queues.flows.batch import shown_flow
+from dibs.model.flows import InputEnd
+
+#: A tab, which no id has, and a digest of the flow.
+_SUFFIX = re.compile(r"\t[0-9a-f]{12}")
+_DIGEST_BYTES = 6
+# Served by the primary key.
+_NAMES = """
+SELECT job FROM json_each(?) CROSS JOIN dibs_steps WHERE job > value || char(9) AND job < value || char(10)
+ORDER BY dibs_steps.rowid
+"""
+
+
+def named(record: Record) -> Record:
+    """Return a record of the log for the tables. Its children stay as they are."""
+    suffix = _suffix(record.flow)
+    inputs = record.inputs and tuple([(job + suffix, needed, used) for job, needed, used in record.inputs])
+    origin = record.origin and tuple([job + suffix for job in record.origin])
+    return replace(record, job=record.job + suffix, inputs=inputs, origin=origin)
+
+
+def name_of(record: Record) -> str:
+    """Return the name of the job in a record of the log."""
+    return record.job + _suffix(record.flow)
+
+
+def last_job_of(flow: str) -> str:
+    """Return the name of the job after which a flow is named."""
+    return shown_flow(flow) + _suffix(flow)
+
+
+def find_names(database: sqlite3.Connection, ids: Collection[str]) -> list[str]:
+    """Return the names of all members with these ids, oldest first."""
+    return [name for (name,) in database.execute(_NAMES, (listed(ids),))]
+
+
+def id_of(name: str) -> str:
+    """Return the id in a name."""
+    return name.rpartition("\t")[0]
+
+
+def plain_record(record: Record) -> Record:
+    """Undo `named`."""
+    inputs = record.inputs and tuple([(id_of(job), needed, used) for job, needed, used in record.inputs])
+    return replace(record, job=id_of(record.job), inputs=inputs, origin=tuple(map(id_of, record.origin)))
+
+
+def plain_member(member: Member, flow: str) -> Member:
+    """Return a member of this flow with ids."""
+    inputs = member.inputs and member.inputs.replace(_suffix(flow), "")
+    origin = member.origin and member.origin.replace(_suffix(flow), "")
+    return Member(id_of(member.job), member.task, member.state, member.changed, inputs, origin)
+
+
+def plain_end(end: InputEnd) -> InputEnd:
+    """Return an input's end with ids. The detail of a stalled one names its cause."""
+    return InputEnd(id_of(end.job), end.status, end.result, end.detail and _SUFFIX.sub("", end.detail, count=1))
+
+
+def plain_cause(cause: Cause) -> Cause:
+    """Return a cause with its id."""
+    return replace(cause, id=id_of(cause.id))
+
+
+def plain_links(links: Links) -> Links:
+    """Return links with ids."""
+    return replace(
+        links,
+        flow=shown_flow(links.flow),
+        waits_for=_plain_neighbours(links.waits_for),
+        needed_by=_plain_neighbours(links.needed_by),
+        cause=links.cause and plain_cause(links.cause),
+    )
+
+
+def _plain_neighbours(neighbours: Neighbours) -> Neighbours:
+    return replace(neighbours, first=[replace(job, id=id_of(job.id)) for job in neighbours.first])
+
+
+@lru_cache(maxsize=256)
+def _suffix(flow: str) -> str:
+    return "\t" + hashlib.blake2s(flow.encode(), digest_size=_DIGEST_BYTES).hexdigest()

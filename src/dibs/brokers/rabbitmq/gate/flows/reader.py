@@ -1,0 +1,127 @@
+"""Reads the log of flows in order, and tracks the messages that the next snapshot replaces. It needs no connection.
+
+The log has lists of records, and the messages of owners: markers, crash counts, paces, and lists that are split into
+parts.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+
+from dibs.brokers.rabbitmq.gate.protocol import LogPart, Marker, Paces, Returns, Signal
+from dibs.brokers.rabbitmq.queues.gate_stamp import new_token
+
+#: The largest part. Amazon MQ allows messages of 512 KiB by default.
+PART_BYTES = 256 * 1024
+
+
+class LogReader:
+    """One term's position in the log. A tag is a delivery tag."""
+
+    def __init__(self, owner: str) -> None:
+        self._owner = owner
+        #: False while this owner has no access to the log. Nothing waits for a marker then.
+        self.is_expected = False
+        self._unread: deque[tuple[int, bytes | Signal | None]] = deque()
+        #: The counts of the last marker that was requested, that was sent, and that came back.
+        self._wanted = self._sent = self._read = 0
+        #: The marker that completes the takeover. None until the first delivery.
+        self._takeover: int | None = None
+        self._parts: dict[str, dict[int, LogPart]] = {}
+        self._markers: list[int] = []
+        #: The last message that was read and is unacknowledged, or 0.
+        self.last_tag = 0
+        #: The number of such messages, without the parts of this owner.
+        self.held = 0
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether everything that former owners held or published has been read."""
+        return self._takeover is not None and self._takeover <= self._read
+
+    @property
+    def last_marker(self) -> int:
+        """The count of the last marker that came back."""
+        return self._read
+
+    @property
+    def unread_count(self) -> int:
+        """The number of messages that were delivered and not read."""
+        return len(self._unread)
+
+    def add(self, tag: int, content: bytes | Signal | None) -> None:
+        """Queue a delivery: encoded records, or the message of an owner."""
+        if self._takeover is None:  # until now, a former owner could store a snapshot behind an earlier marker
+            self._takeover = self.request_marker()
+        self._unread.append((tag, content))
+
+    def request_marker(self) -> int:
+        """Return the count of a marker that follows all messages that are in the log now."""
+        self._wanted = self._sent + 1
+        return self._wanted
+
+    def has_read(self, marker: int) -> bool:
+        """Return whether the takeover is complete, and the messages before this marker have been read."""
+        return not self.is_expected or (self.is_ready and marker <= self._read)
+
+    def repeat_marker(self) -> None:
+        """Request a marker if one is missing. A former owner or a purge on the server may have removed it."""
+        if self._read < self._sent:
+            self.request_marker()
+
+    def take_marker(self) -> Marker | None:
+        """Return the marker that must be sent now."""
+        if self._wanted <= self._sent:
+            return None
+        self._sent = self._wanted
+        return Marker(self._owner, self._sent)
+
+    def take_spent(self) -> list[int]:
+        """Return the tags of the markers that were read, which the caller must acknowledge."""
+        tags, self._markers = self._markers, []
+        return tags
+
+    def read(self) -> bytes | Returns | Paces | None:
+        """Return the next encoded records, crash counts or paces. The caller applies them before it reads again."""
+        while self._unread:
+            tag, content = self._unread.popleft()
+            if isinstance(content, Marker):
+                self._markers.append(tag)
+                if content.owner == self._owner:
+                    self._read = max(self._read, content.count)
+                continue
+            self.last_tag = tag
+            if isinstance(content, LogPart) and content.owner == self._owner:
+                continue  # it was applied before it was published
+            self.held += 1
+            if isinstance(content, LogPart):
+                content = self._join(content)
+            if isinstance(content, bytes | Returns | Paces):
+                return content
+        return None
+
+    def split(self, body: bytes) -> Iterator[LogPart]:
+        """Yield the parts of encoded records. They fit any server, however large one job is."""
+        starts, name = range(0, len(body), PART_BYTES), new_token()
+        for index, start in enumerate(starts):
+            yield LogPart(self._owner, name, index, len(starts), body[start : start + PART_BYTES])
+
+    def replace_held(self) -> tuple[int, list[LogPart]]:
+        """Begin a snapshot. Return the tag up to which it replaces messages, and the parts that it must repeat.
+
+        After the takeover, a missing part will not arrive: its owner died, and acknowledged nothing.
+        """
+        if self.is_ready:
+            self._parts.clear()
+        tag, self.last_tag, self.held = self.last_tag, 0, 0
+        self._markers = [each for each in self._markers if each > tag]  # a second acknowledgement closes the channel
+        return tag, [part for parts in self._parts.values() for part in parts.values()]
+
+    def _join(self, part: LogPart) -> bytes | None:
+        parts = self._parts.setdefault(part.id, {})
+        parts[part.index] = part
+        if len(parts) < part.count:
+            return None
+        del self._parts[part.id]
+        return b"".join(parts[index].data for index in sorted(parts))

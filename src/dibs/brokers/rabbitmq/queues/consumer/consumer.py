@@ -1,0 +1,345 @@
+"""`Consumer` for RabbitMQ. Runs on the worker's thread; `receiver.py` is its I/O side."""
+
+from __future__ import annotations
+
+import concurrent.futures
+import contextlib
+import logging
+import math
+import time
+from collections.abc import Callable, Container, Coroutine, Sequence
+from typing import Any
+
+import msgspec
+
+from dibs.brokers.pacing import as_unstarted
+from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.ledger import entries
+from dibs.brokers.rabbitmq.ledger.entries import Interrupted, Noted
+from dibs.brokers.rabbitmq.queues.consumer.checkpoints import HeldCheckpoints
+from dibs.brokers.rabbitmq.queues.consumer.held import HeldMessage, Replacement, replacement_of
+from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
+from dibs.brokers.rabbitmq.queues.consumer.start_marks import StartMarks
+from dibs.brokers.rabbitmq.queues.topology import Names
+from dibs.brokers.schedules import Scheduler
+from dibs.errors import BrokerError, BrokerUnavailable, DibsError, ReceiptLost
+from dibs.ledger.job_info import Note
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.headers import CHECKPOINT, FLOW, STARTED
+from dibs.model.message import Delivery, Message, now_ms
+from dibs.model.start_marks import MarkAnswer
+from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, Released, RetryIn
+from dibs.schedules.registrations import Member
+from dibs.system.forks import PID
+
+_log = logging.getLogger("dibs.rabbitmq")
+
+#: How long closing waits for the server to take the deliveries back.
+_GIVE_BACK_TIMEOUT = 3.0
+#: Seconds between checks for pending outcomes while closing, and the shortest wait for them.
+_LOOK, _LAST_MOMENT = 0.25, 1.0
+
+
+class RabbitConsumer:
+    """See `Consumer`. Used by one thread of one process."""
+
+    def __init__(
+        self,
+        receiver: Receiver,
+        *,
+        names: Names,
+        handover_timeout: float,
+        start_scheduler: Callable[[Member], Scheduler],
+    ) -> None:
+        """Wait until the queues are ready.
+
+        Raises:
+            BrokerUnavailable: the server did not answer within `handover_timeout` seconds.
+            BrokerError: the server refused the login or all queues.
+        """
+        self._receiver = receiver
+        self._start_scheduler = start_scheduler
+        self._timeout = handover_timeout
+        self._has_ledger = receiver.has_ledger
+        self._names = names
+        self._pid = PID.get()
+        self._worker = receiver.worker
+        self._mailbox = receiver.mailbox
+        self._checkpoints = HeldCheckpoints(receiver)
+        self._marks = StartMarks(receiver)
+        #: See `Consumer.faults`.
+        self.faults = receiver.mailbox.faults
+        if receiver.roll is not None:
+            receiver.roll.on_stack_request = self._mailbox.wake
+        self.is_closed = False
+        if not receiver.wait_established(handover_timeout) or self._mailbox.error is not None:
+            error = self._mailbox.error or receiver.link.trouble
+            self.close()
+            raise error or BrokerUnavailable(
+                f"{receiver.link.location} did not answer within {handover_timeout:g} s."
+            )
+
+    @property
+    def is_connected(self) -> bool:
+        return self._receiver.link.trouble is None
+
+    def use_strict_order(self) -> None:
+        self._receiver.use_strict_order()
+
+    def use_groups(self) -> None:
+        """Do nothing: the server delivers each job by itself."""
+
+    def run_in_background(self) -> None:
+        """Do nothing: no call waits for the server."""
+
+    def flush(self) -> bool:
+        """Return True: `run_in_background` changes nothing."""
+        return True
+
+    def schedule(self, member: Member) -> Scheduler:
+        """Take part in running the schedules. See `Consumer.schedule`."""
+        return self._start_scheduler(member)
+
+    def fileno(self) -> int:
+        """A descriptor that is readable when `receive` has something to do."""
+        return self._mailbox.read_end
+
+    def timeout(self) -> float | None:
+        """Return None: the I/O thread keeps the time."""
+        return None
+
+    def receive(self, limit: int) -> list[Delivery]:
+        """Return at most `limit` deliveries, at once. See `Consumer.receive`."""
+        self._check_process()
+        checkpoints = self._checkpoints
+        received = self._take(max(0, limit - len(checkpoints.loading)))
+        for delivery in received:
+            if CHECKPOINT in delivery.message.headers:
+                received = checkpoints.admit(received)
+                break
+        return self._add_loaded(received, limit) if checkpoints.loading else received
+
+    @property
+    def is_loading(self) -> bool:
+        """Whether a delivery with checkpoints has left its queue and has not reached the worker. Thread-safe."""
+        checkpoints = self._checkpoints
+        holds = (each.receipt for each in self._mailbox.deliveries() if CHECKPOINT in each.message.headers)
+        return any(hold not in checkpoints.jobs or hold in checkpoints.loading for hold in holds)
+
+    def _take(self, limit: int) -> list[Delivery]:
+        return self._receiver.receive(limit)
+
+    def _add_loaded(self, received: list[Delivery], limit: int) -> list[Delivery]:
+        """Put the deliveries whose checkpoints have been read first. Release those that are lost or find no room."""
+        loaded: list[Delivery] = []
+        for delivery in self._checkpoints.take_loaded():
+            if len(loaded) + len(received) < limit and not self._mailbox.is_lost(delivery.receipt):
+                loaded.append(delivery)
+            else:
+                self._release([as_unstarted(delivery)])
+                self._mailbox.wake()  # the worker must report its room again
+        return loaded + received
+
+    def _release(self, deliveries: Sequence[Delivery]) -> None:
+        with contextlib.suppress(ReceiptLost):  # the server has requeued those
+            self.settle([(delivery, Released()) for delivery in deliveries])
+
+    def mark_start(self, delivery: Delivery) -> concurrent.futures.Future[MarkAnswer]:
+        """Store a start mark. See `Consumer.mark_start`."""
+        self._check_process()
+        return self._marks.mark(delivery)
+
+    def settle(self, outcomes: Sequence[tuple[Delivery, Outcome]]) -> None:
+        """Record outcomes. See `Consumer.settle`.
+
+        A retry or dead letter is confirmed before its delivery is acknowledged, so a crash can duplicate it but not
+        lose it. The outcome of a lost delivery is kept until its redelivery.
+        """
+        self._check_process()
+        held: list[tuple[HeldMessage, Message, Outcome]] = []
+        handovers: set[HeldMessage] = set()
+        refused: list[Delivery] = []
+        lost_runs: list[tuple[Delivery, Note]] = []
+        removed = self._mailbox.remove([delivery.receipt for delivery, _ in outcomes])
+        for (delivery, outcome), (is_accepted, is_lost) in zip(outcomes, removed, strict=True):
+            if is_lost and not isinstance(outcome, Released) and outcome.run is not None:
+                lost_runs.append((delivery, Note(interrupted=outcome.run)))
+            hold, message, handover = delivery.receipt, delivery.message, None
+            if delivery.is_unstarted and hold.is_gated:
+                hold.is_unstarted = True
+            if self._marks.asked or STARTED in message.headers:
+                message = self._marks.settle(hold, message, outcome, is_lost=is_lost)
+            if self._checkpoints.jobs and (
+                handover := self._checkpoints.settle(hold, message, outcome, is_lost=is_lost)
+            ):
+                handovers.add(hold)
+            if is_accepted:
+                held.append((hold, message, handover or outcome))
+            else:
+                refused.append(delivery)
+        if lost_runs:  # their outcomes are never recorded if another worker gets the jobs
+            self.note(lost_runs)
+        if held:
+            self._settle(held, handovers)
+        if refused:
+            raise ReceiptLost(refused)
+
+    def _settle(
+        self, held: Sequence[tuple[HeldMessage, Message, Outcome]], handovers: Container[HeldMessage]
+    ) -> None:
+        """The `handovers` are published like retries, but the ledger has only their interrupted runs."""
+        now = now_ms()
+        done: list[HeldMessage] = []
+        records: list[tuple[HeldMessage, Replacement]] = []
+        released: list[tuple[HeldMessage, Message]] = []
+        for hold, message, outcome in held:
+            if isinstance(outcome, Released):
+                released.append((hold, message))
+                continue
+            if self._has_ledger and hold not in handovers:
+                hold.entry = entries.ended(message, outcome, self._worker, now)
+                if message.properties:
+                    hold.reply_to = self._names.reply_queue(message.properties.get("reply_to"))
+            is_plain = type(outcome) is Done and FLOW not in message.headers
+            if is_plain or (first := self._prepare(hold, message, outcome)) is None:
+                done.append(hold)
+            else:
+                records.append((hold, first))
+        self._dispatch(done, records, released)
+
+    def _prepare(
+        self, hold: HeldMessage, message: Message, outcome: Done | RetryIn | Dead | Cancelled | FannedOut
+    ) -> Replacement | None:
+        """Set what follows the ledger entry of an outcome, and return what precedes it."""
+        if isinstance(outcome, Dead):
+            hold.follow_ups = [
+                Replacement(each, original=message, is_new_job=self._has_ledger) for each in outcome.follow_ups
+            ]
+        if not isinstance(outcome, FannedOut) and (FLOW not in message.headers or not _is_member(message)):
+            return None if isinstance(outcome, Done | Cancelled) else replacement_of(message, outcome, self._worker)
+        from dibs.brokers.rabbitmq.queues.consumer import flow_outcomes  # noqa: PLC0415 -- most apps never need it
+
+        first = flow_outcomes.prepare(hold, message, outcome, self._worker)
+        self._on_flow_outcome(hold)
+        return first
+
+    def _on_flow_outcome(self, hold: HeldMessage) -> None:
+        """Called before an outcome is written to the log of flows."""
+
+    def _dispatch(
+        self,
+        done: Sequence[HeldMessage],
+        records: Sequence[tuple[HeldMessage, Replacement]],
+        released: Sequence[tuple[HeldMessage, Message]],
+    ) -> None:
+        self._receiver.settle(done, records, released)
+
+    def exchange(self, outcomes: Sequence[tuple[Delivery, Outcome]], limit: int) -> None:
+        """Decline: the server pushes deliveries, so `receive` has no request to save."""
+
+    def lost(self) -> Sequence[Delivery]:
+        """Return the worker's deliveries that the server has requeued. See `Consumer.lost`."""
+        return self._without_loading(self._mailbox.lost())
+
+    def cancelled(self) -> Sequence[Delivery]:
+        """Return the worker's deliveries that have a cancel request. See `Consumer.cancelled`."""
+        return self._without_loading(self._mailbox.cancelled())
+
+    def _without_loading(self, deliveries: Sequence[Delivery]) -> Sequence[Delivery]:
+        loading = self._checkpoints.loading
+        return [each for each in deliveries if each.receipt not in loading] if loading else deliveries
+
+    def take_stack_requests(self) -> Sequence[str]:
+        """Return the ids of the jobs whose stacks are requested. See `Consumer.take_stack_requests`."""
+        roll = self._receiver.roll
+        return () if roll is None else roll.take_stack_requests()
+
+    def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
+        """Store the checkpoints of running jobs, and write their progress to the ledger. See `Consumer.note`."""
+        self._check_process()
+        now, written = now_ms(), list[Noted | Interrupted]()
+        for delivery, note in notes:
+            header = None if note.checkpoint is None else self._checkpoints.note(delivery, note.checkpoint)
+            if note.interrupted is not None:
+                written.append(entries.interrupted(delivery.message, note.interrupted, self._worker, now))
+            if header is not None or note.progress is not None or note.log is not None:
+                written.append(_noted(delivery.message, note, header, now))
+        if self._has_ledger and written:
+            self._receiver.write(written)
+
+    def save(self, delivery: Delivery) -> concurrent.futures.Future[None]:
+        """Store a running job's checkpoints, also in its first seconds. See `Consumer.save`."""
+        self._check_process()
+        return self._checkpoints.save(delivery)
+
+    def show(self, snapshot: WorkerInfo) -> None:
+        """Publish the worker's state. See `Consumer.show`."""
+        self._receiver.show(snapshot)
+
+    def keep_open(self) -> Sequence[int]:
+        """Return no descriptors: the server detects a death by the connection."""
+        return ()
+
+    def close(self, timeout: Callable[[], float] | None = None) -> None:
+        """Store pending outcomes, requeue the other deliveries, and disconnect. See `Consumer.close`."""
+        if self.is_closed or PID.get() != self._pid:
+            return
+        try:
+            if self._receiver.link.is_alive:
+                self._release(self._checkpoints.take_unsettled())
+        finally:
+            self._disconnect(timeout)
+        self._checkpoints.close(timeout)
+
+    def _disconnect(self, timeout: Callable[[], float] | None) -> None:
+        self.is_closed = True
+        receiver = self._receiver
+        if receiver.link.trouble is None:
+            if receiver.roll is not None:
+                receiver.roll.peers.leave()
+            self._run(receiver.stop, _GIVE_BACK_TIMEOUT, "ending its subscriptions")
+            self._finish(receiver.link, receiver.link.begin(receiver.finish), timeout)
+            self._run(receiver.requeue, _GIVE_BACK_TIMEOUT, "requeueing deliveries")
+            self._marks.close()
+        receiver.link.close()
+        self._mailbox.close()
+
+    def _finish(
+        self, link: Link, storing: concurrent.futures.Future[None], timeout: Callable[[], float] | None
+    ) -> None:
+        """Wait until pending outcomes are stored. During an alarm the server accepts none."""
+        began = time.monotonic()
+        while not storing.done():
+            waited = time.monotonic() - began
+            left = min(self._timeout, max(_LAST_MOMENT, waited + (timeout() if timeout else math.inf))) - waited
+            if left <= 0:
+                storing.cancel()
+                _log.warning("Outcomes could not be stored in time; their jobs run again.")
+                return
+            concurrent.futures.wait([storing], min(left, _LOOK))
+        with contextlib.suppress(BrokerError):  # see `_run`
+            link.wait(storing, 0.0, "storing outcomes")
+
+    def _run(self, work: Callable[[Connection], Coroutine[Any, Any, None]], timeout: float, doing: str) -> None:
+        try:
+            self._receiver.link.run(work, timeout, doing)
+        except BrokerError:
+            pass  # closing the connection requeues the deliveries
+
+    def _check_process(self) -> None:
+        if PID.get() != self._pid:
+            raise DibsError("This consumer belongs to the parent process. Call consume() again after a fork.")
+        if self.is_closed:
+            raise DibsError("This consumer is closed.")
+
+
+def _is_member(message: Message) -> bool:
+    from dibs.model.flows import membership_of  # noqa: PLC0415 -- most apps never need it
+
+    return membership_of(message.headers) is not None
+
+
+def _noted(message: Message, note: Note, checkpoint: str | None, now: int) -> Noted:
+    progress = None if note.progress is None else msgspec.json.encode(note.progress)
+    return Noted(message.id, now, progress, None if message.is_private else note.log, checkpoint)

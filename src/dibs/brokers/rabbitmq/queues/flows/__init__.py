@@ -1,0 +1,1 @@
+"""What producers and workers write to the log of flows."""

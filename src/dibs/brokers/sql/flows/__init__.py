@@ -1,0 +1,1 @@
+"""Flows in the SQL broker. `dibs.brokers.flows` has their rules and tables."""

@@ -1,0 +1,1 @@
+"""The history of jobs in the SQL broker. `dibs.ledger.ledger` states the contract."""

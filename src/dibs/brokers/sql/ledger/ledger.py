@@ -1,0 +1,225 @@
+"""The ledger of one database, which is in the same tables as the queues. See `dibs.ledger.ledger`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Collection, Mapping, Sequence
+from concurrent.futures import Future
+from functools import partial
+from typing import TypeVar
+
+import msgspec
+
+from dibs.brokers.sql import queue_list
+from dibs.brokers.sql.app_scope import Ownership
+from dibs.brokers.sql.engine import Engine
+from dibs.brokers.sql.failover import repeatable
+from dibs.brokers.sql.gate import merges
+from dibs.brokers.sql.ledger import stack_requests
+from dibs.brokers.sql.transitions import transaction
+from dibs.brokers.sql.workers import CLAIM_BITS, read_all
+from dibs.brokers.tables import queries
+from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.ledger.reports import TableLedger
+from dibs.brokers.tables.ready import ready_times
+from dibs.brokers.tables.states import RUNNING
+from dibs.ledger.job_info import Ending, JobInfo, JobSelection, Page
+from dibs.ledger.privacy import conceal_worker
+from dibs.ledger.snapshot import WorkerInfo
+
+_T = TypeVar("_T")
+
+# Served by the index of the ids, and by the primary key. The worker's id is the upper part of a receipt.
+_RUNNERS = f"""
+SELECT job.id, host || ':' || pid
+FROM dibs_jobs AS job JOIN dibs_workers AS holder ON holder.id = receipt >> CAST(? AS INTEGER)
+WHERE job.id IN (SELECT value FROM json_each(?)) AND +state = {RUNNING}
+"""  # noqa: S608 -- of constants
+# There are few requests, because only running jobs have one.
+_ASKED_IN_FLOW = """
+SELECT min(asked) FROM dibs_cancels WHERE (SELECT flow FROM dibs_steps AS step WHERE step.job = dibs_cancels.job) = ?
+"""
+
+
+class SqlLedger(TableLedger):
+    """The record of one app's jobs. Thread-safe."""
+
+    def __init__(self, engine: Engine, ownership: Ownership) -> None:
+        self._engine = engine
+        self.on_progress: Callable[[int, int], None] | None = None
+        self._ownership = ownership
+        self._prefix = ownership.prefix
+
+    @property
+    def missed(self) -> int:
+        """Return 0: no record is ever missed."""
+        return 0
+
+    def refresh(self) -> None:
+        """Do nothing: every read is current."""
+
+    @repeatable
+    def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
+        """Return a job with all its details. See `Ledger.job`."""
+        with self._engine.snapshot() as connection:
+            read = partial(queries.job, connection, prefix=self._prefix, now=self._engine.now())
+            found = read(id) or read(merges.resolve(connection, [id])[id])
+            if found is None:
+                return None
+            if "." in found.queue and self._prefix + found.queue in self._ownership.foreign_queues(connection):
+                return None
+            if found.status == "pending":
+                found = _with_cancel(connection, found, self._engine.now())
+            return _completed(connection, [found])[0]
+
+    @repeatable
+    def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
+        """Return the known jobs among these. See `Ledger.find`."""
+        with self._engine.snapshot() as connection:
+            jobs = self._resolve(connection, ids)
+            infos = queries.find(connection, set(jobs.values()), prefix=self._prefix, now=self._engine.now())
+            infos = _completed(connection, infos)
+        found = {info.id: info for info in infos}
+        return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
+
+    @repeatable
+    def jobs(self, selection: JobSelection, *, limit: int, after: str | None = None) -> Page:
+        """Return a page of the selected jobs, newest first. See `Ledger.jobs`."""
+        with queue_list.snapshot(self._engine) as connection:
+            hidden = self._ownership.foreign_queues(connection) if selection.queue is None else ()
+            page = queries.jobs(
+                connection,
+                selection,
+                prefix=self._prefix,
+                hidden=hidden,
+                limit=limit,
+                after=after,
+                now=self._engine.now(),
+            )
+            return msgspec.structs.replace(page, jobs=_completed(connection, page.jobs))
+
+    @repeatable
+    def ready_since(self, queues: Collection[str]) -> dict[str, int]:
+        """Return when the oldest ready job of each queue became ready. See `Ledger.ready_since`."""
+        with self._engine.snapshot() as connection:
+            return {
+                queue: min(times.values())
+                for queue in queues
+                if (times := ready_times(connection, self._prefix + queue, now=self._engine.now()))
+            }
+
+    @repeatable
+    def oldest_waiting(self, queues: Collection[str]) -> dict[str, tuple[str, int]]:
+        """Return the job of each queue that has been due longest. See `Ledger.oldest_waiting`."""
+        with self._engine.snapshot() as connection:
+            now = self._engine.now()
+            found = {
+                queue: ready_times(connection, self._prefix + queue, now=now, with_parked=True) for queue in queues
+            }
+        return {queue: min(times.items(), key=lambda each: each[1]) for queue, times in found.items() if times}
+
+    @repeatable
+    def ask_for_stack(self, id: str) -> None:  # noqa: A002
+        """Store a request for a job's stack, and wake its worker as for a cancel. See `Ledger.ask_for_stack`."""
+        with self._engine.session() as session, transaction(session, self._prefix) as changing:
+            workers = stack_requests.request(session.connection, id, prefix=self._prefix, now=session.jobs.now())
+            changing.changes.cancelling.update(workers)
+
+    @repeatable
+    def watch(self, id: str, *, is_ours: bool) -> Future[Ending | None]:  # noqa: A002
+        """Return a future of the job's end. See `Ledger.watch`.
+
+        A missing job that this process has enqueued must have ended.
+        """
+        if not is_ours and self._is_foreign(id):
+            unknown: Future[Ending | None] = Future()
+            unknown.set_result(None)
+            return unknown
+        future = self._engine.watch(id, prefix=self._prefix, is_ours=is_ours)
+        if not future.done() or future.exception() or future.result() not in (None, Ending(status="forgotten")):
+            return future
+        with self._engine.snapshot() as connection:
+            job_id = merges.resolve(connection, [id])[id]
+        return future if job_id == id else self._engine.watch(job_id, prefix=self._prefix, is_ours=is_ours)
+
+    @repeatable
+    def workers(self) -> list[WorkerInfo]:
+        """Return the latest status of each live worker. See `Ledger.workers`."""
+        found = []
+        with self._engine.session() as session, session.read():
+            hidden = self._ownership.foreign_queues(session.connection)
+            for worker in read_all(session.connection):
+                stored = [queue for queue in json.loads(worker.queues) if queue not in hidden]
+                ours = [queue.removeprefix(self._prefix) for queue in stored if queue.startswith(self._prefix)]
+                if ours and (status := session.read_status(worker)) is not None and session.is_alive(worker):
+                    found.append(conceal_worker(msgspec.structs.replace(status, queues=ours)))
+        return sorted(found, key=lambda status: status.worker)
+
+    @repeatable
+    def endings(self, ids: Collection[str]) -> dict[str, Ending]:
+        """Return the endings of the jobs among these that have ended."""
+        with self._engine.snapshot() as connection:
+            jobs = self._resolve(connection, ids)
+            found = queries.endings(connection, set(jobs.values()), prefix=self._prefix)
+        return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
+
+    @repeatable
+    def _read(self, query: Callable[[Connection], _T], *, needs_queue_list: bool = False) -> _T:
+        snapshot = queue_list.snapshot(self._engine) if needs_queue_list else self._engine.snapshot()
+        with snapshot as connection:
+            return query(connection)
+
+    def _now(self) -> int:
+        return self._engine.now()
+
+    def _hidden(self, connection: Connection) -> Collection[str]:
+        return self._ownership.foreign_queues(connection)
+
+    def _audit_prefix(self) -> str | None:
+        return self._prefix if self._prefix or self._ownership.has_app else None
+
+    def _resolve(self, connection: Connection, ids: Collection[str]) -> Mapping[str, str]:
+        """Return the id of the job that does each call's work, unless that job is another app's."""
+        return self._ownership.own_jobs(connection, merges.resolve(connection, ids))
+
+    def _is_foreign(self, job_id: str) -> bool:
+        with self._engine.snapshot() as connection:
+            return not self._resolve(connection, [job_id])
+
+
+def _with_cancel(connection: Connection, job: JobInfo, now: int) -> JobInfo:
+    """Return a pending job with the time of its cancel, which only the requests for its running inputs have."""
+    from dibs.brokers.flows.table import FlowTable  # noqa: PLC0415 -- most programs have no flows
+
+    step = FlowTable(connection).steps([job.id]).get(job.id)
+    if step is None or not step.is_marked:
+        return job
+    (asked,) = connection.execute(_ASKED_IN_FLOW, (step.flow,)).fetchone()
+    return msgspec.structs.replace(job, cancel_asked=asked or now)
+
+
+def _completed(connection: Connection, jobs: Sequence[JobInfo]) -> list[JobInfo]:
+    """Return these jobs with the fields that their rows do not have."""
+    return _with_workers(connection, _with_progress(connection, jobs))
+
+
+def _with_progress(connection: Connection, jobs: Sequence[JobInfo]) -> Sequence[JobInfo]:
+    """Return these jobs, with the progress of each pending or stalled one."""
+    waiting = [job.id for job in jobs if job.status == "pending" or job.reason == "dependency"]
+    if not waiting:
+        return jobs
+    from dibs.brokers.flows.table import FlowTable  # noqa: PLC0415 -- most programs have no flows
+
+    found = FlowTable(connection).progress(waiting)
+    return [msgspec.structs.replace(job, progress=found[job.id]) if job.id in found else job for job in jobs]
+
+
+def _with_workers(connection: Connection, jobs: Sequence[JobInfo]) -> list[JobInfo]:
+    """Return these jobs, with the worker of each running one."""
+    running = [job.id for job in jobs if job.status == "running"]
+    if not running:
+        return list(jobs)
+    workers = dict(connection.execute(_RUNNERS, (CLAIM_BITS, json.dumps(running))).fetchall())
+    return [
+        msgspec.structs.replace(job, worker=workers.get(job.id)) if job.status == "running" else job for job in jobs
+    ]

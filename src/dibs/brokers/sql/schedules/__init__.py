@@ -1,0 +1,1 @@
+"""Schedules in the SQL broker. `dibs.brokers.schedules` states the contract."""

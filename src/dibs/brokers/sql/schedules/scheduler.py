@@ -1,0 +1,166 @@
+"""A worker's share in running the schedules. There is no leader: a tick and its job are one write transaction."""
+
+from __future__ import annotations
+
+import itertools
+import math
+import time
+from collections.abc import Collection
+from contextlib import suppress
+
+import msgspec
+
+from dibs.brokers import schedules
+from dibs.brokers.sql.engine import WorkerSession
+from dibs.brokers.sql.schedules.schedule_table import ScheduleTable, lock_name
+from dibs.brokers.sql.transitions import Transaction, transaction
+from dibs.brokers.sql.workers import COLUMNS, Worker
+from dibs.brokers.tables import queries, tags
+from dibs.errors import BrokerError
+from dibs.ledger.job_info import JobInfo
+from dibs.model.checkpoints import count_saves
+from dibs.model.merging import HeaderWarnings
+from dibs.model.message import Message
+from dibs.schedules.registrations import Member
+
+#: Seconds between two checks for other processes' changes. The first tick after a `put` can be this late.
+_POLL = 0.9
+#: Schedules per transaction, which then takes about 20 ms.
+_BATCH = 200
+#: On a distant server each tick takes round trips. So a transaction also ends after this many seconds, between parts
+#: of this many schedules.
+_LONGEST, _PART = 0.5, 20
+#: Seconds until the next attempt, while another transaction changes the schedules.
+_BUSY = 0.05
+#: About this many workers read the list of workers in each poll. One is enough to store what a change means.
+_READERS = 8
+
+JOIN = "UPDATE dibs_workers SET schedules_namespace = ?, schedules = ? WHERE id = ?"
+_MEMBERS = f"SELECT schedules, {COLUMNS} FROM dibs_workers WHERE schedules_namespace = ? ORDER BY id"  # noqa: S608
+# Served by dibs_schedules_wake and dibs_schedules_rewind. The last id also reveals a worker that came and went.
+PEEK = """
+SELECT (SELECT min(wake) FROM dibs_schedules WHERE namespace = ?1),
+       (SELECT max(rewind) FROM dibs_schedules WHERE namespace = ?1),
+       CASE WHEN ?2 = 1 AND EXISTS (SELECT 1 FROM dibs_schedules WHERE namespace = ?1) THEN
+           (SELECT group_concat(id || ':' || (schedules_namespace IS ?1)) FROM dibs_workers)
+           || '/' || (SELECT seq FROM sqlite_sequence WHERE name = 'dibs_workers') END
+"""
+# Both are served by the index of the ids.
+HEADERS_OF = "SELECT headers FROM dibs_jobs WHERE id = ?1"
+QUEUE_OF = "SELECT queue FROM dibs_jobs WHERE id = ?1"
+
+
+class SqlScheduler:
+    """See `Scheduler`. It uses the session and the row of its consumer."""
+
+    def __init__(self, session: WorkerSession, member: Member, *, prefix: str) -> None:
+        self.is_caught_up = False
+        #: When the next schedule is due according to the last `poll`, in ms since 1970. Infinite if none is.
+        self.next_tick = math.inf
+        self._session = session
+        self._connection = session.connection
+        self._jobs = session.jobs
+        self._member = msgspec.structs.replace(member, started=member.started + session.jobs.skew)
+        self._worker = session.id
+        self._prefix = prefix
+        self._header_warnings = HeaderWarnings()
+        self._has_joined = False
+        self._members: list[Member] = []
+        #: The ids of the workers that the declared schedules were last compared with.
+        self._member_ids: str | None = None
+        self._polls = 0
+
+    def poll(self) -> float:
+        """Handle one batch of due schedules, and return the seconds until the next call."""
+        self._polls += 1
+        is_reader = (self._polls + self._worker) % (1 + len(self._members) // _READERS) == 0
+        wake, member_ids = self._peek(reads_workers=is_reader)
+        if not self._has_joined or wake <= self._jobs.now() or member_ids != self._member_ids:
+            if not self._step():
+                return _BUSY
+            wake, _ = self._peek(reads_workers=False)
+        now, self.next_tick = self._jobs.now(), wake - self._jobs.skew
+        self.is_caught_up = wake > min(now, self._member.started)
+        return max(0.0, min(_POLL, (wake - now) / 1000))
+
+    def close(self) -> None:
+        """Withdraw the worker's declarations. If that fails, they end with the consumer."""
+        if self._has_joined and self._member.declared:
+            with suppress(BrokerError), self._session.write():
+                self._connection.execute(JOIN, (None, None, self._worker))
+        self._has_joined = False
+
+    def _peek(self, *, reads_workers: bool = True) -> tuple[float, str | None]:
+        """Return when the next schedule is due, and a text that changes with the workers if there are schedules."""
+        with self._session.read():
+            wake, rewind, member_ids = self._connection.execute(PEEK, (self._prefix, int(reads_workers))).fetchone()
+        if not reads_workers:
+            member_ids = self._member_ids
+        return 0 if (rewind or 0) > self._jobs.now() else math.inf if wake is None else wake, member_ids
+
+    def _step(self) -> bool:
+        """Follow the workers and enqueue due ticks. False: another transaction is changing the schedules."""
+        with transaction(self._session, self._prefix, size=_BATCH * 256) as changing:
+            if not self._jobs.try_lock(self._connection, lock_name(self._prefix)):
+                return False
+            if not self._has_joined:
+                self._connection.execute(JOIN, (self._prefix, msgspec.json.encode(self._member), self._worker))
+            table, now, (_, member_ids) = (
+                ScheduleTable(self._connection, self._prefix),
+                self._jobs.now(),
+                self._peek(),
+            )
+            if not self._has_joined or member_ids != self._member_ids:
+                self._members = self._live_members()
+                schedules.follow_members(table, table.all(only_declared=True), self._members, now)
+            due, deadline = table.due(now, _BATCH), time.monotonic() + _LONGEST
+            jobs = _Jobs(self._session, changing, self._prefix, self._header_warnings)
+            for first in range(0, len(due), _PART):
+                schedules.tick(table, jobs, due[first : first + _PART], self._members, now)
+                if time.monotonic() > deadline:
+                    break
+            if due:  # a tick whose job has started must not be undone, and enqueued again
+                self._jobs.gate.make_durable(self._connection)
+        self._has_joined, self._member_ids = True, member_ids
+        return True
+
+    def _live_members(self) -> list[Member]:
+        found = self._connection.execute(_MEMBERS, (self._prefix,)).fetchall()
+        return [
+            msgspec.json.decode(data, type=Member) for data, *row in found if self._session.is_alive(Worker(*row))
+        ]
+
+
+class _Jobs:
+    """The jobs of ticks, inside the transaction of a schedule."""
+
+    def __init__(self, session: WorkerSession, changing: Transaction, prefix: str, warnings: HeaderWarnings) -> None:
+        self._connection = session.connection
+        self._jobs = session.jobs
+        self._changing = changing
+        self._prefix = prefix
+        self._header_warnings = warnings
+
+    def find_jobs(self, ids: Collection[str]) -> dict[str, JobInfo]:
+        found = queries.find(self._connection, ids, prefix=self._prefix, now=self._jobs.now())
+        return {job.id: job for job in found}
+
+    def count_saves(self, job_id: str) -> int:
+        row = self._connection.execute(HEADERS_OF, (job_id,)).fetchone()
+        return 0 if row is None else count_saves(tags.read_headers(row[0]))
+
+    def enqueue(self, job: Message) -> str | None:
+        """See `Jobs.enqueue`. Ids are unique per database, so one that another namespace uses gets a number."""
+        queue, job_id = self._prefix + job.queue, job.id
+        for number in itertools.count(2):
+            if (taken := self._connection.execute(QUEUE_OF, (job_id,)).fetchone()) is None:
+                break
+            if taken == (queue,):
+                return job_id
+            job_id = f"{job.id}.{number}"
+        # The schedule has the broker's times, and a message has this machine's.
+        times = {name: at - self._jobs.skew for name in ("enqueued", "due", "expires") if (at := getattr(job, name))}
+        if merged := self._changing.insert_tick(msgspec.structs.replace(job, id=job_id, **times)):
+            self._header_warnings.log(merged.dropped)
+            return None
+        return job_id

@@ -1,0 +1,48 @@
+"""Reads and changes the schedules of one database."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from dibs.brokers.sql.engine import Engine
+from dibs.brokers.sql.failover import at_most_once, repeatable
+from dibs.brokers.sql.schedules.schedule_table import ScheduleTable, lock_name
+from dibs.schedules.changes import Change, apply
+from dibs.schedules.records import Record
+from dibs.schedules.registrations import Member
+
+_MEMBERS = "SELECT schedules FROM dibs_workers WHERE schedules_namespace = ? ORDER BY id"
+
+
+class SqlSchedules:
+    """The `ScheduleStore` of one database."""
+
+    def __init__(self, engine: Engine, *, prefix: str) -> None:
+        self._engine = engine
+        self._prefix = prefix
+
+    @repeatable
+    def read(self, name: str | None = None) -> list[Record]:
+        """Return all schedules, or the one with this name."""
+        with self._engine.snapshot() as connection:
+            table = ScheduleTable(connection, self._prefix)
+            return table.all() if name is None else list(filter(None, [table.get(name)]))
+
+    @repeatable
+    def members(self) -> list[Member]:
+        with self._engine.snapshot() as connection:
+            found = connection.execute(_MEMBERS, (self._prefix,)).fetchall()
+        return [msgspec.json.decode(data, type=Member) for (data,) in found]
+
+    @at_most_once
+    def change(self, changes: Sequence[Change]) -> None:
+        """Apply changes in one transaction."""
+        with self._engine.session(checks_deadlock=True) as session:
+            session.refuse_deadlock(is_thorough=False)
+            with session.write(size=len(changes) * 1024):
+                session.jobs.lock(session.connection, [lock_name(self._prefix)])
+                table = ScheduleTable(session.connection, self._prefix)
+                for change in changes:
+                    apply(table, change)

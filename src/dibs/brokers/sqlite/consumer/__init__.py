@@ -1,0 +1,1 @@
+"""A worker's session on an SQLite file, and its maintenance."""

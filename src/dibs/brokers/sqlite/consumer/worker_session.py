@@ -1,0 +1,166 @@
+"""A worker's connection to a database file, with its lock, its wake-ups and its upkeep.
+
+The connection commits without an fsync. If a power cut undoes a claim or a settle, the job only runs again.
+Only a start mark is synced.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+
+import msgspec
+
+from dibs.brokers.faults import Rejected
+from dibs.brokers.sql.claims import to_deliveries
+from dibs.brokers.sql.engine import WorkerSession
+from dibs.brokers.sql.job_table import Exchange
+from dibs.brokers.sql.settlement import Receipt, Settled
+from dibs.brokers.sqlite.consumer.depths import Depths
+from dibs.brokers.sqlite.consumer.low_space import Shortage
+from dibs.brokers.sqlite.consumer.older_versions import FlowSweeper, OrderSweeper, TagSweeper, repair_gate
+from dibs.brokers.sqlite.liveness import Membership, snapshot_path
+from dibs.brokers.sqlite.notifier import IdleWorkers, queue_mask
+from dibs.brokers.sqlite.results import Waiters
+from dibs.brokers.sqlite.session import SqliteSession
+from dibs.brokers.sqlite.storage.errors import DiskFull
+from dibs.brokers.sqlite.storage.store import Store
+from dibs.brokers.sqlite.tables.job_table import JOBS, Declined
+from dibs.brokers.tables.ledger.history import Begun
+from dibs.errors import BrokerError
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.message import Delivery
+
+#: Seconds that a claim or a settle waits for other writers. The supervisor tries again and loses nothing, but the
+#: wait delays its signals, executors and timers. It is longer than the wait for a fair lock that is stuck.
+_TIMEOUT = 2.0
+#: Seconds between two erasures of finished private jobs from the WAL. Each costs a checkpoint.
+_ERASE_EVERY = 2.0
+
+
+class SqliteWorkerSession(SqliteSession, WorkerSession):
+    """See `WorkerSession`. The names in `queues` include the namespace."""
+
+    def __init__(self, store: Store, board: IdleWorkers, waiters: Waiters, queues: Sequence[str]) -> None:
+        with store.read():
+            connection = store.connect(synchronous="NORMAL")
+        super().__init__(store, connection, board, waiters)
+        self._mask = queue_mask(queues)
+        self._depths = Depths(store)
+        self._shortage = Shortage(store, connection)
+        self._sweepers = TagSweeper(self), FlowSweeper(self), OrderSweeper(self)
+        self._may_have_strays = False
+        self._has_private_remains = False
+        self._next_erasure = 0.0
+        try:
+            repair_gate(self, queues)
+            self._membership = Membership(store, connection, self, board, queues)
+        except BrokerError:
+            store.disconnect(connection)
+            raise
+        store.limit_waiting(connection, _TIMEOUT)
+        self.id, self._slot = self._membership.id, self._membership.slot
+        self.is_open = True
+
+    def fileno(self) -> int:
+        return self._membership.fileno()
+
+    def sync(self) -> None:
+        with self.read():
+            self._store.sync(self._connection)
+
+    def keep_open(self) -> Sequence[int]:
+        """Return the lock, and the FIFO that other workers watch."""
+        return self._membership.keep_open()
+
+    def timeout(self) -> float:
+        return self._membership.timeout()
+
+    def tend(self) -> bool:
+        has_news = self._membership.tend()
+        self._may_have_strays |= has_news
+        return has_news
+
+    def set_idle(self, *, is_idle: bool) -> None:
+        """Write on the board of idle workers."""
+        if is_idle:
+            self._board.wait(self._slot, self.id, self._mask)
+        else:
+            self._board.clear(self._slot)
+
+    def is_idle(self) -> bool:
+        return self._board.is_waiting(self._slot)
+
+    def has_idle_worker(self, queue: str) -> bool:
+        return self._board.has_idle_worker(queue)
+
+    def exchange(self, request: Exchange) -> Sequence[Delivery] | None:
+        """See `WorkerSession.exchange`. A lack of space and a rejected write are left to the ordinary calls."""
+        if self._store.space.is_low:
+            return None
+        try:
+            with self._store.write(self._connection, size=request.size):
+                queue, claim = JOBS.exchange(self._connection, request)
+                count = 0
+                for group in claim.groups:
+                    count += len(group.seqs)
+                # Under the write lock, so the producer of any newer job finds this on the board.
+                self.set_idle(is_idle=count < request.limit)
+        except (Declined, DiskFull, Rejected):
+            return None
+        if request.batch.ids:
+            self._waiters.wake(request.batch.ids)
+        if request.uncounted:
+            self.count_depths(request.uncounted)
+        request.is_cut = claim.is_cut
+        # After the commit, because other workers may wait for the lock.
+        return to_deliveries(claim.groups, queue.removeprefix(request.prefix), request.receipt) if count else []
+
+    def claim(self, write: Callable[[int, bool], Sequence[Delivery]], limit: int) -> Sequence[Delivery]:
+        return self._shortage.claim(write, limit)
+
+    def settle(self, write: Callable[[Settled], list[Delivery]], outcomes: Settled) -> list[Delivery]:
+        return self._shortage.settle(write, outcomes)
+
+    def free_space(self, *, is_idle: bool) -> bool:
+        return self._store.space.is_low and self._shortage.relieve(is_idle=is_idle)
+
+    def erase_deleted(self) -> None:
+        """Leave the erasure to `repair`, which limits its frequency."""
+        self._has_private_remains = True
+
+    def repair(self, held: Collection[Receipt]) -> None:
+        """Catch up with restores and with older versions, and erase finished private jobs from the WAL."""
+        if self._may_have_strays:
+            self._may_have_strays = False
+            self._membership.requeue_strays(held)
+        now = time.monotonic()
+        for sweeper in self._sweepers:
+            if now >= sweeper.due:
+                sweeper.sweep()
+        if self._has_private_remains and now >= self._next_erasure:
+            self._next_erasure = now + _ERASE_EVERY
+            self._has_private_remains = not self._store.erase_log(self._connection)
+
+    def count_depths(self, minutes: Collection[Begun]) -> None:
+        """Count on another thread."""
+        self._depths.count(minutes)
+
+    def publish_status(self, status: WorkerInfo) -> None:
+        """Write the status to a file beside the database."""
+        path = snapshot_path(self._store.directory, self.id)
+        unfinished = path.with_suffix(".new")
+        with suppress(OSError):  # it is only for display, and the next one follows in a second
+            unfinished.write_bytes(msgspec.json.encode(status))
+            unfinished.replace(path)
+
+    def close(self) -> None:
+        self.is_open = False
+        self._depths.close()
+        try:
+            self._membership.leave()
+            if self._has_private_remains:
+                super().erase_deleted()
+        finally:
+            self._store.disconnect(self._connection)

@@ -1,0 +1,1 @@
+"""The database file, whatever it holds: opening, locks, write transactions, the WAL and disk space."""

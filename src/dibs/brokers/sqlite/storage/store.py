@@ -1,0 +1,521 @@
+"""The database file as one process has it open: connections, write transactions and checkpoints.
+
+A write transaction waits for its turn, is rolled back on any error, and runs only on a schema that this version
+knows. The driver's errors leave as dibs' errors. This module knows nothing about jobs.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import operator
+import os
+import sqlite3
+import threading
+import time
+import weakref
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
+from pathlib import Path
+from typing import Literal, NoReturn
+
+from dibs.brokers.sqlite.storage import forking, migration
+from dibs.brokers.sqlite.storage.deadlocks import OwnConnection, refuse_deadlock, refuse_reentry
+from dibs.brokers.sqlite.storage.errors import Busy, DiskFull, is_busy, replaced, torn, translate, translated
+from dibs.brokers.sqlite.storage.fair_lock import FairLock
+from dibs.brokers.sqlite.storage.files import Files, has_removed_index
+from dibs.brokers.sqlite.storage.filesystem import check_filesystem
+from dibs.brokers.sqlite.storage.locks import writers
+from dibs.brokers.sqlite.storage.path_checks import check_place
+from dibs.brokers.sqlite.storage.permissions import make_directory
+from dibs.brokers.sqlite.storage.space import Space
+from dibs.brokers.sqlite.storage.space_rules import Room
+from dibs.brokers.sqlite.storage.transactions import begin, roll_back
+from dibs.brokers.sqlite.storage.wal_checkpoints import WAL_BYTES, Checkpoints, wal_bytes
+from dibs.brokers.sqlite.tables.job_table import FAULTS
+from dibs.brokers.tables import schema
+from dibs.brokers.tables.schema import SCHEMA_VERSION
+from dibs.errors import BrokerBusy, StoreGone, StoreUnusable
+from dibs.process.deadlines import limited
+from dibs.process.interruptions import release_frames
+from dibs.system.files import HAS_WEAK_FSYNC, file_uri
+from dibs.system.thread_locks import is_held
+from dibs.text.commands import url_setting
+
+_TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite^_%' ESCAPE '^'"
+
+
+class Store:
+    """One open database file. Thread-safe; a forked child must create its own."""
+
+    def __init__(self, path: Path, *, timeout: float, may_create: bool, may_share: bool, is_checked: bool) -> None:
+        """Open the file, and create it or its tables if that is allowed.
+
+        Args:
+            path: of the database; symbolic links are resolved, so that all processes find the same files beside it.
+            timeout: seconds that a write may wait for others.
+            may_create: create the file if it is missing.
+            may_share: create the tables in a file that has only other programs' tables.
+            is_checked: refuse network file systems, and a file that is mounted by itself.
+
+        Raises:
+            StoreUnusable: says what is wrong with the file.
+        """
+        self.pid = os.getpid()
+        self.path = Path(os.path.realpath(path))
+        self.directory = self.path.with_name(self.path.name + "-run")
+        self._timeout = timeout
+        #: Each connection, with the seconds that a write on it waits for other writers.
+        self._connections: dict[sqlite3.Connection, float] = {}
+        #: The connections on which SQLite itself never waits. See `run_alone`.
+        self._hasty: set[sqlite3.Connection] = set()
+        #: The file was removed or replaced, so no worker would find a job that is stored in it.
+        self.is_replaced = False
+        #: The connections that have begun a transaction.
+        self.in_transaction: set[sqlite3.Connection] = set()
+        forking.check_inherited(self.path)
+        check_path(self.path, may_create=may_create, is_checked=is_checked)
+        self.space = Space(self.path)
+        self.space.make_way()
+        if Path(f"{self.path}-journal").exists():  # without WAL, a writer can block readers too
+            refuse_deadlock(self.path)
+        with translated(self.path):
+            self._look()
+            make_directory(self.directory, self.path)
+            self.fair_lock = FairLock(self.directory)
+            try:
+                #: Open as long as the store is, so that its WAL stays; takes the write lock while a checkpoint runs.
+                self._gate = self.connect(synchronous="FULL")
+                self._prepare(self._gate, may_share=may_share)
+                self._files = Files(self.path)
+            except BaseException:
+                for connection in self._connections:
+                    connection.close()
+                self.fair_lock.close()
+                raise
+            self._gate.execute("PRAGMA busy_timeout = 0")
+            self._checkpoints = Checkpoints(self._gate, self._files, self.path)
+        self.lending = threading.RLock()  # held by the thread that has the connection which all share
+        self.reading = threading.RLock()  # held by the thread that reads on the second one
+        forking.register(self, self.path, (self.reading, self.lending, self.fair_lock.mutex))
+        weakref.finalize(self, _spare, self._connections, self._files)
+        # Not when Python ends: exit handlers may still enqueue jobs.
+        weakref.finalize(self, _let_go, self._connections, self._files, self.fair_lock, self.pid).atexit = False
+
+    def connect(self, *, synchronous: Literal["FULL", "NORMAL"], is_hasty: bool = False) -> sqlite3.Connection:
+        """Return a new connection. It ends with the store, or by `disconnect`. A hasty one never waits."""
+        connection = open_connection(self.path, timeout=self._timeout, synchronous=synchronous)
+        self._connections[connection] = self._timeout
+        if is_hasty:
+            self._hasty.add(connection)
+            connection.execute("PRAGMA busy_timeout = 0")
+        return connection
+
+    def disconnect(self, connection: sqlite3.Connection) -> None:
+        """Close a connection that `connect` returned."""
+        del self._connections[connection]
+        self._hasty.discard(connection)
+        connection.close()
+
+    def limit_waiting(self, connection: sqlite3.Connection, seconds: float) -> None:
+        """Limit how long a write on this connection waits for other writers. `timeout` remains the maximum."""
+        self._connections[connection] = seconds = min(seconds, self._timeout)
+        connection.execute(f"PRAGMA busy_timeout = {int(seconds * 1000)}")
+
+    def write(
+        self, connection: sqlite3.Connection, *, size: int = 0, is_enqueue: bool = False
+    ) -> AbstractContextManager[None]:
+        """Run a write transaction: committed at the end of the block, rolled back if anything is raised.
+
+        Args:
+            connection: one of this store's that no other thread uses.
+            size: about how many bytes are written, to know when a checkpoint is due.
+            is_enqueue: it stores new jobs, which must not use the disk's reserve.
+
+        Raises:
+            BrokerBusy: the wait for the write lock timed out. It names the holders if the system knows them.
+            StoreUnusable: the file or its disk; `StoreGone` if it is not the one that was opened any more.
+        """
+        room = None
+        if self.space.is_due(size):
+            with forking.using(self.path):  # it calls SQLite before the write's turn
+                room = self._make_room(connection, size, is_enqueue=is_enqueue)
+        return self._transaction(connection, size, room)
+
+    @contextmanager
+    def _transaction(self, connection: sqlite3.Connection, size: int, room: Room | None = None) -> Iterator[None]:
+        timeout = self._timeout_of(connection)
+        patience = limited(timeout)
+        deadline = time.monotonic() + patience
+        is_hasty = connection in self._hasty
+        refuse_reentry(self.fair_lock.mutex)
+        try:
+            try:
+                self.fair_lock.enter(deadline, self.path if is_hasty else None)
+                begin(connection, deadline, timeout, is_hasty=is_hasty)
+                self.in_transaction.add(connection)
+                self._check_files()
+                self.check_version(connection)
+                try:
+                    yield
+                except BaseException as error:
+                    release_frames(error)  # a cursor with unread rows of a write would fail the next COMMIT
+                    raise
+                if room is None:
+                    connection.execute("COMMIT")
+                elif self.space.commit(connection, room):
+                    size = WAL_BYTES  # makes a checkpoint due
+                self.in_transaction.discard(connection)
+                self._checkpoints.count(connection, size)
+                self.fair_lock.leave()
+            except BaseException:
+                self._abort(connection)
+                raise
+        except BaseException as error:
+            self._abort(connection)  # the first call may have been interrupted
+            if isinstance(error, Busy | StoreGone | sqlite3.Error | OSError):
+                self._refuse(error, connection, patience)
+            raise
+
+    def _abort(self, connection: sqlite3.Connection) -> None:
+        """End a write that failed, in whatever state it is."""
+        if is_held(self.fair_lock.mutex):
+            with suppress(sqlite3.ProgrammingError):  # another thread has closed the connection
+                self.end_transaction(connection)
+            self.fair_lock.leave()
+
+    def end_transaction(self, connection: sqlite3.Connection) -> None:
+        """Roll back the connection's transaction, if it has one."""
+        roll_back(connection)
+        self.in_transaction.discard(connection)
+
+    def run_alone(
+        self, connection: sqlite3.Connection, statement: str, values: Sequence[object], *, size: int
+    ) -> bool:
+        """Run one statement in a write transaction of its own: one call into SQLite, where `write` makes four.
+
+        Does nothing and returns False if `write` is needed: another program has the write lock, an earlier
+        transaction is still open, or the disk's space must be measured.
+
+        Args:
+            connection: a hasty one of this store's, which no other thread uses.
+            statement: returns no rows, and must do nothing if `dibs_meta` has another schema version.
+            values: its parameters.
+            size: about how many bytes are written.
+
+        Raises:
+            FAULTS: the driver's error for an invalid value.
+            BrokerBusy, StoreUnusable: see `write`.
+        """
+        timeout = self._timeout_of(connection)
+        if connection.in_transaction or self.space.is_due(size):
+            return False
+        refuse_reentry(self.fair_lock.mutex)
+        try:
+            try:
+                self.fair_lock.enter(time.monotonic() + timeout, self.path)
+                self._check_files()
+                if connection.execute(statement, values).rowcount < 1:
+                    self.check_version(connection)
+                self._checkpoints.count(connection, size)
+            finally:
+                self.fair_lock.leave()
+        except BaseException as error:
+            self.fair_lock.leave()  # the first call may have been interrupted
+            if isinstance(error, FAULTS) or not isinstance(error, Busy | StoreGone | sqlite3.Error | OSError):
+                raise
+            if isinstance(error, sqlite3.Error) and is_busy(error):
+                return False
+            self._refuse(error, connection, timeout)
+        return True
+
+    def sync(self, connection: sqlite3.Connection) -> None:
+        """Return when all commits of connections with `synchronous = NORMAL` are on the disk.
+
+        Raises:
+            OSError, BrokerError: the disk failed.
+        """
+        try:
+            self._files.sync()
+        except OSError:
+            with self._transaction(connection, 0):  # keeps other writers out
+                self._files.write_again()
+
+    def erase_log(self, connection: sqlite3.Connection) -> bool:
+        """Remove the old versions of all pages from the database and its WAL. False: other connections blocked it.
+
+        The first write after a complete checkpoint restarts the WAL and truncates it. A TRUNCATE checkpoint would
+        be simpler, but it cannot run under the write lock that `wal_checkpoints.py` needs.
+        """
+        with self._transaction(connection, WAL_BYTES):
+            pass  # the size makes a checkpoint due
+        with self.read():
+            connection.execute("PRAGMA journal_size_limit = 0")
+            try:
+                with self._transaction(connection, 0):
+                    schema.write_version(connection)
+            finally:
+                connection.execute(f"PRAGMA journal_size_limit = {WAL_BYTES}")
+            page_bytes: int = connection.execute("PRAGMA page_size").fetchone()[0]
+            return wal_bytes(self.path) < 3 * page_bytes
+
+    def read(self) -> AbstractContextManager[None]:
+        """Translate the errors of reads inside the block."""
+        return translated(self.path)
+
+    def check(self, connection: sqlite3.Connection) -> None:
+        """Raise if the files or the schema are not those that were opened. Writes check this by themselves."""
+        try:
+            with self.read():
+                self._check_files()
+                self.check_version(connection)
+        except StoreGone:
+            self._rescue(connection)
+            raise
+
+    def check_version(self, connection: sqlite3.Connection | sqlite3.Cursor) -> None:
+        """Raise if the schema is not the one that this process opened.
+
+        Raises:
+            StoreGone: another version of dibs has changed it.
+        """
+        found = schema.read_version(connection)
+        if found != SCHEMA_VERSION:
+            raise StoreGone(
+                f"{self.path} was changed to schema version {found} while it was open; this process supports "
+                f"version {SCHEMA_VERSION}. Nothing was stored. Restart it with the version of dibs that changed "
+                "the file."
+            )
+
+    def close(self) -> None:
+        """Close all connections. The last one to close, of all processes, empties and removes the WAL."""
+        self._files.close()  # first: on Windows, the WAL's name may stay in use until this is closed
+        if self._files.is_torn():
+            _leave_open(self._connections)
+        else:
+            for connection in self._connections:
+                connection.close()
+        self._connections.clear()
+        self.fair_lock.close()
+        forking.unregister(self)
+
+    def abandon(self) -> None:
+        """In a forked child, forget the parent's resources.
+
+        Its connections are never closed: that could remove the WAL that the parent uses.
+        """
+        _leave_open(self._connections)
+        self._files.close()
+        self.fair_lock.forget()
+        forking.unregister(self)
+
+    def _make_room(self, connection: sqlite3.Connection, size: int, *, is_enqueue: bool) -> Room | None:
+        """Measure the space, and free what the ballast and the WAL can spare. Refuse new jobs that do not fit."""
+        self._timeout_of(connection)
+        room = self.space.measure(connection)
+        if room is None or self._files.find_changed() is not None:
+            return None
+        if is_enqueue:  # first: the program that filled the disk would take whatever a refused enqueue frees
+            self.space.admit(room.without_wal(), size)
+        if self.space.adjust_ballast(room, size if is_enqueue else 0):
+            room = self.space.measure(connection) or room
+        if room.needs_checkpoint or (is_enqueue and not room.admits(size)):
+            with suppress(DiskFull):
+                self.erase_log(connection)
+            room = self.space.measure(connection) or room
+        if is_enqueue:
+            self.space.admit(room, size)
+        return room
+
+    def _check_files(self) -> None:
+        """Raise if a file was removed or replaced."""
+        changed = self._files.find_changed()
+        if changed is None:
+            return
+        self.is_replaced = changed == str(self.path)
+        raise replaced(self.path) if self.is_replaced else torn(self.path, changed)
+
+    def _timeout_of(self, connection: sqlite3.Connection) -> float:
+        """Return how many seconds a write on this connection waits for others."""
+        try:
+            return self._connections[connection]
+        except KeyError:  # another thread has closed it
+            gone = (
+                replaced(self.path) if self.is_replaced else StoreGone(f"{self.path} was closed: nothing was stored.")
+            )
+            raise gone from None
+
+    def _prepare(self, connection: sqlite3.Connection, *, may_share: bool) -> None:
+        """Switch the file to WAL mode, and create, migrate or extend dibs' tables."""
+        patience = limited(self._timeout)
+        try:
+            if not self._is_prepared(connection):  # rarely: the write lock is needed, which others may hold for long
+                refuse_deadlock(self.path)
+                deadline = time.monotonic() + patience
+                with self.fair_lock.turn(deadline):
+                    check_owner(connection, self.path, may_share=may_share)
+                    connection.execute("PRAGMA journal_mode = WAL")
+                    try:
+                        begin(connection, deadline, self._timeout)
+                        if not has_tables(connection):
+                            schema.create(connection)
+                        elif (version := schema.read_version(connection)) in migration.OLDER:
+                            self._migrate(connection, version)
+                        elif version == SCHEMA_VERSION:
+                            schema.extend(connection)
+                        connection.execute("COMMIT")
+                    except BaseException:
+                        roll_back(connection)
+                        raise
+        except Busy as busy:
+            raise BrokerBusy(busy_text(self.path, patience)) from busy
+        check_known(connection, self.path)
+
+    def _look(self) -> None:
+        """Raise for a file that is not a database, before anything is created beside it.
+
+        SQLite itself must read it. Opening and closing the file directly would release this process's locks on it.
+        """
+        connection = self.connect(synchronous="FULL")
+        try:
+            has_tables(connection)
+        finally:
+            self.disconnect(connection)
+
+    def _is_prepared(self, connection: sqlite3.Connection) -> bool:
+        is_wal = connection.execute("PRAGMA journal_mode").fetchone() == ("wal",)
+        if not (is_wal and has_tables(connection)):
+            return False
+        version = schema.read_version(connection)
+        return not schema.missing(connection) if version == SCHEMA_VERSION else version not in migration.OLDER
+
+    def _migrate(self, connection: sqlite3.Connection, version: int) -> None:
+        reader = self.connect(synchronous="FULL")
+        try:
+            migration.migrate(connection, reader, self.path, version)
+        finally:
+            self.disconnect(reader)
+
+    def _refuse(self, error: Exception, connection: sqlite3.Connection, timeout: float) -> NoReturn:
+        """Raise dibs' error for a write that failed with `error`."""
+        if isinstance(error, Busy):
+            raise BrokerBusy(busy_text(self.path, timeout)) from error
+        if isinstance(error, sqlite3.Error | OSError):
+            self.space.expire()
+            raise translate(error, self.path) from error
+        self._rescue(connection)
+        raise error
+
+    def _rescue(self, connection: sqlite3.Connection) -> None:
+        """Copy the commits of a removed -wal into the database, while that is safe."""
+        with suppress(sqlite3.Error):
+            self._checkpoints.make(connection)
+
+
+def check_path(path: Path, *, may_create: bool, is_checked: bool) -> None:
+    """Raise if no database may be opened at `path`. See `Store` for the options."""
+    with translated(path):
+        check_place(path, may_create=may_create)
+    if is_checked:
+        check_filesystem(path)
+    if has_removed_index(path):
+        raise torn(path, f"{path}-shm")
+
+
+def open_connection(path: Path, *, timeout: float, synchronous: Literal["FULL", "NORMAL"]) -> sqlite3.Connection:
+    """Open an existing database with the settings that all of dibs' connections have."""
+    connection = sqlite3.connect(
+        f"{file_uri(path)}?mode=rw",
+        uri=True,
+        timeout=timeout,
+        isolation_level=None,
+        check_same_thread=False,
+        cached_statements=128,
+        factory=OwnConnection,
+    )
+    # Another program may store text that is not UTF-8, and one such row would stop the whole queue.
+    connection.text_factory = operator.methodcaller("decode", "utf-8", "backslashreplace")
+    try:
+        connection.execute(f"PRAGMA synchronous = {synchronous}")
+        if HAS_WEAK_FSYNC:
+            connection.execute("PRAGMA fullfsync = ON")  # also for checkpoints
+        # See `wal_checkpoints.py`: it makes them.
+        connection.execute("PRAGMA wal_autocheckpoint = 0")
+        connection.execute(f"PRAGMA journal_size_limit = {WAL_BYTES}")
+        connection.execute("PRAGMA temp_store = MEMORY")
+        # Each change of a private job's row frees the pages that held its arguments. FAST would not erase them.
+        connection.execute("PRAGMA secure_delete = ON")
+        connection.execute("PRAGMA cache_size = -16384")
+    except BaseException:
+        connection.close()
+        raise
+    return connection
+
+
+def check_known(connection: sqlite3.Connection | sqlite3.Cursor, path: Path) -> None:
+    """Raise for another schema version."""
+    found = schema.read_version(connection)
+    if found != SCHEMA_VERSION:
+        raise StoreUnusable(
+            f"{path} has schema version {found}; this dibs supports only version {SCHEMA_VERSION}. Use the "
+            f"version of dibs that wrote the file, or name another file in {url_setting()}. Nothing was changed."
+        )
+
+
+def check_owner(connection: sqlite3.Connection | sqlite3.Cursor, path: Path, *, may_share: bool) -> None:
+    """Raise for another program's database, unless dibs may share it."""
+    tables = sorted(name for (name,) in connection.execute(_TABLES))
+    if tables and not may_share and not has_tables(connection):
+        raise StoreUnusable(
+            f"{path} is another program's SQLite database: it has the tables {', '.join(tables[:5])}. Name "
+            f"another file in {url_setting()}, or add ?share=1 to let dibs create its tables (dibs_…) in this one."
+        )
+
+
+def busy_text(path: Path, timeout: float) -> str:
+    """Return the message for a write that timed out."""
+    pids = writers(path)
+    if os.getpid() in pids:
+        return (
+            f"{path} was locked by process {os.getpid()}, which is this one, for {timeout:g} s: nothing was stored. "
+            "Commit its open transaction first, or store the job in it with app.enqueue_in()."
+        )
+    if not pids and forking.is_inherited(path):
+        return (
+            f"{path} was locked for {timeout:g} s: nothing was stored. This process was forked from one that had the "
+            "file open, and a transaction that was open then keeps it locked here. Fork outside of transactions."
+        )
+    who = f"by process {', '.join(map(str, pids))}" if pids else "by another program"
+    return (
+        f"{path} was locked {who} for {timeout:g} s: nothing was stored. If that process is suspended, "
+        "resume or end it. Otherwise try again later."
+    )
+
+
+def has_tables(connection: sqlite3.Connection | sqlite3.Cursor) -> bool:
+    """Tell whether the database has dibs' tables."""
+    return ("dibs_meta",) in connection.execute(_TABLES).fetchall()
+
+
+def _spare(connections: Iterable[sqlite3.Connection], files: Files) -> None:
+    """Keep Python's exit from closing the connections of a database whose WAL was replaced."""
+    if files.is_torn():
+        _leave_open(connections)
+
+
+def _let_go(connections: Iterable[sqlite3.Connection], files: Files, fair_lock: FairLock, pid: int) -> None:
+    """Close the connections and files of a store that was garbage-collected."""
+    files.close()
+    if pid == os.getpid() and not files.is_torn():
+        for connection in connections:
+            connection.close()
+    fair_lock.forget()
+
+
+def _leave_open(connections: Iterable[sqlite3.Connection]) -> None:
+    """Never close these: one more reference each keeps them from being collected. Their locks end with the process.
+
+    The last connection to close copies its WAL into the database and removes the file at the WAL's path. SQLite
+    checks that the database is still the one that it opened, but not the WAL, and would destroy another one.
+    """
+    for connection in connections:
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(connection))

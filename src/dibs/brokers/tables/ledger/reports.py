@@ -1,0 +1,203 @@
+"""The reports of a `Ledger` that the tables alone can answer, for the SQL brokers and for RabbitMQ's index.
+
+A subclass lends the connection, and adds the methods that need more than the tables. Some queries are imported on
+first use: only operators need them, and every process that enqueues on a SQL broker loads this module.
+"""
+
+from __future__ import annotations
+
+import json
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Iterator, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypedDict, TypeVar
+
+from dibs.brokers.tables import queries
+from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.ledger import history, releases, task_sums
+from dibs.ledger.job_info import Backlog, Calls, JobCounts, JobInfo, JobSelection, Matches, SelectedJob
+from dibs.ledger.statistics import Failure, Minute, PastRuns
+from dibs.model.message import now_ms
+
+if TYPE_CHECKING:
+    from dibs.ledger.audit import AuditRecord
+    from dibs.ledger.error_report import ErrorReport
+    from dibs.ledger.forecast import Arrivals
+    from dibs.ledger.periods import Window
+    from dibs.ledger.releases import Release
+    from dibs.ledger.task_sums import SumsByStart
+    from dibs.ledger.timing import Timing
+    from dibs.model.error_groups import LetterGroup
+    from dibs.model.selection import Selection
+
+_T = TypeVar("_T")
+
+#: The jobs in one read of times. Other threads wait for its connection.
+_TIMED_AT_ONCE = 5000
+
+
+class _Scope(TypedDict):
+    """The arguments that limit a query to one app's queues. See `queries.scope`."""
+
+    prefix: str
+    hidden: Collection[str]
+
+
+class TableLedger(ABC):
+    """The shared part of both ledgers. `dibs.ledger.ledger.Ledger` has the contract of each report."""
+
+    #: The start of the stored names of this app's queues.
+    _prefix = ""
+
+    @abstractmethod
+    def _read(self, query: Callable[[Connection], _T], *, needs_queue_list: bool = False) -> _T:
+        """Run a query on a current snapshot. With `needs_queue_list`, `dibs_queues` has every queue with jobs."""
+
+    def _read_more(self, query: Callable[[Connection], _T]) -> _T:
+        """Run a query that continues an earlier read, and so needs no newer records."""
+        return self._read(query)
+
+    def _now(self) -> int:
+        """Return the time by which stored times are compared, in ms since 1970."""
+        return now_ms()
+
+    def _hidden(self, connection: Connection) -> Collection[str]:  # noqa: ARG002
+        """Return the stored names of the queues that begin with the prefix, but belong to other apps."""
+        return ()
+
+    def _audit_prefix(self) -> str | None:
+        """Return the prefix whose actions the audit shows, or None for all."""
+        return self._prefix
+
+    def unfinished(self, selection: JobSelection) -> Matches:
+        """Return all selected jobs that have not ended."""
+        from dibs.brokers.tables.ledger.unfinished import read  # noqa: PLC0415
+
+        return self._read(
+            lambda connection: Matches(read(connection, selection, now=self._now(), **self._scope(connection))),
+            needs_queue_list=True,
+        )
+
+    def count(self, selection: JobSelection) -> JobCounts:
+        """Return the number of selected jobs in each status."""
+        from dibs.brokers.tables.ledger.job_counts import count  # noqa: PLC0415
+
+        return self._read(
+            lambda connection: count(connection, selection, now=self._now(), **self._scope(connection)),
+            needs_queue_list=True,
+        )
+
+    def awaiting_cancel(self, jobs: Collection[JobInfo | SelectedJob]) -> frozenset[str]:  # noqa: ARG002
+        """Return no id: a waiting job in the tables is cancelled without a worker."""
+        return frozenset()
+
+    def calls(self, selection: JobSelection, before: int | None, skipped: Collection[str]) -> Iterator[Calls]:
+        """Yield the calls of the selected jobs, newest first."""
+        from dibs.brokers.tables.ledger.calls import read  # noqa: PLC0415
+
+        def start(connection: Connection) -> tuple[dict[str, Any], list[int] | None, Calls]:
+            wanted, few = queries.plan_scan(connection, selection, before, now=self._now(), **self._scope(connection))
+            wanted["skipped"] = json.dumps(list(skipped))
+            return wanted, few, read(connection, wanted, few)
+
+        wanted, few, batch = self._read(start, needs_queue_list=True)
+        yield batch
+        while batch.next is not None:
+            batch = self._read_more(partial(read, wanted=wanted | {"before": batch.next}, few=few))
+            yield batch
+
+    def bodies(self, ids: Collection[str]) -> dict[str, bytes]:
+        """Return the bodies of the jobs in a list."""
+        from dibs.brokers.tables.ledger.calls import bodies  # noqa: PLC0415
+
+        return self._read_more(partial(bodies, ids=ids))
+
+    def queues(self) -> frozenset[str]:
+        """Return the names of the known queues."""
+        return self._read(
+            lambda connection: queries.queues(connection, **self._scope(connection)), needs_queue_list=True
+        )
+
+    def tasks(self) -> frozenset[str]:
+        """Return the names of the tasks that have recorded jobs."""
+        return self._read(
+            lambda connection: queries.tasks(connection, **self._scope(connection)), needs_queue_list=True
+        )
+
+    def backlog(self) -> Backlog:
+        """Return how many jobs are ready or delayed, by queue and task."""
+        return self._read(
+            lambda connection: queries.backlog(connection, **self._scope(connection)), needs_queue_list=True
+        )
+
+    def counted_since(self) -> int:
+        """Return 0: the counts are complete."""
+        return 0
+
+    def arrivals(self, since: int) -> Arrivals:
+        """Return the numbers of jobs that were enqueued since then."""
+        from dibs.brokers.tables.ledger.arrivals import count  # noqa: PLC0415
+
+        return self._read(lambda connection: count(connection, since, now=self._now(), **self._scope(connection)))
+
+    def minutes(self, since: int) -> list[Minute]:
+        """Return the statistics by minute and queue."""
+        return self._read(lambda connection: history.minutes(connection, since, **self._scope(connection)))
+
+    def queue_sums(self, window: Window, step: int) -> list[Minute]:
+        """Return the statistics by column and queue."""
+        return self._read(lambda connection: history.queue_sums(connection, window, step, **self._scope(connection)))
+
+    def task_sums(self, window: Window, step: int | None = None) -> SumsByStart:
+        """Return the sums of each task by column."""
+        return self._read(lambda connection: task_sums.read(connection, window, step, **self._scope(connection)))
+
+    def runs(self, since: int, *, limit: int) -> PastRuns:
+        """Return the runs that ended since then, the latest end first."""
+        return self._read(
+            lambda connection: history.runs(
+                connection, since, now=self._now(), limit=limit, **self._scope(connection)
+            )
+        )
+
+    def timings(self, ids: Sequence[str]) -> dict[str, Timing]:
+        """Return the status and the times of the known jobs among these."""
+        from dibs.brokers.tables.ledger.timings import read  # noqa: PLC0415
+
+        found: dict[str, Timing] = {}
+        for start in range(0, len(ids), _TIMED_AT_ONCE):
+            found |= self._read(partial(read, ids=ids[start : start + _TIMED_AT_ONCE], now=self._now()))
+        return found
+
+    def failures(self, *, limit: int) -> list[Failure]:
+        """Return the latest failures of dead and unfinished jobs."""
+        return self._read(lambda connection: history.failures(connection, limit=limit, **self._scope(connection)))
+
+    def errors(self, window: Window, *, task: str | None, error: str | None, limit: int) -> ErrorReport:
+        """Return the largest groups of errors in the window."""
+        from dibs.brokers.tables.ledger.errors import report  # noqa: PLC0415
+
+        return self._read(
+            lambda connection: report(
+                connection, window, task=task, error=error, limit=limit, now=self._now(), **self._scope(connection)
+            )
+        )
+
+    def letter_groups(self, queue: str, selection: Selection) -> list[LetterGroup]:
+        """Return the groups of a queue's selected dead letters."""
+        from dibs.brokers.tables.ledger.letter_groups import summarize  # noqa: PLC0415
+
+        return self._read(lambda connection: summarize(connection, self._prefix + queue, selection))
+
+    def releases(self) -> list[Release]:
+        """Return the changes of the release."""
+        return self._read(lambda connection: releases.read(connection, **self._scope(connection)))
+
+    def audit(self, since: int, until: int | None, *, limit: int) -> list[AuditRecord]:
+        """Return the actions of operators, newest first."""
+        from dibs.brokers.tables.ledger.audit import read  # noqa: PLC0415
+
+        return self._read(lambda connection: read(connection, since, until, limit=limit, prefix=self._audit_prefix()))
+
+    def _scope(self, connection: Connection) -> _Scope:
+        return {"prefix": self._prefix, "hidden": self._hidden(connection)}

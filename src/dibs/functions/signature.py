@@ -1,0 +1,721 @@
+"""A function's name and signature, which checks, encodes and decodes the arguments of its jobs.
+
+It is imported on demand, because `inspect` would add a sixth to the time of `import dibs`.
+"""
+
+from __future__ import annotations
+
+import inspect
+import operator
+import os
+import sys
+import typing
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from copy import deepcopy
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from msgspec import UNSET
+from msgspec.structs import astuple
+
+from dibs.checkpoint import Checkpoint
+from dibs.errors import BadArguments, BadOption, BadTask
+from dibs.functions.annotations import (
+    BadAnnotation,
+    describe_misfit,
+    find_problem,
+    is_plain_json,
+    resolve_all,
+    signature_of,
+)
+from dibs.functions.decorators import OuterParameters
+from dibs.functions.module import MAIN, name_program
+from dibs.functions.pydantic_annotations import with_pydantic, write_as_annotated
+from dibs.model.body import Arguments, Unreadable, as_body, as_written, read_runnable
+from dibs.model.headers import KEYWORDS
+from dibs.model.serialization import codec
+from dibs.model.serialization.codec import ENCODER, SCALARS, HasPlaceholder, contains_nan, one_line
+from dibs.model.serialization.conversions import advise_on_form, is_job, refuse_value
+from dibs.model.serialization.decoders import from_json, make_decoder
+from dibs.model.serialization.value_paths import find_unwritable, format_path
+from dibs.process.lazy_property import LazyProperty
+from dibs.text import migration_hints, notices
+
+if TYPE_CHECKING:
+    from dibs.functions.round_trip import ChangeReporter
+    from dibs.model.message import Message
+
+    class Inputs(typing.Protocol):
+        """The inputs of a call that waits for other jobs."""
+
+        has_ended: bool
+
+        def encode(self, value: Any) -> bytes:
+            """Return the JSON of a value that has placeholders."""
+            ...
+
+
+_Kind = inspect.Parameter
+#: Takes the positional and keyword arguments of a call, and returns some of them by name.
+Selector = Callable[[Sequence[Any], Mapping[str, Any]], dict[str, Any]]
+#: An enqueue issues a warning, which tests show. A worker logs it, because `-W error` must not fail its job.
+_Warn = Callable[[str], None]
+#: The most shapes of calls that a task remembers. The keywords of `**kwargs` can be data.
+_MOST_SHAPES = 64
+
+
+class _Shape(typing.NamedTuple):
+    """How the valid calls with one number of positional arguments and one sequence of keywords are stored."""
+
+    #: The keywords that become positional arguments, and the others in their stored order.
+    moved: tuple[str, ...]
+    kept: tuple[str, ...]
+    #: Whether that is the call as it was written.
+    is_unchanged: bool
+    #: The types of the stored values; None unless all of them survive JSON unchanged.
+    sure_types: tuple[Any, ...] | None
+
+    def arrange(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Sequence[Any], Mapping[str, Any]]:
+        return [*args, *[kwargs[name] for name in self.moved]], {name: kwargs[name] for name in self.kept}
+
+
+class Signature:
+    """Checks, encodes and decodes the calls of one task."""
+
+    def __init__(
+        self, function: Callable[..., Any], name: str, outer: OuterParameters, *, is_private: bool, is_lenient: bool
+    ) -> None:
+        self._function = function
+        self._name = name
+        #: The keys of a private task's dicts are data, which no message may show.
+        self._is_private = is_private
+        #: `annotations="warn"`, and the decoders of the parameters that have had their warning.
+        self._is_lenient = is_lenient
+        self._misfits: set[msgspec.json.Decoder[Any]] = set()
+        #: The errors of the annotations that `_hints` lacks.
+        self._unresolved: dict[str, Exception] = {}
+        self._is_result_checked = False
+        self._outer = outer
+        self._signature = outer.signature
+        self.needs_positions = outer.needs_positions
+        self._shapes: dict[tuple[Any, ...], _Shape] = {}
+        #: The defaults of the parameters that are checkpoints. These parameters are not part of any call.
+        self.checkpoints = _find_checkpoints(self._signature, name)
+        if self.checkpoints:
+            others = [p for p in self._signature.parameters.values() if p.name not in self.checkpoints]
+            self._signature = self._signature.replace(parameters=others)
+        #: The parameters by which hooks see the arguments. Those of a decorated Django task are not enforced.
+        self.shown = self._signature
+        parameters = self._signature.parameters.values()
+        self._positional = [
+            p.name for p in parameters if p.kind in (_Kind.POSITIONAL_ONLY, _Kind.POSITIONAL_OR_KEYWORD)
+        ]
+        self._rest = next((p.name for p in parameters if p.kind is _Kind.VAR_POSITIONAL), None)
+        self._keywords = {p.name for p in parameters if p.kind in (_Kind.KEYWORD_ONLY, _Kind.POSITIONAL_OR_KEYWORD)}
+        self._others = next((p.name for p in parameters if p.kind is _Kind.VAR_KEYWORD), None)
+        #: The numbers of positional arguments that make a valid call without keywords, so that `bind` is skipped.
+        self._fitting = _fitting(list(parameters))
+
+    def encode(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+        """Return the body of this call, checked as a worker will check it.
+
+        Raises:
+            BadArguments: the call does not fit the signature, or a value has no JSON form or not that of its
+                annotation. Names the parameter.
+            HasPlaceholder: the call needs `encode_with`.
+        """
+        shape = self._shape_of(args, kwargs) if kwargs or len(args) not in self._fitting else None
+        if shape is not None and not shape.is_unchanged:
+            args, kwargs = shape.arrange(args, kwargs)
+        call = as_body(args, kwargs)
+        try:
+            body = ENCODER.encode(call)
+            has_nan = body.find(b"null") >= 0 and contains_nan(call)  # `in` takes bytes for a number first
+        except HasPlaceholder:
+            raise
+        except Exception as error:  # noqa: BLE001 -- a value's own conversion runs here, and may raise anything
+            values = [*args, *kwargs.values()]
+            written = list(map(self._to_writable, self._names_in(args, kwargs), values))
+            if any(map(operator.is_not, written, values)):
+                return self.encode(written[: len(args)], dict(zip(kwargs, written[len(args) :], strict=True)))
+            self._blame(self._bind(args, kwargs))
+            raise BadArguments(f"The arguments of {self._name} can't be sent: {one_line(error)}.") from None
+        if has_nan:
+            self._blame(self._bind(args, kwargs))
+        types = (*map(type, args), *map(type, kwargs.values())) if kwargs else (*map(type, args),)
+        if types != (self._sure_types if shape is None else shape.sure_types):
+            is_flat = SCALARS.issuperset(types)
+            if not (is_flat and self._is_untyped):
+                values, named = self._read_at_once(body) or self._read_own(body, args, kwargs)
+                if not is_flat or self._takes_bytes:
+                    self._warn_of_changes(args, kwargs, [*values, *named.values()])
+        if not self._is_result_checked:
+            self._check_result_annotation()
+        return body
+
+    def encode_with(
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], inputs: Inputs
+    ) -> tuple[bytes, tuple[list[Any], dict[str, Any]]]:
+        """Return the body of a call that may have placeholders, and its arguments as the task will receive them.
+
+        An argument with a placeholder is returned as it is; the worker checks it. The others are as in `encode`.
+        """
+        args, kwargs = self._shape_of(args, kwargs).arrange(args, kwargs)
+        names = self._names_in(args, kwargs)
+        pairs = [self._encode_one(*each, inputs) for each in zip(names, (*args, *kwargs.values()), strict=True)]
+        if not self._is_result_checked:
+            self._check_result_annotation()
+        data, received, count = [pair[0] for pair in pairs], [pair[1] for pair in pairs], len(args)
+        body = ENCODER.encode(as_body(data[:count], dict(zip(kwargs, data[count:], strict=True))))
+        return body, (received[:count], dict(zip(kwargs, received[count:], strict=True)))
+
+    def _encode_one(self, name: str, value: Any, inputs: Inputs) -> tuple[msgspec.Raw, Any]:
+        """Return the JSON of an argument, and the value that the task will receive if that is known."""
+        decoder, is_known = self._decoders[name], True
+        try:
+            try:
+                data = msgspec.Raw(self.encode_value(name, value))
+            except HasPlaceholder:
+                data, is_known = msgspec.Raw(inputs.encode(value)), False
+        except BadArguments as error:
+            raise BadArguments(f"Parameter {name!r} of task {self._name}: {error}") from None
+        if not is_known:
+            if inputs.has_ended and is_plain_json(decoder.type):
+                raise BadArguments(
+                    f"Parameter {name!r} of task {self._name} gets the .ended of a call, but its annotation has no "
+                    "Ended. Annotate it, as in Ended[int] or list[Ended[Any]], or pass .output for the result itself."
+                )
+            return data, value
+        received = self._decode_one(name, decoder, data, notices.warn)
+        if type(value) not in SCALARS or self._takes_bytes:
+            self._warn_of_change(name, value, received)
+        return data, received
+
+    def encode_value(self, name: str, value: Any) -> bytes:
+        """Return the JSON of one parameter's value, or of the result for "return". See `codec.encode`."""
+        try:
+            return codec.encode(value)
+        except BadArguments:
+            if (written := self._to_writable(name, value)) is value:
+                raise
+        return codec.encode(written)
+
+    def _to_writable(self, name: str, value: Any) -> Any:
+        """Return a value that has no JSON form of its own as its annotation writes it. Others are unchanged."""
+        try:
+            codec.encode(value)
+        except BadArguments:
+            return write_as_annotated(self._declared_hint(name), value) if self._enforces(name) else value
+        except HasPlaceholder:
+            pass
+        return value
+
+    def select(self, option: str, names: str | Sequence[str]) -> Selector:
+        """Return a function that picks the arguments of these parameters from a valid call, defaults included.
+
+        Raises:
+            BadOption: a name is not a parameter.
+        """
+        known = [name for name in self._signature.parameters if name not in (self._rest, self._others)]
+        places = []
+        for name in names if isinstance(names, list | tuple | set | frozenset) else [names]:
+            if not isinstance(name, str) or name not in known:
+                raise BadOption(
+                    f"{option}={name!r} is not a parameter of task {self._name}. Give one name or a tuple of names "
+                    f"from: {', '.join(known) or '(no parameters)'}."
+                )
+            position = self._positional.index(name) if name in self._positional else sys.maxsize
+            places.append((name, position, self._signature.parameters[name].default))
+        return lambda args, kwargs: {
+            name: args[position] if position < len(args) else kwargs.get(name, default)
+            for name, position, default in places
+        }
+
+    def select_all(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the arguments of all parameters in a valid call, defaults included."""
+        bound = self._signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        return bound.arguments
+
+    def shown_for(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> inspect.Signature:
+        """Return the parameters that name the arguments of this call."""
+        del args, kwargs
+        return self.shown
+
+    @property
+    def fits_no_arguments(self) -> bool:
+        """Whether every parameter is optional."""
+        return 0 in self._fitting
+
+    def expect_one(self, kind: type) -> None:
+        """Decode the first argument as `kind`, whatever the annotations say.
+
+        Raises:
+            BadTask: the function cannot be called with one argument.
+        """
+        if 1 not in self._fitting:
+            raise BadTask(f"{self._name}{self._signature} must take one argument, the {kind.__name__}.")
+        vars(self)["_hints"] = (self._hints if self.checkpoints else {}) | {self._names(1)[0]: kind}
+
+    def _read_own(
+        self, body: bytes, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> tuple[list[Any], dict[str, Any]]:
+        """Return the arguments that a worker will decode from a body that was just encoded."""
+        try:
+            return self._decode_values(body, notices.warn)
+        except BadArguments:
+            self._blame_json_form(args, kwargs)
+            raise
+        except Unreadable as error:
+            raise BadArguments(f"The arguments of {self._name} can't be sent: {error.reason}.") from None
+
+    def _blame_json_form(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+        """Explain a refused value that has another form in JSON, because the decoder sees only that form."""
+        for name, value in zip(self._names_in(args, kwargs), (*args, *kwargs.values()), strict=True):
+            data = ENCODER.encode(value)
+            try:
+                self._decode_one(name, self._decoders[name], msgspec.Raw(data))
+            except BadArguments as error:
+                is_validated = hasattr(self._decoders[name].type, "model_validate_json")  # pydantic has said why
+                if data.startswith(b'"') and not (isinstance(value, str) or is_validated):
+                    text = f"The value has type {type(value).__name__}, which is sent as text."
+                    raise BadArguments(f"{error} {text} Convert it to the annotated type.") from error.__cause__
+                if advice := advise_on_form(type(value)):
+                    raise BadArguments(f"{error} {advice}") from error.__cause__
+                return
+
+    def _warn_of_changes(self, args: Sequence[Any], kwargs: Mapping[str, Any], received: Sequence[Any]) -> None:
+        names = self._names_in(args, kwargs)
+        for name, sent, arriving in zip(names, (*args, *kwargs.values()), received, strict=False):
+            self._warn_of_change(name, sent, arriving)
+
+    def _warn_of_change(self, name: str, sent: Any, arriving: Any) -> None:
+        if text := self._changes.describe_new(name, sent, arriving):
+            notices.warn(f"Parameter {name!r} of task {self._name}: {text}")
+
+    def _check_result_annotation(self) -> None:
+        """Warn before the first job if its result could not be read afterwards."""
+        if not self._is_lenient and (problem := find_problem(hint := self._hint_of("return"))) is not None:
+            notices.warn(
+                f"The result of task {self._name} is annotated {hint!r}, which cannot be restored from JSON: "
+                f"{problem}. job.result() may raise ResultNotKept. Annotate the result with one supported type, or "
+                "with Any for plain JSON."
+            )
+        self._is_result_checked = True
+
+    @LazyProperty
+    def _is_untyped(self) -> bool:
+        return all(decoder.type is Any for decoder in self._decoders.values())
+
+    @LazyProperty
+    def _takes_bytes(self) -> bool:
+        """Whether a str may be read as base64, which is the only way in which a scalar changes."""
+        hints = [decoder.type for decoder in self._decoders.values()]
+        for hint in hints:
+            hints += typing.get_args(hint)
+        return bytes in hints or bytearray in hints
+
+    @LazyProperty
+    def _changes(self) -> ChangeReporter:
+        from dibs.functions.round_trip import ChangeReporter  # noqa: PLC0415 -- simple calls need no `msgspec.inspect`
+
+        hints = {name: decoder.type for name, decoder in self._decoders.items()}
+        return ChangeReporter(hints, hides_keys=self._is_private)
+
+    def decode(self, body: bytes) -> tuple[list[Any], dict[str, Any]]:
+        """Return the positional and keyword arguments in a body, as their annotations say.
+
+        Raises:
+            Unreadable: the body is not a job's.
+            BadArguments: the arguments don't fit the signature. Names the parameter.
+            BadTask: an annotation can't be resolved or has no JSON form.
+        """
+        args, kwargs = self._read_at_once(body) or self._decode_values(body)
+        if kwargs or len(args) not in self._fitting:
+            self._shape_of(args, kwargs)
+        return args, kwargs
+
+    def decode_job(self, message: Message) -> tuple[list[Any], dict[str, Any]]:
+        """Return the arguments with which a job calls the function. See `decode` for the errors.
+
+        A decorator gets keywords by position even if the producer's function had none. One that may read
+        `kwargs` gets them as they are stored, because another program may have put them there for it.
+        """
+        if KEYWORDS not in message.headers and (not self.needs_positions or self._outer.may_read_kwargs):
+            return self.decode(message.body)
+        args, kwargs = self.decode(as_written(message.body, message.headers))
+        if not kwargs:
+            return args, kwargs
+        return args + [kwargs.pop(name) for name in self.moved_keywords(args, kwargs)], kwargs
+
+    def moved_keywords(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Sequence[str]:
+        """Return the keywords of a valid call that its body and the function get by position."""
+        return self._shape_of(args, kwargs).moved
+
+    def _shape_of(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> _Shape:
+        """Check a call against the parameters, once for each shape, or raise `BadArguments`."""
+        key = (len(args), *kwargs)
+        if (shape := self._shapes.get(key)) is not None:
+            return shape
+        bound = self._bind(args, kwargs)
+        moved, kept = tuple(self._positional[len(args) : len(bound.args)]), tuple(bound.kwargs)
+        if not self.needs_positions:  # a bare function cannot see the order, but lists and searches show it
+            moved, kept = (), moved + kept if self._outer.is_bare else tuple(kwargs)
+        names = [*self._names(len(args)), *map(self._keyword, moved + kept)]
+        types = tuple(self._decoders[name].type for name in names)
+        shape = _Shape(moved, kept, kept == tuple(kwargs), types if _are_sure(types) else None)
+        if len(self._shapes) < _MOST_SHAPES:
+            self._shapes[key] = shape
+        return shape
+
+    def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> inspect.BoundArguments:
+        for name in self.checkpoints:
+            if name in kwargs:
+                raise BadArguments(
+                    f"Parameter {name!r} of task {self._name} is a checkpoint, so a job takes no argument for it. "
+                    "To choose where a job starts, add another parameter."
+                )
+        try:
+            return self._signature.bind(*args, **kwargs)
+        except TypeError as error:
+            advice = (
+                "" if self._others else migration_hints.advise(key for key in kwargs if key not in self._keywords)
+            )
+            raise BadArguments(
+                f"{self._name}{self._signature} does not accept these arguments: {error}."
+                + (advice or self._outer.advice)
+            ) from None
+
+    def _read_at_once(self, body: bytes) -> tuple[list[Any], dict[str, Any]] | None:
+        """Decode a usual call in few steps; return None if `_decode_values` is needed."""
+        if (decoder := self._decoder_at_once) is None:
+            return None
+        try:
+            body.decode()
+            found = decoder.decode(body)
+            kwargs = found.kwargs
+            for key in kwargs:
+                kwargs[key] = self._decoders[key if key in self._keywords else self._keyword(key)].decode(kwargs[key])
+        except Exception:  # noqa: BLE001 -- see `_decode_one`, which says what is wrong with which parameter
+            return None
+        args = [*astuple(found.args)]
+        while args and args[-1] is UNSET:
+            args.pop()
+        return args, kwargs
+
+    def new_checkpoints(self) -> dict[str, Any]:
+        """Return the checkpoints for a call without a job."""
+        return {name: Checkpoint(deepcopy(default.value)) for name, default in self.checkpoints.items()}
+
+    def encode_checkpoint(self, name: str, value: Any, *, may_warn: bool) -> bytes:
+        """Return the JSON of a saved value if a later run can restore it, or raise `BadArguments`.
+
+        `may_warn` also compares the restored value with the saved one, which is too slow for every save.
+        """
+        try:
+            data = self.encode_value(name, value)
+        except (BadArguments, HasPlaceholder) as error:
+            cause = error if isinstance(error, BadArguments) else "The output of a prepared call cannot be saved."
+            raise BadArguments(f"Parameter {name!r} of task {self._name}: {cause}") from None
+        restored = self.decode_checkpoint(name, data)
+        if may_warn and (type(value) not in SCALARS or self._takes_bytes):
+            self._warn_of_change(name, value, restored)
+        return data
+
+    def decode_checkpoint(self, name: str, data: bytes) -> Any:
+        """Return a saved value as its annotation says, or raise `BadArguments`."""
+        return self._decode_one(name, self._decoders[name], msgspec.Raw(data))
+
+    def decode_result(self, result: bytes) -> Any:
+        """Return what the function returned, from its JSON, as its annotation says; without one as it comes.
+
+        Raises:
+            BadArguments: it does not fit the annotation.
+            BadTask: the annotation can't be resolved or has no JSON form.
+        """
+        decoder = self._result_decoder
+        try:
+            return decoder.decode(result)
+        except Exception as error:  # a type's own validation runs here, and may raise anything
+            if self._is_lenient:
+                return codec.decode(result)
+            raise BadArguments(f"The result of task {self._name}: {one_line(error)}.") from error
+
+    def _decode_values(self, body: bytes, warn: _Warn = notices.log) -> tuple[list[Any], dict[str, Any]]:
+        """Decode each value by its parameter's annotation, without checking that they form a valid call."""
+        raw = read_runnable(body)
+        return self._decode_each(raw.args, raw.kwargs, warn)
+
+    def decode_each(
+        self, args: Sequence[msgspec.Raw | None], kwargs: Mapping[str, msgspec.Raw | None]
+    ) -> tuple[list[Any], dict[str, Any]]:
+        """Decode the JSON of each argument. None, for one that is not known yet, becomes `...`."""
+        return self._decode_each(args, kwargs, notices.log)
+
+    def _decode_each(
+        self, args: Sequence[msgspec.Raw | None], kwargs: Mapping[str, msgspec.Raw | None], warn: _Warn
+    ) -> tuple[list[Any], dict[str, Any]]:
+        decoders, names = self._decoders, self._names(len(args))
+        return (
+            [self._decode_one(name, decoders[name], value, warn) for name, value in zip(names, args, strict=True)],
+            {key: self._decode_one(key, decoders[self._keyword(key)], value, warn) for key, value in kwargs.items()},
+        )
+
+    def resolve(self) -> None:
+        """Resolve the annotations now rather than at the first call.
+
+        Raises:
+            BadTask: an annotation can't be resolved or has no JSON form.
+        """
+        _ = self._decoder_at_once
+
+    def find_bad_annotations(self) -> Sequence[BadAnnotation]:
+        """Return the parameters whose annotation cannot be resolved or has no JSON form."""
+        return self._bad_annotations
+
+    @LazyProperty
+    def _bad_annotations(self) -> Sequence[BadAnnotation]:
+        return tuple(self._check_annotations())
+
+    def _check_annotations(self) -> Iterator[BadAnnotation]:
+        try:
+            hints = {name: self._hint_of(name) for name in (*self._signature.parameters, *self.checkpoints)}
+        except BadTask as error:
+            yield BadAnnotation(str(error), "The task can be neither enqueued nor run.", "Correct the annotation.")
+            return
+        for name, hint in hints.items():
+            if name in self._unresolved:
+                problem = f"cannot be resolved: {one_line(self._unresolved[name])}"
+            elif (cause := find_problem(hint)) is not None:
+                problem = f"cannot be restored from JSON: {cause}"
+            else:
+                continue
+            why, fix = "A value of that type is refused.", "Annotate the type that is really passed."
+            if self._is_lenient and name not in self.checkpoints:
+                why = "Its argument arrives as plain JSON."
+                if with_pydantic(hint) is not hint:
+                    fix = 'Give the task the option annotations="enforce", with which pydantic restores this type.'
+            elif name not in self.checkpoints:
+                fix += ' Until then, the task option annotations="warn" passes the argument as plain JSON.'
+            if name not in self.checkpoints and self._signature.parameters[name].default is not _Kind.empty:
+                fix += " If only direct calls pass it, its jobs work; annotate it as Any to end this warning."
+            fix += self._outer.advice
+            yield BadAnnotation(f"The annotation of parameter {name!r} of task {self._name} {problem}.", why, fix)
+
+    @LazyProperty
+    def _decoders(self) -> dict[str, msgspec.json.Decoder[Any]]:
+        """A decoder per parameter; made at the first call, when names used in annotations exist."""
+        names = (*self._signature.parameters, *self.checkpoints)
+        return {name: self._decoder(name, self._hint_of(name)) for name in names}
+
+    def _hint_of(self, name: str) -> Any:
+        """Return the type by which a value is decoded. With `annotations="warn"`, pydantic restores only models."""
+        return with_pydantic(self._declared_hint(name)) if self._enforces(name) else self._declared_hint(name)
+
+    def _declared_hint(self, name: str) -> Any:
+        """Return the type of a parameter's argument, that of its saved value, or that of the result."""
+        hint = self._hints.get(name, Any)
+        if (typing.get_origin(hint) or hint) is not Checkpoint or name == "return":
+            if name in self.checkpoints and hint is not Any:
+                raise BadTask(f"Parameter {name!r} of task {self._name} must be annotated as in Checkpoint[int].")
+            return hint
+        if name not in self.checkpoints:
+            raise BadTask(f"Parameter {name!r} of task {self._name} needs a default, as in `= Checkpoint(0)`.")
+        return next(iter(typing.get_args(hint)), Any)
+
+    @LazyProperty
+    def _result_decoder(self) -> msgspec.json.Decoder[Any]:
+        """The decoder of the result, which a worker never needs."""
+        return self._decoder("return", self._hint_of("return"))
+
+    @LazyProperty
+    def _hints(self) -> dict[str, Any]:
+        hints, self._unresolved = resolve_all(self._function)
+        for name in self._outer.supplied - self.checkpoints.keys():  # a session needs no JSON form
+            self._unresolved.pop(name, None)
+            if name in hints and find_problem(hints[name]) is not None:
+                del hints[name]
+        for name, error in self._unresolved.items():
+            if self._enforces(name):
+                raise BadTask(
+                    f"The annotations of task {self._name} can't be resolved: {error} (in {name!r}). Import what "
+                    "they name at run time, not under TYPE_CHECKING."
+                ) from error
+        return hints
+
+    def _enforces(self, name: str) -> bool:
+        return not self._is_lenient or name in self.checkpoints
+
+    @LazyProperty
+    def _sure_types(self) -> tuple[Any, ...] | None:
+        """The types of the positional parameters; None unless all of them survive JSON unchanged."""
+        types = tuple(self._decoders[name].type for name in self._positional)
+        return types if _are_sure(types) else None
+
+    @LazyProperty
+    def _decoder_at_once(self) -> msgspec.json.Decoder[Any] | None:
+        """A decoder of whole bodies, four times as fast as one per value; None if the types cannot be combined."""
+        decoders = self._decoders
+        fields = [(f"p{place}", decoders[name].type, msgspec.UNSET) for place, name in enumerate(self._positional)]
+        try:
+            args = msgspec.defstruct("Args", fields, array_like=True, forbid_unknown_fields=True, gc=False)
+            body = msgspec.defstruct("Body", [("args", args)], bases=(Arguments,))
+            return msgspec.json.Decoder(body, dec_hook=from_json)
+        except Exception:  # noqa: BLE001 -- see `_decoder`; each was accepted by itself
+            return None
+
+    def _decoder(self, name: str, hint: Any) -> msgspec.json.Decoder[Any]:
+        try:
+            return make_decoder(hint)
+        except Exception as error:  # msgspec looks into the type, and so may run code of the type's own
+            if not self._enforces(name):
+                return make_decoder(Any)
+            what = "The result" if name == "return" else f"Parameter {name!r}"
+            raise BadTask(
+                f"{what} of task {self._name} is annotated {hint!r}, which has no JSON form: {error}"
+            ) from error
+
+    def _names(self, count: int) -> Sequence[str]:
+        extra = count - len(self._positional)
+        if extra <= 0:
+            return self._positional[:count]
+        if self._rest is None:
+            raise BadArguments(
+                f"{self._name}{self._signature} takes {len(self._positional)} positional arguments, not {count}."
+                + self._outer.advice
+            )
+        return self._positional + [self._rest] * extra
+
+    def _names_in(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[str]:
+        """Return the parameter of each argument of a call."""
+        return [*self._names(len(args)), *map(self._keyword, kwargs)]
+
+    def _keyword(self, key: str) -> str:
+        if key in self._keywords:
+            return key
+        if self._others is None:
+            raise BadArguments(
+                f"{self._name}{self._signature} has no parameter {key!r}.{self._outer.advice} If a deployment has "
+                "renamed or removed it, let the task accept it again, and replay the job."
+            )
+        return self._others
+
+    def _decode_one(
+        self, name: str, decoder: msgspec.json.Decoder[Any], value: msgspec.Raw | None, warn: _Warn = notices.log
+    ) -> Any:
+        if value is None:
+            return ...
+        try:
+            return decoder.decode(value)
+        except Exception as error:  # a type's own validation runs here, and may raise anything
+            if self._enforces(name):
+                text = f"Parameter {name!r} of task {self._name}: {one_line(error)}.{self._outer.advice}"
+                raise BadArguments(text) from error
+            cause = error
+        plain = codec.decode(bytes(value))
+        if decoder not in self._misfits:
+            misfit = describe_misfit(decoder.type, plain, cause, is_private=self._is_private)
+            warn(
+                f"Parameter {name!r} of task {self._name} is annotated {inspect.formatannotation(decoder.type)}, but "
+                f"{misfit}. It is passed as plain JSON. Correct the annotation or the value."
+            )
+            self._misfits.add(decoder)  # only now, so that `-W error` refuses every such call
+        return plain
+
+    def _blame(self, bound: inspect.BoundArguments) -> None:
+        """Raise for the first parameter whose value has no JSON form."""
+        arguments = dict(bound.arguments)
+        others: dict[str, Any] = {} if self._others is None else arguments.pop(self._others, {})
+        for name, value in (arguments | others).items():
+            try:
+                ENCODER.encode(value)
+                problem = "NaN and infinity have no JSON form" if contains_nan(value) else None
+            except Exception as error:  # noqa: BLE001 -- see encode
+                problem = one_line(error)
+            if problem is not None:
+                path, part = next(find_unwritable(value), ((), None))
+                problem = str(refuse_value(part)) if is_job(part) else problem
+                where = f" It is at {format_path(name, path, hides_keys=self._is_private)}." if path else ""
+                text = f"Parameter {name!r} of task {self._name} can't be sent: {problem}.{where}"
+                raise BadArguments(text) from None
+
+
+def _find_checkpoints(signature: inspect.Signature, task: str) -> dict[str, Checkpoint[Any]]:
+    found = {p.name: p.default for p in signature.parameters.values() if isinstance(p.default, Checkpoint)}
+    for name, default in found.items():
+        if signature.parameters[name].kind is not _Kind.KEYWORD_ONLY:
+            raise BadTask(f"The checkpoint {name!r} of task {task} must be keyword-only. Put `*,` before it.")
+        default._is_default = True  # noqa: SLF001 -- not part of the public interface
+    return found
+
+
+def _fitting(parameters: Sequence[inspect.Parameter]) -> range:
+    positional = [p for p in parameters if p.kind in (_Kind.POSITIONAL_ONLY, _Kind.POSITIONAL_OR_KEYWORD)]
+    if any(p.kind is _Kind.KEYWORD_ONLY and p.default is _Kind.empty for p in parameters):
+        return range(0)
+    most = sys.maxsize if any(p.kind is _Kind.VAR_POSITIONAL for p in parameters) else len(positional) + 1
+    return range(sum(p.default is _Kind.empty for p in positional), most)
+
+
+def _are_sure(types: Sequence[Any]) -> bool:
+    """Tell whether the values of these types survive JSON unchanged. An annotation need not be hashable."""
+    return all(each in (str, int, float, bool) for each in types)
+
+
+def is_async(function: Callable[..., Any]) -> bool:
+    """Tell whether a call must be awaited."""
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
+
+
+def check_function(function: Callable[..., Any]) -> None:
+    """Raise `BadTask` for a method, a generator, a class, or an object that is not callable."""
+    name = getattr(function, "__qualname__", repr(function))
+    if not callable(function) or inspect.isclass(function):
+        raise BadTask(f"{name} is not a function. Decorate a function that does the work.")
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise BadTask(f"{name} is a generator: calling it does not run its body. Return a value instead of yielding.")
+    if inspect.isfunction(function) and _is_in_class(name) and _first_parameter(function) in {"self", "cls"}:
+        raise BadTask(f"{name} is a method; a worker has no object to call it on. Make it a function.")
+
+
+def _is_in_class(qualified_name: str) -> bool:
+    outer = qualified_name.rpartition(".")[0]
+    return bool(outer) and not outer.endswith("<locals>")
+
+
+def _first_parameter(function: Callable[..., Any]) -> str | None:
+    return next(iter(signature_of(function).parameters), None)
+
+
+def task_name(function: Callable[..., Any]) -> str:
+    """Return `module.function`, by which every process that imports the module knows it."""
+    name = getattr(function, "__qualname__", None)
+    if name is None:
+        raise BadTask(f"{function!r} has no name of its own. Give name=.")
+    if "<locals>" in name or "<lambda>" in name:
+        raise BadTask(
+            f"{name} is defined inside a function, where a worker can't import it by name. Give name=. "
+            "If it is a decorator's wrapper, put @functools.wraps on it instead, which also keeps the annotations."
+        )
+    if "." in name:
+        raise BadTask(f"{name} is a method; a worker has no object to call it on. Make it a function.")
+    module = function.__module__
+    return f"{_main_module(function) if module in MAIN else module}.{name}"
+
+
+def is_interactive(function: Callable[..., Any]) -> bool:
+    """Tell whether it was defined in a REPL, a notebook or `python -c`: in the main module, but not in its file."""
+    inner = inspect.unwrap(function)
+    if not inspect.isfunction(inner) or inner.__globals__.get("__name__") not in MAIN:
+        return False
+    source, program = (
+        os.path.basename(file).partition(".")[0]  # noqa: PTH119 -- pathlib is slow to import
+        for file in (inner.__code__.co_filename, inner.__globals__.get("__file__") or "")
+    )
+    return source != program or source.startswith("<")
+
+
+def _main_module(function: Callable[..., Any]) -> str:
+    """Return the name by which other processes import the program that defines `function`."""
+    # Not sys.modules["__main__"]: in a spawned child that is still another one while the program is imported.
+    return name_program(getattr(inspect.unwrap(function), "__globals__", {}))

@@ -1,0 +1,1 @@
+"""Parses times, durations and rates as people type them."""

@@ -1,0 +1,1 @@
+"""What operators change: cancel, purge, retry, pause and drop."""

@@ -1,0 +1,1 @@
+"""What operators ask: the status, errors, tasks, forecasts, stacks, and what is stuck."""

@@ -1,0 +1,1 @@
+"""Logging in an executor: its default setup, each job's own log, and `dibs.outcomes`."""

@@ -1,0 +1,1 @@
+"""The slots of an executor: threads, or tasks on an event loop."""

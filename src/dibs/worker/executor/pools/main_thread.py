@@ -1,0 +1,122 @@
+"""Lets the event loop and the plain functions of an executor with one slot take turns on the main thread.
+
+Both kinds of task can then use what the import and the start hooks have made. While a plain function has the thread,
+a spare thread runs the loop, so `run_coroutine_threadsafe` does not deadlock. The app's work on the loop may be
+bound to a thread, so each move asks whether there is any.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from dibs.worker.executor.executor import end_with
+from dibs.worker.executor.greenlets import SimpleQueue, start_new_thread
+from dibs.worker.executor.runs.isolation import loop_slot
+
+_T = TypeVar("_T")
+
+#: How often the loop tries to move, and the seconds between two attempts. A TLS connection that a job has just closed
+#: is work for a moment.
+_ATTEMPTS, _PAUSE = 25, 0.01
+
+
+class MainThread:
+    """Create it before the loop, because plain functions keep the view of asyncio that the import has left."""
+
+    def __init__(self) -> None:
+        #: The running loop and the current loop of the side that does not have the thread.
+        self._other_view = asyncio._get_running_loop(), dict(_current_loop())  # noqa: SLF001 -- in `asyncio.__all__`
+        #: Whether the spare thread has the loop.
+        self.is_free = False
+        #: The function that names what prevents the requested move, and the future for that answer.
+        self._move: tuple[Callable[[], str], asyncio.Future[str]] | None = None
+        self._is_closed = False
+        self._has_spare_thread = False
+        self._lent: SimpleQueue[None] = SimpleQueue()
+        #: The calls for the main thread. None gives it the loop back.
+        self._calls: SimpleQueue[tuple[Callable[[], Any], asyncio.Future[Any]] | None] = SimpleQueue()
+
+    def run(self, loop: asyncio.AbstractEventLoop, run_loop: Callable[[], None]) -> None:
+        """Serve the loop and the calls until `close`. `run_loop` runs the loop until it is stopped."""
+        while True:
+            self._run_until_moved(run_loop)
+            if self._is_closed:
+                return
+            if not self._has_spare_thread:
+                start_new_thread(self._keep_running, (run_loop,))
+                self._has_spare_thread = True
+            self._lent.put(None)
+            while (submitted := self._calls.get()) is not None:
+                try:
+                    result = self.call_as_plain(submitted[0])
+                except BaseException as error:  # noqa: BLE001 -- the slot would hold its job forever
+                    end_with(error)
+                loop.call_soon_threadsafe(_resolve, submitted[1], result)
+
+    def close(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Make `run` return."""
+        self._is_closed = True
+        loop.stop()
+
+    async def move_loop(self, find_work: Callable[[], str]) -> str:
+        """Move the running loop to the other thread and return "", or return the work that keeps it here."""
+        loop, work = asyncio.get_running_loop(), ""
+        for _ in range(_ATTEMPTS):
+            self._move = find_work, (answer := loop.create_future())
+            loop.stop()  # only a stopped loop shows all its work
+            if not (work := await answer):
+                break
+            await asyncio.sleep(_PAUSE)
+        return work
+
+    def submit(self, call: Callable[[], _T]) -> asyncio.Future[_T]:
+        """Make a call on the main thread, which must be free."""
+        outcome: asyncio.Future[_T] = asyncio.get_running_loop().create_future()
+        self._calls.put((call, outcome))
+        return outcome
+
+    def call_as_plain(self, call: Callable[[], _T]) -> _T:
+        """Make a call that does not see the executor's loop. Loops that such calls set stay hidden from the rest."""
+        self._swap_views()
+        try:
+            return call()
+        finally:
+            self._swap_views()
+
+    def _swap_views(self) -> None:
+        (running, saved), current = self._other_view, _current_loop()
+        self._other_view = asyncio._get_running_loop(), dict(current)  # noqa: SLF001
+        asyncio._set_running_loop(running)  # noqa: SLF001 -- Playwright's sync API leaves its loop marked as running
+        current.clear()
+        current.update(saved)
+
+    def _run_until_moved(self, run_loop: Callable[[], None]) -> None:
+        while not self._is_closed:
+            run_loop()  # also returns when a job stops the loop
+            if self._move is not None:
+                (find_work, answer), self._move = self._move, None
+                _resolve(answer, work := find_work())
+                if not work:
+                    self.is_free = not self.is_free
+                    return
+
+    def _keep_running(self, run_loop: Callable[[], None]) -> None:
+        try:
+            while True:
+                self._lent.get()
+                self._run_until_moved(run_loop)
+                self._calls.put(None)
+        except BaseException as error:  # noqa: BLE001 -- the main thread would wait for the loop forever
+            end_with(error)
+
+
+def _resolve(future: asyncio.Future[_T], result: _T) -> None:
+    if not future.cancelled():
+        future.set_result(result)
+
+
+def _current_loop() -> dict[str, Any]:
+    """Return the variables from which `asyncio.get_event_loop` answers on this thread."""
+    return getattr(loop_slot(), "__dict__", {})

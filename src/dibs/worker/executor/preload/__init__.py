@@ -1,0 +1,1 @@
+"""`--preload`: a template process imports the app once, and forks the executors."""

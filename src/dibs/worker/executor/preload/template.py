@@ -1,0 +1,200 @@
+"""The template of `--preload`: a process that has imported the app, runs no job, and forks executors on request.
+
+A request is the new executor's socket and permits. The executor answers on that socket with its pid.
+If executors would share a connection or a seed, the template answers `NO_FORK` and becomes the executor itself,
+unless a trial shows that no second executor could import the app.
+`supervisor/executors/template.py` is the other side.
+"""
+
+from __future__ import annotations
+
+import atexit
+import gc
+import io
+import os
+import select
+import sys
+import threading
+from contextlib import suppress
+from os import close  # bound before gevent can patch it: its version waits for an event loop
+from typing import Any, NoReturn
+
+from dibs.app import Dibs
+from dibs.system.forking import NO_FORK, PID, fork_sibling, rename_process
+from dibs.system.inheritance import NewDescriptors, sever
+from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.own_code import OwnCode
+from dibs.worker.executor.preload import seeds, sharing
+from dibs.worker.executor.preload.experiments import SecondImport, try_hooks
+from dibs.worker.executor.stop_signals import keeping_stop_handlers
+from dibs.worker.frames import Setup
+
+_NAME = "dibs-template"
+_THREADS = "the import left threads running, which executors lack with --preload; start them in on_start threads=%s"
+_CONNECTIONS = (
+    "the import left connections open, so each executor imports the app itself despite --preload; "
+    "close them at the end of the import, or open them in on_start open=%s"
+)
+_NOT_DROPPED = (
+    "the import left connections open, cannot run twice, and on_start does not drop them, so only one executor can "
+    "start; close them at the end of the import open=%s import_error=%s after_on_start=%s"
+)
+_SEVERED = (
+    "the import left connections open and cannot run twice, so they are closed in each executor with --preload; "
+    "open them again in on_start open=%s import_error=%s"
+)
+_SEEDED = (
+    "the import seeded or created random generators, so each executor imports the app itself despite --preload; "
+    "do that in on_start generators=%s"
+)
+_RESEEDED = (
+    "the import left random generators, which get a new seed in each executor with --preload; "
+    "if their numbers must repeat, seed them in on_start generators=%s"
+)
+_LOCKS = (
+    "the import left locks of multiprocessing, which executors share with --preload, and which stay locked if their "
+    "holder dies; create them in on_start locks=%s"
+)
+_NOT_FORKED = "the template cannot fork error=%s"
+_BUFFERED = io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom
+
+
+class Template:
+    """Create it before the app is imported."""
+
+    def __init__(self, line: SupervisorLine, setup: Setup) -> None:
+        self._line = line
+        self._executor_name = rename_process(_NAME)
+        self._poll = vars(select)["poll"]
+        #: Whether this process is an executor that a template has forked.
+        self.is_forked = False
+        self._descriptors = NewDescriptors()
+        self._seeds = seeds.Seeds()
+        #: The buffered files that the import has left open.
+        self._files: list[Any] = []
+        self._log_handlers: list[tuple[Any, str]] = []
+        self._databases: dict[int, str] = {}
+        #: The generators that only another import sets correctly.
+        self._generators: list[str] = []
+        self._second_import = SecondImport(setup)
+        self._import_error = ""
+        self._has_forked = False
+
+    def serve(self, app: Dibs) -> None:
+        """Fork executors. This returns only in an executor, whose line is then its own."""
+        self._second_import.note_end_of_first()
+        warnings = self._prepare(app)
+        while True:
+            descriptor, permits = self._line.wait_for_descriptors(2)
+            sharing.disconnect_log_handlers(self._log_handlers)
+            # Each time, because a thread may have opened one.
+            channels = self._descriptors.find_channels(without=(descriptor, permits))
+            if not self._may_fork(app, channels):
+                self._become_executor(descriptor, permits)
+                return
+            while warnings:
+                self._line.warn(*warnings.pop())
+            if self._fork():
+                if channels:
+                    sever(channels)
+                self._begin_executor(descriptor, permits)
+                return
+            self._has_forked = True
+            close(descriptor)
+            close(permits)
+
+    def exit_executor(self) -> NoReturn:
+        """Exit as Python does, but without unloading the modules, which would copy most of the shared pages."""
+        vars(threading)["_shutdown"]()  # joins the threads and stops their pools, as `multiprocessing` does
+        atexit._run_exitfuncs()  # noqa: SLF001
+        _flush(self._files + _find_files())
+        os._exit(0)
+
+    def _prepare(self, app: Dibs) -> list[tuple[str, str]]:
+        """Inspect what the import has left, and return the warnings for a fork. The broker is closed already."""
+        sharing.close_django_connections()
+        if "asyncio" in sys.modules:
+            import dibs.worker.executor.pools.asyncio_pool  # noqa: F401, PLC0415  # pyright: ignore[reportUnusedImport]
+        gc.unfreeze()  # or objects that the app has frozen would not be listed
+        gc.collect()  # closes the connections that nothing refers to
+        objects = gc.get_objects()
+        self._files = _find_files()
+        self._log_handlers = sharing.find_log_handlers(objects)
+        self._databases = sharing.find_sqlite_files(objects)
+        others = [thread.name for thread in threading.enumerate() if thread is not threading.current_thread()]
+        self._generators, reseeded = self._seeds.inspect(objects, OwnCode(app))
+        found = {
+            _THREADS: sorted(name for name in others if not name.startswith("dibs-")),  # those start again on demand
+            _LOCKS: sharing.name_objects(sharing.find_instances(objects, "multiprocessing.synchronize", "SemLock")),
+            _RESEEDED: reseeded,
+        }
+        gc.freeze()  # a collection writes to each object that it visits, which would copy the shared pages
+        return [(text, ",".join(names)) for text, names in found.items() if names]
+
+    def _may_fork(self, app: Dibs, channels: dict[int, str]) -> bool:
+        """Decide whether to fork, and warn of the consequences. An import of its own is safest for an executor."""
+        connections = "; ".join(sorted({*self._databases.values(), *channels.values()}))
+        if not connections and not self._generators:
+            return True
+        if not self._import_error and self._descriptors.has_exclusive():
+            self._import_error = self._second_import.find_error()
+        if not self._import_error:
+            self._line.warn(*((_CONNECTIONS, connections) if connections else (_SEEDED, ",".join(self._generators))))
+            return False
+        if connections:
+            _flush(self._files)
+            # One that appears after the first fork belongs to a thread, which executors lack.
+            if not self._has_forked and (left := try_hooks(app, channels, self._databases)):
+                self._line.warn(_NOT_DROPPED, connections, self._import_error, left)
+                return False
+            self._line.warn(_SEVERED, connections, self._import_error)
+        return True
+
+    def _become_executor(self, descriptor: int, permits: int) -> None:
+        """Continue as the requested executor, on the template's own line."""
+        gc.unfreeze()
+        rename_process(self._executor_name)
+        _answer(descriptor, NO_FORK)
+        close(descriptor)
+        close(permits)
+        self._line.set_up()
+
+    def _begin_executor(self, descriptor: int, permits: int) -> None:
+        """Give a forked executor its own state and its own line."""
+        self.is_forked = True
+        self._seeds.renew()
+        self._descriptors.separate_positions()
+        _answer(descriptor, PID.pack(os.getpid()))
+        # The line needs the original `poll`, as without a template. gevent's works only on its own thread.
+        names: Any = vars(select)
+        patched, names["poll"] = names.get("poll", self._poll), self._poll
+        self._line.connect(descriptor, permits)
+        names["poll"] = patched
+        self._line.set_up()
+
+    def _fork(self) -> bool:
+        """Fork an executor, and return whether this is it."""
+        _flush(self._files)  # or each executor would write the rest again
+        with keeping_stop_handlers():
+            try:
+                return fork_sibling(self._executor_name)
+            except OSError as error:
+                self._line.warn(_NOT_FORKED, str(error))
+                return False
+
+
+def _answer(descriptor: int, answer: bytes) -> None:
+    with suppress(ConnectionError):  # the supervisor is gone, which the next read notices
+        os.write(descriptor, answer)
+
+
+def _find_files() -> list[Any]:
+    """Return the buffered files among the objects that are not frozen."""
+    # `isinstance` would evaluate lazy objects, such as Django's.
+    return [each for each in gc.get_objects() if issubclass(type(each), _BUFFERED)]
+
+
+def _flush(files: list[Any]) -> None:
+    for file in (sys.stdout, sys.stderr, *files):
+        with suppress(Exception):  # it is closed, or it is the app's own object, which may raise anything
+            file.flush()

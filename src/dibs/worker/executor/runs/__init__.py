@@ -1,0 +1,1 @@
+"""What surrounds one run: its time limit, cancellation, progress, checkpoints and isolation."""

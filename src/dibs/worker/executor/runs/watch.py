@@ -1,0 +1,397 @@
+"""Wraps a run in an executor: its progress, log and checkpoints, its time limit, and its cancellation.
+
+A function that exceeds its time limit, or whose job is cancelled, is interrupted. A coroutine is cancelled
+(`pools/asyncio_pool.py`). For a plain function, this module raises `JobTimeout` or `JobCancelled` in it. If the
+function ignores the interrupt, the supervisor kills its executor.
+
+A run is open to an interrupt only while the function itself runs, so an interrupt never hits the surrounding code or
+the next job. It is closed while the function calls dibs, but only for `_LONGEST_MASK` seconds after an interrupt was
+requested. A run is interrupted at most once.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from _thread import allocate_lock, get_ident, start_new_thread  # bound before gevent can patch it
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from types import FrameType
+from typing import TYPE_CHECKING, Any, Protocol
+
+import msgspec
+
+from dibs.current import BlockingCalls, current_job
+from dibs.execution.run import overtime_text
+from dibs.ledger.job_info import Note
+from dibs.model.checkpoints import follows_death, read_saved
+from dibs.model.message import Message
+from dibs.outcome import JobCancelled, JobTimeout
+from dibs.system.thread_stacks import calls, read_attribute
+from dibs.worker.django_advice import log_missing_setup
+from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.runs.alarms import Alarm, Alarms
+from dibs.worker.executor.runs.explanations import explain_busy_loop, explain_debugger, explain_thread
+from dibs.worker.executor.runs.notes import Notes, ProgressSender
+from dibs.worker.executor.runs.save_wait import SaveWait
+from dibs.worker.executor.runs.saves import SaveSender
+from dibs.worker.frames import Overdue, ProgressFrame, RecycleRequest
+from dibs.worker.options import INTERRUPT_TIMEOUT
+
+if TYPE_CHECKING:
+    from concurrent.futures import Future
+
+#: Seconds that an interrupt waits for a call of dibs, which may be waiting for the broker. The job then still has
+#: time to end before its executor is killed.
+_LONGEST_MASK = 0.4 * INTERRUPT_TIMEOUT
+#: Seconds for a blocking call to end by itself after an interrupt.
+_BLOCKED_AFTER = 0.25
+#: Seconds between two checks for a cancel, if its signal may not be handled.
+_LOOK_EVERY = 0.5
+#: The warning for a run that may never end.
+_AWAITS = "a job waits for another without a timeout, which can deadlock the worker task=%s queue=%s awaited=%s"
+
+
+class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
+    """Wraps a run of any kind. Each job gets one, and a struct needs no constructor in Python."""
+
+    _line: SupervisorLine
+    _sender: ProgressSender
+    _number: int
+    _message: Message
+    _timeout: float | None = None
+    _blocking: BlockingCalls | None = None
+    _notes: Notes | None = None
+    #: Whether the run was interrupted because its job was cancelled.
+    is_cancelled: bool = False
+    # Only a run with checkpoints sets these.
+    _saves: SaveSender | None = None
+    _save_wait: SaveWait | None = None
+    is_handed_over: bool = False
+
+    def __repr__(self) -> str:
+        """Leave out the arguments, because an error tracker may report local variables."""
+        return f"{type(self).__name__}(number={self._number})"
+
+    @property
+    def keeps_log(self) -> bool:
+        """Whether the run's log lines are stored."""
+        return not self._message.is_private
+
+    @property
+    def worker(self) -> str:
+        """The worker's name, `host:pid`."""
+        return self._line.worker
+
+    @property
+    def number(self) -> int:
+        """The supervisor's number for this run."""
+        return self._number
+
+    def call(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        """Call a function."""
+        __tracebackhide__ = True
+        return function(*args, **kwargs)
+
+    def hold_back(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        """Call a function of dibs from inside the run, and defer an interrupt until it returns."""
+        __tracebackhide__ = True
+        with self._masked():
+            return function(*args, **kwargs)
+
+    def end_with_interrupt(self, blocking: BlockingCalls) -> None:
+        """End these calls too if the run is interrupted."""
+        self._blocking = blocking
+
+    def explain(self, error: BaseException) -> None:
+        """Add a note to an error of the run if the executor is its cause."""
+        explain_debugger(error)
+        log_missing_setup(error)
+
+    def why_cancelled(self, error: BaseException) -> BaseException | None:
+        """Return the error that decides the outcome of a run that ended with `CancelledError`: by default, itself."""
+        return error
+
+    def is_lost(self) -> bool:
+        """Return whether the broker has taken the job back."""
+        with self._masked():
+            self._line.look()
+        return self._number in self._line.lost
+
+    def save(self, header: Callable[[], str] | None) -> bool:
+        """Send the checkpoints soon, and return whether the worker is stopping or has lost the job."""
+        saves = self._saves or self._open_saves()
+        if self._save_wait is not None and header is not None and (serial := self._save_wait.count()):
+            with self._masked():
+                saves.request(serial, header)
+            for delay in self._save_wait.delays(serial):
+                time.sleep(delay)
+                with self._masked():
+                    self._line.look_while_waiting()
+        elif saves.add(header):
+            with self._masked():
+                saves.attend()
+        return self._line.must_hand_over or self._number in self._line.lost
+
+    def progress(self, done: float, total: float | None, note: str) -> None:
+        """Record the job's progress."""
+        notes = self._notes or self._open_notes()
+        notes.progress(done, total, note)
+        self._tell(notes)
+
+    def wait_for(self, id: str, ending: Future[Any]) -> None:  # noqa: A002 -- the API uses this name
+        """Log, once per task, that its runs wait for other jobs."""
+        del ending
+        job = current_job()
+        task = job.task or "none"
+        if task not in self._sender.waiting:
+            self._sender.waiting.add(task)
+            # Not a module-level logger: an app that configures logging disables the existing loggers.
+            logging.getLogger("dibs.job").warning(_AWAITS, task, job.queue, id)
+
+    def log(self, lines: Sequence[str]) -> None:
+        """Store lines that the run logged."""
+        notes = self._notes or self._open_notes()
+        notes.log(lines)
+        self._tell(notes)
+
+    def lines(self) -> list[str]:
+        """Return the last log lines of the finished run, and send its latest checkpoints and progress."""
+        if self._saves is not None:
+            self._saves.end()
+            if self._save_wait is not None:
+                self._save_wait.end()
+        notes = self._notes
+        if notes is None:
+            return []
+        if (progress := self._sender.end(notes)) is not None:
+            self._line.send(ProgressFrame(self._number, Note(progress)))
+        return notes.lines
+
+    def _unblock(self) -> None:
+        """End the run's present blocking calls soon. Call this directly before the run is interrupted."""
+        if self._blocking is not None:
+            _call_later(_BLOCKED_AFTER, self._blocking.find_running())
+
+    def _open_notes(self) -> Notes:
+        with self._masked(), self._sender.opening.get():  # threads of a job may report for the first time at once
+            if self._notes is None:
+                self._notes = Notes(self._number)
+            return self._notes
+
+    def _open_saves(self) -> SaveSender:
+        with self._masked(), self._sender.opening.get():
+            if self._saves is None:
+                if follows_death(self._message):
+                    self._save_wait = SaveWait(self._line, self._number, self._timeout, self._message.crashes)
+                is_in_doubt = read_saved(self._message.headers).is_in_doubt
+                self._saves = SaveSender(self._line, self._sender.alarms, self._number, is_in_doubt=is_in_doubt)
+            return self._saves
+
+    def _tell(self, notes: Notes) -> None:
+        if not self._sender.hears(notes):
+            with self._masked():
+                self._sender.hear(notes)
+
+    @contextmanager
+    def _masked(self) -> Iterator[None]:
+        """Defer interrupts while the executor's own code runs inside a run."""
+        yield
+
+
+class FunctionWatch(ExecutorWatch, kw_only=True):
+    """Wraps the run of a plain function. Create it on the thread that runs the function."""
+
+    interrupter: Interrupter
+    #: The thread on which the function runs, and its greenlet if the slots are greenlets.
+    thread: int = msgspec.field(default_factory=get_ident)
+    greenlet: Any = None
+    _next_look: Alarm | None = None
+    #: Has one item while the run is open to an interrupt. `pop` is atomic, so either the run closes or one
+    #: interrupt is raised, never both.
+    _open: list[None] = []
+    #: Has one item while `_masked` keeps the run closed. The thread that pops it opens the run.
+    _mask: list[None] = []
+    #: The pending exception, which is raised as soon as the run is open.
+    _wanted: type[BaseException] | None = None
+    #: The exception that was raised, or is about to be.
+    sent: type[BaseException] | None = None
+    #: Whether the interrupt has been delivered.
+    is_raised: bool = False
+
+    def call(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        """Call the function, and allow interrupts while it runs.
+
+        Raises:
+            JobTimeout: it took too long.
+            JobCancelled: its job is cancelled.
+        """
+        __tracebackhide__ = True
+        interrupter, number = self.interrupter, self._number
+        alarm = None if self._timeout is None else interrupter.alarms.set(self._timeout, self._expire)
+        interrupter.watches[number] = self
+        if number in self._line.cancelled:  # checked after registering, so that a later cancel finds the watch
+            self._wanted = JobCancelled
+        try:
+            try:
+                self._open.append(None)  # `admit` without a call
+                if self._wanted is not None:
+                    self._raise_wanted()
+                return function(*args, **kwargs)
+            finally:
+                if not self.take():
+                    interrupter.settle(self)  # an interrupt that is raised here ends the run like any other
+        except JobTimeout as error:
+            if self.sent is JobTimeout:
+                error.args = (overtime_text(self._timeout or 0.0),)
+            raise
+        finally:
+            del interrupter.watches[number]
+            if alarm is not None:
+                alarm.cancel()
+            if self._next_look is not None:
+                self._next_look.cancel()
+            if self.sent is not None:
+                self.is_cancelled = self.sent is JobCancelled
+                if interrupter.wears_out:
+                    self._line.send(RecycleRequest())
+
+    def end_with_interrupt(self, blocking: BlockingCalls) -> None:
+        """End these calls too if the run is interrupted."""
+        self._blocking = blocking
+        if blocking.blocks_signals:
+            with self._masked():
+                self._look_later()
+
+    def frames(self, tops: Mapping[int, FrameType]) -> list[FrameType]:
+        """Return the run's stack, given the innermost frame of each thread. A greenlet that waits has its own."""
+        return calls(read_attribute(self.greenlet, "gr_frame") or tops.get(self.thread))
+
+    def explain(self, error: BaseException) -> None:
+        """Add a note to an error of the run if the executor is its cause."""
+        super().explain(error)
+        if self.interrupter.why_threads:
+            explain_thread(error, self.interrupter.why_threads)
+        if self.interrupter.why_loop:
+            explain_busy_loop(error, self.interrupter.why_loop)
+
+    def interrupt(self, kind: type[BaseException]) -> None:
+        """Raise `kind` in the function, unless another interrupt was already requested. Thread-safe."""
+        if self._wanted is None:
+            if self._open:
+                self._unblock()
+            self._wanted = kind
+            self.interrupter.interrupt(self)
+            if self.sent is None:
+                _call_later(_LONGEST_MASK, self._unmask_by_force)
+
+    def take(self) -> bool:
+        """Claim the right to interrupt. Return whether the run was open."""
+        try:
+            self._open.pop()
+        except IndexError:
+            return False
+        return True
+
+    def take_wanted(self) -> type[BaseException] | None:
+        """Claim the right to interrupt, and return the pending exception.
+
+        Return None if no exception is pending or the run is closed.
+        """
+        kind = self._wanted
+        if kind is None or not self.take():
+            return None
+        self.sent = kind
+        return kind
+
+    def reopen(self) -> None:
+        """Undo `take` without raising anything."""
+        self._open.append(None)
+
+    def admit(self) -> None:
+        """Open the run to interrupts, on its own thread. Raise an interrupt that arrived while it was closed."""
+        self._open.append(None)
+        self._raise_wanted()
+
+    def _raise_wanted(self) -> None:
+        if (kind := self.take_wanted()) is not None:
+            self.is_raised = True
+            if self._blocking is not None:
+                self._blocking.abandon()
+            raise kind
+
+    @contextmanager
+    def _masked(self) -> Iterator[None]:
+        """Defer interrupts while the executor's own code runs inside a run."""
+        if get_ident() != self.thread or not self.take():
+            yield  # the task's other threads are never interrupted, and this one only once
+            return
+        self._mask.append(None)
+        try:
+            yield
+        finally:
+            if self._unmask():
+                self.admit()
+
+    def _unmask(self) -> bool:
+        """Claim the right to open a run that `_masked` has closed."""
+        try:
+            self._mask.pop()
+        except IndexError:
+            return False
+        return True
+
+    def _unmask_by_force(self) -> None:
+        """Interrupt the run even inside dibs."""
+        if self._unmask():
+            self._unblock()
+            self.reopen()
+            self.interrupter.interrupt(self)
+
+    def _look_later(self) -> None:
+        self._next_look = self.interrupter.alarms.set(_LOOK_EVERY, self._look)
+
+    def _look(self) -> None:
+        if self._number in self.interrupter.watches:
+            self._line.look()
+            self._look_later()
+
+    def _expire(self) -> None:
+        """Interrupt the run from the alarm thread, and report it as overdue if it keeps running."""
+        self.interrupt(JobTimeout)
+        # This alarm is never cancelled: the supervisor knows which runs have ended.
+        self.interrupter.alarms.set(INTERRUPT_TIMEOUT, lambda: self._line.send(Overdue(self._number)))
+
+
+class Interrupter(Protocol):
+    """Delivers an interrupt to a running function."""
+
+    alarms: Alarms
+    #: Whether the executor must be replaced after an interrupt.
+    wears_out: bool
+    #: Why the functions do not run on the main thread. Empty if they do.
+    why_threads: str
+    #: The async function for which the executor has an event loop. Empty if it has none.
+    why_loop: str
+    #: The watches of the current runs, by run number.
+    watches: dict[int, FunctionWatch]
+
+    def interrupt(self, watch: FunctionWatch) -> None:
+        """Raise the run's pending exception in it, if the run is open."""
+        ...
+
+    def settle(self, watch: FunctionWatch) -> None:
+        """Wait until no interrupt is in flight to the run. This call may still raise the interrupt."""
+        ...
+
+
+def _call_later(seconds: float, function: Callable[[], None]) -> None:
+    """Call a function on a new thread. A signal handler must not take the alarms' lock."""
+
+    def call() -> None:
+        with (never := allocate_lock()):  # gevent may have patched `time.sleep`
+            never.acquire(timeout=seconds)
+        function()
+
+    with suppress(RuntimeError):  # no thread is available
+        start_new_thread(call, ())

@@ -1,0 +1,174 @@
+"""Passes batches of waiting jobs from the broker to an executor and back. See `dibs.brokers.reconciling`."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from dibs.brokers.reconciling import MergeGuard, Reconciler, Standing, with_tasks
+from dibs.execution.unknown_tasks import UnknownTasks, unknown_since
+from dibs.model.message import Message, now_ms
+from dibs.outcome import Outcome, RetryIn
+from dibs.schedules.registrations import Member
+from dibs.text.logformat import one_line
+from dibs.worker.frames import Overruled, Ready, Revise, Revised, TasksLoaded
+from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.rerouting import Passing
+
+log = logging.getLogger("dibs.worker")
+
+#: Seconds until a busy executor is first signalled to read its batch, and until another executor gets the batch.
+_WAKE_DELAY, _TIMEOUT = 0.05, 5.0
+#: The most executors that may die with one batch. Decoding its arguments may be what kills them.
+_MOST_DEATHS = 3
+#: Seconds between two reports of a long pass.
+_LOG_INTERVAL = 10.0
+
+
+@dataclass(slots=True)
+class _Request:
+    frame: Revise
+    child: Child | None = None
+    sent: float = 0.0
+    deaths: int = 0
+    answer: Sequence[Message] | None = None
+
+
+class Reconciling:
+    """One worker's exchange with its reconciler. One request is under way at a time."""
+
+    def __init__(self, reconciler: Reconciler, member: Member, ready: Ready) -> None:
+        self._reconciler = reconciler
+        self._member = member
+        self._standing = Standing()
+        self._guard = MergeGuard(member.started)
+        #: The missing tasks that `find_task` has not been asked for yet.
+        self._to_find: set[str] = set()
+        self._request: _Request | None = None
+        self._number = 0
+        self._counts: Counter[str] = Counter()
+        self._log_due = 0.0
+        self._unknown_tasks = UnknownTasks(ready.unknown_task_limit)
+        #: The monotonic time at which `poll` must be called even without an event.
+        self.due = math.inf
+
+    @property
+    def is_caught_up(self) -> bool:
+        """Whether the waiting jobs follow this worker's code, as far as that is its task."""
+        return self._request is None and not self._to_find and self._reconciler.is_caught_up
+
+    def judge_unknown_task(self, message: Message, outcome: Outcome, passing: Passing) -> Outcome:
+        """Return the outcome to store. A job whose task this worker lacks may be passed on, or be out of time."""
+        if unknown_since(message, outcome) is None:
+            return outcome
+        is_served_elsewhere = message.queue in self._standing.elsewhere.get(message.task or "", ())
+        if is_served_elsewhere and isinstance(outcome, RetryIn):
+            return replace(outcome, delay=passing.choose_delay(message.id, outcome.delay, time.monotonic()))
+        return self._unknown_tasks.judge(message, outcome, now_ms())
+
+    def waits_for(self, child: Child) -> bool:
+        """Return whether this executor owes an answer."""
+        return self._request is not None and self._request.child is child
+
+    def poll(self, children: Sequence[Child]) -> None:
+        """Store an answer, and send the next batch. Can raise `BrokerError`."""
+        if self._request is not None and self._request.answer is not None:
+            self._store(self._request.frame, self._request.answer)
+        if self._request is None:
+            if self._to_find:
+                self._ask([], sorted(self._to_find))
+                self._to_find.clear()
+            elif batch := self._reconciler.take():
+                self._ask([each for each in batch if each.queue in self._reconciler.standing.queues], [])
+        if self._request is not None:
+            self._pursue(self._request, children)
+        if self._counts and (self.is_caught_up or time.monotonic() >= self._log_due):
+            self._report()
+
+    def follow_standing(self, children: Sequence[Child]) -> None:
+        """Tell the executors whose declarations count. Call this before they get the jobs that were received."""
+        before, self._standing = self._standing, self._reconciler.standing
+        if self._standing is before:
+            return
+        self._guard.follow(self._standing)
+        self._unknown_tasks.set_known(frozenset(self._standing.elsewhere), now_ms())
+        self._to_find |= self._standing.missing - before.missing
+        if self._to_find:
+            self.due = 0.0
+        if self._standing.overruled != before.overruled:
+            for child in children:
+                if child.lifecycle.is_ready:
+                    child.link.post(Overruled(self._standing.overruled))
+
+    def greet(self, child: Child) -> None:
+        """Tell a new executor what the others know."""
+        if self._standing.overruled:
+            child.link.post(Overruled(self._standing.overruled))
+
+    def hear(self, frame: Revised | TasksLoaded) -> None:
+        """Declare the tasks that an executor has loaded, or keep its answer for the next `poll`."""
+        if isinstance(frame, TasksLoaded):
+            member = with_tasks(self._member, frame.tasks)
+            if member != self._member:
+                self._member = member
+                self._reconciler.update(member)
+        elif self._request is not None and self._request.frame.number == frame.number:
+            self._request.answer, self._request.child = frame.messages, None
+
+    def close(self) -> None:
+        """Leave the rest to other workers."""
+        self._report()
+        self._reconciler.close()
+
+    def _ask(self, messages: list[Message], missing: list[str]) -> None:
+        self._number += 1
+        self._request = _Request(Revise(self._number, messages, missing))
+
+    def _pursue(self, request: _Request, children: Sequence[Child]) -> None:
+        now = time.monotonic()
+        if request.child is not None and request.child not in children:
+            request.child = None
+            request.deaths += 1
+        if request.deaths >= _MOST_DEATHS:
+            text = "executors died while they updated waiting jobs; these are updated at their turn jobs=%d"
+            log.warning(text, len(request.frame.messages))
+            request.answer, self.due = (), 0.0
+            return
+        others = [child for child in children if child is not request.child and _can_revise(child)]
+        if others and (request.child is None or now - request.sent >= _TIMEOUT):
+            request.child, request.sent = min(others, key=lambda child: len(child.running)), now
+            request.child.link.post(request.frame)
+            self.due = now + _WAKE_DELAY
+        elif request.child is None:
+            self.due = math.inf  # until an executor is ready
+        elif now >= self.due:
+            if request.child.running:  # it may read nothing until a job ends
+                request.child.process.wake()
+            self.due = now + min(max(now - request.sent, _WAKE_DELAY), _TIMEOUT)
+
+    def _store(self, asked: Revise, revised: Sequence[Message]) -> None:
+        self._request, self.due = None, math.inf
+        if asked.missing:
+            return
+        revised = self._guard.choose(asked.messages, revised, self._reconciler.standing)
+        self._reconciler.store(revised)
+        if not self._counts:
+            self._log_due = time.monotonic() + _LOG_INTERVAL
+        self._counts.update(message.task or "" for message in revised)
+
+    def _report(self) -> None:
+        for task, count in sorted(self._counts.items()):
+            log.info("waiting jobs updated to their task's options task=%s jobs=%d", one_line(task), count)
+        self._counts.clear()
+
+
+def _can_revise(child: Child) -> bool:
+    """A death in quarantine would be blamed on the suspect."""
+    lifecycle = child.lifecycle
+    return lifecycle.is_ready and not (lifecycle.is_retired or lifecycle.is_quarantine)

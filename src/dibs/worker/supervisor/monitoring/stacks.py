@@ -1,0 +1,173 @@
+"""Takes the stacks of running jobs: for `dibs stack`, and for the error of a job that ignores its time limit.
+
+An executor is first asked to report its runs. If it is stuck in C code, it is asked for a dump of its threads. The
+answers to operators are part of the worker's status for a few seconds.
+"""
+
+from __future__ import annotations
+
+import math
+
+import msgspec
+
+from dibs.ledger.stack import JobStack, StackFrame
+from dibs.model.message import now_ms
+from dibs.worker.frames import TimerStarted
+from dibs.worker.options import INTERRUPT_TIMEOUT
+from dibs.worker.supervisor.broker_client import BrokerClient
+from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.monitoring.snapshots import SnapshotPublisher
+from dibs.worker.supervisor.monitoring.stack_frames import find_in_dump, task_frames, with_code
+from dibs.worker.supervisor.slots import Slots
+
+#: Seconds after asking an executor until it is asked for a dump, and until it is given up.
+_DUMP_AFTER, _TIMEOUT = 1.0, 4.0
+#: Seconds between two reads of a dump. It is complete when a read adds nothing.
+_READ_EVERY = 0.1
+#: Seconds for which answers stay in the status, and the most that do.
+_SHOWN, _MOST_SHOWN = 10.0, 10
+
+_PRIVATE = "The job is private, so its stack is not shown."
+_OUTSIDE = "The job is assigned to an executor, but its function is not running."
+_IN_C = "The job's executor runs no Python code on its main thread. It is probably inside a C function."
+_STUCK = (
+    "The job's executor does not answer, and the job's thread cannot be identified. "
+    "This job or another one is probably inside a C function that blocks the executor."
+)
+
+
+class _Question(msgspec.Struct):
+    """The runs of one executor whose stacks are awaited."""
+
+    asked: float
+    #: When to look at it again.
+    due: float
+    #: For each run, whether an operator waits for it.
+    runs: dict[int, bool] = {}
+    #: What has been read of the dump. None until it is requested.
+    dump: bytes | None = None
+
+
+class StackTaker:
+    """Asks executors for stacks, and passes the answers on."""
+
+    def __init__(self, slots: Slots, client: BrokerClient, snapshots: SnapshotPublisher) -> None:
+        self._slots = slots
+        self._client = client
+        self._snapshots = snapshots
+        self._questions: dict[Child, _Question] = {}
+        #: When the next run may be ignoring its time limit, and when the answers leave the status.
+        self._next_overrun = self._shown_until = math.inf
+        #: The monotonic time at which `look` has work to do.
+        self.due = math.inf
+
+    def expect(self, child: Child, began: TimerStarted) -> None:
+        """Plan to take the stack of a run whose time limit the watchdog has just recorded."""
+        if began.number in child.time_limits.deadlines:
+            self._next_overrun = min(self._next_overrun, _overrun_at(child, began.number))
+            self.due = min(self.due, self._next_overrun)
+
+    def look(self, now: float) -> None:
+        """Handle the operators' requests, and the steps that are due."""
+        if not (requested := self._client.take_stack_requests()) and now < self.due:
+            return
+        for job_id in requested:
+            self._request(job_id, now)
+        if now >= self._next_overrun:
+            self._ask_about_overruns(now)
+        for child, question in list(self._questions.items()):
+            if now >= question.due:
+                self._follow_up(child, question, now)
+        if now >= self._shown_until:
+            self._snapshots.stacks, self._snapshots.is_stale, self._shown_until = {}, True, math.inf
+        self.due = min(self._next_overrun, self._shown_until, *(each.due for each in self._questions.values()))
+
+    def hear(self, child: Child, stacks: dict[int, list[StackFrame]], now: float) -> None:
+        """Accept an executor's report. Even a late one serves the runs that ignore their time limit."""
+        runs = dict.fromkeys(child.time_limits.stacks, False)
+        if (question := self._questions.pop(child, None)) is not None:
+            runs |= question.runs
+        for number, is_requested in runs.items():
+            frames = task_frames(stacks.get(number, []))
+            self._answer(child, number, frames, "" if frames else _OUTSIDE, now, is_requested=is_requested)
+
+    def _request(self, job_id: str, now: float) -> None:
+        for child in self._slots.children:
+            for number, delivery in child.running.items():
+                if delivery.message.id != job_id:
+                    continue
+                if self._client.private_tasks.mark(delivery.message).is_private:
+                    self._answer(child, number, [], _PRIVATE, now, is_requested=True)
+                else:
+                    self._ask(child, now).runs[number] = True
+
+    def _ask_about_overruns(self, now: float) -> None:
+        self._next_overrun = math.inf
+        for child in self._slots.children:
+            for number in child.time_limits.deadlines.keys() & child.running.keys() - child.time_limits.stacks.keys():
+                if (at := _overrun_at(child, number)) > now:
+                    self._next_overrun = min(self._next_overrun, at)
+                elif not self._client.private_tasks.mark(child.running[number].message).is_private:
+                    child.time_limits.keep_stack(number, [])
+                    self._ask(child, now).runs.setdefault(number, False)
+
+    def _ask(self, child: Child, now: float) -> _Question:
+        if child not in self._questions:
+            self._questions[child] = _Question(now, now + _DUMP_AFTER)
+            child.process.ask_for_stacks()
+        return self._questions[child]
+
+    def _follow_up(self, child: Child, question: _Question, now: float) -> None:
+        question.due = now + _READ_EVERY
+        if child not in self._slots.children:
+            question.runs.clear()
+        elif now >= question.asked + _TIMEOUT:
+            for number, is_requested in question.runs.items():
+                self._answer(child, number, [], _STUCK, now, is_requested=is_requested)
+            question.runs.clear()
+        elif question.dump is None:
+            question.dump = b""
+            child.process.ask_for_dump()
+        elif more := child.process.read_dump():
+            question.dump += more
+        elif question.dump:
+            unstarted = child.unstarted
+            tasks = {run: each.message.task or "" for run, each in child.running.items() if run not in unstarted}
+            for number, frames in find_in_dump(question.dump.decode("ascii", "replace"), tasks).items():
+                if number in question.runs:
+                    self._answer(child, number, frames, _IN_C, now, is_requested=question.runs.pop(number))
+            question.dump = b""
+        if not question.runs:
+            del self._questions[child]
+
+    def _answer(
+        self, child: Child, number: int, frames: list[StackFrame], note: str, now: float, *, is_requested: bool
+    ) -> None:
+        if (delivery := child.running.get(number)) is None or (worker := self._snapshots.last) is None:
+            return  # the operator sees in the ledger that the job has ended
+        frames = with_code(frames)
+        if frames and number in child.time_limits.stacks:
+            child.time_limits.keep_stack(number, frames)
+        if not is_requested:
+            return
+        message = delivery.message
+        answer = JobStack(
+            id=message.id,
+            task=message.task,
+            worker=worker.worker,
+            started=child.since[number],
+            at=now_ms(),
+            frames=frames,
+            note=note,
+        )
+        others = [each for each in self._snapshots.stacks.items() if each[0] != message.id]
+        self._snapshots.stacks = dict([*others, (message.id, msgspec.json.encode(answer).decode())][-_MOST_SHOWN:])
+        self._snapshots.hurry()
+        self._shown_until = now + _SHOWN
+        self.due = min(self.due, self._shown_until)
+
+
+def _overrun_at(child: Child, number: int) -> float:
+    """Return when a run has ignored its interrupt for a while, and there is still time for a dump before the kill."""
+    deadline, _ = child.time_limits.deadlines[number]
+    return deadline - INTERRUPT_TIMEOUT
