@@ -22,6 +22,14 @@ from tests.support.worlds_postgres import PostgresWorld
 from tests.support.worlds_sqlite import SqliteWorld
 
 pytest_plugins = ["tests.support.crashes", "tests.support.selection", "tests.support.sweep_time"]
+# Their failed assertions show the values, as those of a test file do.
+pytest.register_assert_rewrite(
+    "tests.compat.versions",
+    "tests.crash.outages",
+    "tests.support.chaos_runs",
+    "tests.support.dashboard_forms",
+    "tests.support.timed_calls",
+)
 
 _SHARED_NODE = pytest.StashKey[Node]()
 

@@ -11,13 +11,13 @@ from unittest import mock
 import pytest
 
 import dibs
+from tests.support.source_imports import EXTRAS
 
 pytestmark = pytest.mark.core
 
 #: The modules that need no extra, and those that need one.
 PLAIN = ("dibs", "dibs.testing")
 WITH_EXTRAS = ("dibs.dashboard", "dibs.django", "dibs.otel", "dibs.sentry")
-EXTRAS = ("django", "jinja2", "opentelemetry", "pika", "psycopg", "sentry_sdk", "sqlalchemy", "starlette", "uvicorn")
 #: Values, which have no annotations of their own.
 VALUES = {"dibs.Outcome", "dibs.django.app"}
 

@@ -5,15 +5,11 @@ Imports inside functions and under `TYPE_CHECKING` count like all others.
 
 from __future__ import annotations
 
-import ast
-import functools
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from graphlib import CycleError, TopologicalSorter
-from pathlib import Path
-from typing import NamedTuple
 
-SOURCE = Path(__file__).parent.parent / "src"
+from tests.support.source_imports import FILES, MODULES, SOURCE, Import, all_imports, belongs_to
 
 #: The floor of each module, or of everything in a package. The longest name that fits counts.
 #: The other modules of the package root are on floor 0.
@@ -99,64 +95,8 @@ EVERYWHERE = {"msgspec"}
 NAMELESS = {"utils", "util", "common", "helpers", "helper", "manager", "base", "misc"}
 
 
-class Import(NamedTuple):
-    """One import, as a module's full name."""
-
-    importer: str
-    imported: str
-    line: int
-    #: For the type checker only.
-    is_for_types: bool
-
-    def __str__(self) -> str:
-        return f"{self.importer}, line {self.line}: imports {self.imported}"
-
-
-def module_name(path: Path) -> str:
-    parts = path.relative_to(SOURCE).with_suffix("").parts
-    return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
-
-
-FILES = sorted(SOURCE.rglob("*.py"))
-MODULES = {module_name(path): path for path in FILES}
-
-
-def imports_of(module: str, path: Path) -> Iterator[Import]:
-    """Yield every import of a file, those inside functions too."""
-    tree = ast.parse(path.read_text())
-    for_types = {
-        id(inner)
-        for block in ast.walk(tree)
-        if isinstance(block, ast.If) and isinstance(block.test, ast.Name) and block.test.id == "TYPE_CHECKING"
-        for inner in ast.walk(block)
-    }
-    for node in ast.walk(tree):
-        match node:
-            case ast.Import(names=names):
-                found = [alias.name for alias in names]
-            case ast.ImportFrom(module=source, names=names, level=0):
-                # `from dibs import app` imports a module; `from dibs.app import Dibs` a name in it
-                full = [f"{source}.{alias.name}" for alias in names]
-                found = [name if name in MODULES else source or "" for name in full]
-            case ast.ImportFrom():
-                raise AssertionError(f"{module}, line {node.lineno}: a relative import")
-            case _:
-                continue
-        for imported in found:
-            yield Import(module, imported, node.lineno, id(node) in for_types)
-
-
-@functools.cache
-def all_imports() -> list[Import]:
-    return [found for name, path in MODULES.items() for found in imports_of(name, path)]
-
-
 def inner_imports() -> list[Import]:
     return [found for found in all_imports() if found.imported.partition(".")[0] == "dibs"]
-
-
-def belongs_to(module: str, package: str) -> bool:
-    return module == package or module.startswith(f"{package}.")
 
 
 def place_of(module: str) -> str:
@@ -302,6 +242,13 @@ def test_nothing_else_comes_from_outside() -> None:
 
 def test_the_name_of_a_file_says_what_is_inside() -> None:
     assert [path for path in FILES if path.stem in NAMELESS] == []
+
+
+def test_no_file_imports_a_test_file() -> None:
+    statement = re.compile(r"(?m)^ *(from|import) tests[\w.]*(\.| import )test_")
+    files = (SOURCE.parent / "tests").rglob("*.py")
+
+    assert [path for path in files if statement.search(path.read_text())] == []
 
 
 def test_the_architecture_page_names_every_package_and_only_existing_files() -> None:

@@ -12,7 +12,7 @@ import pytest
 from dibs import Dibs
 from dibs.brokers import connect
 from dibs.errors import JobExists
-from tests.conformance.test_nested_sends import interrupt_every_line
+from tests.support.tracing import interrupt_every_line
 from tests.support.waiting import job
 from tests.sweeps.forking import fork_in_c
 

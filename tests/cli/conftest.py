@@ -17,6 +17,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from dibs import Dibs
+from dibs.model.message import Message
+from dibs.outcome import Dead
 
 DIBS = [sys.executable, "-m", "dibs"]
 #: These commands start other processes, and these variables are read when Python starts: a fork will not do.
@@ -221,3 +223,12 @@ def closed_port():
 def shell(tmp_path: Path) -> Shell:
     """A shell in an empty directory with `tasks.py`, on SQLite."""
     return Shell(tmp_path)
+
+
+def bury(shell: Shell, *messages: Message) -> None:
+    """Have these messages set aside as they are, in the queue "odd"."""
+    app = shell.open()
+    app.broker.send(messages)
+    consumer = app.broker.consume(["odd"], limit=len(messages))
+    consumer.settle([(delivery, Dead("unreadable", "no\x1b[2Jgood")) for delivery in consumer.receive(len(messages))])
+    app.close()

@@ -2,7 +2,7 @@
 
 from contextlib import closing
 
-from tests.cli.test_tags import jobs
+from tests.support.searching import jobs
 from tests.support.waiting import job
 
 

@@ -2,18 +2,7 @@
 
 from contextlib import closing
 
-from tests.conformance.saving import HOUR, resumable, saved, snooze
-from tests.support.waiting import receive
-
-ODD = "<img src=x onerror=alert(1)>\x1b[2J\nstatus: s3cret"
-
-
-def snoozed(broker, **fields):
-    """Store the job "j", which has saved odd values and snoozed twelve times."""
-    broker.send([resumable(id="j", **fields)])
-    with closing(broker.consume(["a"], limit=1)) as consumer:
-        for delay in [0.0] * 11 + [HOUR]:
-            snooze(consumer, saved(receive(consumer, 1)[0], last=41, place={"page": ODD + "w" * 900}), delay, ODD)
+from tests.conformance.saving import ODD, snoozed
 
 
 def test_a_job_shows_its_checkpoints_and_its_last_snooze(shell):

@@ -11,17 +11,7 @@ import subprocess
 import pytest
 
 from dibs.model.message import Message
-from dibs.outcome import Dead
-from tests.cli.conftest import DIBS, Shell
-
-
-def bury(shell: Shell, *messages: Message) -> None:
-    """Have these messages set aside as they are, in the queue "odd"."""
-    app = shell.open()
-    app.broker.send(messages)
-    consumer = app.broker.consume(["odd"], limit=len(messages))
-    consumer.settle([(delivery, Dead("unreadable", "no\x1b[2Jgood")) for delivery in consumer.receive(len(messages))])
-    app.close()
+from tests.cli.conftest import DIBS, Shell, bury
 
 
 def left(shell: Shell, queue: str = "fragile") -> list[str]:

@@ -6,8 +6,8 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs
-from tests.cli.test_limits import open_app
 from tests.conformance.gated import Shop
+from tests.support.worlds import open_app
 
 EMPTY = (
     "jobs, queues, workers, schedules, limits, tasks, errors, audit, status, dead list, dead list q, dead show x, "

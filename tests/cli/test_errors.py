@@ -7,7 +7,7 @@ import pytest
 from dibs import BadOption
 from dibs.brokers.tables.ledger import releases
 from dibs.model.message import Message
-from tests.cli.test_dead import bury
+from tests.cli.conftest import bury
 
 
 def test_a_group_is_shown_with_its_release_and_the_suggested_commands_select_only_it(shell):

@@ -10,7 +10,7 @@ import pytest
 
 from dibs.cli.commands import COMMANDS as TABLE
 from tests.cli.conftest import Shell
-from tests.test_annotations import EXTRAS
+from tests.support.source_imports import EXTRAS
 
 COMMANDS = [
     "worker",

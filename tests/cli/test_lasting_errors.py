@@ -11,7 +11,7 @@ from dibs import Dibs
 from dibs.cli.main import main
 from dibs.errors import AccessRefused, BrokerBusy
 from dibs.system import sockets
-from tests.cli.test_metrics import scraped
+from tests.cli.scraping import scraped
 from tests.conftest import make_world
 from tests.support.proxy import Proxy
 from tests.support.waiting import until

@@ -4,29 +4,12 @@ from contextlib import closing
 
 import pytest
 
-from dibs import Dibs
 from tests.conformance.gated import API, Shop, work
+from tests.support.limited_jobs import block
 from tests.support.waiting import until
+from tests.support.worlds import open_app
 
 pytestmark = pytest.mark.everyday
-
-
-def open_app(world, shell=None):
-    """Return an app in this world, and point the shell to it."""
-    namespace = getattr(world, "namespace", "")
-    if shell:
-        (shell.directory / "bare.py").write_text(f"import dibs\napp = dibs.Dibs(namespace={namespace!r})")
-        shell.env |= {"DIBS_URL": world.url, "DIBS_APP": "bare:app"}
-    return closing(Dibs(world.url, namespace=namespace))
-
-
-def block(shop, task, *arguments):
-    """Return a running job, and one that waits for its key."""
-    holder = task.enqueue(*arguments)
-    shop.start(holder)
-    waiter = task.enqueue(*arguments)
-    shop.until(lambda: shop.app.broker.gate.blockers(waiter.id) and shop.app.broker.ledger.job(waiter.id))
-    return holder, waiter
 
 
 @pytest.fixture

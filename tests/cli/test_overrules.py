@@ -6,9 +6,9 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs, Limit
-from tests.cli.test_limits import open_app
 from tests.conformance.deploying import Deployments
 from tests.conformance.gated import Shop
+from tests.support.worlds import open_app
 
 
 @pytest.fixture

@@ -9,24 +9,7 @@ from dibs import Dibs, Limit
 from dibs.model.keys import Terms
 from dibs.tools.move.mover import Mover
 from tests.conformance.gated import Shop
-
-HOURLY = Limit("hourly", rate=2, per=3600)
-
-
-def hold_back(shop):
-    """Return the jobs that wait for a rate, a pause, a predecessor and a turn, and that predecessor."""
-    rated = shop.task("rated", limit=HOURLY.by("key"))
-    ordered = shop.task("ordered", limit=Limit("books", ordered=True).by("key"))
-    fair = shop.task("fair", fair="key")
-    started, refused, first = rated.enqueue("swordfish"), shop.limited.enqueue("swordfish"), ordered.enqueue(7)
-    shop.start(started, refused, first)
-    shop.end(started)
-    shop.fail(refused, 7200, pauses_limit=True)
-    waiting = {"rate": rated.enqueue("swordfish"), "pause": shop.limited.enqueue("swordfish")}
-    waiting["order"] = ordered.enqueue(7)
-    assert shop.starts_nothing()
-    waiting["turn"] = [fair.enqueue("swordfish") for _ in range(3)][-1]
-    return waiting, first
+from tests.support.limited_jobs import HOURLY, hold_back
 
 
 @pytest.fixture

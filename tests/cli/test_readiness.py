@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from tests.cli.test_metrics import scraped
+from tests.cli.scraping import scraped
 from tests.support.proxy import Proxy
 from tests.support.waiting import until
 

@@ -4,9 +4,9 @@ from contextlib import closing
 
 import pytest
 
-from tests.cli.test_limits import open_app
 from tests.support.stored_schedules import TICKS, record, store, store_each_status
 from tests.support.waiting import until
+from tests.support.worlds import open_app
 
 pytestmark = pytest.mark.everyday
 

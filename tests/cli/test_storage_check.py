@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from dibs.errors import BrokerError, StoreUnusable
-from tests.cli.test_metrics import scraped
+from tests.cli.scraping import scraped
 from tests.support.rooted import as_root
 from tests.support.waiting import until
 from tests.support.worlds_sqlite import SqliteWorld

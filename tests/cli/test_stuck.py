@@ -6,7 +6,7 @@ from dibs import Dibs
 from dibs.model.message import now_ms
 from tests.conformance.flowing import Mill
 from tests.conformance.gated import Shop
-from tests.conformance.test_stuck import pause_key
+from tests.support.limited_jobs import pause_key
 from tests.support.waiting import job
 
 

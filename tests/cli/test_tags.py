@@ -4,32 +4,11 @@ from contextlib import closing
 
 import pytest
 
-from dibs.model.headers import TAGS
 from dibs.outcome import Dead
+from tests.support.searching import ODD, bury, jobs
 from tests.support.waiting import job, receive, until
 
 pytestmark = pytest.mark.everyday
-
-ODD = "5%_ o'b \"<b>\x1b[2J https://x"
-
-
-def bury(broker):
-    orders = {"a": "4711", "b": "4712", "c": "5", "odd": ODD, "order=5": "6", "private": "47s3cret"}
-    broker.send(
-        [
-            job(
-                "mail",
-                id=name,
-                task="shop.send",
-                headers={TAGS: {"order": order}, "tenant": f"t{order}"},
-                is_private=name == "private",
-            )
-            for name, order in orders.items()
-        ]
-    )
-    with closing(broker.consume(["mail"], limit=6)) as consumer:
-        consumer.settle([(delivery, Dead("failed", "boom")) for delivery in receive(consumer, 6)])
-    until(lambda: len(broker.ledger.endings(list(orders))) == 6)
 
 
 @pytest.fixture
@@ -37,10 +16,6 @@ def buried(shell):
     with closing(shell.open()) as app:
         bury(app.broker)
     return shell
-
-
-def jobs(shell, *words):
-    return {each["id"] for each in shell.ok("jobs", "--json", *words).json()["jobs"]}
 
 
 def dead(shell, *words):

@@ -6,9 +6,8 @@ import pytest
 
 from dibs.ledger.periods import HOUR, floor
 from dibs.model.message import now_ms
-from tests.brokers.tables.test_task_sums import ADD_MINUTE
-from tests.conformance.test_statistics import settle
-from tests.conformance.test_task_sums import done
+from tests.support.settling import done, settle
+from tests.support.sql_tables import ADD_MINUTE
 
 
 def printed(shell, *arguments):

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.client.test_outages import assert_timeouts_hold, begin, make_app
+from tests.support.timed_calls import assert_timeouts_hold, begin, make_app
 from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.parametrize("world", ["sqlite"], indirect=True)

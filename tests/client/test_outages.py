@@ -3,33 +3,23 @@
 import asyncio
 import os
 import stat
-import threading
-from concurrent.futures import Future
 from contextlib import closing
 from urllib.parse import urlsplit
 
 import pytest
 
-from dibs import BrokerBusy, BrokerUnavailable, Dibs, Job, ResultPending
+from dibs import BrokerUnavailable, Job
 from dibs.brokers.postgres.libpq.login import Login
 from dibs.brokers.postgres.libpq.open_sockets import OPEN
 from dibs.cli.main import main
 from dibs.outcome import Dead, Done
 from dibs.process import deadlines, threads
 from tests.support.proxy import Proxy
+from tests.support.timed_calls import AWAY, assert_timeouts_hold, begin, make_app
 from tests.support.waiting import TIMEOUT, receive, until
 
 servers = pytest.mark.parametrize("world", ["postgres", "rabbitmq"], indirect=True)
 postgres = pytest.mark.parametrize("world", ["postgres"], indirect=True)
-AWAY = BrokerUnavailable, BrokerBusy
-TIMED = {
-    "result": (lambda app: app.job("waiting").result(0.1), ResultPending),
-    "result at once": (lambda app: app.job("waiting").result(0), AWAY),
-    "aresult": (lambda app: asyncio.run(app.job("waiting").aresult(0.1)), ResultPending),
-    "aresult at once": (lambda app: asyncio.run(app.job("waiting").aresult(0)), AWAY),
-    "jobs": (lambda app: app.jobs(timeout=0.1), AWAY),
-    "ajobs": (lambda app: asyncio.run(app.ajobs(timeout=0.1)), AWAY),
-}
 WRITES = {
     "cancel": lambda app: app.job("waiting").cancel() in {"cancelled", "requested"},
     "pause": lambda app: app.control.pause("default") or app.control.queues()[0].is_paused,
@@ -69,24 +59,6 @@ def app(world, proxy):
         other.tasks["work"].using(id="waiting").enqueue()
     with closing(make_app(world, world.url.replace(f":{urlsplit(world.url).port}", f":{proxy.port}"))) as app:
         yield app
-
-
-def make_app(world, url):
-    app = Dibs(url, namespace=getattr(world, "namespace", ""), handover_timeout=4 * TIMEOUT)
-    app.task(name="work")(lambda: None)
-    return app
-
-
-def begin(call, *arguments):
-    future = Future()
-    threading.Thread(target=threads.resolve, args=(future, lambda: call(*arguments)), daemon=True).start()
-    return future
-
-
-def assert_timeouts_hold(app):
-    calls = {name: begin(call, app) for name, (call, _) in TIMED.items()}
-    for name, (_, expected) in TIMED.items():
-        assert isinstance(calls[name].exception(TIMEOUT), expected), name
 
 
 @servers

@@ -4,7 +4,7 @@ import pytest
 
 from dibs.model.message import new_id
 from tests.compat.releases import NEWEST
-from tests.compat.test_versions import APP, Version
+from tests.compat.versions import APP, Version
 from tests.conftest import make_world
 
 

@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from tests.compat.releases import NEWEST
-from tests.compat.test_versions import Version
+from tests.compat.versions import Version
 from tests.support.waiting import until
 
 APP = """

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from dibs import Backoff, Bury, Checkpoint, Dibs, Snooze
 from dibs.execution.run import Unwatched
 from dibs.ledger.job_info import Note
-from tests.compat.test_versions import Version
+from tests.compat.versions import Version
 from tests.conftest import make_world
 from tests.support.waiting import receive, until
 

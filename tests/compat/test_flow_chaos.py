@@ -5,9 +5,8 @@ import time
 import msgspec
 import pytest
 
-from tests.compat.test_versions import Version
-from tests.crash.test_chaos import SLACK, start
-from tests.crash.test_flow_chaos import FLOWS, assert_flows_held
+from tests.compat.versions import Version
+from tests.support.chaos_runs import FLOWS, SLACK, assert_flows_held, start
 from tests.support.waiting import until
 
 #: Runs the steps that need nothing new, and passes the others on. With a limit, it can become RabbitMQ's owner.

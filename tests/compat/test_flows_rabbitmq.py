@@ -7,7 +7,7 @@ import pytest
 
 from dibs import BrokerError, Dibs, Limit
 from dibs.model.message import new_id
-from tests.compat.test_versions import Version
+from tests.compat.versions import Version
 from tests.support.waiting import TIMEOUT, until
 
 PROGRAM = """

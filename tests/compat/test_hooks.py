@@ -4,7 +4,7 @@ from contextlib import closing
 
 from dibs import Dibs, current_job
 from dibs.model.message import new_id
-from tests.compat.test_versions import APP, Version
+from tests.compat.versions import APP, Version
 from tests.support.waiting import until
 
 

@@ -9,7 +9,7 @@ import pytest
 from dibs import BrokerError, Dibs
 from dibs.model.message import new_id
 from tests.compat.releases import NEWEST
-from tests.compat.test_versions import Version, finished
+from tests.compat.versions import Version, finished
 from tests.support.postgres_node import programs
 from tests.support.waiting import until
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.compat.releases import NEWEST
-from tests.compat.test_versions import Version
+from tests.compat.versions import Version
 from tests.support.letters import DAY, dead_ids, lay
 
 APP = """

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.compat.releases import NEWEST
-from tests.compat.test_versions import Version
+from tests.compat.versions import Version
 
 APP = """
 import functools, json, os, sys

@@ -9,8 +9,8 @@ from pika.exceptions import ChannelClosedByBroker
 
 from tests.compat.long_jobs import make_app
 from tests.compat.releases import NEWEST
-from tests.compat.test_versions import Version
-from tests.crash.test_checkpoints_rabbitmq import find_queues, peek
+from tests.compat.versions import Version
+from tests.support.rabbitmq.checkpoint_queues import find_queues, peek
 from tests.support.waiting import TIMEOUT, until
 
 APP = "tests.compat.long_jobs:app"

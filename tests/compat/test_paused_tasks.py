@@ -4,7 +4,7 @@ from contextlib import closing
 
 from dibs import Dibs, Limit
 from dibs.brokers.sql.pauses import search as set_aside
-from tests.compat.test_versions import Version
+from tests.compat.versions import Version
 from tests.support.waiting import until
 
 OLD_APP = """

@@ -7,7 +7,7 @@ import pytest
 from dibs import Dibs
 from dibs.model.keys import Terms
 from dibs.model.message import new_id
-from tests.compat.test_versions import Version
+from tests.compat.versions import Version
 from tests.conformance.gated import Shop
 
 SET_AGAIN = """

@@ -6,7 +6,7 @@ import pytest
 
 from dibs import Dibs, Limit
 from dibs.model.message import new_id
-from tests.compat.test_versions import Version
+from tests.compat.versions import Version
 from tests.conformance.asking import drain_until
 from tests.support.waiting import TIMEOUT, until
 

@@ -8,7 +8,7 @@ import pytest
 from dibs import Dibs, Limit
 from dibs.brokers.sql.reconciling import reconciler
 from tests.compat.releases import NEWEST
-from tests.compat.test_versions import Version
+from tests.compat.versions import Version
 from tests.conformance.deploying import Worker
 from tests.conformance.gated import Shop
 from tests.support.waiting import TIMEOUT, until

@@ -6,9 +6,8 @@ from contextlib import closing
 from dibs.model.message import now_ms
 from dibs.schedules.registrations import Member
 from tests.compat.releases import PYTHONS
-from tests.compat.test_schedules import tick_until
 from tests.schedules.fleet import Fleet
-from tests.schedules.stage import stored
+from tests.schedules.stage import stored, tick_until
 from tests.support.waiting import until
 
 OLD = PYTHONS["0.2.0"]

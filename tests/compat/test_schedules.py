@@ -1,23 +1,14 @@
 """Schedules beside workers of the released version, and over a rollback."""
 
-from contextlib import closing, suppress
+from contextlib import closing
 
-from dibs import BrokerBusy, Every
+from dibs import Every
 from dibs.model.message import now_ms
 from dibs.schedules.registrations import Member
 from tests.compat.releases import PYTHONS
 from tests.schedules.fleet import Fleet, stop
-from tests.schedules.stage import stored
+from tests.schedules.stage import stored, tick_until
 from tests.support.waiting import until
-
-
-def tick_until(scheduler, condition):
-    def poll():
-        with suppress(BrokerBusy):  # a stalled worker holds the write lock
-            scheduler.poll()
-        return condition()
-
-    until(poll)
 
 
 def test_an_old_worker_runs_ticks_ends_no_schedule_and_works_alone_after_a_rollback(shared_world, tmp_path):

@@ -7,7 +7,7 @@ import pytest
 
 from dibs.model.message import new_id
 from tests.compat.releases import BROKERS, NEWEST
-from tests.compat.test_versions import Version
+from tests.compat.versions import Version
 
 PROGRAM = """
 import json, os, time

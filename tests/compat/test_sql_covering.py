@@ -7,10 +7,10 @@ import pytest
 
 from dibs import Dibs, Limit, Unique
 from dibs.brokers.sql.consumer import pruner
-from tests.brokers.sql.test_flows import count_rows
-from tests.compat.test_versions import Version
+from tests.compat.versions import Version
 from tests.conformance.flowing import Mill, shape
 from tests.conftest import make_world
+from tests.support.flow_tables import count_rows
 from tests.support.waiting import until
 
 OLD_APP = """

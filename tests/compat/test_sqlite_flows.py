@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs
-from tests.compat.test_versions import Version
+from tests.compat.versions import Version
 from tests.conformance.flowing import Mill
 
 OLD_APP = """

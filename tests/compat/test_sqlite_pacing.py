@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs, Limit
-from tests.compat.test_versions import Version
+from tests.compat.versions import Version
 from tests.conformance.gated import Shop
 from tests.support.waiting import until
 

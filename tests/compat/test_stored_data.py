@@ -3,7 +3,7 @@
 import pytest
 
 from tests.compat.releases import BROKERS
-from tests.compat.test_versions import read_and_finish
+from tests.compat.versions import read_and_finish
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import pytest
 from dibs import Dibs
 from dibs.model.message import new_id
 from tests.compat.releases import PYTHONS
-from tests.compat.test_versions import APP, Version
+from tests.compat.versions import APP, Version
 from tests.conformance.asking import found
 from tests.support.waiting import until
 

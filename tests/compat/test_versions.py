@@ -5,22 +5,16 @@ install the released versions from the git history. A new feature adds its steps
 """
 
 import json
-import os
 import re
-import signal
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 
 import pytest
 
 from tests.compat.releases import BROKERS, PYTHONS
-from tests.support.evidence import events
+from tests.compat.versions import Version, finished, read_and_finish
 from tests.support.waiting import until
-from tests.support.workers import ROOT, Worker
+from tests.support.workers import ROOT
 
-APP = "tests.compat.program:app"
 RESULTS = [2026] * 80 + [None] * 10
 #: The releases that store nothing new on these brokers.
 REPEATS = {("847c5f5d", "sqlite"), ("847c5f5d", "rabbitmq")}
@@ -34,40 +28,6 @@ on_each_broker = pytest.mark.parametrize(
     ],
     indirect=["shared_world"],
 )
-
-
-class Version:
-    """The programs of one version of dibs."""
-
-    def __init__(self, name, folder, variables, release="0.1.0", program="tests.compat.program"):
-        self._program = program
-        self._python = sys.executable if name == "new" else PYTHONS[release]
-        self._folder = folder
-        self._env = os.environ | variables | {"DIBS_TEST_VERSION": name, "DIBS_TEST_FOLDER": str(folder)}
-
-    def python(self, *arguments):
-        command = [self._python, *arguments]
-        return subprocess.run(command, env=self._env, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True).stdout
-
-    def dibs(self, *arguments):
-        return self.python("-m", "dibs", *arguments)
-
-    def step(self, *arguments):
-        return json.loads(self.python("-m", self._program, *arguments))
-
-    def start(self, app, *options):
-        return Worker(app, "-p", "1", *options, directory=self._folder / "logs", env=self._env, python=self._python)
-
-    @contextmanager
-    def worker(self, app=APP, *options):
-        with self.start(app, *options) as worker:
-            yield worker.wait_ready()
-            worker.signal(signal.SIGTERM)
-            assert worker.wait() == 0
-
-
-def finished(folder, version=None):
-    return sorted(event.key for event in events(folder / "evidence.tsv", version))
 
 
 @pytest.mark.parametrize("release", PYTHONS)
@@ -85,32 +45,6 @@ def test_the_list_of_the_interface_has_all_of_the_released_version(tmp_path, rel
 @on_each_broker
 def test_a_release_reads_and_finishes_what_this_version_stored(versions, tmp_path):
     read_and_finish(versions, tmp_path, "new", "old")
-
-
-def read_and_finish(versions, tmp_path, first, second):
-    writer, reader = versions[first], versions[second]
-    ended = ["done", "dead", "cancelled"]
-    writer.step("store_ended")
-    writer.dibs("worker", APP, "-p", "1", "--burst")
-    writer.dibs("pause", "held")
-    writer.step("store_waiting")
-    assert writer.step("statuses", *ended) == ended
-
-    assert reader.step("statuses", *ended, "ready", "tomorrow") == [*ended, "ready", "delayed"]
-    assert reader.dibs("result", "done") == "2026\n"
-    assert "ValueError: not fixed" in reader.dibs("dead", "show", "dead")
-    with reader.worker():
-        until(lambda: len(finished(tmp_path, second)) >= 3)
-        assert finished(tmp_path, second) == ["delayed", "plain", "ready"]
-        (tmp_path / "fixed").touch()
-        reader.dibs("dead", "replay", "dead", "--yes")
-        reader.dibs("resume", "held")
-        until(lambda: len(finished(tmp_path, second)) >= 5)
-
-    assert finished(tmp_path) == ["dead", "delayed", "done", "paused", "plain", "ready"]
-    for version in (reader, writer):
-        assert version.step("statuses", "dead", "delayed", "paused", "withdrawn") == [*["done"] * 3, "cancelled"]
-        assert "done" in version.dibs("job", "dead")
 
 
 @on_each_broker

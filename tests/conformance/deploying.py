@@ -1,12 +1,16 @@
 """A shop whose task `sync` changes its options, and workers of each version that reconcile by hand."""
 
-from dibs import Dibs
+from dibs import Dibs, Limit, Unique
 from dibs.model.message import now_ms
 from dibs.schedules.registrations import Member
 from tests.conformance.gated import Shop, work
+from tests.conformance.saving import long_work
 from tests.support.waiting import until
 
 HOUR = 3600
+ONE = Limit("one", running=1)
+SKIP = Unique(by="key", while_running="skip")
+SLOW = Limit("export", rate=1, per=HOUR)
 
 
 class Deployments(Shop):
@@ -78,3 +82,26 @@ class Worker:
 
 def ids(jobs):
     return [job.id for job in jobs]
+
+
+class LongJobs(Deployments):
+    def task(self, name, **options):
+        return self.app.task(name=name, **options)(long_work)
+
+    def deploy(self, **options):
+        """Start a worker that derives the same keys as the producers, which depend on the app."""
+        worker = super().deploy(**options)
+        self.produce(**options)
+        worker.revise = self.app._runner().revise_waiting
+        return worker
+
+
+def block(shop, keys, **options):
+    """Return jobs that wait for an hour."""
+    task = shop.produce(limit=SLOW, **options)
+    task.enqueue("first")
+    shop.run(1)
+    jobs = [task.enqueue(key, number) for number, key in enumerate(keys)]
+    shop.has("export", waiting=len(jobs))
+    assert shop.starts_nothing()
+    return jobs

@@ -116,3 +116,11 @@ class Mill:
 def shape(flow):
     """Return the first task, the number of jobs and the predecessors of each box."""
     return [(box.tasks[0], sum(box.counts.values()), box.after) for box in flow.boxes]
+
+
+@contextmanager
+def asking(mill):
+    """On RabbitMQ, a worker answers."""
+    with mill.holding():
+        until(lambda: mill.app.broker.flows.summary().has_reader)
+        yield mill.app.control

@@ -1,6 +1,8 @@
 """An app with unique and limited tasks, and consumers that hold their jobs by hand."""
 
 from dibs import Done, Limit, RetryIn, Unique, UnknownJob
+from dibs.outcome import Dead
+from tests.conformance.asking import snapshot
 from tests.support.waiting import receive, receive_nothing, until
 
 API = Limit("api", running=1)
@@ -102,3 +104,21 @@ class Shop:
                 return False
 
         self.until(leads_there)
+
+
+def fill(shop):
+    """Make jobs of every status, and return the id of one that waits for its retry."""
+    tagged = shop.task("tagged", tags="key")
+    done, dead, retried, running, holder = *map(tagged.enqueue, (1, 1, 1, 2)), shop.limited.enqueue(1)
+    broken = shop.plain.prepare(1)
+    shop.plain.enqueue(broken.output)
+    shop.start(done, dead, retried, running, holder, broken)
+    shop.end(done)
+    shop.end(dead, Dead("failed", "failed"))
+    shop.end(broken, Dead("failed", "other"))
+    shop.fail(retried, 3600)
+    shop.consumer.show(snapshot("host:1", *(delivery for _, delivery in shop._holders.values())))
+    shop.limited.enqueue(1), shop.limited.using(delay=3600).enqueue(1)
+    tagged.using(queue="other").enqueue(tagged.using(queue="other").prepare(12).output)
+    tagged.using(queue="other", delay=0.001).enqueue(1)
+    return retried.id

@@ -1,5 +1,7 @@
 """What a supervisor does for a job that saves or snoozes, done by hand."""
 
+from contextlib import closing
+
 import msgspec
 from msgspec.structs import replace
 
@@ -11,6 +13,7 @@ from tests.conformance.asking import a_run
 from tests.support.waiting import job, receive
 
 HOUR = 3600
+ODD = "<img src=x onerror=alert(1)>\x1b[2J\nstatus: s3cret"
 
 
 def long_work(key, note=None, *, last: Checkpoint[int] = Checkpoint(0)):
@@ -59,3 +62,11 @@ def hand_over(consumer, delivery):
 def snooze(consumer, delivery, delay=0.0, reason="", *, log=(), pause_limit=False):
     again = after_snooze(delivery.message, reason)
     consumer.settle([(delivery, RetryIn(delay, again, a_run(*log), pause_limit, is_snooze=True))])
+
+
+def snoozed(broker, **fields):
+    """Store the job "j", which has saved odd values and snoozed twelve times."""
+    broker.send([resumable(id="j", **fields)])
+    with closing(broker.consume(["a"], limit=1)) as consumer:
+        for delay in [0.0] * 11 + [HOUR]:
+            snooze(consumer, saved(receive(consumer, 1)[0], last=41, place={"page": ODD + "w" * 900}), delay, ODD)

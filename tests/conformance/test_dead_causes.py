@@ -8,7 +8,7 @@ from dibs.cli.dead_letter_format import as_summary
 from dibs.model.error_groups import group_letters
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Dead, cause_of, clip_error
-from tests.conformance.test_ledger import take
+from tests.support.settling import take
 from tests.support.waiting import job, until
 
 pytestmark = pytest.mark.everyday("postgres")

@@ -3,27 +3,17 @@
 import pytest
 
 from dibs.ledger import periods
-from dibs.ledger.job_info import JobSelection
 from dibs.model.error_groups import group_letters, kind_of
 from dibs.model.message import now_ms
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Dead, Done, RetryIn, Run
-from tests.conformance.test_ledger import take
-from tests.support.errors import traceback_of
+from tests.support.errors import listed, report, traceback_of
+from tests.support.settling import take
 from tests.support.waiting import job, until
 
 pytestmark = pytest.mark.everyday("postgres")
 
 HOUR = periods.HOUR
-
-
-def report(broker, since=0, until=None, **given):
-    window = periods.window(since, until, now_ms())
-    return broker.ledger.errors(window, **{"task": None, "error": None, "limit": 50} | given)
-
-
-def listed(broker, group):
-    return {info.id for info in broker.ledger.jobs(JobSelection(error=group), limit=50).jobs}
 
 
 def test_deaths_and_retries_are_counted_selected_and_replayed_by_group(world):

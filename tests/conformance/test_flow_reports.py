@@ -1,7 +1,6 @@
 """`app.control` lists flows and describes their graphs, on every broker."""
 
 import asyncio
-from contextlib import contextmanager
 
 import pytest
 
@@ -12,21 +11,13 @@ from dibs.brokers.sql.flows import report as flow_report
 from dibs.brokers.tables.ledger import reports as ledger
 from dibs.operations.flows import report
 from tests.conformance.asking import a_run, snapshot
-from tests.conformance.flowing import Mill, shape
+from tests.conformance.flowing import Mill, asking, shape
 from tests.support.waiting import until
 
 
 @pytest.fixture
 def mill(app):
     return Mill(app)
-
-
-@contextmanager
-def asking(mill):
-    """On RabbitMQ, a worker answers."""
-    with mill.holding():
-        until(lambda: mill.app.broker.flows.summary().has_reader)
-        yield mill.app.control
 
 
 def test_the_list_has_stalled_flows_first_and_finished_ones_last(mill):

@@ -4,27 +4,12 @@ from contextlib import closing
 
 import pytest
 
-from dibs import Dead, Done, Limit, RetryIn, Unique
+from dibs import Dead, Done, Limit, RetryIn
 from dibs.brokers.sql.reconciling import reconciler
 from tests.conformance.asking import a_run
-from tests.conformance.deploying import Deployments
-from tests.conformance.saving import hand_over, long_work, save, snooze, values
+from tests.conformance.deploying import ONE, SKIP, LongJobs
+from tests.conformance.saving import hand_over, save, snooze, values
 from tests.support.waiting import TIMEOUT, until
-
-ONE = Limit("one", running=1)
-SKIP = Unique(by="key", while_running="skip")
-
-
-class LongJobs(Deployments):
-    def task(self, name, **options):
-        return self.app.task(name=name, **options)(long_work)
-
-    def deploy(self, **options):
-        """Start a worker that derives the same keys as the producers, which depend on the app."""
-        worker = super().deploy(**options)
-        self.produce(**options)
-        worker.revise = self.app._runner().revise_waiting
-        return worker
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ import pytest
 from dibs.ledger.job_info import Note
 from dibs.outcome import Dead, Done, Released, RetryIn, Run
 from tests.conformance.asking import a_run, life
-from tests.conformance.test_ledger import take
+from tests.support.settling import take
 from tests.support.waiting import job, receive, until
 
 

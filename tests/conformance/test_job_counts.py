@@ -8,32 +8,12 @@ import pytest
 from dibs.brokers.tables.ledger import job_counts
 from dibs.ledger.job_info import STATUSES
 from dibs.operations.search import select_jobs
-from dibs.outcome import Dead
-from tests.conformance.asking import snapshot
-from tests.conformance.gated import Shop
+from tests.conformance.gated import Shop, fill
 from tests.support.waiting import until
 
 
 def counted(app, **filters):
     return app.broker.ledger.count(select_jobs(filters))
-
-
-def fill(shop):
-    """Make jobs of every status, and return the id of one that waits for its retry."""
-    tagged = shop.task("tagged", tags="key")
-    done, dead, retried, running, holder = *map(tagged.enqueue, (1, 1, 1, 2)), shop.limited.enqueue(1)
-    broken = shop.plain.prepare(1)
-    shop.plain.enqueue(broken.output)
-    shop.start(done, dead, retried, running, holder, broken)
-    shop.end(done)
-    shop.end(dead, Dead("failed", "failed"))
-    shop.end(broken, Dead("failed", "other"))
-    shop.fail(retried, 3600)
-    shop.consumer.show(snapshot("host:1", *(delivery for _, delivery in shop._holders.values())))
-    shop.limited.enqueue(1), shop.limited.using(delay=3600).enqueue(1)
-    tagged.using(queue="other").enqueue(tagged.using(queue="other").prepare(12).output)
-    tagged.using(queue="other", delay=0.001).enqueue(1)
-    return retried.id
 
 
 @pytest.mark.everyday

@@ -5,23 +5,16 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from dibs.brokers.contract import Broker, Consumer
+from dibs.brokers.contract import Broker
 from dibs.errors import ReceiptLost
 from dibs.ledger.job_info import BODY_BYTES, JobSelection, Note, Progress, Status, body_note
-from dibs.model.message import Delivery, Message, new_id, now_ms
+from dibs.model.message import Message, new_id, now_ms
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn
 from tests.conformance.asking import a_run, life, listed, snapshot, status
+from tests.support.settling import take
 from tests.support.waiting import TIMEOUT, job, receive, until
 from tests.support.worlds import World
-
-
-def take(broker: Broker, *messages: Message) -> tuple[Consumer, list[Delivery]]:
-    """Hand over these jobs of one queue and receive them, in their order."""
-    broker.send(messages)
-    consumer = broker.consume([messages[0].queue], limit=len(messages))
-    got = {each.message.id: each for each in receive(consumer, len(messages))}
-    return consumer, [got[message.id] for message in messages]
 
 
 def settled(broker: Broker, message: Message, outcome: Outcome) -> str:

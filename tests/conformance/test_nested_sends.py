@@ -4,24 +4,8 @@ import pytest
 
 from dibs.brokers.contract import Queue
 from dibs.errors import BrokerBusy
-from tests.support.tracing import tracing
+from tests.support.tracing import interrupt_every_line
 from tests.support.waiting import job, until
-
-
-def interrupt_every_line(call, handler):
-    """Run `handler` before each line of the broker that `call` reaches, as a signal could."""
-    seen = set()
-
-    def trace(frame, event, _):
-        if not frame.f_globals.get("__name__", "").startswith("dibs.brokers"):
-            return None
-        if event == "line" and (frame.f_code, frame.f_lineno) not in seen:
-            seen.add((frame.f_code, frame.f_lineno))
-            handler()
-        return trace
-
-    with tracing(trace):
-        call()
 
 
 @pytest.mark.parametrize("call", ["one job", "batch", "read", "pause"])

@@ -8,10 +8,9 @@ from dibs import Done, Limit, Released, Unique
 from dibs.brokers.reconciling import MergeGuard
 from dibs.brokers.sql.reconciling import reconciler
 from dibs.model.keys import read_keys
-from tests.conformance.deploying import HOUR, Deployments, ids
+from tests.conformance.deploying import HOUR, SLOW, Deployments, block, ids
 from tests.support.waiting import TIMEOUT, until
 
-SLOW = Limit("export", rate=1, per=HOUR)
 WIDE = Limit("wide", running=100)
 BOOKS = Limit("books", ordered=True).by("key")
 
@@ -21,17 +20,6 @@ def shop(app, monkeypatch):
     monkeypatch.setattr(reconciler, "_CHECK_EVERY", 0.02)
     with closing(Deployments(app)) as made:
         yield made
-
-
-def block(shop, keys, **options):
-    """Return jobs that wait for an hour."""
-    task = shop.produce(limit=SLOW, **options)
-    task.enqueue("first")
-    shop.run(1)
-    jobs = [task.enqueue(key, number) for number, key in enumerate(keys)]
-    shop.has("export", waiting=len(jobs))
-    assert shop.starts_nothing()
-    return jobs
 
 
 @pytest.mark.everyday

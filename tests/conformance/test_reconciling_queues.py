@@ -8,8 +8,7 @@ from dibs import Limit, Unique
 from dibs.brokers.reconciling import MergeGuard
 from dibs.brokers.sql.reconciling import reconciler
 from dibs.model.keys import read_keys
-from tests.conformance.deploying import HOUR, Deployments, ids
-from tests.conformance.test_reconciling import block
+from tests.conformance.deploying import HOUR, Deployments, block, ids
 from tests.support.waiting import until
 
 OLD, A, B = (Limit(name, running=100) for name in ("old", "a", "b"))

@@ -4,8 +4,7 @@ import pytest
 
 from dibs.operations.actions.cancelling import Cancellation
 from dibs.operations.flows.cancelling import cancel_flow
-from tests.conformance.flowing import Mill
-from tests.conformance.test_flow_reports import asking
+from tests.conformance.flowing import Mill, asking
 from tests.support.waiting import until
 
 

@@ -1,13 +1,13 @@
 """Start marks: a later delivery of a started attempt is told so, and no other one is."""
 
 import pytest
-from msgspec.structs import replace
 
 from dibs import Dead, Released, RetryIn
 from dibs.model.checkpoints import after_snooze
 from dibs.model.merging import refresh
 from dibs.model.start_marks import has_start_mark, with_start_mark, with_void_mark
 from tests.conformance.asking import a_run, life
+from tests.support.start_marks import marked
 from tests.support.waiting import TIMEOUT, job, receive
 
 pytestmark = pytest.mark.everyday
@@ -22,10 +22,6 @@ def take_job(world):
 
 def may_start(consumer, delivery):
     return not has_start_mark(delivery.message) and consumer.mark_start(delivery).result(TIMEOUT) == "stored"
-
-
-def marked(delivery):
-    return replace(delivery, message=with_start_mark(delivery.message))
 
 
 def test_only_the_first_delivery_that_asks_may_start(world):

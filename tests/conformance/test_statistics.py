@@ -8,25 +8,16 @@ import pytest
 
 from dibs.brokers.contract import Broker
 from dibs.ledger.statistics import MINUTE, Minute, PastRun
-from dibs.model.message import Message, now_ms
-from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn, Run
+from dibs.model.message import now_ms
+from dibs.outcome import Cancelled, Dead, Done, Released, RetryIn, Run
 from tests.conformance.asking import a_run
+from tests.support.settling import settle
 from tests.support.waiting import job, receive, until
 from tests.support.worlds import World
 
 pytestmark = pytest.mark.everyday("postgres")
 
 HOUR = 60 * MINUTE
-
-
-def settle(broker: Broker, *settled: tuple[Message, Outcome]) -> None:
-    """Hand over these jobs and settle them all in one batch."""
-    broker.send([message for message, _ in settled])
-    queues = list(dict.fromkeys(message.queue for message, _ in settled))
-    consumer = broker.consume(queues, limit=len(settled))
-    got = {each.message.id: each for each in receive(consumer, len(settled))}
-    consumer.settle([(got[message.id], outcome) for message, outcome in settled])
-    consumer.close()
 
 
 def total(broker: Broker, queue: str = "a") -> Minute:

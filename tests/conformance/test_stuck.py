@@ -6,25 +6,18 @@ import pytest
 
 from dibs import Dead, Dibs, Limit
 from dibs.model.message import now_ms
-from dibs.operations.reports.status import gather_app_status
-from dibs.operations.reports.stuck import Stuck, find_stuck
+from dibs.operations.reports.stuck import Stuck
 from tests.conformance.asking import snapshot
 from tests.conformance.flowing import Mill
 from tests.conformance.gated import Shop, work
+from tests.support.limited_jobs import HOUR, WEB, pause_key, stuck
 from tests.support.waiting import job, until
-
-HOUR = 3600.0
-WEB = Limit("web", running=1)
 
 
 @pytest.fixture
 def shop(app):
     with closing(Shop(app)) as made:
         yield made
-
-
-def stuck(app):
-    return find_stuck(app._view, gather_app_status(app))
 
 
 def oldest(app):
@@ -35,20 +28,6 @@ def oldest(app):
 def forecast(app):
     found = app.control.forecast("default")["default"]
     return found.trend, found.text
-
-
-def pause_key(shop, **options):
-    """Pause the key 7, and return the older of two jobs that wait for it."""
-    call = shop.task("call", limit=WEB.by("key"), **options)
-    shop.start(refused := call.enqueue(7))
-    shop.end(refused, Dead("failed", "HTTP 429", pause=HOUR))
-    shop.until(lambda: stuck(shop.app).paused_keys)
-    first = call.enqueue(7)
-    after = now_ms()
-    until(lambda: now_ms() > after)
-    call.enqueue(7)
-    shop.has("web", waiting=2)
-    return first
 
 
 def test_running_and_delayed_jobs_are_not_stuck(shop):

@@ -11,8 +11,8 @@ from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import MINUTE
 from dibs.model.message import now_ms
 from dibs.operations.reports.task_report import report_tasks
-from dibs.outcome import Cancelled, Dead, Done, Released, RetryIn, Run
-from tests.conformance.test_statistics import settle
+from dibs.outcome import Cancelled, Dead, Released, RetryIn, Run
+from tests.support.settling import done, settle
 from tests.support.waiting import job, until
 
 pytestmark = pytest.mark.everyday
@@ -20,10 +20,6 @@ pytestmark = pytest.mark.everyday
 
 def moment(ms):
     return dt.datetime.fromtimestamp(ms / 1000, dt.UTC)
-
-
-def done(task, started, duration, queue="a"):
-    return job(queue, task=task), Done(run=Run(started, started + duration))
 
 
 def start_worker(broker, release, started):

@@ -10,7 +10,6 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import pytest
@@ -21,54 +20,14 @@ from dibs.model.selection import EVERY
 from dibs.tools.chaos.processes import Processes
 from dibs.tools.chaos.tasks import NAMESPACE, PLAIN
 from tests.crash.node_keeper import kill_options
+from tests.support.chaos_runs import LIMITS, SLACK, assert_limits_held, chaos, start
 from tests.support.rabbit_node import Node
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.chaos]
 
-COMMAND = [sys.executable, "-P", "-m", "dibs", "chaos", "--json", "--patience", "60"]
 #: Each is made at least once in 25 seconds, and ten kills of an executor are planned.
 KINDS = {"executor", "supervisor", "session", "producer", "freeze", "stop", "everybody"}
-#: Seconds that a run may take on a loaded machine, besides those in which it makes faults.
-SLACK = 150
-#: A short run. Its first fault kills the owner, and its second an executor.
-LIMITS = ("--seconds", "8", "--jobs", "200", "--seed", "24", "--limits")
-
-
-def start(*arguments: str, directory: Path) -> subprocess.Popen[str]:
-    """Start chaos with a temporary directory of its own."""
-    former = signal.signal(
-        signal.SIGINT, signal.default_int_handler
-    )  # ignored, where the tests run in the background
-    try:
-        return subprocess.Popen(
-            [*COMMAND, *arguments],
-            env={**os.environ, "TMPDIR": str(directory)},
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-        )
-    finally:
-        signal.signal(signal.SIGINT, former)
-
-
-def chaos(*arguments: str, directory: Path, code: int = 0) -> dict[str, Any]:
-    """Run chaos to its end and return the report."""
-    with start(*arguments, directory=directory) as process:
-        try:
-            out, said = process.communicate(timeout=30 + SLACK)
-        except subprocess.TimeoutExpired:
-            process.terminate()
-            out, said = process.communicate(timeout=30)
-    print(said)  # pytest shows it where the test failed
-    assert process.returncode == code, said
-    report: dict[str, Any] = msgspec.json.decode(out)
-    assert report["told"] == report["done"] + sum(report["dead"].values()) + sum(
-        len(report[name]) for name in ("wrongly_dead", "lost", "open")
-    )
-    assert sum(report["completed"].values()) == report["done"]
-    assert sum(report["begun"].values()) == report["told"]
-    return report
 
 
 def workers_below(directory: Path) -> list[int]:
@@ -173,17 +132,6 @@ def test_a_late_duplicate_is_left_over_only_if_workers_cannot_empty_the_queue(
     )
 
     assert (ran.returncode, verdict in ran.stdout) == (code, True), ran.stdout + ran.stderr
-
-
-def assert_limits_held(report):
-    limits = report["limits"]
-    assert (report["lost"], limits["overlaps"], limits["missed_calls"], limits["blocked_keys"]) == ([], [], [], [])
-    assert (limits["keys"], limits["unique_keys"]) == (20, 8)
-    assert limits["jobs"] > 100
-    assert limits["full_keys"] > 0
-    series = report["series"]
-    assert (series["over_rate"], series["out_of_order"], series["stale"]) == ([], [], [])
-    assert min(series["rated_starts"], series["ordered_jobs"], series["debounced_runs"]) > 0
 
 
 @pytest.mark.timeout(30 + SLACK + 30)

@@ -1,27 +1,12 @@
 """A job that has run for five seconds continues after `kill -9` of its worker."""
 
-import re
-
 import pytest
 
-from dibs.model.checkpoints import read_saved
-from dibs.model.headers import CHECKPOINT
 from tests.crash import checkpoint_tasks
+from tests.support.rabbitmq.checkpoint_queues import find_queues, peek
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.parametrize("shared_world", ["rabbitmq"], indirect=True)
-
-
-def find_queues(stage, rabbit_node):
-    prefix = f"{stage.namespace}.dibs.checkpoint."
-    own = f'[["{prefix}", Rest, " "] || {{_, _, _, <<"{prefix}", Rest/binary>>}} <- rabbit_amqqueue:list_names()]'
-    return re.findall(r"[\w.]{20,}", rabbit_node.eval(f"binary_to_list(iolist_to_binary({own}))."))
-
-
-def peek(stage, queue):
-    with stage.world.channel() as channel:
-        _, _, body = channel.basic_get(queue)
-    return 0 if body is None else int(bytes(read_saved({CHECKPOINT: body.decode()}).values["last"]))
 
 
 @pytest.mark.parametrize("is_in_flow", [False, True])

@@ -7,28 +7,14 @@ import pytest
 
 from dibs.tools.chaos.account import Account
 from dibs.tools.chaos.flows import FlowCheck
-from dibs.tools.chaos.plan import Plan, orders_by_id
+from dibs.tools.chaos.plan import orders_by_id
 from dibs.tools.harness.event_log import Evidence
 from tests.crash.node_keeper import kill_options
-from tests.crash.test_chaos import SLACK, chaos, start
+from tests.support.chaos_runs import FLOWS, PLAN, SLACK, assert_flows_held, chaos, start
 from tests.support.rabbit_node import Node
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.timeout(30 + SLACK + 60), pytest.mark.long, pytest.mark.chaos]
-
-#: A short run. Its first fault kills the owner, and its second an executor.
-PLAN = Plan(seed=24, jobs=100, seconds=8, has_flows=True, limits="enforced")
-FLOWS = ("--flows", "--limits", "--seconds", str(PLAN.seconds), "--jobs", str(PLAN.jobs), "--seed", str(PLAN.seed))
-FAULTS = ("started_early", "wrong_arguments", "fanned_out_twice", "unfinished")
-
-
-def assert_flows_held(report):
-    flows = report["flows"]
-    assert (report["lost"], [job for name in FAULTS for job in flows[name]]) == ([], [])
-    assert flows["flows"] > 50
-    assert min(flows[name] for name in ("fan_outs", "failed", "replayed", "dropped", "cancelled")) > 0
-    assert report["covering"]["jobs"] > report["covering"]["keys"]
-    assert report["covering"]["blocked_keys"] == []
 
 
 def test_flows_end_rightly_under_kills_on_sqlite(tmp_path):

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import re
 import subprocess
 import sys
 import time
@@ -24,7 +23,9 @@ from dibs.model.keys import Keys, with_keys
 from dibs.tools.move.mover import Mover
 from tests.conformance.asking import status
 from tests.conformance.gated import API, Shop, work
+from tests.support.limited_jobs import limited
 from tests.support.rabbit_releases import RELEASE
+from tests.support.rabbitmq.permissions import documented_user
 from tests.support.remote import RemoteConsumer
 from tests.support.waiting import is_idle_while_full, job, receive, receive_nothing, until
 from tests.support.workers import ROOT
@@ -43,10 +44,6 @@ def app(world):
 def shop(app):
     with closing(Shop(app)) as made:
         yield made
-
-
-def limited(key="", queue="q", **fields):
-    return with_keys(job(queue, **fields), Keys(limit="api", by=key))
 
 
 def ids(deliveries):
@@ -398,16 +395,6 @@ def test_a_job_of_the_largest_size_passes_and_a_foreign_message_does_no_harm(wor
         consumer.declare_limits({"api": 1})
 
         assert [delivery.message for delivery in receive(consumer, 1)] == [sent]
-
-
-def documented_user(node, world, *rows):
-    text = (ROOT / "docs/production/rabbitmq.md").read_text()
-    cells = [re.findall(r"`(.*?)`", re.search(rf"(?m)^\| {row} \|.*", text)[0]) for row in rows]
-    configure, write, read = (
-        "|".join(column).replace("\\|", "|").replace("QUEUES", "default").replace("^", f"^{world.namespace}\\.")
-        for column in zip(*cells, strict=True)
-    )
-    return node.user(f"{world.namespace}{rows[0]}{len(rows)}", configure=configure, write=write, read=read)
 
 
 @pytest.mark.long

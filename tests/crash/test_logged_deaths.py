@@ -6,7 +6,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from tests.crash.test_gate_rabbitmq import documented_user
+from tests.support.rabbitmq.permissions import documented_user
 from tests.support.waiting import until
 from tests.support.workers import Worker
 from tests.support.worlds_rabbitmq import RabbitWorld

@@ -28,7 +28,7 @@ from dibs.tools.move.mover import Mover
 from dibs.tools.move.tally import MoveCounts
 from tests.conformance.asking import life
 from tests.crash.moving import EACH_END, POSTGRES_ROUTES, ROUTES, Route
-from tests.crash.test_broken_rabbitmq import operator
+from tests.crash.outages import operator
 from tests.support.proxy import Proxy
 from tests.support.rabbit_node import Node
 from tests.support.waiting import job, receive, until

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 import pytest
 
 from dibs.system.inheritance import NewDescriptors
-from tests.crash.test_preload import Shop
+from tests.support.preloading import Shop
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow

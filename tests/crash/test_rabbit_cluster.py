@@ -18,13 +18,12 @@ from dibs.errors import BrokerError
 from dibs.model.keys import Keys, with_keys
 from dibs.tools.chaos.tasks import NAMESPACE, PLAIN
 from dibs.tools.doctor.diagnosis import diagnose
-from tests.brokers.rabbitmq.test_checkpoint_queues import WARNING, new_job, store, take
+from tests.brokers.rabbitmq.checkpointing import WARNING, new_job, store, take
 from tests.conformance.saving import hand_over, save, saved, values
 from tests.crash.conftest import Stage
 from tests.crash.node_keeper import gate_leader, kill_options
-from tests.crash.test_broken_rabbitmq import Behind, are_done, assert_calm, assert_done, assert_told_in_time, operator
-from tests.crash.test_chaos import LIMITS, assert_limits_held, chaos
-from tests.crash.test_flow_chaos import FLOWS, assert_flows_held
+from tests.crash.outages import Behind, are_done, assert_calm, assert_done, assert_told_in_time, operator
+from tests.support.chaos_runs import FLOWS, LIMITS, assert_flows_held, assert_limits_held, chaos
 from tests.support.load import Load
 from tests.support.rabbit_cluster import Cluster
 from tests.support.rabbit_releases import RELEASE

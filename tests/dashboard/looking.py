@@ -103,3 +103,11 @@ def eye(browser: Browser, mode: Mode = "light", **options: Any) -> Iterator[Eye]
 def _say(url: str, found: dict[str, Any]) -> str:
     nodes = "\n".join(f"    {node['html'][:200]} {node['failureSummary'][:300]}" for node in found["nodes"][:4])
     return f"{url}: {found['id']}: {found['help']}\n{nodes}"
+
+
+def check(tab):
+    tab.wait_live()
+    tab.check_modes()
+    tab.check_access()
+    tab.switch("dark")
+    tab.check_access(colours_only=True)

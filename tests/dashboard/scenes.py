@@ -22,6 +22,32 @@ Traceback (most recent call last):
   File "/srv/shop/hooks.py", line 48, in deliver
     response = client.post(url, json=payload)
 ConnectionError: no answer within 10 s"""
+TASKS = """\
+import time
+from pathlib import Path
+from dibs import Dibs
+
+app = Dibs()
+
+
+@app.task(name="hang_once")
+def hang_once(path: str) -> None:
+    if not Path(path).exists():
+        Path(path).touch()
+        time.sleep(600)
+
+
+@app.task(name="slow")
+def slow(seconds: float) -> float:
+    time.sleep(seconds)
+    return seconds
+
+
+@app.task(name="fail", queue="fragile", retries=0)
+def fail(text: str) -> None:
+    raise ValueError(text)
+"""
+ODD = f"{IMAGE} &#+%{{}}{'w' * 100} "
 
 
 class Scene:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import re
+import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
+import httpx
 import uvicorn
 from starlette.types import ASGIApp
 
@@ -15,8 +18,12 @@ from dibs import Dibs
 from dibs.dashboard.access import Access
 from dibs.dashboard.mount import make_site
 from dibs.dashboard.site import Site
+from tests.cli.conftest import DIBS, Shell
+from tests.dashboard.scenes import Scene
 from tests.support.proxy import stop_accepting
 from tests.support.waiting import until
+
+TOKEN = "a token that is long enough"
 
 
 class _Server(uvicorn.Server):
@@ -64,3 +71,47 @@ def serving(application: ASGIApp) -> Iterator[str]:
         server.should_exit = True
         thread.join(60)
         assert not thread.is_alive()
+
+
+@contextmanager
+def visiting(scene: Scene, **options: object) -> Iterator[httpx.Client]:
+    """Yield a client with cookies of its own, as a browser would be."""
+    with (
+        served(scene.app, **options) as dashboard,
+        httpx.Client(base_url=dashboard.url, headers={"accept": "text/html"}, trust_env=False, timeout=60) as client,
+    ):
+        yield client
+
+
+@contextmanager
+def started(shell: Shell, *arguments: str, **env: str) -> Iterator[tuple[subprocess.Popen[str], str]]:
+    """Start it on any free port; yields its process and its address."""
+    with subprocess.Popen(
+        [*DIBS, "dashboard", "--bind", "127.0.0.1:0", *arguments],
+        cwd=shell.directory,
+        env={**shell.env, **env},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    ) as process:
+        try:
+            assert process.stdout is not None
+            said = process.stdout.readline()
+            found = re.search(r"at (http://\S+)/ shows", said)
+            assert found, said + (process.communicate()[1] if process.poll() is not None else "")
+            yield process, found[1]
+        finally:
+            process.kill()
+
+
+@contextmanager
+def client_of(app, **options):
+    with served(app, **options) as site, httpx.Client(base_url=site.url, trust_env=False, timeout=60) as client:
+        yield client
+
+
+def scrape(client):
+    return {
+        name: float(value)
+        for name, value in re.findall(r"^dibs_(.*) (\S+)$", client.get("/metrics").text, re.MULTILINE)
+    }

@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 import httpx
 import pytest
@@ -19,26 +17,8 @@ from dibs.dashboard.source import DataSource
 from dibs.outcome import Dead
 from tests.conformance.asking import a_run
 from tests.dashboard.scenes import Scene, busy
-from tests.dashboard.serving import served
-
-TOKEN = "a token that is long enough"
-
-
-@contextmanager
-def visiting(scene: Scene, **options: object) -> Iterator[httpx.Client]:
-    """Yield a client with cookies of its own, as a browser would be."""
-    with (
-        served(scene.app, **options) as dashboard,
-        httpx.Client(base_url=dashboard.url, headers={"accept": "text/html"}, trust_env=False, timeout=60) as client,
-    ):
-        yield client
-
-
-def token_of(page: str) -> str:
-    """Return what a page's forms carry."""
-    found = re.search(r'name="token" value="([0-9a-f]+)"', page)
-    assert found, page
-    return found[1]
+from tests.dashboard.serving import TOKEN, visiting
+from tests.support.dashboard_forms import token_of
 
 
 def paused(scene: Scene, queue: str = "default") -> bool:

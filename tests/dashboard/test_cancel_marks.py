@@ -7,9 +7,9 @@ import pytest
 
 from dibs import Dibs
 from tests.cli.conftest import Shell
-from tests.dashboard.test_job_actions import submit
-from tests.dashboard.test_schedules_and_limits import client_of
-from tests.operations.test_finding import add_tasks, send
+from tests.dashboard.serving import client_of
+from tests.support.dashboard_forms import submit
+from tests.support.searching import add_tasks, send
 
 pytestmark = pytest.mark.parametrize("world", ["rabbitmq"], indirect=True)
 

@@ -4,7 +4,7 @@ import httpx
 import pytest
 from playwright.sync_api import expect
 
-from tests.cli.test_checkpoints import snoozed
+from tests.conformance.saving import snoozed
 from tests.dashboard.looking import eye
 from tests.dashboard.serving import served
 

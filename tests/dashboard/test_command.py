@@ -5,9 +5,6 @@ from __future__ import annotations
 import re
 import signal
 import socket
-import subprocess
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import httpx
@@ -15,7 +12,8 @@ import pytest
 
 from dibs.cli.main import main
 from dibs.text.extras import install_command
-from tests.cli.conftest import DIBS, Shell
+from tests.cli.conftest import Shell
+from tests.dashboard.serving import started
 
 TOKEN = "a token that is long enough"
 
@@ -24,27 +22,6 @@ TOKEN = "a token that is long enough"
 def shell(tmp_path: Path) -> Shell:
     """A shell in an empty directory, on SQLite."""
     return Shell(tmp_path)
-
-
-@contextmanager
-def started(shell: Shell, *arguments: str, **env: str) -> Iterator[tuple[subprocess.Popen[str], str]]:
-    """Start it on any free port; yields its process and its address."""
-    with subprocess.Popen(
-        [*DIBS, "dashboard", "--bind", "127.0.0.1:0", *arguments],
-        cwd=shell.directory,
-        env={**shell.env, **env},
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-    ) as process:
-        try:
-            assert process.stdout is not None
-            said = process.stdout.readline()
-            found = re.search(r"at (http://\S+)/ shows", said)
-            assert found, said + (process.communicate()[1] if process.poll() is not None else "")
-            yield process, found[1]
-        finally:
-            process.kill()
 
 
 @pytest.mark.long

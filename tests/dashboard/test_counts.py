@@ -10,15 +10,13 @@ from playwright.sync_api import expect
 from dibs import Dibs, Unique
 from dibs.ledger.job_info import BODY_BYTES
 from dibs.outcome import Dead
-from tests.cli.test_rates import hold_back
 from tests.conformance.asking import snapshot
 from tests.conformance.flowing import Mill
-from tests.conformance.gated import Shop
-from tests.conformance.test_job_counts import fill
+from tests.conformance.gated import Shop, fill
 from tests.dashboard.looking import eye
-from tests.dashboard.serving import served
-from tests.dashboard.test_schedules_and_limits import client_of
-from tests.operations.test_finding import add_tasks, send
+from tests.dashboard.serving import client_of, served
+from tests.support.limited_jobs import hold_back
+from tests.support.searching import add_tasks, send
 from tests.support.waiting import receive, until
 
 

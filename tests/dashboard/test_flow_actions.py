@@ -4,8 +4,8 @@ import pytest
 
 from dibs import Unique
 from tests.conformance.flowing import Mill
-from tests.dashboard.test_operator import press, text_of
-from tests.dashboard.test_schedules_and_limits import client_of
+from tests.dashboard.serving import client_of
+from tests.support.dashboard_forms import press, text_of
 
 
 @pytest.mark.parametrize(

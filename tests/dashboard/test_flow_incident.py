@@ -3,12 +3,11 @@
 import pytest
 from playwright.sync_api import expect
 
-from tests.brokers.sql.test_flow_pictures import prune, with_letter
 from tests.conformance.flowing import Mill
 from tests.dashboard.looking import eye
-from tests.dashboard.serving import served
-from tests.dashboard.test_operator import press, text_of
-from tests.dashboard.test_schedules_and_limits import client_of
+from tests.dashboard.serving import client_of, served
+from tests.support.dashboard_forms import press, text_of
+from tests.support.flow_tables import prune, with_letter
 
 
 @pytest.fixture

@@ -5,9 +5,9 @@ from playwright.sync_api import expect
 
 from dibs.brokers.flows.table import FlowTable
 from tests.conformance.flowing import Mill
-from tests.dashboard.looking import eye
-from tests.dashboard.serving import served
-from tests.dashboard.test_schedules_and_limits import ODD, check, client_of
+from tests.dashboard.looking import check, eye
+from tests.dashboard.scenes import ODD
+from tests.dashboard.serving import client_of, served
 
 
 def batch(mill, size):

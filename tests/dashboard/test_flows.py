@@ -3,9 +3,9 @@
 from playwright.sync_api import expect
 
 from tests.conformance.flowing import Mill
-from tests.dashboard.looking import eye
-from tests.dashboard.serving import served
-from tests.dashboard.test_schedules_and_limits import ODD, check, client_of
+from tests.dashboard.looking import check, eye
+from tests.dashboard.scenes import ODD
+from tests.dashboard.serving import client_of, served
 
 
 def test_a_pending_job_that_stalls_leads_to_its_cause_and_replays_it(browser, scene):

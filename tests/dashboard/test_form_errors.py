@@ -6,9 +6,8 @@ from playwright.sync_api import expect
 
 from dibs.outcome import Dead
 from tests.dashboard.looking import eye
-from tests.dashboard.serving import served
-from tests.dashboard.test_job_actions import submit
-from tests.dashboard.test_schedules_and_limits import client_of
+from tests.dashboard.serving import client_of, served
+from tests.support.dashboard_forms import submit
 
 
 def parse(answer):

@@ -15,7 +15,7 @@ from dibs import Dibs
 from dibs.model.message import now_ms
 from tests.dashboard.scenes import Scene, busy
 from tests.dashboard.serving import served
-from tests.dashboard.test_access import token_of
+from tests.support.dashboard_forms import token_of
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from dibs.dashboard.access import Access
 from dibs.dashboard.suggestions import Target
 from tests.cli.conftest import Shell
 from tests.dashboard.scenes import busy
-from tests.dashboard.test_access import TOKEN, visiting
+from tests.dashboard.serving import TOKEN, visiting
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])

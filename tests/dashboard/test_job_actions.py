@@ -9,23 +9,12 @@ from playwright.sync_api import expect
 
 from dibs import Cron, Dibs
 from dibs.model.message import now_ms
-from tests.cli.test_rates import hold_back
 from tests.conformance.gated import Shop
 from tests.dashboard.looking import eye
-from tests.dashboard.serving import served
-from tests.dashboard.test_schedules_and_limits import client_of
-from tests.operations.test_finding import add_tasks, send
-from tests.support.waiting import until
-
-
-def submit(client, page, **more):
-    fields = {}
-    for name, value in re.findall(r'type="hidden"(?: form="act")? name="(\w+)" value="([^"]*)"', page.text):
-        fields.setdefault(name, []).append(html.unescape(value))
-    answer = client.post("/act", data=fields | more, follow_redirects=True)
-    answered = now_ms()
-    until(lambda: now_ms() > answered)
-    return answer
+from tests.dashboard.serving import client_of, served
+from tests.support.dashboard_forms import submit
+from tests.support.limited_jobs import hold_back
+from tests.support.searching import add_tasks, send
 
 
 def ids(app, status):

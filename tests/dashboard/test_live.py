@@ -12,37 +12,10 @@ from dibs import BrokerUnavailable, Dibs
 from dibs.model.selection import Selection
 from dibs.outcome import Dead, Done
 from tests.dashboard.looking import eye
-from tests.dashboard.scenes import Scene, a_run, busy
-from tests.dashboard.serving import served
-from tests.dashboard.test_access import TOKEN
+from tests.dashboard.scenes import TASKS, Scene, a_run, busy
+from tests.dashboard.serving import TOKEN, served
 from tests.support.waiting import until
 from tests.support.workers import Worker
-
-TASKS = """\
-import time
-from pathlib import Path
-from dibs import Dibs
-
-app = Dibs()
-
-
-@app.task(name="hang_once")
-def hang_once(path: str) -> None:
-    if not Path(path).exists():
-        Path(path).touch()
-        time.sleep(600)
-
-
-@app.task(name="slow")
-def slow(seconds: float) -> float:
-    time.sleep(seconds)
-    return seconds
-
-
-@app.task(name="fail", queue="fragile", retries=0)
-def fail(text: str) -> None:
-    raise ValueError(text)
-"""
 
 
 @pytest.fixture

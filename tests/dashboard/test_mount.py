@@ -12,7 +12,7 @@ from dibs.dashboard import dashboard
 from tests.dashboard.looking import eye
 from tests.dashboard.scenes import Scene, busy
 from tests.dashboard.serving import serving
-from tests.dashboard.test_access import token_of
+from tests.support.dashboard_forms import token_of
 
 TOKEN = "a token that is long enough"
 

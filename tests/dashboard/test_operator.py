@@ -1,7 +1,6 @@
 """The operator's questions on the pages: errors, tasks, ranges, releases, pauses, retries, stacks and the audit."""
 
 import datetime as dt
-import html
 import re
 from contextlib import closing
 
@@ -19,23 +18,10 @@ from dibs.model.message import now_ms
 from dibs.outcome import Dead, Done, Run
 from tests.dashboard.looking import eye
 from tests.dashboard.scenes import IMAGE, SCRIPT, TRACEBACK, a_run, busy, snapshot
-from tests.dashboard.serving import served
-from tests.dashboard.test_access import token_of, visiting
+from tests.dashboard.serving import served, visiting
+from tests.support.dashboard_forms import press, text_of, token_of
 
 OTHER_TRACEBACK = TRACEBACK.replace("ConnectionError", "KeyError")
-
-
-def text_of(answer):
-    assert answer.status_code == 200, answer.text
-    return " ".join(html.unescape(re.sub(r"<[^>]*>", "", answer.text.replace("</t", " </t"))).split())
-
-
-def press(client, do, **fields):
-    """Press a button and confirm with these fields. Returns the question, and the answer to the confirmation."""
-    question = client.post("/act", data={"token": token_of(client.get("/queues").text), "do": do})
-    kept = re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', question.text)
-    form = {name: html.unescape(value) for name, value in kept}
-    return text_of(question), client.post("/act", data={**form, "sure": "1", **fields})
 
 
 def release(scene, name, at):

@@ -10,7 +10,7 @@ from dibs.model.message import now_ms
 from dibs.outcome import Dead, Done, RetryIn, Run
 from tests.cli.conftest import Shell
 from tests.conformance.asking import snapshot
-from tests.dashboard.test_schedules_and_limits import client_of, scrape
+from tests.dashboard.serving import client_of, scrape
 from tests.support.waiting import job, receive, until
 
 pytestmark = pytest.mark.everyday

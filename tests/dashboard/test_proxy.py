@@ -11,9 +11,8 @@ from dibs.dashboard.access import Access
 from dibs.dashboard.mount import make_site
 from dibs.dashboard.root_path import below
 from tests.cli.conftest import Shell
-from tests.dashboard.serving import serving
-from tests.dashboard.test_access import TOKEN, token_of
-from tests.dashboard.test_command import started
+from tests.dashboard.serving import TOKEN, serving, started
+from tests.support.dashboard_forms import token_of
 
 BEARER = ("authorization", f"Bearer {TOKEN}")
 

@@ -16,8 +16,8 @@ from dibs.dashboard.actions import ACTIONS, Form
 from dibs.dashboard.source import DataSource
 from dibs.model.message import now_ms
 from tests.dashboard.looking import eye
+from tests.dashboard.scenes import TASKS
 from tests.dashboard.serving import served
-from tests.dashboard.test_live import TASKS
 from tests.support.rabbit_node import Node
 from tests.support.waiting import until
 from tests.support.workers import Worker

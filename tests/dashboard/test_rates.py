@@ -4,12 +4,11 @@ from contextlib import closing
 
 from playwright.sync_api import expect
 
-from tests.cli.test_rates import hold_back
 from tests.conformance.gated import Shop
-from tests.dashboard.looking import eye
-from tests.dashboard.serving import served
-from tests.dashboard.test_access import token_of
-from tests.dashboard.test_schedules_and_limits import check, client_of
+from tests.dashboard.looking import check, eye
+from tests.dashboard.serving import client_of, served
+from tests.support.dashboard_forms import token_of
+from tests.support.limited_jobs import hold_back
 
 
 def test_a_job_that_waits_for_a_rate_leads_to_its_limit_whose_rate_can_be_changed(browser, scene):

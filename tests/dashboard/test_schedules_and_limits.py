@@ -1,47 +1,24 @@
 """The pages and metrics of schedules and limits."""
 
 import re
-from contextlib import closing, contextmanager
+from contextlib import closing
 
-import httpx
 import pytest
 from playwright.sync_api import expect
 
 from dibs import Limit
 from dibs.model.message import now_ms
-from tests.cli.test_limits import block, open_app
 from tests.conformance.gated import Shop, work
-from tests.dashboard.looking import eye
-from tests.dashboard.scenes import IMAGE
-from tests.dashboard.serving import served
-from tests.dashboard.test_access import token_of
+from tests.dashboard.looking import check, eye
+from tests.dashboard.scenes import IMAGE, ODD
+from tests.dashboard.serving import client_of, scrape, served
+from tests.support.dashboard_forms import token_of
+from tests.support.limited_jobs import block
 from tests.support.stored_schedules import PAST, TICKS, record, store, store_each_status
 from tests.support.waiting import until
+from tests.support.worlds import open_app
 
 pytestmark = pytest.mark.everyday("postgres")
-
-ODD = f"{IMAGE} &#+%{{}}{'w' * 100} "
-
-
-@contextmanager
-def client_of(app, **options):
-    with served(app, **options) as site, httpx.Client(base_url=site.url, trust_env=False, timeout=60) as client:
-        yield client
-
-
-def scrape(client):
-    return {
-        name: float(value)
-        for name, value in re.findall(r"^dibs_(.*) (\S+)$", client.get("/metrics").text, re.MULTILINE)
-    }
-
-
-def check(tab):
-    tab.wait_live()
-    tab.check_modes()
-    tab.check_access()
-    tab.switch("dark")
-    tab.check_access(colours_only=True)
 
 
 @pytest.mark.long

@@ -11,9 +11,9 @@ from dibs.dashboard.columns import Axis
 from dibs.ledger.statistics import MINUTE
 from tests.conformance.flowing import Mill
 from tests.conformance.gated import Shop
-from tests.conformance.test_stuck import pause_key
 from tests.dashboard.scenes import a_run
 from tests.dashboard.serving import served
+from tests.support.limited_jobs import pause_key
 
 
 def read(url):

@@ -8,11 +8,11 @@ from playwright.sync_api import expect
 
 from dibs import Dibs
 from dibs.model.headers import TAGS
-from tests.cli.test_tags import bury
 from tests.dashboard.looking import eye
 from tests.dashboard.scenes import IMAGE, OVERRIDE
 from tests.dashboard.serving import served
-from tests.dashboard.test_access import token_of
+from tests.support.dashboard_forms import token_of
+from tests.support.searching import bury
 from tests.support.waiting import until
 
 

@@ -88,3 +88,11 @@ class Project:
 def project(tmp_path):
     with Project(tmp_path) as project:
         yield project
+
+
+def use_postgres(project, world, port):
+    project.configure(f"""
+        database.update(ENGINE="django.db.backends.postgresql", HOST="127.0.0.1", PORT={port})
+        database.update(NAME="{world.database}", USER="app")
+        backend["OPTIONS"] = {{"database": "default"}}
+    """)

@@ -4,7 +4,7 @@ import textwrap
 
 import pytest
 
-from tests.django.test_one_connection import use_postgres
+from tests.django.conftest import use_postgres
 from tests.support.pgbouncer import PgBouncer
 from tests.support.proxy import Proxy
 

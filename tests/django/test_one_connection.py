@@ -3,6 +3,7 @@
 import pytest
 
 from dibs.brokers.contract import Queue
+from tests.django.conftest import use_postgres
 from tests.support.pgbouncer import PgBouncer
 from tests.support.proxy import Proxy
 
@@ -16,14 +17,6 @@ class DatabaseWrapper(base.DatabaseWrapper):
     def get_connection_params(self):
         return super().get_connection_params() | dict(port={port}, dbname=os.environ["FOUND_DATABASE"], user="app")
 """
-
-
-def use_postgres(project, world, port):
-    project.configure(f"""
-        database.update(ENGINE="django.db.backends.postgresql", HOST="127.0.0.1", PORT={port})
-        database.update(NAME="{world.database}", USER="app")
-        backend["OPTIONS"] = {{"database": "default"}}
-    """)
 
 
 @pytest.mark.long

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.django.test_one_connection import use_postgres
+from tests.django.conftest import use_postgres
 
 pytestmark = pytest.mark.everyday
 

@@ -5,8 +5,8 @@ import re
 import pytest
 
 import dibs
+from tests.support.source_imports import MODULES, belongs_to, imports_of
 from tests.support.waiting import TIMEOUT
-from tests.test_floors import MODULES, belongs_to, imports_of
 
 
 def test_the_package_uses_only_the_public_api_with_named_exceptions():

@@ -29,10 +29,11 @@ from dibs import (
     UsageError,
     current_job,
 )
-from dibs.execution.run import Call, Unwatched
+from dibs.execution.run import Unwatched
 from dibs.model.checkpoints import CHECKPOINT_BYTES, read_saved, with_checkpoint
 from dibs.model.headers import CHECKPOINT
 from dibs.model.message import now_ms, without_headers
+from tests.support.running import job_of, run
 
 pytestmark = pytest.mark.core
 
@@ -62,19 +63,6 @@ def app():
     made = Dibs("memory://")
     yield made
     made.close()
-
-
-def run(app, message, watch=None):
-    begun, watch = app._runner().begin(message), watch or Unwatched()
-    if not isinstance(begun, Call):
-        return begun
-    return asyncio.run(begun.arun(watch)) if begun.is_async else begun.run(watch)
-
-
-def job_of(app, function, header=None, **options):
-    app._tasks.pop("walk", None)
-    message = app.task(name="walk", **options)(function).prepare().message
-    return message if header is None else with_checkpoint(message, header)
 
 
 def saved_in(message):

@@ -2,18 +2,24 @@
 
 import datetime as dt
 import pickle
+from contextlib import closing
 
 import pytest
 from msgspec.structs import replace
 
-from dibs import BadOption, Checkpoint, Limit, Retry, Snooze, current_job
+from dibs import BadOption, Checkpoint, Dibs, Limit, Retry, Snooze, current_job
 from dibs.execution.outcome_log import describe_failure
 from dibs.model.checkpoints import with_checkpoint
 from dibs.model.headers import SNOOZE_REASON
-from tests.execution.test_checkpoints import app, job_of, run
+from tests.support.running import job_of, run
 
-__all__ = ["app"]
 pytestmark = pytest.mark.core
+
+
+@pytest.fixture
+def app():
+    with closing(Dibs("memory://")) as made:
+        yield made
 
 
 def raising(error):

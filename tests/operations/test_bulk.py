@@ -16,9 +16,9 @@ from dibs.operations.counting import count_by_status
 from dibs.operations.finding import JobSearch
 from dibs.operations.search import select_jobs
 from dibs.outcome import Dead, Done, RetryIn
-from tests.dashboard.test_job_actions import submit
-from tests.dashboard.test_schedules_and_limits import client_of
-from tests.operations.test_finding import add_tasks, send
+from tests.dashboard.serving import client_of
+from tests.support.dashboard_forms import submit
+from tests.support.searching import add_tasks, send
 from tests.support.waiting import receive, until
 
 

@@ -6,18 +6,10 @@ from contextlib import closing
 import pytest
 
 from dibs import BadOption, Dibs
-from dibs.model.message import now_ms
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.finding import JobSearch
-from tests.support.waiting import job, until
-
-
-def add_tasks(app):
-    def work(customer_id, text="", *, urgent=False): ...
-
-    for name, options in {"plain": {}, "tagged": {"tags": "customer_id"}, "secret": {"private": True}}.items():
-        app.task(name=name, **options)(work)
-    return app
+from tests.support.searching import add_tasks, send
+from tests.support.waiting import job
 
 
 @pytest.fixture
@@ -25,13 +17,6 @@ def app(shared_world, monkeypatch):
     monkeypatch.setattr("dibs.brokers.tables.ledger.calls.AT_ONCE", 3)
     with closing(Dibs(shared_world.url, namespace=getattr(shared_world, "namespace", ""))) as app:
         yield add_tasks(app)
-
-
-def send(app, task, *args, delay=None, **kwargs):
-    sent = app.get_task(task).using(delay=delay).enqueue(*args, **kwargs)
-    enqueued = now_ms()
-    until(lambda: app.broker.ledger.find([sent.id]) and now_ms() > enqueued)
-    return sent.id
 
 
 def search(app, tags, *, limit=50, timeout=60, tasks=None, **filters):

@@ -9,8 +9,8 @@ import pytest
 from dibs import Dibs
 from dibs.ledger.job_info import JobSelection
 from tests.cli.conftest import Shell
-from tests.dashboard.test_job_actions import submit
-from tests.dashboard.test_schedules_and_limits import client_of
+from tests.dashboard.serving import client_of
+from tests.support.dashboard_forms import submit
 from tests.support.waiting import until
 from tests.support.workers import Worker
 

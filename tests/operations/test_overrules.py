@@ -10,9 +10,9 @@ from dibs.operations import batches
 from dibs.operations.actions import audit
 from dibs.operations.actions.cancelling import Cancellation
 from dibs.testing import Sandbox
-from tests.cli.test_limits import open_app
 from tests.conformance.gated import Shop, work
 from tests.support.waiting import until
+from tests.support.worlds import open_app
 
 
 @pytest.fixture

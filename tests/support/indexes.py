@@ -1,9 +1,17 @@
-"""What stands in an index of RabbitMQ's ledger."""
+"""Fills an index of RabbitMQ's ledger, and reads its tables."""
 
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
+
+from dibs.brokers.rabbitmq.ledger import entries
+from dibs.brokers.rabbitmq.ledger.entries import Entry
+from dibs.brokers.rabbitmq.ledger.index.index import Index
+from dibs.brokers.tables import queries
+from dibs.ledger.job_info import JobInfo
 
 _ASKED = {
     "dibs_jobs": "id, queue, state, priority, due, attempt, crashes, enqueued, keep, started, ended, worker, task, "
@@ -23,3 +31,15 @@ def content(path: Path) -> dict[str, list[tuple[object, ...]]]:
     }
     connection.close()
     return found
+
+
+def tell(made: Index, said: Sequence[Entry], *, at_a_time: int = 7) -> None:
+    """Have an index take in entries, so many to a message and a message at a time."""
+    for start in range(0, len(said), at_a_time):
+        made.apply([(made.next, entries.encode(said[start : start + at_a_time]))])
+
+
+def info(made: Index, job_id: str) -> JobInfo | None:
+    """Return what an index says of a job."""
+    with closing(sqlite3.connect(made.path)) as connection:
+        return queries.job(connection, job_id)

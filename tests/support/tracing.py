@@ -17,3 +17,19 @@ def tracing(trace):
         sys.settrace(former)
         if was_enabled:
             gc.enable()
+
+
+def interrupt_every_line(call, handler):
+    """Run `handler` before each line of the broker that `call` reaches, as a signal could."""
+    seen = set()
+
+    def trace(frame, event, _):
+        if not frame.f_globals.get("__name__", "").startswith("dibs.brokers"):
+            return None
+        if event == "line" and (frame.f_code, frame.f_lineno) not in seen:
+            seen.add((frame.f_code, frame.f_lineno))
+            handler()
+        return trace
+
+    with tracing(trace):
+        call()

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import Any, Protocol
 
+from dibs import Dibs
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker
 
@@ -57,3 +59,12 @@ class MemoryWorld:
 
     def close(self) -> None:
         """Do nothing."""
+
+
+def open_app(world, shell=None):
+    """Return an app in this world, and point the shell to it."""
+    namespace = getattr(world, "namespace", "")
+    if shell:
+        (shell.directory / "bare.py").write_text(f"import dibs\napp = dibs.Dibs(namespace={namespace!r})")
+        shell.env |= {"DIBS_URL": world.url, "DIBS_APP": "bare:app"}
+    return closing(Dibs(world.url, namespace=namespace))

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.test_floors import MODULES, all_imports, belongs_to
+from tests.support.source_imports import MODULES, all_imports, belongs_to
 
 EXEMPT = ("dibs.system", "dibs.tools.chaos")
 MODULES_OF_POSIX = {"fcntl", "termios", "tty", "pty", "resource", "pwd", "grp", "_posixsubprocess"}

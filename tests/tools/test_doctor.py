@@ -15,9 +15,8 @@ from dibs.tools.doctor.diagnosis import diagnose
 from dibs.tools.doctor.finding import count
 from dibs.tools.doctor.overdue import compare
 from dibs.tools.doctor.snapshot import DoctorSnapshot, gather
+from tests.support.infos import NOW, a_job, a_queue
 from tests.tools.top.views import worker
-
-NOW = 1_800_000_000_000
 
 
 def scene(server: ServerFacts | None = None, **changes: object) -> DoctorSnapshot:
@@ -27,16 +26,6 @@ def scene(server: ServerFacts | None = None, **changes: object) -> DoctorSnapsho
 
 def names(looked: DoctorSnapshot) -> list[str]:
     return [finding.name for finding in diagnose(looked)]
-
-
-def a_job(**fields: object) -> JobInfo:
-    given = {"id": "j", "task": "t", "queue": "a", "status": "ready", "priority": 0, "attempt": 1} | fields
-    return msgspec.convert(given, JobInfo)
-
-
-def a_queue(**fields: object) -> QueueInfo:
-    given = {"name": "a", "ready": 0, "running": None, "delayed": None, "dead": 0, "consumers": 1} | fields
-    return msgspec.convert(given, QueueInfo)
 
 
 def a_server(**changes: object) -> ServerFacts:

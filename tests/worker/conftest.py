@@ -5,7 +5,7 @@ import textwrap
 
 import pytest
 
-from dibs import Dibs
+from dibs import Dibs, JobFailed
 from dibs.model.message import Message
 from tests.support.workers import Worker
 
@@ -25,6 +25,24 @@ MODES = {
     "loop": ("@task\nasync def idle(): ...\n", ("-c", "3")),
     "beside-loop": ("@task\nasync def idle(): ...\n", ()),
 }
+STOCK = """
+import sqlite3
+
+@app.on_start
+def connect():
+    global db
+    db = sqlite3.connect(":memory:")
+
+@task
+def count():
+    return db.execute("SELECT 1").fetchone()[0]
+
+@task
+async def fetch():
+    global loop
+    loop = asyncio.get_running_loop()
+    return count()
+"""
 
 
 class Project:
@@ -70,3 +88,9 @@ def project(tmp_path):
     made = Project(tmp_path)
     yield made
     made.app.close()
+
+
+def error_of(job):
+    with pytest.raises(JobFailed):
+        job.result(timeout=60)
+    return job.info().error

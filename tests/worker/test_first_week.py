@@ -2,33 +2,8 @@
 
 import pytest
 
-from dibs import JobFailed
 from tests.support.waiting import until
-
-STOCK = """
-import sqlite3
-
-@app.on_start
-def connect():
-    global db
-    db = sqlite3.connect(":memory:")
-
-@task
-def count():
-    return db.execute("SELECT 1").fetchone()[0]
-
-@task
-async def fetch():
-    global loop
-    loop = asyncio.get_running_loop()
-    return count()
-"""
-
-
-def error_of(job):
-    with pytest.raises(JobFailed):
-        job.result(timeout=60)
-    return job.info().error
+from tests.worker.conftest import STOCK, error_of
 
 
 def test_with_one_slot_plain_and_async_tasks_use_what_the_start_has_made(project):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.worker.test_first_week import STOCK, error_of
+from tests.worker.conftest import STOCK, error_of
 
 WORK = (
     STOCK

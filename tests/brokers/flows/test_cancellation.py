@@ -9,7 +9,7 @@ from dibs.brokers.flows.records import following
 from dibs.brokers.flows.table import FlowTable
 from dibs.brokers.tables.schema import FLOW_ADDITIONS
 from tests.brokers.flows.model import fan_out
-from tests.brokers.flows.test_table import member
+from tests.support.flow_tables import member
 
 
 def random_flow(dice):

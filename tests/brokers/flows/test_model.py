@@ -1,20 +1,12 @@
 """The tables of flows against a model that computes each state from all records."""
 
-import sqlite3
 from collections import Counter
-from contextlib import closing, contextmanager
 
 import pytest
 
 from dibs.brokers.flows import records
-from dibs.brokers.flows.table import HoldingFlowTable
 from tests.brokers.flows.model import batches, expected, random_records
-
-
-@contextmanager
-def new_table():
-    with closing(sqlite3.connect(":memory:")) as connection:
-        yield HoldingFlowTable(connection)
+from tests.support.flow_tables import new_table
 
 
 def states(table):

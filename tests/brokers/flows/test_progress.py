@@ -8,7 +8,7 @@ from dibs import Progress
 from dibs.brokers.flows.records import Record
 from dibs.brokers.flows.table import HoldingFlowTable
 from tests.brokers.flows.model import fan_out
-from tests.brokers.flows.test_model import new_table
+from tests.support.flow_tables import new_table
 
 
 def test_progress_counts_all_jobs_below_also_in_a_dump_that_a_record_overtakes():

@@ -14,6 +14,7 @@ from dibs.brokers.tables import schema
 from dibs.ledger.job_info import Progress
 from dibs.model.flows import InputEnd, Stencil, with_membership
 from dibs.model.message import Message
+from tests.support.flow_tables import member
 
 
 @pytest.fixture
@@ -32,11 +33,6 @@ def table(connection):
 def holding():
     with closing(sqlite3.connect(":memory:")) as connection:
         yield HoldingFlowTable(connection)
-
-
-def member(job, *needs, any_end=(), flow="f", version=1):
-    inputs = (*((name, True, True) for name in needs), *((name, False, True) for name in any_end))
-    return Record(job, flow, version, "pending" if inputs else "ready", 1, b"call", "", "task", "q", inputs)
 
 
 def end(job, state="done", at=2, **more):

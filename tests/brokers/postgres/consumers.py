@@ -68,3 +68,12 @@ def hold(world, *, port=None):
 
 def status(world, delivery):
     return world.open().ledger.job(delivery.message.id).status
+
+
+def advisory_locks(world):
+    query = "SELECT 1 FROM pg_locks JOIN pg_database ON oid = database WHERE locktype = 'advisory' AND datname = %s"
+    return len(world.sql(query + " AND objsubid = 1 AND mode = 'ExclusiveLock'", [world.database]))
+
+
+def make_steady(world):
+    world.sql("UPDATE dibs.dibs_sessions SET steady = steady - interval '2 hours'")

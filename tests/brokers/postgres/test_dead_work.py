@@ -5,9 +5,7 @@ import pytest
 from dibs.model.error_groups import kind_of
 from dibs.model.message import now_ms
 from dibs.model.selection import Selection
-from tests.brokers.sql.test_error_counts import die
-from tests.conformance.test_errors import listed, report
-from tests.support.errors import traceback_of
+from tests.support.errors import die, listed, report, traceback_of
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.everyday

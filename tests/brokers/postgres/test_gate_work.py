@@ -1,26 +1,21 @@
 """What unique and limited jobs cost on PostgreSQL, in round trips and pages."""
 
-import math
+# ruff: noqa: F811 -- imported fixtures
 from itertools import pairwise
 from statistics import median
 
 import pytest
 
 from dibs import Done, Released
-from dibs.brokers.postgres import shared_session
-from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
-from dibs.brokers.sql.consumer import pruner
-from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.gate import merges
-from dibs.brokers.sql.ledger import recorder
 from dibs.brokers.sql.schedules import scheduler
 from tests.brokers.postgres.clerks import outlast_transactions
+from tests.brokers.postgres.costs import TABLES, connection_of, round_trips, session, shop, total  # noqa: F401
 from tests.brokers.postgres.gate_races import HOUR, open_shop_fixture, race_fixture  # noqa: F401
 from tests.support.waiting import receive
 
 pytestmark = pytest.mark.everyday
 
-_TABLES = ("dibs.dibs_calls", "dibs.dibs_states", "dibs.dibs_waiting")
 _ENTRIES = "SELECT sum(pg_stat_get_tuples_returned(oid)) FROM pg_class WHERE relnamespace = 'dibs'::regnamespace"
 _PAGES = """
 SELECT sum(heap_blks_hit + heap_blks_read + idx_blks_hit + idx_blks_read) FROM pg_statio_user_tables
@@ -28,24 +23,10 @@ WHERE relname IN ('dibs_states', 'dibs_waiting')
 """
 
 
-@pytest.fixture
-def shop(open_shop, monkeypatch):
-    monkeypatch.setattr(pruner, "_EVERY", math.inf)
-    monkeypatch.setattr(recorder, "_WRITE_AFTER", math.inf)
-    monkeypatch.setattr(shared_session, "_TRUST", math.inf)
-    return open_shop()
-
-
 def run(shop, count):
     got = receive(shop.consumer, count)
     assert len(got) == count
     shop.consumer.settle([(each, Done(None)) for each in got])
-
-
-def round_trips(connection, action):
-    before = connection.round_trips
-    action()
-    return connection.round_trips - before
 
 
 @pytest.mark.parametrize("calls", [1, 40])
@@ -78,31 +59,6 @@ def test_the_round_trips_of_a_claim_do_not_grow_with_its_keys(shop):
     assert min(costs) <= 5, costs  # the consumer's periodic checks use the same connection
 
 
-@pytest.fixture
-def session(shop, postgres_world):
-    """The session of a consumer that runs on the test's thread. No table is vacuumed unasked."""
-    for table in _TABLES:
-        postgres_world.sql(f"ALTER TABLE {table} SET (autovacuum_enabled = off)")
-    made = PostgresWorkerSession(shop.app.broker._engine._database, ["default"], None)
-    shop.stop(shop.consumer)
-    shop.consumer = SqlConsumer(made, ["default"], prefix="")
-    shop.consumers.append(shop.consumer)
-    return made
-
-
-def total(world, query, *connections):
-    """Return a sum of the server's statistics, after these connections have reported theirs."""
-    for connection in connections:
-        for statement in ("SELECT pg_stat_force_next_flush()", "SELECT 1"):
-            connection.execute(statement).fetchall()
-    return int(world.sql(query)[0][0])
-
-
-def connection_of(shop):
-    with shop.app.broker._engine.session() as session:
-        return session.connection
-
-
 @pytest.mark.long
 def test_no_step_reads_other_jobs_though_the_statistics_date_from_empty_tables(shop, session, postgres_world):
     def fill():
@@ -114,7 +70,7 @@ def test_no_step_reads_other_jobs_though_the_statistics_date_from_empty_tables(s
 
     fill()
     shop.app.control.purge("default", "delayed")
-    postgres_world.sql(f"VACUUM (ANALYZE, TRUNCATE false) {', '.join(_TABLES)}")  # the pages stay
+    postgres_world.sql(f"VACUUM (ANALYZE, TRUNCATE false) {', '.join(TABLES)}")  # the pages stay
     fill()
     outlast_transactions(postgres_world)
     job = shop.skipping.enqueue(1)

@@ -10,7 +10,14 @@ from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
 from dibs.brokers.sql.workers import CLAIM_BITS
 from dibs.errors import ReceiptLost
 from dibs.outcome import Done
-from tests.brokers.postgres.consumers import hold, let_judge_fixture, long_lease_fixture, status  # noqa: F401
+from tests.brokers.postgres.consumers import (  # noqa: F401
+    advisory_locks,
+    hold,
+    let_judge_fixture,
+    long_lease_fixture,
+    make_steady,
+    status,
+)
 from tests.conformance.asking import snapshot
 from tests.support.proxy import Proxy
 from tests.support.remote import RemoteConsumer
@@ -21,15 +28,6 @@ pytestmark = [pytest.mark.usefixtures("long_lease"), pytest.mark.everyday]
 
 def end_first_lease(world):
     world.sql("UPDATE dibs.dibs_sessions SET lease = '1 ms' WHERE worker = 1")
-
-
-def advisory_locks(world):
-    query = "SELECT 1 FROM pg_locks JOIN pg_database ON oid = database WHERE locktype = 'advisory' AND datname = %s"
-    return len(world.sql(query + " AND objsubid = 1 AND mode = 'ExclusiveLock'", [world.database]))
-
-
-def make_steady(world):
-    world.sql("UPDATE dibs.dibs_sessions SET steady = steady - interval '2 hours'")
 
 
 def reconnected_judge(world, proxy):

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs, Limit
-from tests.brokers.postgres.test_wakeups import heard_before_a_last_word, listener  # noqa: F401
+from tests.brokers.postgres.conftest import heard_before_a_last_word
 from tests.support.waiting import job
 
 pytestmark = [pytest.mark.long, pytest.mark.sweep]
@@ -15,7 +15,7 @@ KEYED = [{"unique": True}, {"limit": Limit("each", ordered=True).by("number")}]
 
 
 @pytest.mark.parametrize("calls", [1, 100])
-def test_a_transaction_wakes_many_queues_with_few_locks(postgres_world, listener, calls):  # noqa: F811
+def test_a_transaction_wakes_many_queues_with_few_locks(postgres_world, listener, calls):
     broker, names = postgres_world.open(), [f"export-{number}" for number in range(100)]
     with closing(postgres_world.connect(autocommit=False)) as caller:
         for first in range(calls):

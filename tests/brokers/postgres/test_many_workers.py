@@ -8,8 +8,11 @@ from dibs.brokers.postgres.consumer import liveness
 from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
 from dibs.brokers.sql.schedules.scheduler import SqlScheduler
 from dibs.schedules.registrations import Member
-from tests.brokers.postgres.consumers import long_lease_fixture  # noqa: F401
-from tests.brokers.postgres.test_liveness import advisory_locks, make_steady
+from tests.brokers.postgres.consumers import (
+    advisory_locks,
+    long_lease_fixture,  # noqa: F401
+    make_steady,
+)
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("long_lease")

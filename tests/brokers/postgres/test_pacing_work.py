@@ -7,8 +7,8 @@ import pytest
 from dibs import Done, Limit, Unique
 from dibs.brokers.sql.gate.ordering import OrderCheck
 from tests.brokers.postgres.clerks import outlast_transactions
+from tests.brokers.postgres.costs import connection_of, round_trips, session, shop, total  # noqa: F401
 from tests.brokers.postgres.gate_races import HOUR, open_shop_fixture, race_fixture  # noqa: F401
-from tests.brokers.postgres.test_gate_work import connection_of, round_trips, session, shop, total  # noqa: F401
 from tests.support.waiting import receive
 
 pytestmark = pytest.mark.everyday

@@ -11,8 +11,7 @@ from dibs.brokers.postgres.consumer import liveness
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.libpq import login
 from dibs.outcome import Done
-from tests.brokers.postgres.consumers import HOUR, hold, let_judge_fixture, long_lease_fixture, status  # noqa: F401
-from tests.brokers.postgres.test_liveness import advisory_locks
+from tests.brokers.postgres.consumers import HOUR, advisory_locks, hold, let_judge_fixture, long_lease_fixture, status  # noqa: F401
 from tests.support.proxy import Proxy
 from tests.support.waiting import job, receive, until
 

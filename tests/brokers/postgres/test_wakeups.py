@@ -5,29 +5,12 @@ from contextlib import closing
 import pytest
 
 from dibs.brokers.postgres import wakeups
+from tests.brokers.postgres.conftest import heard_before_a_last_word
 from tests.brokers.postgres.consumers import hold, long_lease_fixture, no_polling_fixture  # noqa: F401
 from tests.conformance.asking import cancel_what_is_asked
 from tests.support.waiting import TIMEOUT, job, receive, until
 
 pytestmark = [pytest.mark.usefixtures("long_lease"), pytest.mark.everyday]
-
-
-def heard_before_a_last_word(world, listener):
-    world.sql("NOTIFY dibs, 'last'")
-    heard = []
-    for notification in listener.notifies(timeout=TIMEOUT):
-        if notification.payload == "last":
-            break
-        heard.append(notification.payload)
-    return heard
-
-
-@pytest.fixture
-def listener(postgres_world):
-    postgres_world.open().send([job("a")])
-    with closing(postgres_world.connect()) as connection:
-        connection.execute("LISTEN dibs")
-        yield connection
 
 
 @pytest.mark.usefixtures("no_polling")

@@ -7,9 +7,10 @@ import pytest
 from dibs.brokers.rabbitmq.queues.consumer import checkpoint_queues, checkpoints, start_marks
 from dibs.brokers.rabbitmq.queues.consumer.checkpoint_queues import queue_of
 from dibs.brokers.rabbitmq.queues.topology import Names
-from tests.brokers.rabbitmq.test_checkpoint_queues import kill, queues, start, store, take
-from tests.brokers.rabbitmq.test_start_marks import mark
+from tests.brokers.rabbitmq.checkpointing import kill, start, store, take
 from tests.conformance.saving import values
+from tests.support.rabbitmq.checkpoint_queues import queues
+from tests.support.start_marks import mark
 from tests.support.waiting import job, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 

@@ -17,15 +17,14 @@ from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.model.keys import Keys, with_keys
 from dibs.model.message import now_ms
 from dibs.model.pauses import PausedTask
-from tests.brokers.rabbitmq.test_renewal import hurry, relax
+from tests.brokers.rabbitmq.checkpointing import KINDS, WARNING, kill, new_job, start, store, take, until_written
 from tests.conformance.asking import a_run, life, see_cancelled
-from tests.conformance.saving import hand_over, resumable, save, saved, values
-from tests.conformance.test_half_done_merges import ONE, SKIP, LongJobs
+from tests.conformance.deploying import ONE, SKIP, LongJobs
+from tests.conformance.saving import hand_over, save, saved, values
+from tests.support.rabbitmq.checkpoint_queues import queues
+from tests.support.rabbitmq.timeouts import hurry, relax
 from tests.support.waiting import job, receive, receive_nothing, until
 from tests.support.worlds_rabbitmq import RabbitWorld, break_channel
-
-WARNING = "Checkpoints of running jobs cannot be kept"
-KINDS = {"plain": None, "unique": Keys(unique="a"), "limited": Keys(limit="api", running=1)}
 
 
 @pytest.fixture
@@ -34,57 +33,6 @@ def world(rabbit_node, monkeypatch):
     world = RabbitWorld(rabbit_node)
     yield world
     world.close()
-
-
-def new_job(kind="plain", **fields):
-    message = resumable(**{"enqueued": now_ms(), **fields})
-    return message if KINDS[kind] is None else with_keys(message, KINDS[kind])
-
-
-def take(broker, count=1):
-    consumer = broker.consume(["a"], limit=count)
-    held = receive(consumer, count)
-    consumer.receive(0)
-    assert len(held) == count
-    return consumer, *held
-
-
-def start(world, kind="plain", **fields):
-    broker = world.open()
-    broker.send([new_job(kind, **fields)])
-    return broker, *take(broker)
-
-
-def store(consumer, delivery, **new):
-    """Save, and wait for the server's confirm."""
-    delivery = save(consumer, delivery, **new)
-    until_written(consumer, delivery)
-    return delivery
-
-
-def until_written(consumer, delivery):
-    flushed = threading.Event()
-    consumer._checkpoints._link().post(flushed.set)
-    until(lambda: flushed.is_set() and consumer._checkpoints.jobs[delivery.receipt].queue.unwritten is None)
-
-
-def kill(consumer):
-    """Drop a consumer's connections without a word."""
-    consumer.is_closed = True
-    for held in consumer._checkpoints.jobs.values():
-        if held.writing is not None:
-            held.writing.cancel()
-    participant = consumer._participant
-    if participant is not None:
-        participant.close()
-    consumer._receiver.link.close(is_heard=False)
-    consumer._mailbox.close()
-
-
-def queues(world):
-    """Return the namespace's queues of checkpoints."""
-    is_own = f'binary:match(element(4, Name), <<"{world.stored("dibs.checkpoint.")}">>) =/= nomatch'
-    return int(world._node.eval(f"length([Name || Name <- rabbit_amqqueue:list_names(), {is_own}])."))
 
 
 def has_queue(world, published):

@@ -9,14 +9,15 @@ import pika
 import pytest
 
 from dibs.brokers import connect
-from dibs.brokers.contract import Broker, Queue
+from dibs.brokers.contract import Queue
 from dibs.brokers.rabbitmq.admin.dead_scan import DeadScan
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.url import parse
 from dibs.errors import BrokerBusy
-from dibs.model.selection import EVERY, Selection
+from dibs.model.selection import Selection
 from dibs.outcome import Dead
 from tests.support.rabbit_node import Node
+from tests.support.rabbitmq.letters import lay, open_empty, seen
 from tests.support.waiting import TIMEOUT, receive, receive_exactly, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 from tests.support.worlds_sqlite import Process
@@ -32,32 +33,6 @@ def world(rabbit_node: Node) -> Iterator[RabbitWorld]:
     world = RabbitWorld(rabbit_node)
     yield world
     world.close()
-
-
-def lay(world: RabbitWorld, count: int) -> list[str]:
-    """Put so many dead letters into queue "a" as another client would, and return their ids."""
-    ids = [f"{number:05}" for number in range(count)]
-    with world.channel() as channel:
-        for number, job_id in enumerate(ids):
-            reason = "crashed" if number % 2 else "failed"
-            properties = pika.BasicProperties(
-                message_id=job_id, delivery_mode=2, headers={"dibs-reason": reason, "dibs-error": "boom"}
-            )
-            channel.basic_publish("", world.stored("a.dead"), b"x" * 100, properties)
-        until(lambda: channel.queue_declare(world.stored("a.dead"), passive=True).method.message_count == count)
-    return ids
-
-
-def seen(broker: Broker, selection: Selection = EVERY) -> list[str]:
-    """Return the ids of all dead letters that are meant."""
-    return [letter.message.id for letter in broker.each_dead("a", selection)]
-
-
-def open_empty(world: RabbitWorld) -> Broker:
-    """Return a handle, with the queue "a" made."""
-    broker = world.open()
-    broker.declare([Queue(name="a")])
-    return broker
 
 
 def test_ten_thousand_are_listed_replayed_and_dropped_by_the_letter(world: RabbitWorld) -> None:

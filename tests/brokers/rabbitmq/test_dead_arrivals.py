@@ -11,7 +11,7 @@ from dibs.brokers.rabbitmq.admin import dead_scan
 from dibs.brokers.rabbitmq.admin.browser import Browser
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.model.selection import Selection
-from tests.brokers.rabbitmq.test_dead import lay, open_empty, seen
+from tests.support.rabbitmq.letters import lay, open_empty, seen
 from tests.support.waiting import TIMEOUT, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 

@@ -5,7 +5,6 @@ import re
 from contextlib import closing
 from decimal import Decimal
 
-import pika
 import pytest
 
 from dibs.brokers import connect
@@ -13,8 +12,8 @@ from dibs.brokers.contract import Queue
 from dibs.brokers.rabbitmq.admin.copier import Copier
 from dibs.errors import AccessRefused, BrokerBusy
 from dibs.model.selection import Selection
-from tests.brokers.rabbitmq.test_dead import lay, open_empty, seen
 from tests.support.rabbit_releases import RELEASE
+from tests.support.rabbitmq.letters import lay, open_empty, publish, seen
 from tests.support.waiting import job, receive, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 
@@ -32,13 +31,6 @@ def open_limited(world, arguments, queue="a.dead"):
     with world.channel() as channel:
         channel.queue_declare(world.stored(queue), durable=True, arguments={"x-queue-type": "quorum"} | arguments)
     return open_empty(world)
-
-
-def publish(world, *properties):
-    with world.channel() as channel:
-        channel.confirm_delivery()
-        for each in properties:
-            channel.basic_publish("", world.stored("a.dead"), b"x", pika.BasicProperties(**each))
 
 
 @pytest.mark.parametrize("setup", ["plain quorum queue", "policy"])

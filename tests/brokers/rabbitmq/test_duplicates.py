@@ -6,8 +6,7 @@ import pytest
 
 from dibs.brokers.rabbitmq.admin import dead_scan
 from dibs.errors import BrokerError
-from tests.brokers.rabbitmq.test_dead import open_empty, seen
-from tests.brokers.rabbitmq.test_delivery_limit import publish
+from tests.support.rabbitmq.letters import open_empty, publish, seen
 from tests.support.waiting import until
 from tests.support.worlds_rabbitmq import RabbitWorld
 

@@ -9,7 +9,8 @@ import pytest
 from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Dropped, FanOut, Purged, Replayed
 from dibs.brokers.rabbitmq.ledger.index.index import Index
 from dibs.ledger.job_info import Progress
-from tests.brokers.rabbitmq.test_index import NOW, handed_over, info, over, tell
+from tests.support.indexes import info, tell
+from tests.support.rabbitmq.entries import NOW, handed_over, over
 
 GATED = '{"dibs-gated":true}'
 LATER = NOW + 3_600_000

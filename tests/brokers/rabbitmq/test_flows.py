@@ -21,7 +21,7 @@ from dibs.model.selection import EVERY
 from dibs.outcome import RetryIn
 from tests.conformance.asking import a_run, status
 from tests.conformance.flowing import Mill
-from tests.crash.test_gate_rabbitmq import documented_user
+from tests.support.rabbitmq.permissions import documented_user
 from tests.support.waiting import TIMEOUT, receive, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 

@@ -7,17 +7,16 @@ import pytest
 
 from dibs.brokers.contract import Queue
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.entries import Ended, Enqueued, ReleaseSeen
+from dibs.brokers.rabbitmq.ledger.entries import ReleaseSeen
 from dibs.brokers.rabbitmq.ledger.index import index
 from dibs.brokers.rabbitmq.ledger.index.index import Index
 from dibs.model.message import new_id, now_ms
 from dibs.operations.reports.errors import find_errors
-from tests.brokers.rabbitmq.test_reading import handed_over, ids, ledger_of, open_at, write
+from tests.support.rabbitmq.entries import HOUR, ended, enqueued
+from tests.support.rabbitmq.ledgers import handed_over, ids, ledger_of, open_at, write
 from tests.support.waiting import until
 from tests.support.worlds_rabbitmq import RabbitWorld
 from tests.tools.doctor.looking import found, look
-
-HOUR = 3_600_000
 
 
 @pytest.fixture
@@ -32,22 +31,6 @@ def url(world):
     url = f"{world.url}?ledger_bytes=1000000"
     open_at(world, url).ledger.refresh()
     return url
-
-
-def enqueued(at, keep=24 * HOUR):
-    return Enqueued(new_id(), "a", "t", at, None, None, 4, keep, False, b"{}")
-
-
-def ended(job, outcome, at, **fields):
-    fields |= {
-        "started": at,
-        "ended": at,
-        "enqueued": job.enqueued,
-        "keep": job.keep,
-        "crashes": 0,
-        "is_private": False,
-    }
-    return Ended(id=job.id, queue="a", task="t", at=at, outcome=outcome, worker="w", attempt=1, **fields)
 
 
 def read_once(world, url):

@@ -43,9 +43,10 @@ from dibs.errors import (
 from dibs.model.backoff import Backoff
 from dibs.model.message import new_id
 from dibs.outcome import Dead, Done, RetryIn
-from tests.brokers.rabbitmq.test_ledger import wait_for_confirms
 from tests.support.proxy import Proxy
 from tests.support.rabbit_node import Node
+from tests.support.rabbitmq.ledgers import wait_for_confirms
+from tests.support.rabbitmq.timeouts import short_timeout
 from tests.support.waiting import TIMEOUT, job, receive, receive_exactly, receive_nothing, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 
@@ -63,11 +64,6 @@ def closed_port():
     with socket.socket() as held:
         held.bind(("127.0.0.1", 0))
         yield held.getsockname()[1]
-
-
-def short_timeout(broker, seconds):
-    """Shorten `handover_timeout` for a call that must time out, so that the other calls need not beat it."""
-    return mock.patch.object(broker, "_timeout", seconds)
 
 
 def declare_small(world: RabbitWorld) -> None:

@@ -20,9 +20,9 @@ from dibs.errors import BrokerBusy, BrokerUnavailable, MessageTooLarge
 from dibs.ledger.snapshot import Running
 from dibs.model.message import new_id
 from dibs.outcome import Dead, Done, RetryIn
-from tests.brokers.rabbitmq.test_renewal import hurry, relax
 from tests.conformance.asking import life, snapshot
 from tests.support.rabbit_releases import RELEASE
+from tests.support.rabbitmq.timeouts import hurry, relax
 from tests.support.waiting import TIMEOUT, job, receive, receive_exactly, receive_nothing, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 

@@ -5,10 +5,9 @@ from __future__ import annotations
 import itertools
 import random
 import sqlite3
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import pytest
@@ -16,20 +15,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.entries import Began, Dropped, Ended, Enqueued, Entry, Interrupted, Purged, Replayed
+from dibs.brokers.rabbitmq.ledger.entries import Began, Dropped, Entry, Interrupted, Purged, Replayed
 from dibs.brokers.rabbitmq.ledger.index import index
 from dibs.brokers.rabbitmq.ledger.index.index import Index, Overtaken
 from dibs.brokers.tables import queries
-from dibs.ledger.job_info import JobInfo
-from dibs.model.message import new_id, now_ms
+from dibs.model.message import new_id
 from tests.support.histories import History
-from tests.support.indexes import content
-
-
-def tell(made: Index, said: Sequence[Entry], *, at_a_time: int = 7) -> None:
-    """Have an index take in entries, so many to a message and a message at a time."""
-    for start in range(0, len(said), at_a_time):
-        made.apply([(made.next, entries.encode(said[start : start + at_a_time]))])
+from tests.support.indexes import content, info, tell
+from tests.support.rabbitmq.entries import NOW, handed_over, over
 
 
 def told(path: Path, history: History) -> dict[str, tuple[str, int, list[tuple[int, str]], bytes | None]]:
@@ -77,29 +70,6 @@ def test_entries_make_the_same_of_an_index_in_whatever_order_and_however_often_t
     found = told(straight.path, history)
     assert found == history.truth()
     assert second == first
-
-
-NOW = now_ms()
-
-
-def handed_over(job_id: str, *, at: int = NOW, **fields: Any) -> Enqueued:
-    """Return the entry for a job that was handed over."""
-    plain = Enqueued(job_id, "a", "t", at, None, None, 4, 86_400_000, False, b"{}")
-    return msgspec.structs.replace(plain, **fields)
-
-
-def over(job_id: str, outcome: str = "done", *, at: int = NOW + 5, **fields: Any) -> Ended:
-    """Return the entry for a job that is over."""
-    plain = Ended(
-        job_id, "a", "t", NOW // 1000 * 1000, outcome, at, "host:1", 1, 0, 86_400_000, False, at - 3, at - 1
-    )
-    return msgspec.structs.replace(plain, **fields)
-
-
-def info(made: Index, job_id: str) -> JobInfo | None:
-    """Return what an index says of a job."""
-    with closing(sqlite3.connect(made.path)) as connection:
-        return queries.job(connection, job_id)
 
 
 @pytest.fixture

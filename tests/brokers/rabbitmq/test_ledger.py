@@ -50,6 +50,7 @@ from dibs.outcome import Cancelled, Dead, Done, RetryIn, Run
 from tests.conformance.asking import life, snapshot
 from tests.support.proxy import Proxy
 from tests.support.rabbit_node import Node
+from tests.support.rabbitmq.ledgers import wait_for_confirms
 from tests.support.waiting import TIMEOUT, job, receive, receive_nothing, until
 from tests.support.worlds_rabbitmq import RabbitWorld, break_channel
 
@@ -83,13 +84,6 @@ def of_kind(world: RabbitWorld, kind: type[_E], count: int = 1, *, stream: str =
     with closing(Link(parse(world.url), "test")) as link:
         until(are_there)
     return found
-
-
-def wait_for_confirms(broker: Broker) -> None:
-    """Wait until the ledger has confirmed all that the broker has written."""
-    publisher, is_told = broker._producer(), threading.Event()
-    publisher.link.post(publisher.journal.call_when_told, is_told.set)
-    assert is_told.wait(TIMEOUT)
 
 
 def held(broker: Broker, *messages: Message) -> tuple[RabbitConsumer, dict[str, Delivery]]:

@@ -6,7 +6,8 @@ import pytest
 
 from dibs.brokers import connect
 from dibs.outcome import Done
-from tests.brokers.rabbitmq.test_roll import named, snapshot
+from tests.conformance.asking import snapshot
+from tests.support.rabbitmq.ledgers import named
 from tests.support.waiting import job, receive, until
 
 pytestmark = pytest.mark.everyday

@@ -12,10 +12,10 @@ from dibs.brokers.rabbitmq.ledger import idleness, reader, results
 from dibs.brokers.rabbitmq.ledger.reader import StreamEnd
 from dibs.ledger.job_info import JobSelection
 from dibs.model.message import now_ms
-from tests.brokers.rabbitmq.test_gaps import HOUR, ended, enqueued
-from tests.brokers.rabbitmq.test_reading import write, writes
-from tests.brokers.rabbitmq.test_stream import Stream
 from tests.schedules.stage import history, stage_fixture  # noqa: F401
+from tests.support.rabbitmq.entries import HOUR, ended, enqueued
+from tests.support.rabbitmq.ledgers import write, writes
+from tests.support.rabbitmq.streams import Stream
 from tests.support.waiting import TIMEOUT, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 

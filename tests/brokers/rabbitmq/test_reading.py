@@ -8,21 +8,18 @@ import os
 import random
 import signal
 import sqlite3
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from dibs.brokers import connect
 from dibs.brokers.contract import Broker
-from dibs.brokers.rabbitmq.broker import RabbitBroker
 from dibs.brokers.rabbitmq.ledger import entries, ledger
-from dibs.brokers.rabbitmq.ledger.entries import Ended, Enqueued, Entry
+from dibs.brokers.rabbitmq.ledger.entries import Ended, Enqueued
 from dibs.brokers.rabbitmq.ledger.index import index
 from dibs.brokers.rabbitmq.ledger.index.index import Index
-from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader
 from dibs.errors import LedgerUnavailable
 from dibs.ledger.job_info import JobSelection
@@ -30,6 +27,7 @@ from dibs.model.message import new_id, now_ms
 from tests.support.histories import History
 from tests.support.indexes import content
 from tests.support.rabbit_node import Node
+from tests.support.rabbitmq.ledgers import handed_over, ids, ledger_of, open_at, write, writes
 from tests.support.waiting import TIMEOUT, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 from tests.support.worlds_sqlite import Process
@@ -46,52 +44,9 @@ def world(rabbit_node: Node) -> Iterator[RabbitWorld]:
     world.close()
 
 
-def open_at(world: RabbitWorld, url: str) -> Broker:
-    """Return a handle by another URL."""
-    broker = connect(url, namespace=world.namespace)
-    assert isinstance(broker, RabbitBroker)
-    world._opened.append(broker)
-    return broker
-
-
-def ledger_of(broker: Broker) -> RabbitLedger:
-    """Return the broker's ledger, which is RabbitMQ's."""
-    assert isinstance(broker.ledger, RabbitLedger)
-    return broker.ledger
-
-
 def index_of(broker: Broker) -> Path:
     """Return where a broker's index is."""
     return ledger_of(broker)._follower().path
-
-
-def writes(broker: Broker) -> bool:
-    """Tell whether the index is this broker's to write."""
-    return ledger_of(broker)._follower()._index is not None
-
-
-def write(world: RabbitWorld, said: Sequence[Entry], *, at_a_time: int = 1) -> None:
-    """Write entries into the ledger as a stranger would, and wait until they are there."""
-    with world.channel() as channel:
-        for start in range(0, len(said), at_a_time):
-            if start + at_a_time >= len(said):
-                channel.confirm_delivery()  # a channel's messages are stored in order
-            channel.basic_publish(world.stored("dibs.ledger"), "", entries.encode(said[start : start + at_a_time]))
-
-
-def handed_over(*, body: bytes = b"{}") -> Enqueued:
-    """Return the entry for a job that was handed over just now."""
-    return Enqueued(new_id(), "a", "t", now_ms(), None, None, 4, 86_400_000, False, body)
-
-
-def ids(broker: Broker) -> set[str]:
-    """Return what a broker lists, however often it ends looking because that takes too long."""
-    page = broker.ledger.jobs(JobSelection(), limit=100_000)
-    found = {job.id for job in page.jobs}
-    while page.next is not None:
-        page = broker.ledger.jobs(JobSelection(), limit=100_000, after=page.next)
-        found |= {job.id for job in page.jobs}
-    return found
 
 
 def place(path: Path) -> int:

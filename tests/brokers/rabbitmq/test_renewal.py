@@ -23,6 +23,7 @@ from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
 from tests.support.proxy import Proxy
 from tests.support.rabbit_node import Node
 from tests.support.rabbit_releases import RELEASE
+from tests.support.rabbitmq.timeouts import hurry, relax
 from tests.support.waiting import TIMEOUT, job, receive, receive_nothing, until
 from tests.support.worlds_rabbitmq import RabbitWorld, break_channel
 
@@ -34,19 +35,6 @@ def world(rabbit_node: Node, caplog: pytest.LogCaptureFixture) -> Iterator[Rabbi
     world = RabbitWorld(rabbit_node)
     yield world
     world.close()
-
-
-def hurry(consumer: Consumer, timeout: float = 0.4) -> None:
-    """Let the consumer know of so short a timeout, as the server tells it when it strikes."""
-    assert isinstance(consumer, RabbitConsumer)
-    told = Exception(f"delivery acknowledgement on channel 1 timed out. Timeout value used: {timeout * 1000:.0f} ms.")
-    consumer._receiver.link.post(lambda: consumer._receiver._renewal.learn(told, is_lease=True))
-
-
-def relax(consumer: Consumer) -> None:
-    """End the hurry: what is held stays as it is from now on."""
-    assert isinstance(consumer, RabbitConsumer)
-    consumer._receiver._renewal.interval = 3600.0
 
 
 def renewals(caplog: pytest.LogCaptureFixture) -> int:

@@ -11,7 +11,6 @@ import pika.exceptions
 import pytest
 
 from dibs.brokers import connect
-from dibs.brokers.contract import Broker
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.ledger import presence as roll
@@ -22,6 +21,7 @@ from dibs.ledger.job_info import JobSelection
 from tests.conformance.asking import snapshot
 from tests.support.proxy import Proxy
 from tests.support.rabbit_node import Node
+from tests.support.rabbitmq.ledgers import named
 from tests.support.waiting import job, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 
@@ -69,10 +69,6 @@ def present(world: RabbitWorld) -> int:
     with world.channel() as channel, contextlib.suppress(pika.exceptions.ChannelClosedByBroker):
         return channel.queue_declare(world.stored("dibs.roll.present"), passive=True).method.consumer_count or 0
     return 0
-
-
-def named(broker: Broker) -> list[str]:
-    return [each.worker for each in broker.ledger.workers()]
 
 
 def test_a_roll_call_is_over_when_all_have_answered(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from dibs import BrokerError, RetryIn
 from dibs.brokers.rabbitmq.amqp.watchdog import ConfirmWatchdog
 from dibs.model.backoff import Backoff
-from tests.brokers.rabbitmq.test_handover import short_timeout
-from tests.brokers.rabbitmq.test_ledger import wait_for_confirms
 from tests.conformance.asking import status
+from tests.support.rabbitmq.ledgers import wait_for_confirms
+from tests.support.rabbitmq.timeouts import short_timeout
 from tests.support.waiting import TIMEOUT, job, receive, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 

@@ -8,9 +8,10 @@ from dibs import Done
 from dibs.brokers import connect
 from dibs.errors import BrokerError
 from dibs.model.keys import with_keys
-from tests.brokers.rabbitmq.test_checkpoint_queues import KINDS, queues, take
-from tests.conformance.test_start_marks import marked
-from tests.support.waiting import TIMEOUT, job, receive, until
+from tests.brokers.rabbitmq.checkpointing import KINDS, take
+from tests.support.rabbitmq.checkpoint_queues import queues
+from tests.support.start_marks import mark, marked
+from tests.support.waiting import job, receive, until
 from tests.support.worlds_rabbitmq import RabbitWorld, break_channel
 
 pytestmark = pytest.mark.releases
@@ -20,10 +21,6 @@ pytestmark = pytest.mark.releases
 def world(rabbit_node):
     with closing(RabbitWorld(rabbit_node)) as made:
         yield made
-
-
-def mark(consumer, delivery):
-    return consumer.mark_start(delivery).result(TIMEOUT)
 
 
 @pytest.mark.parametrize("kind", ["plain", "unique"])

@@ -6,9 +6,9 @@ import pytest
 
 from dibs import Dibs, Unique
 from dibs.brokers.sql.gate import choosing, lines
-from tests.brokers.sql.test_flows import count_rows
 from tests.conformance.flowing import Mill
 from tests.conftest import make_world
+from tests.support.flow_tables import count_rows
 
 
 @pytest.fixture(params=["sqlite", "postgres"])

@@ -17,14 +17,11 @@ from dibs.cli.main import main
 from dibs.ledger.periods import window
 from dibs.model.message import now_ms
 from dibs.outcome import Dead
+from tests.support.sql_tables import ROWS_READ
 from tests.support.waiting import job, receive
 
 EMPTY = 1000
 MINUTES = count(60_000, 60_000)
-ROWS_READ = """
-SELECT sum(pg_stat_get_xact_tuples_returned(oid) + pg_stat_get_xact_numscans(oid)) FROM pg_class
-WHERE relname >= 'dibs_' AND relname < 'dibs`'
-"""
 
 pytestmark = [pytest.mark.parametrize("world", ["sqlite", "postgres"], indirect=True), pytest.mark.everyday]
 

@@ -5,42 +5,15 @@ from contextlib import closing
 import pytest
 
 from dibs.brokers.tables.ledger import error_counts
-from dibs.brokers.tables.ledger.error_counts import Failed
 from dibs.ledger.periods import DAY, HOUR
-from dibs.model.error_groups import kind_of
 from dibs.model.message import now_ms
 from dibs.model.selection import Selection
-from dibs.outcome import Dead, Run
-from tests.conformance.test_errors import listed, report
-from tests.conformance.test_ledger import take
 from tests.conftest import make_world
-from tests.support.errors import traceback_of
-from tests.support.waiting import job, until
+from tests.support.errors import die, listed, report, retry
+from tests.support.sql_tables import count_rows, write
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.everyday
-
-
-def die(broker, errors, at):
-    consumer, held = take(broker, *(job("a", task="t") for _ in errors))
-    outcomes = [Dead("failed", traceback_of(error), run=Run(at, at)) for error in errors]
-    consumer.settle(list(zip(held, outcomes, strict=True)))
-    consumer.close()
-    return [each.message.id for each in held]
-
-
-def write(broker, change):
-    with broker._engine.session() as session, session.write():
-        return change(session.connection)
-
-
-def count_rows(broker, table):
-    return write(broker, lambda connection: connection.execute(f"SELECT count(*) FROM {table}").fetchone()[0])
-
-
-def retry(broker, errors, at):
-    queue, prefix = broker._prefix + "a", broker._prefix
-    failures = [Failed(kind_of("t", None, traceback_of(each)), "j", queue, at, each, False) for each in errors]
-    write(broker, lambda connection: error_counts.add(connection, failures, prefix=prefix, now=now_ms()))
 
 
 @pytest.fixture(params=["memory", "postgres"])

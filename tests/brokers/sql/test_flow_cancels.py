@@ -8,9 +8,9 @@ from dibs import Dibs, Done
 from dibs.brokers.sql import broker, transitions
 from dibs.brokers.sql.admin import dead_letters
 from dibs.brokers.sql.flows import cancel_backlog, canceller
-from tests.brokers.sql.test_flows import count_rows
 from tests.conformance.flowing import Mill
 from tests.conftest import make_world
+from tests.support.flow_tables import count_rows
 from tests.support.waiting import until
 
 BATCH, SIZE = 2, 12

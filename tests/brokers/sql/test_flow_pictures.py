@@ -1,18 +1,17 @@
 """A finished flow's picture outlives its steps, while its last job is kept or one of its jobs is a dead letter."""
 
-from contextlib import closing, contextmanager
+from contextlib import closing
 
 import pytest
 
 from dibs import Dibs, UnknownJob
 from dibs.brokers.flows.table import FlowTable
 from dibs.brokers.sql.consumer import pruner
-from dibs.brokers.sql.flows import pictures
 from dibs.brokers.sql.flows import report as flow_report
 from dibs.brokers.sql.transitions import Transaction
-from tests.brokers.sql.test_flows import count_rows
 from tests.conformance.flowing import Mill, shape
 from tests.conftest import make_world
+from tests.support.flow_tables import count_rows, prune, with_letter, writing
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.everyday
@@ -26,32 +25,6 @@ def mill(request, monkeypatch):
     monkeypatch.setattr(flow_report, "FLOW_KEEP", -60)
     with closing(make_world(request.param, request)) as world, closing(Dibs(world.url)) as app:
         yield Mill(app)
-
-
-@contextmanager
-def writing(mill):
-    with mill.app.broker._engine.session() as session, session.write():
-        yield session
-
-
-def prune(mill, *, later=0, most=500):
-    """Do what a worker does ten minutes after the flows' ends, and review the pictures as it would `later` ms on."""
-    with writing(mill) as session:
-        now = session.jobs.now() + later
-        while Transaction(session.connection, session.jobs).prune_flows(now + 60_000, most):
-            pass
-        now = session.jobs.now() + later
-        while due := pictures.find_due(session.connection, now, most):
-            pictures.review(session.connection, due, now, most)
-
-
-def with_letter(mill, value=1):
-    """Finish a flow that has a dead letter, and return the letter's call and the last job."""
-    mill.broken.add(value)
-    letter = mill.number.prepare(value)
-    job = mill.finish.using(keep=600).enqueue([letter.ended, mill.number.prepare(0).ended])
-    mill.result(job)
-    return letter, job
 
 
 def nested(mill):

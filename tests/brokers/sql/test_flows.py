@@ -14,6 +14,7 @@ from dibs.outcome import FannedOut
 from dibs.tools.move.mover import Mover
 from tests.conformance.flowing import Mill
 from tests.conftest import make_world
+from tests.support.flow_tables import count_rows
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.everyday
@@ -31,11 +32,6 @@ def mill(request):
 def local(tmp_path):
     with closing(Dibs(f"sqlite:///{tmp_path}/local.db")) as app:
         yield Mill(app)
-
-
-def count_rows(mill, *tables):
-    with mill.app.broker._engine.snapshot() as connection:
-        return [connection.execute(f"SELECT count(*) FROM {table}").fetchone()[0] for table in tables]
 
 
 def counts(mill):

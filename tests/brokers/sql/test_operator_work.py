@@ -14,10 +14,9 @@ from dibs.ledger.periods import HOUR
 from dibs.model.error_groups import kind_of
 from dibs.model.message import now_ms
 from dibs.model.selection import Selection
-from tests.brokers.sql.test_error_counts import count_rows, die, retry, write
-from tests.conformance.test_errors import report
 from tests.conftest import make_world
-from tests.support.errors import traceback_of
+from tests.support.errors import die, report, retry, traceback_of
+from tests.support.sql_tables import count_rows, write
 from tests.support.waiting import job
 
 pytestmark = pytest.mark.everyday

@@ -10,8 +10,8 @@ from dibs.brokers.sql.gate import claimer
 from dibs.brokers.sql.reconciling import reconciler, scans
 from dibs.model.keys import read_keys
 from dibs.model.message import now_ms
-from tests.brokers.sql.test_flows import count_rows
 from tests.conformance.deploying import HOUR, Deployments, ids
+from tests.support.flow_tables import count_rows
 
 BOOKS = Limit("books", ordered=True).by("key")
 WIDE = Limit("wide", running=100)

@@ -8,8 +8,8 @@ from dibs import Dibs, Limit
 from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
 from dibs.brokers.reconciling import BATCH_JOBS
 from dibs.brokers.sql.consumer.consumer import SqlConsumer
-from tests.brokers.sql.test_empty_queues import ROWS_READ
 from tests.conformance.deploying import Deployments, Worker, ids
+from tests.support.sql_tables import ROWS_READ
 
 BOOKS = Limit("books", ordered=True).by("note")
 each_change = pytest.mark.parametrize("options", [{"limit": BOOKS}, {"unique": "key", "fair": "note"}])

@@ -11,7 +11,7 @@ from dibs.brokers.sql.gate.pace_table import PaceTable
 from dibs.brokers.sql.gate.table import GateTable
 from dibs.brokers.sql.gate.turn_table import TurnTable
 from dibs.brokers.sql.job_table import JobTable
-from tests.test_floors import MODULES, all_imports, belongs_to
+from tests.support.source_imports import MODULES, all_imports, belongs_to
 
 SHARED = ("dibs.brokers.sql", "dibs.brokers.tables")
 SOURCES = {name: path.read_text() for name, path in MODULES.items()}

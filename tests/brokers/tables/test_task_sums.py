@@ -11,14 +11,11 @@ from dibs.ledger.statistics import MINUTE
 from dibs.ledger.task_sums import OTHER
 from dibs.ledger.task_tally import TaskTally
 from tests.conftest import make_world
+from tests.support.sql_tables import ADD_MINUTE
 
 pytestmark = pytest.mark.everyday
 
 NOW = 20_000 * DAY + 5 * HOUR
-ADD_MINUTE = """
-INSERT INTO dibs_minutes (minute, queue, done, retried, dead, cancelled, runs, ran, waits, waited, longest, depth)
-VALUES (?, 'a', 1, 0, 0, 0, 1, 10, 0, 0, ?, ?)
-"""
 
 
 @pytest.fixture(params=["memory", "postgres"])

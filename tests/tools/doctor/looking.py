@@ -5,13 +5,20 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from contextlib import closing
 
+import msgspec
+
 from dibs.brokers import connect
-from dibs.brokers.contract import Queue
+from dibs.brokers.contract import Consumer, Queue
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.tools.doctor.diagnosis import diagnose
 from dibs.tools.doctor.finding import Finding
 from dibs.tools.doctor.management import add_management
 from dibs.tools.doctor.snapshot import DoctorSnapshot, gather
 from dibs.version import VERSION
+from tests.conformance.asking import snapshot
+from tests.support.worlds import World
+
+QUEUES = [Queue(name="a")]
 
 
 def look(
@@ -34,3 +41,19 @@ def look(
 def found(scene: DoctorSnapshot) -> dict[str, Finding]:
     """Return what is wrong, by its name."""
     return {finding.name: finding for finding in diagnose(scene)}
+
+
+def namespace_of(world: World) -> str:
+    return getattr(world, "namespace", "")
+
+
+def findings(world: World) -> dict[str, Finding]:
+    return found(look(world.url, QUEUES, namespace=namespace_of(world)))
+
+
+def show(consumer: Consumer, **changes: object) -> WorkerInfo:
+    """Have a consumer say that it is a worker with four idle slots."""
+    idle = {"version": VERSION, "tasks": ["known"], "executors": []}
+    shown = msgspec.structs.replace(snapshot("host:7"), **(idle | changes))
+    consumer.show(shown)
+    return shown

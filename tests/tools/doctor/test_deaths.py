@@ -6,7 +6,7 @@ from dibs.model.selection import Selection
 from dibs.outcome import Dead
 from tests.conformance.asking import a_run
 from tests.support.waiting import job, receive, until
-from tests.tools.doctor.test_everywhere import findings
+from tests.tools.doctor.looking import findings
 
 
 def test_a_dropped_letter_still_counts_as_a_death(shared_world):

@@ -4,31 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-import msgspec
 import pytest
 
-from dibs.brokers.contract import Broker, Consumer, Queue
-from dibs.ledger.snapshot import WorkerInfo
+from dibs.brokers.contract import Broker
 from dibs.model.message import now_ms
 from dibs.outcome import Dead, Done, Run
 from dibs.tools.doctor.finding import Finding
-from dibs.version import VERSION
-from tests.conformance.asking import a_run, life, snapshot, status
+from tests.conformance.asking import a_run, life, status
 from tests.support.waiting import job, receive, receive_nothing, until
 from tests.support.worlds import World
-from tests.tools.doctor.looking import found, look
+from tests.tools.doctor.looking import QUEUES, findings, show
 
-QUEUES = [Queue(name="a")]
 #: What is said of the tests' own servers: of RabbitMQ before 3.12, and of PostgreSQL without fsync.
 OLD = {"consumer-timeout", "unsafe-setting"}
-
-
-def namespace_of(world: World) -> str:
-    return getattr(world, "namespace", "")
-
-
-def findings(world: World) -> dict[str, Finding]:
-    return found(look(world.url, QUEUES, namespace=namespace_of(world)))
 
 
 def find(world: World, name: str) -> Finding:
@@ -41,14 +29,6 @@ def find(world: World, name: str) -> Finding:
 
     until(is_there)
     return told[name]
-
-
-def show(consumer: Consumer, **changes: object) -> WorkerInfo:
-    """Have a consumer say that it is a worker with four idle slots."""
-    idle = {"version": VERSION, "tasks": ["known"], "executors": []}
-    shown = msgspec.structs.replace(snapshot("host:7"), **(idle | changes))
-    consumer.show(shown)
-    return shown
 
 
 def wait_for_answer(broker: Broker) -> None:

@@ -5,10 +5,10 @@ from msgspec.structs import replace
 
 from dibs.brokers.flows.contract import FlowSummary
 from dibs.version import VERSION
-from tests.cli.test_limits import open_app
 from tests.conformance.flowing import Mill
 from tests.dashboard.scenes import snapshot
 from tests.support.waiting import TIMEOUT, until
+from tests.support.worlds import open_app
 from tests.tools.doctor.looking import found, look
 
 pytestmark = pytest.mark.everyday

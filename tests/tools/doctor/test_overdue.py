@@ -14,11 +14,11 @@ from dibs.model.message import now_ms
 from dibs.model.pauses import PausedTask
 from dibs.tools.doctor.overdue import compare
 from tests.conformance.asking import life, snapshot
-from tests.crash.test_gate_rabbitmq import limited
+from tests.support.infos import NOW, a_job, a_queue
+from tests.support.limited_jobs import limited
 from tests.support.waiting import job, receive, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 from tests.tools.doctor.looking import found, look
-from tests.tools.test_doctor import NOW, a_job, a_queue
 
 pytestmark = pytest.mark.releases
 

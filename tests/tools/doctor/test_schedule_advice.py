@@ -10,20 +10,20 @@ from dibs.brokers.contract import Queue
 from dibs.schedules import stalls
 from dibs.schedules.changes import Restore
 from tests.support.stored_schedules import FUTURE, PAST, record, store
+from tests.tools.doctor.conftest import on_sqlite
 from tests.tools.doctor.looking import found, look
-from tests.tools.doctor.test_advice import on_sqlite, operator  # noqa: F401
 
 pytestmark = on_sqlite
 
 
-def leave(operator, left, task="shop.digest"):  # noqa: F811
+def leave(operator, left, task="shop.digest"):
     """Store a schedule of the queue "mail", which the operator's app does not declare."""
     definition = replace(left.definition, template=replace(left.definition.template, task=task))
     operator.open().schedules.change([Restore(left.name, replace(left, definition=definition))])
 
 
 @pytest.mark.parametrize(("due", "finding"), [(FUTURE, "schedule-asleep"), (PAST, "schedule-overdue")])
-def test_a_sleeping_schedule_that_the_app_no_longer_declares_is_removed(operator, due, finding):  # noqa: F811
+def test_a_sleeping_schedule_that_the_app_no_longer_declares_is_removed(operator, due, finding):
     leave(operator, record("former", due=due, declared=True, is_asleep=True))
 
     operator.paste(operator.find(finding), "--yes")
@@ -32,7 +32,7 @@ def test_a_sleeping_schedule_that_the_app_no_longer_declares_is_removed(operator
 
 
 @pytest.mark.long
-def test_an_overdue_schedule_whose_task_has_moved_gets_a_worker_that_starts(operator):  # noqa: F811
+def test_an_overdue_schedule_whose_task_has_moved_gets_a_worker_that_starts(operator):
     leave(operator, record("moved", due=PAST), task="work")
 
     operator.paste(operator.find("schedule-overdue"), "--burst -p 1")
@@ -43,13 +43,13 @@ def test_an_overdue_schedule_whose_task_has_moved_gets_a_worker_that_starts(oper
 @pytest.mark.parametrize(
     ("task", "hint"), [("work", "app.queue('mail')"), ("other", "the app that has task 'other'")]
 )
-def test_an_unserved_queue_that_the_app_lacks_is_explained(operator, task, hint):  # noqa: F811
+def test_an_unserved_queue_that_the_app_lacks_is_explained(operator, task, hint):
     leave(operator, record("left", obstacle=stalls.unserved("mail")), task=task)
 
     assert hint in operator.find("schedule-failing")
 
 
-def test_a_schedule_that_skips_in_a_paused_queue_is_mended_by_resuming_it(operator):  # noqa: F811
+def test_a_schedule_that_skips_in_a_paused_queue_is_mended_by_resuming_it(operator):
     broker = operator.open()
     broker.pause("mail")
     leave(operator, record("held", skip_error="skipping: Every tick is skipped."))

@@ -11,11 +11,12 @@ from dibs.client.gating import Gating
 from dibs.model.diagnostics import Unreconciled
 from dibs.model.keys import Keys, Terms
 from dibs.tools.doctor.limits import check_gate
-from tests.cli.test_limits import block, open_app
 from tests.conformance.gated import Shop
 from tests.dashboard.scenes import snapshot
+from tests.support.limited_jobs import block
 from tests.support.stored_schedules import FUTURE, PAST, record, store, store_each_status
 from tests.support.waiting import until
+from tests.support.worlds import open_app
 from tests.tools.doctor.looking import found, look
 
 pytestmark = pytest.mark.everyday("rabbitmq")

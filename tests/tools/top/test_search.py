@@ -9,8 +9,8 @@ from dibs.tools.top.cells import plain
 from dibs.tools.top.drawing import snapshot
 from dibs.tools.top.keys import names
 from dibs.tools.top.live import peek
-from tests.cli.test_tags import bury
-from tests.tools.top.test_steering import after
+from tests.support.searching import bury
+from tests.tools.top.views import after
 
 pytestmark = pytest.mark.everyday("postgres")
 

@@ -4,22 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from dibs.tools.top.key_bindings import chosen, press
+from dibs.tools.top.key_bindings import chosen
 from dibs.tools.top.keys import names
-from dibs.tools.top.panes import Row, rows
-from dibs.tools.top.view import PANES, Operation, Pane, UiState, View
-from tests.tools.top.views import busy
-
-
-def after(*keys: str, view: View | None = None, state: UiState | None = None) -> tuple[UiState, list[Operation]]:
-    """Return what the user is at after these keys, and what was done."""
-    shown: dict[Pane, list[Row]] = {pane: rows(pane, view or busy()) for pane in PANES}
-    state, operations = state or UiState(), list[Operation]()
-    for key in keys:
-        state, operation = press(state, key, shown, page=5)
-        if operation is not None:
-            operations.append(operation)
-    return state, operations
+from dibs.tools.top.panes import rows
+from dibs.tools.top.view import Operation
+from tests.tools.top.views import after, busy
 
 
 @pytest.mark.parametrize(

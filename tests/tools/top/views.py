@@ -7,8 +7,10 @@ from typing import Any
 from dibs.brokers.contract import QueueInfo
 from dibs.ledger.job_info import Progress
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
+from dibs.tools.top.key_bindings import press
+from dibs.tools.top.panes import Row, rows
 from dibs.tools.top.snapshot import Failed, Pace, Rates, TopSnapshot
-from dibs.tools.top.view import View
+from dibs.tools.top.view import PANES, Operation, Pane, UiState, View
 
 NOW = 1_800_000_000_000
 
@@ -75,3 +77,14 @@ def busy(**fields: Any) -> View:
     )
     rates = Rates({"web1:4711": Pace(120.4, 0.5)}, {"default": 118.0, "mail": 0.0}, {"default": 12.0, "mail": 0.0})
     return View(**{"location": "/srv/dibs.db", "now": NOW, "look": look, "rates": rates, **fields})
+
+
+def after(*keys: str, view: View | None = None, state: UiState | None = None) -> tuple[UiState, list[Operation]]:
+    """Return what the user is at after these keys, and what was done."""
+    shown: dict[Pane, list[Row]] = {pane: rows(pane, view or busy()) for pane in PANES}
+    state, operations = state or UiState(), list[Operation]()
+    for key in keys:
+        state, operation = press(state, key, shown, page=5)
+        if operation is not None:
+            operations.append(operation)
+    return state, operations

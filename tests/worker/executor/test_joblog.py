@@ -5,28 +5,17 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-from collections.abc import Iterator, Sequence
-from typing import Any, cast
+from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
-from dibs import CurrentJob, Message
-from dibs.current import RUNNING, Watch
+from dibs.current import RUNNING
 from dibs.outcome import LOG_LINES
 from dibs.worker.executor.logs.job_log import JobLog
+from tests.support.running import FakeWatch, running
 
 pytestmark = pytest.mark.core
-
-
-class FakeWatch:
-    """What surrounds a run, and only keeps its log."""
-
-    def __init__(self, *, keeps_log: bool = True) -> None:
-        self.keeps_log = keeps_log
-        self.kept: list[str] = []
-
-    def log(self, lines: Sequence[str]) -> None:
-        self.kept += lines
 
 
 @pytest.fixture
@@ -38,10 +27,6 @@ def shop() -> Iterator[logging.Logger]:
     logger.setLevel(logging.INFO)
     yield logger
     root.removeHandler(handler)
-
-
-def running(watch: FakeWatch) -> CurrentJob:
-    return CurrentJob(Message(body=b"", queue="q", id="1"), cast("Watch", watch))
 
 
 def test_lines_go_to_the_job_that_runs_and_outside_of_it_to_none(shop: logging.Logger) -> None:

@@ -15,7 +15,7 @@ from dibs import Dibs
 from dibs.current import RUNNING
 from dibs.worker.executor.logs.log_setup import listen, mark_default_level
 from dibs.worker.executor.own_code import OwnCode
-from tests.worker.executor.test_joblog import FakeWatch, running
+from tests.support.running import FakeWatch, running
 
 BOTH, ONLY_WARNING = ["packed", "heavy"], ["heavy"]
 
