@@ -1,4 +1,4 @@
-"""The architecture, held by the import statements: a file of src/dibs imports from its own floor or below.
+"""The architecture, held by the import statements: a file of src/dibs imports from its own layer or below.
 
 Imports inside functions and under `TYPE_CHECKING` count like all others.
 """
@@ -11,9 +11,9 @@ from graphlib import CycleError, TopologicalSorter
 
 from tests.support.source_imports import FILES, MODULES, SOURCE, Import, all_imports, belongs_to
 
-#: The floor of each module, or of everything in a package. The longest name that fits counts.
-#: The other modules of the package root are on floor 0.
-FLOORS = {
+#: The layer of each module, or of everything in a package. The longest name that fits counts.
+#: The other modules of the package root are in layer 0.
+LAYERS = {
     "dibs.system": -1,
     "dibs.model": 0,
     "dibs.text": 0,
@@ -100,23 +100,23 @@ def inner_imports() -> list[Import]:
 
 
 def place_of(module: str) -> str:
-    """Return the entry of FLOORS that a module falls under; its own package does not count for what is inside."""
-    fitting = [place for place in FLOORS if belongs_to(module, place) and (place != "dibs" or module == "dibs")]
+    """Return the entry of LAYERS that a module falls under; its own package does not count for what is inside."""
+    fitting = [place for place in LAYERS if belongs_to(module, place) and (place != "dibs" or module == "dibs")]
     return max(fitting, key=len, default=module)
 
 
-def floor_of(module: str) -> int:
-    return FLOORS.get(place_of(module), 0)
+def layer_of(module: str) -> int:
+    return LAYERS.get(place_of(module), 0)
 
 
-def test_every_package_stands_on_a_floor() -> None:
+def test_every_package_belongs_to_a_layer() -> None:
     places = {place_of(module) for module in MODULES if module.count(".") > 1}
 
-    assert places <= FLOORS.keys()
+    assert places <= LAYERS.keys()
 
 
 def test_imports_go_down() -> None:
-    wrong = [found for found in inner_imports() if floor_of(found.importer) < floor_of(found.imported)]
+    wrong = [found for found in inner_imports() if layer_of(found.importer) < layer_of(found.imported)]
 
     assert not wrong, "\n".join(map(str, wrong))
 
@@ -125,7 +125,7 @@ def test_brokers_do_not_know_each_other() -> None:
     wrong = [
         found
         for found in inner_imports()
-        if floor_of(found.importer) == floor_of(found.imported) == 2
+        if layer_of(found.importer) == layer_of(found.imported) == 2
         and place_of(found.importer) != place_of(found.imported)
         # The memory engine is SQLite too, and runs the same statements.
         and (place_of(found.importer), found.imported)
