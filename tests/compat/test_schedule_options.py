@@ -4,7 +4,7 @@ import subprocess
 from contextlib import closing
 
 from dibs.model.message import now_ms
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from tests.compat.releases import PYTHONS
 from tests.schedules.fleet import Fleet
 from tests.schedules.stage import stored, tick_until
@@ -29,7 +29,7 @@ def test_a_schedule_of_0_2_follows_its_task_and_ticks_there_after_a_rollback(sha
         app = fleet.app
         subprocess.run([OLD, "-c", PUT, app.url, app.namespace], check=True, cwd=tmp_path, timeout=120)
 
-        member = Member(started=now_ms(), queues=("default",), catalog=app.schedules._pack_catalog())
+        member = Registration(started=now_ms(), queues=("default",), catalog=app.schedules._pack_catalog())
         with closing(app.broker.consume(["default"], limit=1)) as consumer, closing(consumer.schedule(member)) as new:
             for _ in range(3):  # a checkpoint must follow the first decision, which may cover several late ticks
                 now = now_ms()

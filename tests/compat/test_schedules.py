@@ -4,7 +4,7 @@ from contextlib import closing
 
 from dibs import Every
 from dibs.model.message import now_ms
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from tests.compat.releases import PYTHONS
 from tests.schedules.fleet import Fleet, stop
 from tests.schedules.stage import stored, tick_until
@@ -22,7 +22,7 @@ def test_an_old_worker_runs_ticks_ends_no_schedule_and_works_alone_after_a_rollb
         # This process ticks for another queue, so only the old worker can run the jobs and end them.
         app.schedules.put("added", Every(seconds=1), fleet.note.prepare())
         consumer = fleet.enter_context(closing(app.broker.consume(["other"], limit=1)))
-        scheduler = consumer.schedule(Member(started=now_ms(), queues=("other",)))
+        scheduler = consumer.schedule(Registration(started=now_ms(), queues=("other",)))
         fleet.callback(scheduler.close)
         tick_until(scheduler, lambda: sum(job.startswith("added@") for job in fleet.runs()) >= 2)
         tick_until(scheduler, lambda: stored(app)["declared"].is_asleep)

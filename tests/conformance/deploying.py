@@ -2,7 +2,7 @@
 
 from dibs import Dibs, Limit, Unique
 from dibs.model.message import now_ms
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from tests.conformance.gated import Shop, work
 from tests.conformance.saving import long_work
 from tests.support.waiting import until
@@ -45,7 +45,7 @@ class Worker:
     def __init__(self, consumer, started, name, options, guard=None, queues=("default",)):
         code = Dibs("memory://")
         code.task(name=name, **options)(work)
-        member = Member(started=started, queues=tuple(queues), catalog=code.schedules._pack_catalog())
+        member = Registration(started=started, queues=tuple(queues), catalog=code.schedules._pack_catalog())
         self.revise = code._runner().revise_waiting
         self.consumer = consumer
         self.reconciler = consumer.reconcile(member)

@@ -13,7 +13,7 @@ from dibs.execution.drain.drain import drain
 from dibs.execution.drain.reconciling import DrainReconciling
 from dibs.flows import deadlocks
 from dibs.model.message import now_ms
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from tests.conformance.asking import a_run, status
 from tests.support.waiting import receive, receive_nothing, until
 
@@ -82,7 +82,7 @@ class Release:
     def reconciled(self):
         """Yield a worker that has updated the waiting jobs, and has run none."""
         app, queues = self.app, ("default", "pages")
-        member = Member(started=now_ms(), queues=queues, catalog=app.schedules._pack_catalog())
+        member = Registration(started=now_ms(), queues=queues, catalog=app.schedules._pack_catalog())
         with (
             closing(app._gating.consume(app.broker, queues, limit=4)) as consumer,
             closing(DrainReconciling(consumer, app._runner(), member)) as reconciling,

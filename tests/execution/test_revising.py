@@ -13,7 +13,7 @@ from dibs.model.headers import TAGS
 from dibs.model.keys import Keys, read_keys, with_keys
 from dibs.model.merging import start_debounce
 from dibs.operations.schedule_catalog import describe_late, selection_of
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from dibs.schedules.task_catalog import Catalog, TaskEntry, pack_catalog
 
 API = Limit("api", running=2)
@@ -92,7 +92,7 @@ def test_a_delivery_does_not_compute_a_private_key_again():
 def test_a_worker_looks_for_a_task_that_only_the_workers_of_other_queues_have():
     def member(queue, *tasks):
         catalog = Catalog(tasks={name: TaskEntry(queue="b") for name in tasks}, queues=frozenset(), is_complete=False)
-        return Member(started=1, queues=(queue,), catalog=pack_catalog(catalog))
+        return Registration(started=1, queues=(queue,), catalog=pack_catalog(catalog))
 
     workers = [member("a"), member("a", "shared"), member("b", "here", "there", "anywhere")]
     waiting = [("shared", "a"), ("here", "a"), ("there", "b"), ("anywhere", ""), ("nowhere", "")]

@@ -8,7 +8,7 @@ import pytest
 
 from dibs import BrokerBusy, Dibs, WorkerInfo, current_job
 from dibs.model.message import new_id, now_ms
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from tests.support.waiting import until
 
 START = dt.datetime(2030, 1, 7, 0, 0, 30, tzinfo=dt.UTC)
@@ -65,7 +65,7 @@ class Stage:
         consumer = stack.enter_context(closing(app.broker.consume(queues, limit=1)))
         consumer.show(snapshot(queues))
         declared, catalog = app.schedules._pack(), app.schedules._pack_catalog()
-        member = Member(started=now_ms(), queues=queues, declared=declared, catalog=catalog, is_burst=is_burst)
+        member = Registration(started=now_ms(), queues=queues, declared=declared, catalog=catalog, is_burst=is_burst)
         stack.scheduler = stack.enter_context(closing(consumer.schedule(member)))
         stack.consumer = consumer
         self._schedulers.append(stack.scheduler)

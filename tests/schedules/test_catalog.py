@@ -7,7 +7,7 @@ from dibs import Dibs, Every, Limit, Unique
 from dibs.model.headers import ORIGIN
 from dibs.model.keys import Keys, read_keys
 from dibs.schedules.live_workers import LiveWorkers
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 
 API = Limit("api", running=1)
 
@@ -29,7 +29,9 @@ def put(app, *, is_from_0_2=False, **using):
 
 
 def member(app, *, started=0, queues=None):
-    return Member(started=started, queues=tuple(queues or app.queue_names), catalog=app.schedules._pack_catalog())
+    return Registration(
+        started=started, queues=tuple(queues or app.queue_names), catalog=app.schedules._pack_catalog()
+    )
 
 
 def follow(definition, *apps):
@@ -120,6 +122,6 @@ def test_the_newest_worker_that_can_run_the_task_decides():
     first, second = member(deploy(queue="a"), started=1), member(deploy(queue="b"), started=2)
     elsewhere = member(deploy(queue="c"), started=3, queues=["mail"])
 
-    crews = [second, first], [first, elsewhere], [elsewhere], [Member(started=4, queues=("default",))]
+    crews = [second, first], [first, elsewhere], [elsewhere], [Registration(started=4, queues=("default",))]
 
     assert [LiveWorkers(each).follow(definition).template.queue for each in crews] == ["b", "a", "c", "default"]

@@ -8,7 +8,7 @@ import pytest
 from dibs import Every
 from dibs.brokers.rabbitmq.ledger import health as standstill
 from dibs.brokers.rabbitmq.schedules import log
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from tests.schedules.stage import Stage, history, stored
 from tests.support.rabbit_node import Node
 from tests.support.waiting import until
@@ -79,7 +79,7 @@ def test_a_worker_without_a_connection_for_its_schedules_says_so_until_it_has_on
     assert app.control.workers()[0].errors == {}
     limit(0)
     try:
-        member = Member(started=0, queues=("default",), declared=app.schedules._pack())
+        member = Registration(started=0, queues=("default",), declared=app.schedules._pack())
         worker.enter_context(closing(worker.consumer.schedule(member)))
         until(lambda: app.control.workers()[0].errors)
         errors = app.control.workers()[0].errors

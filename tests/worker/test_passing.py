@@ -8,7 +8,7 @@ from dibs import Dibs
 from dibs.brokers.reconciling import find_standing
 from dibs.model.keys import KEYS, Keys, to_header
 from dibs.model.message import new_id, now_ms
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from dibs.schedules.task_catalog import Catalog, TaskEntry, pack_catalog
 from dibs.worker.supervisor.rerouting import Passing
 from tests.support.waiting import until
@@ -71,7 +71,7 @@ def test_thousands_of_jobs_cause_no_busy_loop_and_leave_time_for_other_jobs():
 def test_only_the_queues_of_workers_with_the_task_count(queues, shared):
     def member(queues, **tasks):
         catalog = Catalog(tasks=tasks, queues=frozenset("abc"), is_complete=True)
-        return Member(started=1, queues=tuple(queues), catalog=pack_catalog(catalog))
+        return Registration(started=1, queues=tuple(queues), catalog=pack_catalog(catalog))
 
     standing = find_standing(member("ab"), [member("a"), member(queues, new=TaskEntry(queue="b"))])
 

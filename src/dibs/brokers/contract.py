@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from dibs.model.diagnostics import Facts
     from dibs.model.pauses import PausedTask
     from dibs.model.start_marks import MarkAnswer
-    from dibs.schedules.registrations import Member
+    from dibs.schedules.registrations import Registration
 
 #: Seconds that `DrainCheck` may block: less than a delivery may wait to be received.
 _QUICK_ANSWER = 0.02
@@ -458,11 +458,11 @@ class Consumer(Protocol):
         """
         ...
 
-    def schedule(self, member: Member) -> Scheduler:
+    def schedule(self, member: Registration) -> Scheduler:
         """Take part in running the schedules. Close the result before this consumer."""
         ...
 
-    def reconcile(self, member: Member) -> Reconciler:
+    def reconcile(self, member: Registration) -> Reconciler:
         """Take part in reconciling waiting jobs. Call it before `receive`. Close the result before this consumer."""
         ...
 

@@ -30,7 +30,7 @@ from msgspec.structs import replace
 from dibs.model.keys import Keys, read_keys, replace_keys
 from dibs.model.merging import count_as_call, is_debounced_late
 from dibs.model.message import Message, now_ms
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from dibs.schedules.task_catalog import DerivedOptions, TaskEntry, pack_catalog, unpack_catalog
 
 #: A batch ends with the job that reaches either bound.
@@ -74,7 +74,7 @@ class Reconciler(Protocol):
         """Whether no pass for `Standing.current` is due or under way. False until that is known."""
         ...
 
-    def update(self, member: Member) -> None:
+    def update(self, member: Registration) -> None:
         """Replace the worker's catalog, because `find_task` has loaded a task. It raises no `BrokerError`."""
         ...
 
@@ -147,7 +147,7 @@ def mark_disputed(task: TaskEntry) -> TaskEntry:
     return replace(task, declaration=f"{task.declaration}{DISPUTED}") if task.selection.unique else task
 
 
-def with_tasks(member: Member, tasks: dict[str, TaskEntry]) -> Member:
+def with_tasks(member: Registration, tasks: dict[str, TaskEntry]) -> Registration:
     """Return the worker with those of these tasks that its catalog lacks."""
     catalog = unpack_catalog(member.catalog)
     return replace(member, catalog=pack_catalog(replace(catalog, tasks=tasks | catalog.tasks)))
@@ -156,7 +156,7 @@ def with_tasks(member: Member, tasks: dict[str, TaskEntry]) -> Member:
 class Precedence:
     """Which declaration counts for each task and queue, among these live workers."""
 
-    def __init__(self, members: Iterable[Member]) -> None:
+    def __init__(self, members: Iterable[Registration]) -> None:
         newest_first = sorted(members, key=lambda member: (member.started, member.catalog), reverse=True)
         #: The different catalogs and queues of the workers. Equal values mean an equal precedence.
         self.kinds = list(
@@ -195,7 +195,7 @@ class Precedence:
         return {queue for _, queues in self._tasks[name] for queue in queues} if name in self._differing else set()
 
     def standing(
-        self, own: Member, waiting: Iterable[tuple[str, str]] = (), undivided: Collection[str] = ()
+        self, own: Registration, waiting: Iterable[tuple[str, str]] = (), undivided: Collection[str] = ()
     ) -> Standing:
         """Compare one of the workers with all.
 
@@ -230,18 +230,18 @@ class Precedence:
             queues=frozenset(queue for _, queues in self.kinds for queue in queues),
         )
 
-    def _find_elsewhere(self, own: Member) -> dict[str, frozenset[str]]:
+    def _find_elsewhere(self, own: Registration) -> dict[str, frozenset[str]]:
         return {
             name: frozenset(queue for _, queues in self._tasks[name] for queue in queues.intersection(own.queues))
             for name in self._tasks.keys() - unpack_catalog(own.catalog).tasks.keys()
         }
 
-    def _find_missing(self, own: Member, waiting: Iterable[tuple[str, str]]) -> Iterator[str]:
+    def _find_missing(self, own: Registration, waiting: Iterable[tuple[str, str]]) -> Iterator[str]:
         for name, queue in waiting:
             if (queue in own.queues and self.find(name, queue) is None) if queue else name not in self._tasks:
                 yield name
 
 
-def find_standing(own: Member, members: Iterable[Member]) -> Standing:
+def find_standing(own: Registration, members: Iterable[Registration]) -> Standing:
     """Compare a worker with the other live workers."""
     return Precedence([own, *members]).standing(own)

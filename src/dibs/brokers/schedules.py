@@ -15,7 +15,7 @@ from dibs.schedules.changes import Change, Table, TickEnded, apply, summarize_er
 from dibs.schedules.live_workers import LiveWorkers
 from dibs.schedules.planning import decide
 from dibs.schedules.records import Definition, Record
-from dibs.schedules.registrations import Member, reconcile, up_since
+from dibs.schedules.registrations import Registration, reconcile, up_since
 
 if TYPE_CHECKING:
     import logging
@@ -28,7 +28,7 @@ class ScheduleStore(Protocol):
         """Return all schedules, or the one with this name. This needs no worker and creates nothing."""
         ...
 
-    def members(self) -> list[Member]:
+    def members(self) -> list[Registration]:
         """Return the workers that run schedules. One that has died is listed until another worker notices."""
         ...
 
@@ -74,7 +74,7 @@ class Jobs(Protocol):
         ...
 
 
-def follow_members(table: Table, records: Iterable[Record], members: Collection[Member], now: int) -> None:
+def follow_members(table: Table, records: Iterable[Record], members: Collection[Registration], now: int) -> None:
     """Make the declared schedules follow the live workers."""
     before: dict[str, Record | None] = {}
     for change in reconcile(records, members, now):
@@ -86,7 +86,7 @@ def follow_members(table: Table, records: Iterable[Record], members: Collection[
     log_standstills(before, table)
 
 
-def tick(table: Table, jobs: Jobs, due: Sequence[Record], members: Collection[Member], now: int) -> None:
+def tick(table: Table, jobs: Jobs, due: Sequence[Record], members: Collection[Registration], now: int) -> None:
     """Decide the due ticks of these schedules, and enqueue their jobs."""
     found = jobs.find_jobs([job_id for record in due for job_id in record.unfinished()])
     crew = LiveWorkers(members)

@@ -20,7 +20,7 @@ from dibs.model.message import Message
 from dibs.model.selection import EVERY, Selection
 from dibs.schedules.changes import Change, Put, apply
 from dibs.schedules.records import Record
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 
 if TYPE_CHECKING:
     from dibs.ledger.audit import AuditRecord
@@ -270,7 +270,7 @@ class _Schedules:
     def read(self, name: str | None = None) -> list[Record]:
         return list(self._table(name).values())
 
-    def members(self) -> list[Member]:
+    def members(self) -> list[Registration]:
         return _read_in(self._transaction, self._broker().schedules.members)
 
     def change(self, changes: Sequence[Change]) -> None:

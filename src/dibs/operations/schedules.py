@@ -196,7 +196,7 @@ class Schedules:
         self._declared[name] = define
 
     def _pack(self) -> bytes:
-        """Return the declarations for `Member.declared`. Raises `UnknownQueue` for a queue that the app lacks."""
+        """Return `Registration.declared`. Raises `UnknownQueue` for a queue that the app lacks."""
         if not self._declared:
             return b""
         definitions = [define() for define in self._declared.values()]
@@ -204,7 +204,7 @@ class Schedules:
         return pack(definitions)
 
     def _pack_catalog(self) -> bytes:
-        """Return the tasks' options for `Member.catalog`."""
+        """Return the tasks' options for `Registration.catalog`."""
         return pack_catalog(self._catalog(self._app.tasks.values()))
 
     def _catalog(self, tasks: Iterable[AnyTask]) -> Catalog:

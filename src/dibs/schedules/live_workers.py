@@ -6,16 +6,16 @@ from collections.abc import Iterable
 
 from dibs.schedules import stalls
 from dibs.schedules.records import Definition
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from dibs.schedules.task_catalog import Catalog, follow, unpack_catalog
 
 
 class LiveWorkers:
     """A snapshot of the workers. A worker without a catalog may have any task, and one without queues any queue."""
 
-    def __init__(self, members: Iterable[Member]) -> None:
-        newest_first = sorted(members, key=lambda member: member.started)[::-1]
-        kinds = dict.fromkeys((member.catalog, member.queues) for member in newest_first)
+    def __init__(self, workers: Iterable[Registration]) -> None:
+        newest_first = sorted(workers, key=lambda worker: worker.started)[::-1]
+        kinds = dict.fromkeys((worker.catalog, worker.queues) for worker in newest_first)
         self._kinds = [(unpack_catalog(packed) if packed else None, queues) for packed, queues in kinds]
 
     def follow(self, definition: Definition) -> Definition:

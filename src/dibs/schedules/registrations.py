@@ -11,8 +11,8 @@ from dibs.schedules.changes import Change, Put, Remove, Restore, Sleep
 from dibs.schedules.records import Definition, Record
 
 
-class Member(msgspec.Struct, frozen=True, kw_only=True):
-    """A worker of a version that knows schedules."""
+class Registration(msgspec.Struct, frozen=True, kw_only=True):
+    """What a worker tells the broker about itself: its queues, its schedules and its tasks."""
 
     #: In ms since 1970.
     started: int
@@ -35,16 +35,16 @@ def unpack(packed: bytes) -> list[Definition]:
     return msgspec.json.decode(zlib.decompress(packed), type=list[Definition]) if packed else []
 
 
-def up_since(record: Record, members: Iterable[Member], now: int) -> int:
+def up_since(record: Record, registrations: Iterable[Registration], now: int) -> int:
     """Return since when one of these workers has been able to run the schedule."""
     is_declared = record.definition.is_declared
-    starts = [each.started for each in members if not is_declared or record.queue in each.queues]
+    starts = [each.started for each in registrations if not is_declared or record.queue in each.queues]
     start = min(starts, default=now)
     return start if start <= now else 0  # the clock was set back
 
 
 def reconcile(
-    records: Iterable[Record], present: Collection[Member], now: int, *, absent: Collection[Member] = ()
+    records: Iterable[Record], present: Collection[Registration], now: int, *, absent: Collection[Registration] = ()
 ) -> Iterator[Change]:
     """Yield the changes that make the declared schedules follow the workers. A paused one never ends.
 
@@ -54,10 +54,12 @@ def reconcile(
         now: in ms since 1970.
         absent: workers that may be reconnecting. Their schedules do not tick, but do not end or change either.
     """
-    members = sorted([*absent, *present], key=lambda member: member.started)
-    catalogs = {packed: {each.name: each for each in unpack(packed)} for packed in {m.declared for m in members}}
+    registrations = sorted([*absent, *present], key=lambda each: each.started)
+    catalogs = {
+        packed: {each.name: each for each in unpack(packed)} for packed in {r.declared for r in registrations}
+    }
 
-    def declared_by(workers: Iterable[Member], *, must_consume: bool = True) -> dict[str, Definition]:
+    def declared_by(workers: Iterable[Registration], *, must_consume: bool = True) -> dict[str, Definition]:
         kinds = dict.fromkeys((each.declared, each.queues) for each in reversed(list(workers)))
         return {
             name: definition
@@ -66,8 +68,8 @@ def reconcile(
             if definition.template.queue in queues or not must_consume
         }
 
-    wanted, awake = declared_by(members), declared_by(present)
-    declared = declared_by(members, must_consume=False)
+    wanted, awake = declared_by(registrations), declared_by(present)
+    declared = declared_by(registrations, must_consume=False)
     stored = {record.name: record for record in records if record.definition.is_declared}
     for name, record in stored.items():
         if name not in awake and not record.is_asleep:

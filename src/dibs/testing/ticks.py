@@ -10,7 +10,7 @@ from typing import cast
 from dibs.app import APPS, Dibs
 from dibs.brokers.sql.schedules.scheduler import SqlScheduler
 from dibs.model.message import now_ms
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from dibs.testing.worker import InlineWorker
 
 
@@ -27,7 +27,7 @@ class Ticker:
         now = now_ms()
         for app, broker in self._worker.brokers.copy().items():
             if app not in self._schedulers:
-                member = Member(started=now, queues=tuple(app.queue_names), declared=app.schedules._pack())
+                member = Registration(started=now, queues=tuple(app.queue_names), declared=app.schedules._pack())
                 consumer = self._consumers.enter_context(closing(broker.consume([], limit=0)))
                 self._schedulers[app] = cast("SqlScheduler", consumer.schedule(member))
         for scheduler in self._schedulers.values():

@@ -97,11 +97,11 @@ class Ready(msgspec.Struct, frozen=True, tag=4, array_like=True):
     tasks: list[str]
     on_dead: list[DeathHandler] = []
     gating: Gating = msgspec.field(default_factory=Gating)
-    #: See `Member.declared`.
+    #: See `Registration.declared`.
     schedules: bytes = b""
     #: See `Hooks.names_in_worker`.
     hooks: list[str] = []
-    #: See `Member.catalog`.
+    #: See `Registration.catalog`.
     catalog: bytes = b""
     #: Whether the app has a handler for the logger `dibs.outcomes`.
     logs_outcomes: bool = False

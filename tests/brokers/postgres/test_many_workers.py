@@ -7,7 +7,7 @@ import pytest
 from dibs.brokers.postgres.consumer import liveness
 from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
 from dibs.brokers.sql.schedules.scheduler import SqlScheduler
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from tests.brokers.postgres.consumers import (
     advisory_locks,
     long_lease_fixture,  # noqa: F401
@@ -84,7 +84,7 @@ def test_a_look_for_dead_workers_costs_the_same_among_4_and_16(postgres_world, j
 
 def test_an_idle_scheduler_among_many_workers_rarely_reads_them(postgres_world, join):
     sessions = join(40)
-    schedulers = [SqlScheduler(each, Member(started=0, queues=("a",)), prefix="") for each in sessions]
+    schedulers = [SqlScheduler(each, Registration(started=0, queues=("a",)), prefix="") for each in sessions]
     for scheduler in schedulers:
         scheduler.poll()
     postgres_world.sql("INSERT INTO dibs.dibs_schedules (namespace, name, declared, record) VALUES ('', 's', 0, '')")

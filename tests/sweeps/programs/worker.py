@@ -15,7 +15,7 @@ from dibs.ledger.job_info import Note
 from dibs.model.checkpoints import count_snoozes
 from dibs.model.message import now_ms
 from dibs.outcome import Cancelled, Released, Run
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from tests.conformance.asking import snapshot
 from tests.support import grouping
 from tests.support.remote import CONTEXT
@@ -75,7 +75,7 @@ class _Slots:
         self._app = app
         self._runner = app._runner()
         self.consumer = app._gating.consume(app.broker, QUEUES, limit=_SLOTS)
-        member = Member(started=now_ms(), queues=QUEUES, catalog=app.schedules._pack_catalog())
+        member = Registration(started=now_ms(), queues=QUEUES, catalog=app.schedules._pack_catalog())
         self._reconciler = self.consumer.reconcile(member)
         #: The delivery and the call of each running job.
         self._held = []

@@ -31,7 +31,7 @@ from dibs.model.deaths import with_follow_ups
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import Cancelled, Dead, FannedOut, Outcome, Released, RetryIn, Run
 from dibs.process.readable import is_readable
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from dibs.system.forks import PID
 from dibs.system.green import has_green_threads
 
@@ -95,7 +95,7 @@ def _drain(
     stop: Event,
 ) -> list[Outcome]:
     lifespan = Lifespan(hooks.on_start, hooks.on_stop)
-    member = Member(started=now_ms(), queues=tuple(queues), catalog=catalog, is_burst=True)
+    member = Registration(started=now_ms(), queues=tuple(queues), catalog=catalog, is_burst=True)
     opened = ExitStack()
 
     def connect() -> tuple[Consumer, DrainReconciling | None]:

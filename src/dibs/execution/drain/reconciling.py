@@ -9,7 +9,7 @@ from dibs.brokers.reconciling import MergeGuard, with_tasks
 from dibs.execution.runner import Runner
 from dibs.operations.schedule_catalog import describe_late
 from dibs.process.readable import is_readable
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from dibs.task import AnyTask
 
 #: Seconds between two checks for a batch, and the longest wait for one.
@@ -19,7 +19,7 @@ _POLL, _TIMEOUT = 0.01, 10.0
 class DrainReconciling:
     """Revises each batch on the calling thread. Close it before the consumer."""
 
-    def __init__(self, consumer: Consumer, runner: Runner, member: Member) -> None:
+    def __init__(self, consumer: Consumer, runner: Runner, member: Registration) -> None:
         self._consumer = consumer
         self._runner = runner
         self._member = member

@@ -26,7 +26,7 @@ from dibs.model.start_marks import MarkAnswer
 from dibs.model.url import Address
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn, Run
 from dibs.process.readable import is_readable
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from dibs.worker.frames import Ready, Revised, TasksLoaded
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.backoff import RetryPause
@@ -109,7 +109,7 @@ class BrokerClient:
         if not self._broker.capabilities.counts_deaths:
             self.returns = OF_ANY_CAUSE
         self._listen(self._consumer)
-        member = Member(
+        member = Registration(
             started=now_ms(),
             queues=self.queues,
             declared=ready.schedules,

@@ -14,7 +14,7 @@ from dibs.model.diagnostics import Unreconciled
 from dibs.model.keys import KEYS, Keys, read_keys, to_header, with_keys
 from dibs.model.message import Message
 from dibs.model.pauses import PausedTask
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from dibs.schedules.task_catalog import Catalog, TaskEntry, pack_catalog
 from tests.brokers.rabbitmq.gate.flow_simulation import FlowServer, FlowWorker, member
 from tests.brokers.rabbitmq.gate.simulation import LIMITED, UNIQUE, transmit
@@ -34,7 +34,7 @@ class Deployed(FlowWorker):
         if keys is not None:
             entry = replace(entry, declaration=repr(keys), limit_name=keys.limit, is_ordered=keys.is_ordered)
         catalog = pack_catalog(Catalog(tasks={"task": entry}, queues=frozenset("q"), is_complete=True))
-        self.member = Member(started=next(server.numbers), queues=(queue,), catalog=catalog)
+        self.member = Registration(started=next(server.numbers), queues=(queue,), catalog=catalog)
         super().__init__(server, slots, None)
 
     def offer(self):

@@ -27,7 +27,7 @@ from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.keys import Declared
 from dibs.model.message import Delivery
 from dibs.model.start_marks import MarkAnswer
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 
 _LOG = logging.getLogger("dibs.postgres")
 
@@ -90,10 +90,10 @@ class PostgresConsumer:
         self._mailbox.limits = dict(limits)
         self._wait(self._mailbox.post())
 
-    def schedule(self, member: Member) -> PostgresScheduler:
+    def schedule(self, member: Registration) -> PostgresScheduler:
         return PostgresScheduler(self._mailbox, member, self._wait)
 
-    def reconcile(self, member: Member) -> PostgresReconciler:
+    def reconcile(self, member: Registration) -> PostgresReconciler:
         self._mailbox.reconciler = PostgresReconciler(member, self._give_turn)
         self._give_turn()
         return self._mailbox.reconciler
@@ -215,7 +215,7 @@ class PostgresConsumer:
 class PostgresScheduler:
     """See `Scheduler`. The consumer's thread runs the shared `SqlScheduler`: by itself if it is in the background."""
 
-    def __init__(self, mailbox: Mailbox, member: Member, wait: Callable[[int], bool]) -> None:
+    def __init__(self, mailbox: Mailbox, member: Registration, wait: Callable[[int], bool]) -> None:
         self._mailbox = mailbox
         self._wait = wait
         mailbox.member = member

@@ -27,7 +27,7 @@ from dibs.model.keys import Declared
 from dibs.model.message import Delivery
 from dibs.model.start_marks import MarkAnswer
 from dibs.outcome import Released
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from dibs.system.polling import Waker
 
 
@@ -63,7 +63,7 @@ class Mailbox:
     def __init__(self) -> None:
         # Written by the owner. Each new connection needs them again.
         self.limits: Mapping[str, Declared] | None = None
-        self.member: Member | None = None
+        self.member: Registration | None = None
         self.reconciler: PostgresReconciler | None = None
         self.status: WorkerInfo | None = None
         #: The owner waits for no answer, and its last `take` tells how many jobs it wants from now on.

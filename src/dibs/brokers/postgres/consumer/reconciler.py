@@ -10,7 +10,7 @@ from dibs.brokers.reconciling import Standing
 from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.reconciling.reconciler import SqlReconciler
 from dibs.model.message import Message
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 
 _UNKNOWN = Standing()
 
@@ -18,17 +18,17 @@ _UNKNOWN = Standing()
 class PostgresReconciler:
     """See `Reconciler`. `post` gives the thread a turn, and waits for it unless the thread is in the background."""
 
-    def __init__(self, member: Member, post: Callable[[], object]) -> None:
+    def __init__(self, member: Registration, post: Callable[[], object]) -> None:
         self._post = post
         #: Written by the owner. None after `close`.
-        self._member: Member | None = member
+        self._member: Registration | None = member
         #: Each has at most one batch.
         self._taken: deque[Sequence[Message]] = deque()
         self._revised: deque[Sequence[Message]] = deque()
         # Written by the thread.
         self._consumer: SqlConsumer | None = None
         self._shared: SqlReconciler | None = None
-        self._applied: Member | None = None
+        self._applied: Registration | None = None
         self._is_lent = False
         self._announced: object = None
 
@@ -42,7 +42,7 @@ class PostgresReconciler:
     def is_caught_up(self) -> bool:
         return self._applied is self._member and self._shared is not None and self._shared.is_caught_up
 
-    def update(self, member: Member) -> None:
+    def update(self, member: Registration) -> None:
         self._member = member
         self._post()
 

@@ -19,7 +19,7 @@ from dibs.ledger.flow_info import FlowInfo, FlowStatus
 from dibs.model.diagnostics import Unreconciled
 from dibs.model.keys import Keys, Terms
 from dibs.model.message import Message, new_id
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 
 #: Seconds between reports, and between orders, while nothing happens.
 TICK = 1.0
@@ -67,7 +67,7 @@ class Offer(_Fields, frozen=True):
     #: Whether it answers `Order.batch`. None for a move, a purge and a worker of 0.3.0.
     reconciles: bool | None = None
     #: Its catalog, and a count of its changes. They are repeated until `Order.member_serial` has that count.
-    member: Member | None = None
+    member: Registration | None = None
     member_serial: int = 0
 
 

@@ -28,7 +28,7 @@ from dibs.brokers.rabbitmq.schedules.outbox import Outbox
 from dibs.brokers.rabbitmq.schedules.state import Joined, Left
 from dibs.brokers.rabbitmq.schedules.tracker import Tracker
 from dibs.errors import DibsError, LedgerUnavailable
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -48,7 +48,7 @@ _NOT_DECLARED = "The schedules that this worker declares do not tick."
 class Candidacy:
     """Runs on its own connection and thread until `close`."""
 
-    def __init__(self, receiver: Receiver, member: Member) -> None:
+    def __init__(self, receiver: Receiver, member: Registration) -> None:
         #: The worker has left. A burst worker also gives up if it lacks a permission or a queue.
         self.is_over = False
         self._receiver = receiver

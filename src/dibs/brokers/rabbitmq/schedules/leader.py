@@ -22,7 +22,7 @@ from dibs.schedules.changes import Change, amend
 from dibs.schedules.live_workers import LiveWorkers
 from dibs.schedules.planning import decide
 from dibs.schedules.records import Record
-from dibs.schedules.registrations import Member, reconcile, up_since
+from dibs.schedules.registrations import Registration, reconcile, up_since
 
 #: The longest sleep in seconds, after which the owner notices a jump of the clock.
 _POLL = 1.0
@@ -43,7 +43,7 @@ class ScheduleLeader:
         self._state = log.state
         self._outbox = outbox
         self._tracker = tracker
-        self._present: dict[str, Member] = {}
+        self._present: dict[str, Registration] = {}
         #: The monotonic time at which each missing worker was noticed.
         self._absent: dict[str, float] = {}
         self._next_ping = 0.0

@@ -11,7 +11,7 @@ from dibs.brokers.rabbitmq.amqp.probe import exists
 from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
 from dibs.brokers.rabbitmq.schedules import topology
 from dibs.brokers.schedules import check_overlap
-from dibs.schedules.registrations import Member, unpack
+from dibs.schedules.registrations import Registration, unpack
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -25,7 +25,7 @@ _DISCOVER_EVERY = 60.0
 class RabbitScheduler:
     """See `Scheduler`. The work is done on a thread of its own."""
 
-    def __init__(self, receiver: Receiver, member: Member) -> None:
+    def __init__(self, receiver: Receiver, member: Registration) -> None:
         self._receiver = receiver
         self._member = member
         self._lock = threading.Lock()

@@ -11,7 +11,7 @@ from dibs.model.message import Message
 from dibs.schedules import changes
 from dibs.schedules.changes import Change, TickEnded
 from dibs.schedules.records import Record
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 
 #: "sent" means that the log has the job's copy, but the server's confirm is not recorded.
 Stage = Literal["unsent", "sent", "stored"]
@@ -21,7 +21,7 @@ class Joined(msgspec.Struct, frozen=True, tag="joined", array_like=True):
     """A worker has connected. It has a new token on each connection."""
 
     token: str
-    member: Member
+    member: Registration
 
 
 class Left(msgspec.Struct, frozen=True, tag="left", array_like=True):
@@ -84,7 +84,7 @@ class State(msgspec.Struct):
     """Everything that the log says. A checkpoint is this object as JSON."""
 
     records: dict[str, Record] = {}
-    members: dict[str, Member] = {}
+    members: dict[str, Registration] = {}
     jobs: dict[str, Unfinished] = {}
     owner: str | None = None
     ledger_offset: int = 0

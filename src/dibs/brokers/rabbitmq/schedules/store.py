@@ -26,7 +26,7 @@ from dibs.brokers.schedules import check_overlap
 from dibs.errors import BrokerUnavailable
 from dibs.schedules.changes import Change, Put, Ran, Restore, apply
 from dibs.schedules.records import Record
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 
 _T = TypeVar("_T")
 
@@ -57,7 +57,7 @@ class RabbitSchedules:
         """Return all schedules, or the one with this name."""
         return self._retry(partial(self._read, name))
 
-    def members(self) -> list[Member]:
+    def members(self) -> list[Registration]:
         return self._retry(self._read_members)
 
     def change(self, changes: Sequence[Change]) -> None:
@@ -123,7 +123,7 @@ class RabbitSchedules:
         records = (await self._read_state(connection)).records
         return list(records.values()) if name is None else list(filter(None, [records.get(name)]))
 
-    async def _read_members(self, connection: Connection) -> list[Member]:
+    async def _read_members(self, connection: Connection) -> list[Registration]:
         return list((await self._read_state(connection)).members.values())
 
     async def _read_state(self, connection: Connection) -> State:

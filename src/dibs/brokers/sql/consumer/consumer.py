@@ -38,7 +38,7 @@ from dibs.model.headers import CHECKPOINT
 from dibs.model.keys import Declared
 from dibs.model.message import Delivery
 from dibs.model.start_marks import MarkAnswer
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 
 #: Seconds between two checks for jobs whose producer woke no worker: it crashed first, or it is not dibs.
 _POLL = 1.0
@@ -118,10 +118,10 @@ class SqlConsumer:
         with suppress(BrokerBusy):  # the next claim tries again
             self._declare()
 
-    def schedule(self, member: Member) -> SqlScheduler:
+    def schedule(self, member: Registration) -> SqlScheduler:
         return SqlScheduler(self._session, member, prefix=self._prefix)
 
-    def reconcile(self, member: Member) -> SqlReconciler:
+    def reconcile(self, member: Registration) -> SqlReconciler:
         self._reconciler = SqlReconciler(self._session, member, prefix=self._prefix)
         return self._reconciler
 

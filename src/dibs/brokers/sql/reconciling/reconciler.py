@@ -19,7 +19,7 @@ from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.errors import BrokerError
 from dibs.model.keys import KEYS, read_keys
 from dibs.model.message import Delivery, Message
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from dibs.schedules.task_catalog import PLAIN, unpack_catalog
 
 _LOG = logging.getLogger("dibs.worker")
@@ -38,7 +38,7 @@ _YIELD, _MANY_JOBS = 0.1, 64
 class SqlReconciler:
     """See `Reconciler`. It uses the session of its consumer."""
 
-    def __init__(self, session: WorkerSession, member: Member, *, prefix: str) -> None:
+    def __init__(self, session: WorkerSession, member: Registration, *, prefix: str) -> None:
         self.standing = Standing()
         self.is_caught_up = False
         self._session = session
@@ -60,7 +60,7 @@ class SqlReconciler:
         self._yields_until = 0.0
         self.update(member)
 
-    def update(self, member: Member) -> None:
+    def update(self, member: Registration) -> None:
         self._member = replace(member, declared=b"", started=member.started + self._session.jobs.skew)
         self._tasks = unpack_catalog(member.catalog).tasks
         self._has_joined = self.is_caught_up = False

@@ -15,7 +15,7 @@ from dibs.brokers.reconciling import Precedence
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.workers import COLUMNS, Worker
 from dibs.brokers.tables.connection import Connection
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from dibs.schedules.task_catalog import TaskEntry, unpack_catalog
 
 _JOIN = """
@@ -38,7 +38,7 @@ SELECT count(*) || '/' || count(revision) || '/' || sum(id) || '/' || sum(coales
 """  # noqa: S608
 
 
-class _Joined(Member, frozen=True, kw_only=True):
+class _Joined(Registration, frozen=True, kw_only=True):
     #: False for a worker of 0.4.0.
     knows_queues: bool = False
 
@@ -46,7 +46,7 @@ class _Joined(Member, frozen=True, kw_only=True):
 class Roster(NamedTuple):
     """The live workers of a namespace."""
 
-    members: list[Member]
+    members: list[Registration]
     precedence: Precedence
     #: The tasks of the workers that reconcile, by id.
     catalogs: dict[int, dict[str, TaskEntry]]
@@ -69,7 +69,7 @@ class Roster(NamedTuple):
         return max(able, default=None)
 
 
-def join(connection: Connection, prefix: str, worker: int, member: Member) -> None:
+def join(connection: Connection, prefix: str, worker: int, member: Registration) -> None:
     """Store or replace a worker's catalog, and delete those of workers that are gone."""
     connection.execute(_PRUNE)
     connection.execute(_TOUCH, (prefix,))
@@ -88,7 +88,7 @@ def version(connection: Connection, prefix: str) -> str:
 
 def read(session: Session, prefix: str) -> Roster:
     """Read the workers' catalogs."""
-    members: list[Member] = []
+    members: list[Registration] = []
     catalogs, older = {}, set()
     for data, revision, *row in session.connection.execute(_READ, (prefix,)).fetchall():
         worker = Worker(*row)

@@ -21,7 +21,7 @@ from dibs.ledger.job_info import JobInfo
 from dibs.model.checkpoints import count_saves
 from dibs.model.merging import HeaderWarnings
 from dibs.model.message import Message
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 
 #: Seconds between two checks for other processes' changes. The first tick after a `put` can be this late.
 _POLL = 0.9
@@ -53,7 +53,7 @@ QUEUE_OF = "SELECT queue FROM dibs_jobs WHERE id = ?1"
 class SqlScheduler:
     """See `Scheduler`. It uses the session and the row of its consumer."""
 
-    def __init__(self, session: WorkerSession, member: Member, *, prefix: str) -> None:
+    def __init__(self, session: WorkerSession, member: Registration, *, prefix: str) -> None:
         self.is_caught_up = False
         #: When the next schedule is due according to the last `poll`, in ms since 1970. Infinite if none is.
         self.next_tick = math.inf
@@ -65,7 +65,7 @@ class SqlScheduler:
         self._prefix = prefix
         self._header_warnings = HeaderWarnings()
         self._has_joined = False
-        self._members: list[Member] = []
+        self._members: list[Registration] = []
         #: The ids of the workers that the declared schedules were last compared with.
         self._member_ids: str | None = None
         self._polls = 0
@@ -124,10 +124,12 @@ class SqlScheduler:
         self._has_joined, self._member_ids = True, member_ids
         return True
 
-    def _live_members(self) -> list[Member]:
+    def _live_members(self) -> list[Registration]:
         found = self._connection.execute(_MEMBERS, (self._prefix,)).fetchall()
         return [
-            msgspec.json.decode(data, type=Member) for data, *row in found if self._session.is_alive(Worker(*row))
+            msgspec.json.decode(data, type=Registration)
+            for data, *row in found
+            if self._session.is_alive(Worker(*row))
         ]
 
 

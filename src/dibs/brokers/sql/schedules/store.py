@@ -11,7 +11,7 @@ from dibs.brokers.sql.failover import at_most_once, repeatable
 from dibs.brokers.sql.schedules.schedule_table import ScheduleTable, lock_name
 from dibs.schedules.changes import Change, apply
 from dibs.schedules.records import Record
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 
 _MEMBERS = "SELECT schedules FROM dibs_workers WHERE schedules_namespace = ? ORDER BY id"
 
@@ -31,10 +31,10 @@ class SqlSchedules:
             return table.all() if name is None else list(filter(None, [table.get(name)]))
 
     @repeatable
-    def members(self) -> list[Member]:
+    def members(self) -> list[Registration]:
         with self._engine.snapshot() as connection:
             found = connection.execute(_MEMBERS, (self._prefix,)).fetchall()
-        return [msgspec.json.decode(data, type=Member) for (data,) in found]
+        return [msgspec.json.decode(data, type=Registration) for (data,) in found]
 
     @at_most_once
     def change(self, changes: Sequence[Change]) -> None:

@@ -15,7 +15,7 @@ from dibs.brokers.reconciling import MergeGuard, Reconciler, Standing, with_task
 from dibs.execution.unknown_tasks import UnknownTasks, unknown_since
 from dibs.model.message import Message, now_ms
 from dibs.outcome import Outcome, RetryIn
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from dibs.text.logformat import one_line
 from dibs.worker.frames import Overruled, Ready, Revise, Revised, TasksLoaded
 from dibs.worker.supervisor.executors.child import Child
@@ -43,7 +43,7 @@ class _Request:
 class Reconciling:
     """One worker's exchange with its reconciler. One request is under way at a time."""
 
-    def __init__(self, reconciler: Reconciler, member: Member, ready: Ready) -> None:
+    def __init__(self, reconciler: Reconciler, member: Registration, ready: Ready) -> None:
         self._reconciler = reconciler
         self._member = member
         self._standing = Standing()

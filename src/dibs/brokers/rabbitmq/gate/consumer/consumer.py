@@ -38,7 +38,7 @@ from dibs.model.merging import is_debounced_late
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.pauses import in_force, mark_set_aside, next_check, split_paused
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, RetryIn
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 
 if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.gate.consumer.participant import Participant
@@ -53,7 +53,7 @@ _PAUSE_DELAY = 30.0
 
 class GatedConsumer(RabbitConsumer):
     def __init__(
-        self, receiver: Receiver, context: GateContext, start_scheduler: Callable[[Member], Scheduler]
+        self, receiver: Receiver, context: GateContext, start_scheduler: Callable[[Registration], Scheduler]
     ) -> None:
         """Raises as `RabbitConsumer` does."""
         self._context = context
@@ -88,7 +88,7 @@ class GatedConsumer(RabbitConsumer):
         self.uses_gate = True
         self._join().declare_limits(limits)
 
-    def reconcile(self, member: Member) -> RabbitReconciler:
+    def reconcile(self, member: Registration) -> RabbitReconciler:
         """Take part in reconciling once the gate is in use. See `Consumer.reconcile`."""
         self._check_process()
         self._reconciler = RabbitReconciler(member, self._receiver, self._join_if_used)

@@ -21,7 +21,7 @@ from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
 from dibs.brokers.reconciling import Standing, find_standing
 from dibs.errors import DibsError
 from dibs.model.message import Message
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from dibs.schedules.task_catalog import unpack_catalog
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ _ANSWER_BYTES = 256 * 1024
 class RabbitReconciler:
     """See `Reconciler`. `join` returns the worker's part in the gate, or None while there is no gate."""
 
-    def __init__(self, member: Member, receiver: Receiver, join: Callable[[], Participant | None]) -> None:
+    def __init__(self, member: Registration, receiver: Receiver, join: Callable[[], Participant | None]) -> None:
         self._receiver = receiver
         self._join = join
         #: `Offer.member`, and `Offer.member_serial`.
@@ -60,7 +60,7 @@ class RabbitReconciler:
         participant = self._join()
         return participant is None or participant.has_failed or (self._is_known and not self._heard[1])
 
-    def update(self, member: Member) -> None:
+    def update(self, member: Registration) -> None:
         self._declared = replace(member, declared=b""), self._declared[1] + 1
         if self._join() is None or self._heard[0] is None:
             self.standing = find_standing(member, ())

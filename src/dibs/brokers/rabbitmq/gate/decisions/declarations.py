@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer, WorkerRegistry
 from dibs.brokers.reconciling import Precedence, mark_disputed
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from dibs.schedules.task_catalog import TaskEntry, unpack_catalog
 
 #: A task and a queue.
@@ -61,7 +61,7 @@ class Declarations:
         offers = (peer.report.offer for peer in self._old_workers())
         return any(limit in offer.terms and offer.terms[limit].is_ordered for offer in offers)
 
-    def _find_rolled_back(self, pairs: Collection[Pair], members: Collection[Member]) -> set[Pair]:
+    def _find_rolled_back(self, pairs: Collection[Pair], members: Collection[Registration]) -> set[Pair]:
         """Return the pairs whose queue has a newer worker of 0.3.0. Its catalog is unknown."""
         found: set[Pair] = set()
         for peer in self._old_workers():

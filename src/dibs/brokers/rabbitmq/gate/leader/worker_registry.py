@@ -16,7 +16,7 @@ from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, Number, Order,
 from dibs.brokers.reconciling import Standing
 from dibs.model.keys import Declared
 from dibs.model.message import Message
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 
 #: Ticks without a report after which a worker gets no more jobs. It may be frozen.
 _QUIET = 3
@@ -28,7 +28,7 @@ _UNREACHABLE = 5
 class PeerCode:
     """A worker's part in reconciling. The fields are those of `Offer` and `Order`."""
 
-    member: Member | None = None
+    member: Registration | None = None
     member_serial: int = 0
     standing: Standing | None = None
     needs_standing: bool = False

@@ -30,7 +30,7 @@ from dibs.model.headers import CHECKPOINT, FLOW, STARTED
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.start_marks import MarkAnswer
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, Released, RetryIn
-from dibs.schedules.registrations import Member
+from dibs.schedules.registrations import Registration
 from dibs.system.forks import PID
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -50,7 +50,7 @@ class RabbitConsumer:
         *,
         names: Names,
         handover_timeout: float,
-        start_scheduler: Callable[[Member], Scheduler],
+        start_scheduler: Callable[[Registration], Scheduler],
     ) -> None:
         """Wait until the queues are ready.
 
@@ -97,7 +97,7 @@ class RabbitConsumer:
         """Return True: `run_in_background` changes nothing."""
         return True
 
-    def schedule(self, member: Member) -> Scheduler:
+    def schedule(self, member: Registration) -> Scheduler:
         """Take part in running the schedules. See `Consumer.schedule`."""
         return self._start_scheduler(member)
 
