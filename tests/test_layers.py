@@ -30,7 +30,7 @@ LAYERS = {
     "dibs.brokers.schedules": 1,
     "dibs.brokers.reconciling": 1,
     "dibs.brokers.gate": 1,
-    "dibs.brokers.pacing": 1,
+    "dibs.brokers.rates": 1,
     "dibs.brokers.move_contract": 1,
     "dibs.brokers.memory": 2,
     "dibs.brokers.postgres": 2,

@@ -3,7 +3,7 @@
 import pytest
 
 from dibs.brokers.gate import Group, find_blockers, make_report
-from dibs.brokers.pacing import after_pause, after_start
+from dibs.brokers.rates import after_pause, after_start
 from dibs.metrics.limits import of_limits
 from dibs.model.keys import MAX_RUNNING, Keys, RateOverride, Terms
 from dibs.text.rates import format_rate

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Dead, Limit, Released, Retry
-from dibs.brokers.pacing import as_unstarted
+from dibs.brokers.rates import as_unstarted
 from dibs.model.message import now_ms
 from tests.conformance.asking import drain_until
 from tests.conformance.gated import Shop

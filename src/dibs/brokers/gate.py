@@ -14,7 +14,7 @@
   is set by hand replaces that one term.
   A delivery says whether a live consumer declares its limit, so that the executor can replace an outdated one.
 - Each delivery of a job is a start for its key's rate. A key that must wait for its rate or for the end of a pause is
-  a full key with a timer: a waiting `receive` returns when it opens. `dibs.brokers.pacing` has the formulas.
+  a full key with a timer: a waiting `receive` returns when it opens. `dibs.brokers.rates` has the formulas.
 - Of an ordered key, only the oldest unfinished job may start. It keeps its place through delays, retries, crashes and
   pauses, whatever the priorities. A replay goes to the end.
 - Within a queue and priority, the values of `fair` take turns. Gated jobs without `fair` share one value.
@@ -32,7 +32,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from dibs.brokers.pacing import Pace, next_start, opens_at, paused_until
+from dibs.brokers.rates import Pace, next_start, opens_at, paused_until
 from dibs.model.keys import MAX_RUNNING, PRIVATE, SECOND, Declared, Keys, RateOverride, Terms, override, to_terms
 from dibs.model.message import Delivery
 

@@ -132,7 +132,7 @@ class Delivery(msgspec.Struct, frozen=True, kw_only=True):
     returns: int | None = 0
     #: When the gate of an SQL broker let the job pass, in ms on its clock. 0 for any other delivery.
     granted: int = 0
-    #: Its release gives the start back to its rate. See `pacing.as_unstarted`.
+    #: Its release gives the start back to its rate. See `rates.as_unstarted`.
     is_unstarted: bool = False
 
 

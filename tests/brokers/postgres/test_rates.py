@@ -3,7 +3,7 @@
 import pytest
 
 from dibs import Limit
-from dibs.brokers.postgres.tables.pace_table import PostgresPaceTable
+from dibs.brokers.postgres.tables.rate_table import PostgresPaceTable
 from dibs.brokers.sql.consumer import pruner
 from tests.brokers.postgres.gate_races import HOUR, ids, open_shop_fixture, race_fixture  # noqa: F401
 

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from dibs.brokers.sql.gate.order_table import OrderTable
-from dibs.brokers.sql.gate.pace_table import PaceTable
+from dibs.brokers.sql.gate.rate_table import PaceTable
 from dibs.brokers.sql.gate.table import GateTable
 from dibs.brokers.sql.gate.turn_table import TurnTable
 from dibs.brokers.sql.job_table import JobTable

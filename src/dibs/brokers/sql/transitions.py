@@ -20,14 +20,14 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from dibs.brokers import pacing
+from dibs.brokers import rates
 from dibs.brokers.batches import ungrouped
 from dibs.brokers.contract import CancelAnswer, PurgeState
 from dibs.brokers.sql import cancel_requests, claims, end_events, rows, snoozes, workers
 from dibs.brokers.sql.changes import ALL, Changes, EndStatus, JobEnded
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.gate import merges, ordering, parking
-from dibs.brokers.sql.gate.pace_table import UnusedStart
+from dibs.brokers.sql.gate.rate_table import UnusedStart
 from dibs.brokers.sql.gate.table import unindex
 from dibs.brokers.sql.job_table import Cutoff, JobTable, Place, Removed, Rescheduling
 from dibs.brokers.sql.ledger import runs
@@ -469,9 +469,9 @@ class Transaction:
         for delivery, outcome in outcomes:
             headers = delivery.message.headers
             if type(outcome) is not Done and (keys := read_keys(headers)) and keys.limit:
-                if pause := pacing.pause_of(outcome):
+                if pause := rates.pause_of(outcome):
                     pauses[keys.limit_key] = max(pause, pauses.get(keys.limit_key, 0))
-                if pacing.drops_limit(delivery.message, outcome):
+                if rates.drops_limit(delivery.message, outcome):
                     dropped.add(keys.limit_key)
             if type(outcome) is Released or not (key := ordering.listed_key(headers, ordered)):
                 continue

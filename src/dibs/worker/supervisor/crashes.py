@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from dibs.brokers.pacing import interval_us
+from dibs.brokers.rates import interval_us
 from dibs.ledger.stack import StackFrame, format_stack
 from dibs.model.checkpoints import count_crash, excuse, mark_resumed
 from dibs.model.headers import SNOOZE_REASON

@@ -21,7 +21,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from dibs.brokers.batches import with_outcomes
-from dibs.brokers.pacing import as_unstarted
+from dibs.brokers.rates import as_unstarted
 from dibs.brokers.url import read, scheme_of
 from dibs.errors import AppNotFound, DibsError
 from dibs.ledger.job_info import Note

@@ -15,8 +15,8 @@ from concurrent.futures import Future
 import msgspec
 
 from dibs.brokers.batches import join, ungrouped
-from dibs.brokers.pacing import as_unstarted
 from dibs.brokers.postgres.consumer.reconciler import PostgresReconciler
+from dibs.brokers.rates import as_unstarted
 from dibs.brokers.sql.consumer.held import Held
 from dibs.brokers.sql.settlement import Receipt, Settled
 from dibs.errors import BrokerError

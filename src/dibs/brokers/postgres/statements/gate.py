@@ -5,7 +5,7 @@ from __future__ import annotations
 from dibs.brokers.postgres.editing import swap
 from dibs.brokers.sql.consumer import pruner
 from dibs.brokers.sql.flows.cancel_backlog import ANY_FLOW
-from dibs.brokers.sql.gate import covers, merges, order_table, pace_table, report
+from dibs.brokers.sql.gate import covers, merges, order_table, rate_table, report
 from dibs.brokers.sql.gate.lines import FAIR
 from dibs.brokers.sql.gate.table import HEADER
 from dibs.brokers.sql.schedules import scheduler
@@ -75,7 +75,7 @@ REPLACED = {
     **{each: swap(each, "dibs_steps", _STEP_OF_COVER) for each in (covers.COUNT, report.COVERING)},
     report.AHEAD: _AHEAD,
     order_table.FIRSTS: f"SELECT * FROM dibs_firsts_1({_LISTED})",  # noqa: S608
-    pace_table.READ: f"SELECT {pace_table.COLUMNS} FROM dibs_paces_1({_LISTED})",  # noqa: S608
+    rate_table.READ: f"SELECT {rate_table.COLUMNS} FROM dibs_paces_1({_LISTED})",  # noqa: S608
     pruner.LEFTOVERS: _LEFTOVERS,
     merges.RESOLVE: _RESOLVE,
     scheduler.JOIN: _JOIN,

@@ -11,12 +11,12 @@ from typing import Any
 
 import msgspec
 
-from dibs.brokers.pacing import MAX_STEP_BACK
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.tables.gate_snapshot import Looks
 from dibs.brokers.postgres.tables.order_table import PostgresOrderTable
-from dibs.brokers.postgres.tables.pace_table import PostgresPaceTable
+from dibs.brokers.postgres.tables.rate_table import PostgresPaceTable
 from dibs.brokers.postgres.tables.turn_table import PostgresTurnTable
+from dibs.brokers.rates import MAX_STEP_BACK
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.gate import covers
 from dibs.brokers.sql.gate.lines import BEHIND

@@ -9,11 +9,11 @@ import msgspec
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.flows.contract import Change, FlowSummary, Links
 from dibs.brokers.gate import Blocker, GateReport, KeyChoice
-from dibs.brokers.pacing import Pace
 from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.amqp.channel import Envelope
 from dibs.brokers.rabbitmq.queues.flows.log import to_log
 from dibs.brokers.rabbitmq.queues.topology import Names
+from dibs.brokers.rates import Pace
 from dibs.brokers.reconciling import Standing
 from dibs.ledger.flow_info import FlowInfo, FlowStatus
 from dibs.model.diagnostics import Unreconciled

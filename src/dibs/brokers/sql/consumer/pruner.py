@@ -11,7 +11,7 @@ import time
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.flows.cancel_backlog import ANY_FLOW
 from dibs.brokers.sql.flows.canceller import Canceller
-from dibs.brokers.sql.gate.pace_table import UNUSED_TIMERS
+from dibs.brokers.sql.gate.rate_table import UNUSED_TIMERS
 from dibs.brokers.sql.rows import FLOW_KEEP
 from dibs.brokers.sql.transitions import Transaction
 

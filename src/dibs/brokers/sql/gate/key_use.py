@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from dibs.brokers import pacing
+from dibs.brokers import rates
 from dibs.brokers.sql.gate import lines
 from dibs.brokers.sql.gate.numbers import Numbers, debounce_hold
 from dibs.brokers.sql.gate.table import GateTable, Header, decode_keys
@@ -58,8 +58,8 @@ class KeyUse:
                 self._used[keys.unique] += 1
                 self._used[keys.limit_key] += 1
         #: The paces as they are stored, and as they are after the starts of this claim.
-        self._stored: dict[str, pacing.Pace | None] = {}
-        self._paces: dict[str, pacing.Pace | None] = {}
+        self._stored: dict[str, rates.Pace | None] = {}
+        self._paces: dict[str, rates.Pace | None] = {}
         self._firsts: dict[str, int | None] = {}
 
     def close(self, keys: Iterable[str]) -> None:
@@ -112,11 +112,11 @@ class KeyUse:
         if self._numbers.held and job.key.rpartition(":")[0] in self._numbers.held:
             return self.now + _HELD_REST
         self._load_paces([job])
-        return pacing.opens_at(self._paces.get(job.key), job.terms, self.now)
+        return rates.opens_at(self._paces.get(job.key), job.terms, self.now)
 
     def is_paused(self, key: str) -> bool:
         """Tell whether a key that was loaded is paused."""
-        return pacing.paused_until(self._paces.get(key), self.now) is not None
+        return rates.paused_until(self._paces.get(key), self.now) is not None
 
     def acquire(self, job: Candidate) -> str | None:
         """Count a start of the job, or return the line in which it must wait."""
@@ -137,7 +137,7 @@ class KeyUse:
             self._used[key] += 1
         return None
 
-    def confirm(self, started: Iterable[Candidate]) -> dict[str, pacing.Pace]:
+    def confirm(self, started: Iterable[Candidate]) -> dict[str, rates.Pace]:
         """Count only these of the acquired jobs for their rates, and return the paces that have changed."""
         self._paces = dict(self._stored)
         paced = [job for job in started if job.terms.rate]
@@ -158,4 +158,4 @@ class KeyUse:
             self._paces |= found
 
     def _start(self, job: Candidate) -> None:
-        self._paces[job.key] = pacing.after_start(self._paces.get(job.key), job.terms, self.now)
+        self._paces[job.key] = rates.after_start(self._paces.get(job.key), job.terms, self.now)

@@ -10,12 +10,12 @@ from typing import Any
 from msgspec.structs import replace
 
 from dibs.brokers.gate import Blocker, GateReport, Group, KeyChoice, LimitInfo, find_blockers, make_report
-from dibs.brokers.pacing import Pace
+from dibs.brokers.rates import Pace
 from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.app_scope import Ownership
 from dibs.brokers.sql.engine import Engine
 from dibs.brokers.sql.failover import at_most_once, repeatable
-from dibs.brokers.sql.gate import covers, numbers, order_table, pace_table
+from dibs.brokers.sql.gate import covers, numbers, order_table, rate_table
 from dibs.brokers.sql.gate.lines import FAIR
 from dibs.brokers.sql.gate.table import HEADER, HOLDERS, decode_keys
 from dibs.brokers.sql.transitions import transaction
@@ -99,7 +99,7 @@ class SqlGate:
             for queue, (low, high) in product(queues, parked_ranges(states.PARKED // 2)):
                 values = {"prefix": self._prefix, "now": now, "queue": self._prefix + queue, "low": low, "high": high}
                 groups += _to_groups(connection.execute(FRONT, values))
-            paces = pace_table.read(connection, keys)
+            paces = rate_table.read(connection, keys)
         return [limit for limit in make_report(groups, {}, {}, paces=paces, now=now).limits if limit.paused_keys]
 
     @repeatable
@@ -115,7 +115,7 @@ class SqlGate:
                 limits.declared,
                 limits.overrides,
                 rates=limits.rates,
-                paces=pace_table.read(connection, [keys.limit_key]),
+                paces=rate_table.read(connection, [keys.limit_key]),
                 now=self._engine.now(),
                 ahead=connection.execute(AHEAD, {"id": job_id}).fetchone()[0] if keys.fair else 0,
             )
@@ -175,7 +175,7 @@ class SqlGate:
         return count
 
     def _paused(self, connection: Connection, now: int) -> list[str]:
-        return [key for (key,) in connection.execute(pace_table.PAUSED, {"now": now, "prefix": self._prefix})]
+        return [key for (key,) in connection.execute(rate_table.PAUSED, {"now": now, "prefix": self._prefix})]
 
     def _holders(self, connection: Connection) -> list[Group]:
         return self._groups(connection, RUNNING) + self._groups(connection, COVERING)
@@ -207,4 +207,4 @@ def _find_paces(
     connection: Connection, groups: list[Group], limits: numbers.Numbers, paused: Collection[str]
 ) -> dict[str, Pace]:
     keys = {group.keys.limit_key for group in groups if group.keys.limit and limits.terms(group.keys).rate}
-    return pace_table.read(connection, keys.union(paused)) if keys or paused else {}
+    return rate_table.read(connection, keys.union(paused)) if keys or paused else {}

@@ -16,7 +16,7 @@ import msgspec
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.gate import numbers
 from dibs.brokers.sql.gate.order_table import OrderTable
-from dibs.brokers.sql.gate.pace_table import PaceTable
+from dibs.brokers.sql.gate.rate_table import PaceTable
 from dibs.brokers.sql.gate.turn_table import TurnTable, Value
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import PARKED, RUNNING, STALLED

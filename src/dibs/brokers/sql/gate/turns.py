@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec
 
-from dibs.brokers.pacing import next_turn
+from dibs.brokers.rates import next_turn
 from dibs.brokers.sql.gate.key_use import Candidate
 from dibs.brokers.sql.gate.table import GateTable
 from dibs.brokers.sql.gate.turn_table import Clock, Value

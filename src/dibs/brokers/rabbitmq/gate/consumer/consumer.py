@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 from pika import exceptions
 
-from dibs.brokers.pacing import drops_limit, pause_of
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.probe import exists
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
@@ -29,6 +28,7 @@ from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.consumer.strict_order import Precedence
 from dibs.brokers.rabbitmq.queues.gate_stamp import enqueue_position
 from dibs.brokers.rabbitmq.queues.topology import GATE
+from dibs.brokers.rates import drops_limit, pause_of
 from dibs.brokers.schedules import Scheduler
 from dibs.errors import AccessRefused, DibsError, ReceiptLost
 from dibs.model.backoff import Backoff

@@ -11,7 +11,6 @@ import msgspec
 
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_report
-from dibs.brokers.pacing import Pace
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.reconciling import Passes
 from dibs.brokers.rabbitmq.gate.flows.names import plain_links
@@ -21,6 +20,7 @@ from dibs.brokers.rabbitmq.gate.leader.waitlist import Waitlist
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry
 from dibs.brokers.rabbitmq.gate.protocol import Answer, FlowQuery, Question
 from dibs.brokers.rabbitmq.ledger.control import ControlState
+from dibs.brokers.rates import Pace
 from dibs.model.pauses import in_force
 
 #: No job starts while a report is built, so a report is cached for one second per this many jobs.

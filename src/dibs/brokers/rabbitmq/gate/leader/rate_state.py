@@ -13,9 +13,9 @@ from itertools import islice
 import msgspec
 from msgspec.structs import replace
 
-from dibs.brokers import pacing
-from dibs.brokers.pacing import Pace
+from dibs.brokers import rates
 from dibs.brokers.rabbitmq.gate.protocol import KeyPause, Paces
+from dibs.brokers.rates import Pace
 from dibs.model.keys import Keys, Terms
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -94,7 +94,7 @@ class PaceBook:
         self._ended |= ended
         self._unlogged.ended.extend(ended)
         for key in keys:
-            self._set(key, pacing.after_resume(self._paces[key]), is_durable=True)
+            self._set(key, rates.after_resume(self._paces[key]), is_durable=True)
 
     def advance(self, now: int, *, is_log_read: bool, is_log_expected: bool) -> bool:
         """Apply the log and the pauses, and forget idle keys. Return whether all keys must be reconsidered."""
@@ -110,7 +110,7 @@ class PaceBook:
             if (left := min(duration, at + duration - now)) > 0 and pause not in self._ended:
                 self._applied.add(pause)
                 before = self._paces.get(key) or self._assumed.get(_limit_of(key))
-                self._set(key, pacing.after_pause(before, left, now), is_durable=True)
+                self._set(key, rates.after_pause(before, left, now), is_durable=True)
         if len(self._paces) > 2 * self._swept_keys + _SWEEP_KEYS or abs(now - self._swept_at) > _SWEEP_INTERVAL:
             self._sweep(now)
         return is_opening
@@ -118,14 +118,14 @@ class PaceBook:
     def opens_at(self, keys: Keys, terms: Terms, now: int) -> int:
         """Return when the key of a limited job may start its next job."""
         pace = self.find(keys, terms) if terms.rate or self._paces else None
-        return now if pace is None else pacing.opens_at(pace, terms, now)
+        return now if pace is None else rates.opens_at(pace, terms, now)
 
     def find(self, keys: Keys, terms: Terms) -> Pace | None:
         """Return the pace of a limited job's key."""
         if (pace := self._paces.get(keys.limit_key)) is not None or not terms.rate:
             return pace
         if self._inherited is not None and self._opened_at is not None and not _is_slow(terms):
-            return pacing.used_up(terms, self._opened_at)  # without the log, any fast limit may have been in use
+            return rates.used_up(terms, self._opened_at)  # without the log, any fast limit may have been in use
         return self._assumed.get(keys.limit)
 
     def find_paused(self, now: int) -> dict[str, Pace]:
@@ -134,11 +134,9 @@ class PaceBook:
 
     def start(self, token: str, keys: Keys, terms: Terms, now: int) -> None:
         """Count the start of a job whose limit has a rate."""
-        key, after = keys.limit_key, pacing.after_start(self.find(keys, terms), terms, now)
+        key, after = keys.limit_key, rates.after_start(self.find(keys, terms), terms, now)
         if after is not None:
-            self._starts[token] = _Start(
-                key, self._paces.get(key), after, pacing.interval_us(terms), after.free_at_us
-            )
+            self._starts[token] = _Start(key, self._paces.get(key), after, rates.interval_us(terms), after.free_at_us)
             self._set(key, after, is_durable=_is_slow(terms))
             if not _is_slow(terms) and self._fast.get(keys.limit) != terms:
                 self._fast[keys.limit] = self._unlogged.fast[keys.limit] = terms
@@ -158,7 +156,7 @@ class PaceBook:
                 self._paces[start.key] = undone
 
     def forget_key(self, key: str) -> None:
-        """Open a key whose limit is outdated. See `pacing.drops_limit`."""
+        """Open a key whose limit is outdated. See `rates.drops_limit`."""
         if self._paces.pop(key, None) is not None and key in self._durable:
             self._unlogged.keys[key] = _IDLE
 
@@ -192,10 +190,10 @@ class PaceBook:
         return replace(pace, free_at_us=pace.free_at_us - gain)
 
     def _inherit(self, stored: Paces, now: int) -> None:
-        self._assumed = {name: pacing.used_up(terms, now) for name, terms in stored.fast.items()}
+        self._assumed = {name: rates.used_up(terms, now) for name, terms in stored.fast.items()}
         self._fast = stored.fast | self._fast
         for key, pace in stored.keys.items():
-            if not pacing.is_idle(pace, now):
+            if not rates.is_idle(pace, now):
                 known = [pace, *filter(None, (self._paces.get(key), self._assumed.get(_limit_of(key))))]
                 self._durable.add(key)
                 self._paces[key] = Pace(
@@ -236,7 +234,7 @@ class PaceBook:
 
 
 def _is_slow(terms: Terms) -> bool:
-    return pacing.interval_us(terms) > _SLOW_US
+    return rates.interval_us(terms) > _SLOW_US
 
 
 def _limit_of(key: str) -> str:
@@ -244,7 +242,7 @@ def _limit_of(key: str) -> str:
 
 
 def _without_idle(paces: Mapping[str, Pace], now: int) -> dict[str, Pace]:
-    return {key: pace for key, pace in paces.items() if not pacing.is_idle(pace, now)}
+    return {key: pace for key, pace in paces.items() if not rates.is_idle(pace, now)}
 
 
 def _without_past(pauses: Iterable[KeyPause], now: int) -> set[KeyPause]:

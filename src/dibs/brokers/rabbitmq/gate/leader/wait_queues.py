@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from dibs.brokers.pacing import next_turn
+from dibs.brokers.rates import next_turn
 from dibs.model.keys import Keys
 
 #: It separates a queue's name from that of a lane. The lanes of a queue have their own workers, and share the turns.

@@ -12,7 +12,6 @@ from typing import Any
 
 import msgspec
 
-from dibs.brokers.pacing import as_unstarted
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.ledger import entries
@@ -22,6 +21,7 @@ from dibs.brokers.rabbitmq.queues.consumer.held import HeldMessage, Replacement,
 from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.consumer.start_marks import StartMarks
 from dibs.brokers.rabbitmq.queues.topology import Names
+from dibs.brokers.rates import as_unstarted
 from dibs.brokers.schedules import Scheduler
 from dibs.errors import BrokerError, BrokerUnavailable, DibsError, ReceiptLost
 from dibs.ledger.job_info import Note

@@ -145,7 +145,7 @@ class GatedReceipt(HeldMessage):
         super().__init__(key)
         #: See `Assignment.position`.
         self.position = position
-        #: Whether its outcome is a retry. The other two are `pacing.drops_limit` and `pause_of` of the outcome.
+        #: Whether its outcome is a retry. The other two are `rates.drops_limit` and `pause_of` of the outcome.
         self.is_retried, self.drops_limit, self.pause = False, False, 0
         #: See `Delivery.is_unstarted`.
         self.is_unstarted = False

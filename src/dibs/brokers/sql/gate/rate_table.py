@@ -12,8 +12,8 @@ from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from dibs.brokers import pacing
-from dibs.brokers.pacing import Pace
+from dibs.brokers import rates
+from dibs.brokers.rates import Pace
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.occupied import queues_in
 from dibs.model.keys import Terms
@@ -100,10 +100,10 @@ def undo_starts(table: PaceTable, connection: Connection, starts: Sequence[Unuse
     """Do the work of `PaceTable.give_back`. No other transaction may change the paces of these keys."""
     stored = table.read(connection, {start.key for start in starts})
     # `forget` would remove a paused key from its namespace's list.
-    paces = {key: pace for key, pace in stored.items() if not pacing.paused_until(pace, now)}
+    paces = {key: pace for key, pace in stored.items() if not rates.paused_until(pace, now)}
     for key, terms, granted in starts:
         if key in paces:
-            paces[key] = pacing.after_return(paces[key], terms, granted)
+            paces[key] = rates.after_return(paces[key], terms, granted)
     if paces:
         table.forget(connection, paces)
         table.store(connection, paces)
@@ -114,14 +114,14 @@ def store_pauses(
 ) -> None:
     """Do the work of `PaceTable.pause`. No other transaction may change the paces of these keys."""
     paces = table.read(connection, durations)
-    table.store(connection, {key: pacing.after_pause(paces.get(key), ms, now) for key, ms in durations.items()})
+    table.store(connection, {key: rates.after_pause(paces.get(key), ms, now) for key, ms in durations.items()})
     connection.executemany(_NOTE_NAMESPACE, [(prefix, key) for key in durations])
 
 
 def end_pauses(table: PaceTable, connection: Connection, keys: Collection[str], now: int) -> int:
     """Do the work of `PaceTable.resume`. No other transaction may change the paces of these keys."""
     paces = table.read(connection, keys)
-    resumed = {key: pacing.after_resume(pace) for key, pace in paces.items() if pacing.paused_until(pace, now)}
+    resumed = {key: rates.after_resume(pace) for key, pace in paces.items() if rates.paused_until(pace, now)}
     if resumed:
         table.forget(connection, resumed)
         table.store(connection, resumed)

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
-from dibs.brokers.pacing import Pace
 from dibs.brokers.postgres.tables.gate_snapshot import Looks
-from dibs.brokers.sql.gate import lines, pace_table
+from dibs.brokers.rates import Pace
+from dibs.brokers.sql.gate import lines, rate_table
 from dibs.brokers.sql.gate.numbers import Numbers
-from dibs.brokers.sql.gate.pace_table import PaceTable
+from dibs.brokers.sql.gate.rate_table import PaceTable
 from dibs.brokers.tables.connection import Connection
 
 _AWAIT_KEYS = "SELECT dibs_await_keys_1(?)"
@@ -46,28 +46,28 @@ class PostgresPaceTable(PaceTable):
         self._timed_under: Numbers | None = None
 
     def read(self, connection: Connection, keys: Collection[str]) -> dict[str, Pace]:
-        return self._looks.read_ahead(connection, keys, pace_table.read)
+        return self._looks.read_ahead(connection, keys, rate_table.read)
 
     def store(self, connection: Connection, paces: Mapping[str, Pace]) -> None:
         rows = [(key, each.noted_at, each.free_at_us, each.paused_until, each.idle_at) for key, each in paces.items()]
         connection.execute(_STORE, list(zip(*sorted(rows), strict=True)))
 
-    def give_back(self, connection: Connection, starts: Sequence[pace_table.UnusedStart], now: int) -> None:
+    def give_back(self, connection: Connection, starts: Sequence[rate_table.UnusedStart], now: int) -> None:
         connection.execute(_AWAIT_KEYS, ([start.key for start in starts],))
         self._looks.discard_keys()
-        pace_table.undo_starts(self, connection, starts, now)
+        rate_table.undo_starts(self, connection, starts, now)
         self._looks.discard_keys()
 
     def pause(self, connection: Connection, durations: Mapping[str, int], now: int, prefix: str) -> None:
         """See `PaceTable.pause`. It waits for the claims that have locked these keys."""
         connection.execute(_AWAIT_KEYS, (list(durations),))
         self._looks.discard_keys()
-        pace_table.store_pauses(self, connection, durations, now, prefix)
+        rate_table.store_pauses(self, connection, durations, now, prefix)
 
     def resume(self, connection: Connection, keys: Collection[str], now: int) -> int:
         connection.execute(_AWAIT_KEYS, (list(keys),))
         self._looks.discard_keys()
-        return pace_table.end_pauses(self, connection, keys, now)
+        return rate_table.end_pauses(self, connection, keys, now)
 
     def hold_pauses(self, connection: Connection, keys: Collection[str]) -> Collection[str]:
         return {key for (key,) in connection.execute(_HOLD_PAUSES, (list(keys),))}

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from dibs.brokers import pacing
+from dibs.brokers import rates
 from dibs.model.keys import LONGEST, MAX_BURST, MAX_RATE, MIN_RATE, Keys, Terms, with_keys
 from dibs.model.message import Message
 from dibs.outcome import Dead, Done, RetryIn, Run
@@ -15,7 +15,7 @@ from dibs.outcome import Dead, Done, RetryIn, Run
 NOW, HOUR = 1_700_000_000_000, 3_600_000
 JOB = Message(body=b"", queue="default", id="1")
 
-rates = st.builds(Terms, rate=st.integers(1, 20), per=st.integers(1, 3000), burst=st.integers(1, 6))
+rate_terms = st.builds(Terms, rate=st.integers(1, 20), per=st.integers(1, 3000), burst=st.integers(1, 6))
 gaps = st.lists(st.sampled_from([0, 0, 0, 0, 1, 7, 500, 20_000]), min_size=30, max_size=60)
 few = settings(max_examples=60, deadline=None)
 
@@ -24,9 +24,9 @@ def start_all(terms, delays, pace=None, now=NOW):
     """Start one job after each delay, as early as the rules allow. Forget the pace whenever a broker may."""
     starts = []
     for delay in delays:
-        now = pacing.opens_at(pace, terms, now + delay)
-        assert pacing.opens_at(pace, terms, now) == now
-        pace = pacing.after_start(None if pace is None or pacing.is_idle(pace, now) else pace, terms, now)
+        now = rates.opens_at(pace, terms, now + delay)
+        assert rates.opens_at(pace, terms, now) == now
+        pace = rates.after_start(None if pace is None or rates.is_idle(pace, now) else pace, terms, now)
         starts.append(now)
     return starts
 
@@ -35,17 +35,17 @@ def start_late(terms, lateness, tick_us=1000):
     """Start each job so many ms after its key has opened, and then at the clock's next tick."""
     starts, pace, now = [], None, NOW
     for late in lateness:
-        now = pacing.opens_at(pace, terms, now) + late
+        now = rates.opens_at(pace, terms, now) + late
         now = (now * 1000 + -now * 1000 % tick_us) // 1000
-        pace = pacing.after_start(
-            None if pace and pace.is_catching_up and pacing.is_idle(pace, now) else pace, terms, now
+        pace = rates.after_start(
+            None if pace and pace.is_catching_up and rates.is_idle(pace, now) else pace, terms, now
         )
         starts.append(now)
     return starts
 
 
 @few
-@given(rates, gaps)
+@given(rate_terms, gaps)
 def test_no_period_has_more_starts_than_the_rate_and_the_burst_allow(terms, delays):
     starts = start_all(terms, delays)
 
@@ -95,20 +95,20 @@ def test_an_idle_key_saves_up_only_its_burst():
 def test_a_used_up_key_waits_one_interval_and_has_no_burst():
     terms = Terms(rate=1, burst=3)
 
-    assert start_all(terms, [0, 0], pacing.used_up(terms, NOW)) == [NOW + 1000, NOW + 2000]
+    assert start_all(terms, [0, 0], rates.used_up(terms, NOW)) == [NOW + 1000, NOW + 2000]
 
 
 def test_a_raised_or_removed_rate_applies_to_a_key_that_waits():
-    pace = pacing.after_start(None, Terms(rate=1, per=HOUR), NOW)
+    pace = rates.after_start(None, Terms(rate=1, per=HOUR), NOW)
 
-    assert pacing.opens_at(pace, Terms(rate=10), NOW) == NOW + 100
-    assert pacing.opens_at(pace, Terms(), NOW) == NOW
+    assert rates.opens_at(pace, Terms(rate=10), NOW) == NOW + 100
+    assert rates.opens_at(pace, Terms(), NOW) == NOW
 
 
-@pytest.mark.parametrize("jump", [-1000 * HOUR, -pacing.MAX_STEP_BACK - 1, 1000 * HOUR])
+@pytest.mark.parametrize("jump", [-1000 * HOUR, -rates.MAX_STEP_BACK - 1, 1000 * HOUR])
 def test_a_clock_that_jumps_releases_one_burst(jump):
     terms = Terms(rate=1, burst=2)
-    pace = pacing.after_pause(pacing.used_up(terms, NOW), 60_000, NOW)
+    pace = rates.after_pause(rates.used_up(terms, NOW), 60_000, NOW)
 
     starts = start_all(terms, [0] * 4, pace, NOW + jump)
 
@@ -116,23 +116,23 @@ def test_a_clock_that_jumps_releases_one_burst(jump):
 
 
 def test_a_small_step_back_is_waited_out():
-    pace = pacing.after_start(None, Terms(rate=1), NOW)
+    pace = rates.after_start(None, Terms(rate=1), NOW)
 
-    assert pacing.opens_at(pace, Terms(rate=1), NOW - pacing.MAX_STEP_BACK) == NOW + 1000
+    assert rates.opens_at(pace, Terms(rate=1), NOW - rates.MAX_STEP_BACK) == NOW + 1000
 
 
 @pytest.mark.parametrize("terms", [Terms(), Terms(rate=1)])
 def test_the_longest_pause_holds_with_or_without_a_rate(terms):
-    pace = pacing.after_pause(pacing.after_pause(None, 30_000, NOW), 1000, NOW + 5)
+    pace = rates.after_pause(rates.after_pause(None, 30_000, NOW), 1000, NOW + 5)
 
-    assert pacing.opens_at(pace, terms, NOW + 10) == pacing.paused_until(pace, NOW + 10) == NOW + 30_000
-    assert [pacing.is_idle(pace, NOW + passed) for passed in (29_999, 30_000)] == [False, True]
+    assert rates.opens_at(pace, terms, NOW + 10) == rates.paused_until(pace, NOW + 10) == NOW + 30_000
+    assert [rates.is_idle(pace, NOW + passed) for passed in (29_999, 30_000)] == [False, True]
 
 
 def test_a_short_pause_does_not_shorten_the_wait_for_the_rate():
     terms = Terms(rate=1, per=HOUR)
 
-    assert pacing.opens_at(pacing.after_pause(pacing.after_start(None, terms, NOW), 5, NOW), terms, NOW) == NOW + HOUR
+    assert rates.opens_at(rates.after_pause(rates.after_start(None, terms, NOW), 5, NOW), terms, NOW) == NOW + HOUR
 
 
 @pytest.mark.parametrize("rate", [MIN_RATE, MAX_RATE])
@@ -140,13 +140,13 @@ def test_a_short_pause_does_not_shorten_the_wait_for_the_rate():
 def test_extreme_terms_fit_64_bits(rate, per):
     terms = Terms(rate=rate, per=per, burst=MAX_BURST)
 
-    assert NOW * 1000 < pacing.used_up(terms, NOW).free_at_us < 2**63
+    assert NOW * 1000 < rates.used_up(terms, NOW).free_at_us < 2**63
 
 
 def test_only_an_outcome_that_asks_for_it_pauses():
     outcomes = [RetryIn(1.5, JOB, None, pauses_limit=True), Dead("failed", "", pause=2), RetryIn(3, JOB), Done()]
 
-    assert [pacing.pause_of(outcome) for outcome in outcomes] == [1500, 2000, 0, 0]
+    assert [rates.pause_of(outcome) for outcome in outcomes] == [1500, 2000, 0, 0]
 
 
 def test_a_pace_is_void_only_if_a_job_leaves_a_limit_that_no_worker_declares():
@@ -154,14 +154,14 @@ def test_a_pace_is_void_only_if_a_job_leaves_a_limit_that_no_worker_declares():
     undeclared = with_keys(JOB, Keys(limit="api", rate=1, is_undeclared=True))
     freed = RetryIn(0, JOB)
 
-    assert pacing.drops_limit(undeclared, freed)
-    assert not pacing.drops_limit(declared, freed)
-    assert not pacing.drops_limit(undeclared, RetryIn(0, declared))
-    assert not pacing.drops_limit(undeclared, replace(freed, run=Run(1, 2)))
+    assert rates.drops_limit(undeclared, freed)
+    assert not rates.drops_limit(declared, freed)
+    assert not rates.drops_limit(undeclared, RetryIn(0, declared))
+    assert not rates.drops_limit(undeclared, replace(freed, run=Run(1, 2)))
 
 
 def test_a_new_value_gets_the_next_turn_and_a_busy_one_goes_behind_its_own_jobs():
-    assert [pacing.next_turn(50, last) for last in (None, 7, 9000)] == [51, 51, 9001]
+    assert [rates.next_turn(50, last) for last in (None, 7, 9000)] == [51, 51, 9001]
 
 
 @pytest.mark.parametrize("burst", [1, 2, 5])
@@ -172,9 +172,9 @@ def test_starts_that_are_given_back_at_any_time_never_let_the_others_exceed_the_
     for _ in range(5000):
         now += draw.choice([0, 0, 1, 30, 900, 3000])
         if starts and draw.random() < 0.1:
-            pace = pacing.after_return(pace, terms, starts.pop(-draw.randint(1, min(4, len(starts)))))
-        elif pacing.opens_at(pace, terms, now) <= now:
-            pace = pacing.after_start(pace, terms, now)
+            pace = rates.after_return(pace, terms, starts.pop(-draw.randint(1, min(4, len(starts)))))
+        elif rates.opens_at(pace, terms, now) <= now:
+            pace = rates.after_start(pace, terms, now)
             starts.append(now)
 
     most = 3 + burst - 1

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
-from dibs.brokers import pacing
-from dibs.brokers.pacing import Pace
+from dibs.brokers import rates
+from dibs.brokers.rates import Pace
 from dibs.brokers.sql.gate import lines
-from dibs.brokers.sql.gate.pace_table import (
+from dibs.brokers.sql.gate.rate_table import (
     UNUSED_TIMERS,
     PaceTable,
     UnusedStart,
@@ -30,7 +30,7 @@ _PRUNE = "DELETE FROM dibs_rates WHERE limit_key IN (SELECT limit_key FROM dibs_
 # Served by dibs_timers_wake and dibs_timers_since.
 _WOKEN = f"""
 SELECT * FROM (SELECT line FROM dibs_timers WHERE of_queue = ?1 AND wake <= ?2 ORDER BY wake LIMIT ?3) UNION
-SELECT * FROM (SELECT line FROM dibs_timers WHERE of_queue = ?1 AND since > ?2 + {pacing.MAX_STEP_BACK} LIMIT ?3)
+SELECT * FROM (SELECT line FROM dibs_timers WHERE of_queue = ?1 AND since > ?2 + {rates.MAX_STEP_BACK} LIMIT ?3)
 """  # noqa: S608 -- of constants
 _NEXT_WAKE = "SELECT min(wake) FROM dibs_timers WHERE of_queue = ? AND wake > ?"
 _DROP_TIMERS = "DELETE FROM dibs_timers WHERE line = ?"
