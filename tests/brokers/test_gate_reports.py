@@ -23,7 +23,7 @@ def reasons(job, running=(), **state):
 
 
 @pytest.mark.parametrize(
-    ("pace", "expected"),
+    ("rate_state", "expected"),
     [
         (None, [("turn", None)]),
         (STARTED, [("rate", NOW + 60_000)]),
@@ -32,8 +32,8 @@ def reasons(job, running=(), **state):
         (after_pause(None, 1000, NOW - 1000), [("turn", None)]),
     ],
 )
-def test_a_job_names_what_closes_its_key_and_otherwise_its_turn(pace, expected):
-    assert reasons(group(), paces={"api:v2:a": pace} if pace else {}, ahead=3) == expected
+def test_a_job_names_what_closes_its_key_and_otherwise_its_turn(rate_state, expected):
+    assert reasons(group(), rate_states={"api:v2:a": rate_state} if rate_state else {}, ahead=3) == expected
 
 
 def test_a_job_behind_a_running_predecessor_has_one_reason():
@@ -45,7 +45,7 @@ def test_a_job_behind_a_running_predecessor_has_one_reason():
 
 
 def test_a_number_set_by_hand_keeps_the_rate_and_a_declared_number_removes_it():
-    state = {"paces": {"api:v2:a": STARTED}, "now": NOW}
+    state = {"rate_states": {"api:v2:a": STARTED}, "now": NOW}
 
     assert [each.reason for each in find_blockers(group(), [], {}, {"api:v2": 3}, **state)] == ["rate"]
     assert find_blockers(group(), [], {"api:v2": 3}, **state) == []
@@ -55,16 +55,20 @@ def test_only_one_burst_of_an_open_key_waits_for_a_worker():
     terms = Terms(rate=60, per=3_600_000, burst=3)
     groups = [group(terms=terms, count=count, since=1) for count in (2, 100)]
 
-    report = make_report(groups, {}, {}, paces={"api:v2:a": STARTED}, now=NOW + 61_000)
+    report = make_report(groups, {}, {}, rate_states={"api:v2:a": STARTED}, now=NOW + 61_000)
 
     assert (report.blocked, report.ready_since) == ({"default": 99}, {"default": NOW + 60_000})
 
 
 def test_closed_keys_and_successors_are_blocked_and_a_paused_key_is_listed_first():
     groups = [group(count=5, since=1), group("delayed", by="b"), group(by="c", count=2, since=1, behind="first")]
-    paces = {"api:v2:a": STARTED, "api:v2:b": after_pause(None, 5, NOW), "api:v2:gone": after_pause(None, 9, NOW)}
+    rate_states = {
+        "api:v2:a": STARTED,
+        "api:v2:b": after_pause(None, 5, NOW),
+        "api:v2:gone": after_pause(None, 9, NOW),
+    }
 
-    report = make_report(groups, {}, {}, paces=paces, now=NOW)
+    report = make_report(groups, {}, {}, rate_states=rate_states, now=NOW)
 
     (limit,) = report.limits
     assert (report.blocked, report.ready_since, report.fair_tasks) == ({"default": 7}, {}, ["sync"])
@@ -88,7 +92,7 @@ def test_a_rate_set_by_hand_has_the_period_of_the_code_if_that_is_known():
 def test_the_metrics_show_rates_and_pauses_and_no_number_for_a_rate_alone(monkeypatch):
     monkeypatch.setattr("dibs.metrics.limits.now_ms", lambda: NOW)
     declared = {"rate": Terms(rate=30, per=60_000), "number": 2}
-    report = make_report((), declared, {}, paces={"rate:a": after_pause(None, 1500, NOW)}, now=NOW)
+    report = make_report((), declared, {}, rate_states={"rate:a": after_pause(None, 1500, NOW)}, now=NOW)
 
     values = {each.name: {one.labels["limit"]: one.value for one in each.samples} for each in of_limits(report)}
 

@@ -20,25 +20,25 @@ gaps = st.lists(st.sampled_from([0, 0, 0, 0, 1, 7, 500, 20_000]), min_size=30, m
 few = settings(max_examples=60, deadline=None)
 
 
-def start_all(terms, delays, pace=None, now=NOW):
-    """Start one job after each delay, as early as the rules allow. Forget the pace whenever a broker may."""
+def start_all(terms, delays, state=None, now=NOW):
+    """Start one job after each delay, as early as the rules allow. Forget the state whenever a broker may."""
     starts = []
     for delay in delays:
-        now = rates.opens_at(pace, terms, now + delay)
-        assert rates.opens_at(pace, terms, now) == now
-        pace = rates.after_start(None if pace is None or rates.is_idle(pace, now) else pace, terms, now)
+        now = rates.opens_at(state, terms, now + delay)
+        assert rates.opens_at(state, terms, now) == now
+        state = rates.after_start(None if state is None or rates.is_idle(state, now) else state, terms, now)
         starts.append(now)
     return starts
 
 
 def start_late(terms, lateness, tick_us=1000):
     """Start each job so many ms after its key has opened, and then at the clock's next tick."""
-    starts, pace, now = [], None, NOW
+    starts, state, now = [], None, NOW
     for late in lateness:
-        now = rates.opens_at(pace, terms, now) + late
+        now = rates.opens_at(state, terms, now) + late
         now = (now * 1000 + -now * 1000 % tick_us) // 1000
-        pace = rates.after_start(
-            None if pace and pace.is_catching_up and rates.is_idle(pace, now) else pace, terms, now
+        state = rates.after_start(
+            None if state and state.is_catching_up and rates.is_idle(state, now) else state, terms, now
         )
         starts.append(now)
     return starts
@@ -99,34 +99,34 @@ def test_a_used_up_key_waits_one_interval_and_has_no_burst():
 
 
 def test_a_raised_or_removed_rate_applies_to_a_key_that_waits():
-    pace = rates.after_start(None, Terms(rate=1, per=HOUR), NOW)
+    state = rates.after_start(None, Terms(rate=1, per=HOUR), NOW)
 
-    assert rates.opens_at(pace, Terms(rate=10), NOW) == NOW + 100
-    assert rates.opens_at(pace, Terms(), NOW) == NOW
+    assert rates.opens_at(state, Terms(rate=10), NOW) == NOW + 100
+    assert rates.opens_at(state, Terms(), NOW) == NOW
 
 
 @pytest.mark.parametrize("jump", [-1000 * HOUR, -rates.MAX_STEP_BACK - 1, 1000 * HOUR])
 def test_a_clock_that_jumps_releases_one_burst(jump):
     terms = Terms(rate=1, burst=2)
-    pace = rates.after_pause(rates.used_up(terms, NOW), 60_000, NOW)
+    state = rates.after_pause(rates.used_up(terms, NOW), 60_000, NOW)
 
-    starts = start_all(terms, [0] * 4, pace, NOW + jump)
+    starts = start_all(terms, [0] * 4, state, NOW + jump)
 
     assert [start - NOW - jump for start in starts] == [0, 0, 1000, 2000]
 
 
 def test_a_small_step_back_is_waited_out():
-    pace = rates.after_start(None, Terms(rate=1), NOW)
+    state = rates.after_start(None, Terms(rate=1), NOW)
 
-    assert rates.opens_at(pace, Terms(rate=1), NOW - rates.MAX_STEP_BACK) == NOW + 1000
+    assert rates.opens_at(state, Terms(rate=1), NOW - rates.MAX_STEP_BACK) == NOW + 1000
 
 
 @pytest.mark.parametrize("terms", [Terms(), Terms(rate=1)])
 def test_the_longest_pause_holds_with_or_without_a_rate(terms):
-    pace = rates.after_pause(rates.after_pause(None, 30_000, NOW), 1000, NOW + 5)
+    state = rates.after_pause(rates.after_pause(None, 30_000, NOW), 1000, NOW + 5)
 
-    assert rates.opens_at(pace, terms, NOW + 10) == rates.paused_until(pace, NOW + 10) == NOW + 30_000
-    assert [rates.is_idle(pace, NOW + passed) for passed in (29_999, 30_000)] == [False, True]
+    assert rates.opens_at(state, terms, NOW + 10) == rates.paused_until(state, NOW + 10) == NOW + 30_000
+    assert [rates.is_idle(state, NOW + passed) for passed in (29_999, 30_000)] == [False, True]
 
 
 def test_a_short_pause_does_not_shorten_the_wait_for_the_rate():
@@ -149,7 +149,7 @@ def test_only_an_outcome_that_asks_for_it_pauses():
     assert [rates.pause_of(outcome) for outcome in outcomes] == [1500, 2000, 0, 0]
 
 
-def test_a_pace_is_void_only_if_a_job_leaves_a_limit_that_no_worker_declares():
+def test_a_rate_state_is_void_only_if_a_job_leaves_a_limit_that_no_worker_declares():
     declared = with_keys(JOB, Keys(limit="api", rate=1))
     undeclared = with_keys(JOB, Keys(limit="api", rate=1, is_undeclared=True))
     freed = RetryIn(0, JOB)
@@ -167,14 +167,14 @@ def test_a_new_value_gets_the_next_turn_and_a_busy_one_goes_behind_its_own_jobs(
 @pytest.mark.parametrize("burst", [1, 2, 5])
 def test_starts_that_are_given_back_at_any_time_never_let_the_others_exceed_the_rate(burst):
     terms, draw = Terms(rate=3, per=9000, burst=burst), random.Random(burst)
-    pace, now, starts = None, NOW, []
+    state, now, starts = None, NOW, []
 
     for _ in range(5000):
         now += draw.choice([0, 0, 1, 30, 900, 3000])
         if starts and draw.random() < 0.1:
-            pace = rates.after_return(pace, terms, starts.pop(-draw.randint(1, min(4, len(starts)))))
-        elif rates.opens_at(pace, terms, now) <= now:
-            pace = rates.after_start(pace, terms, now)
+            state = rates.after_return(state, terms, starts.pop(-draw.randint(1, min(4, len(starts)))))
+        elif rates.opens_at(state, terms, now) <= now:
+            state = rates.after_start(state, terms, now)
             starts.append(now)
 
     most = 3 + burst - 1

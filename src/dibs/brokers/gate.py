@@ -32,7 +32,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from dibs.brokers.rates import Pace, next_start, opens_at, paused_until
+from dibs.brokers.rates import RateState, next_start, opens_at, paused_until
 from dibs.model.keys import MAX_RUNNING, PRIVATE, SECOND, Declared, Keys, RateOverride, Terms, override, to_terms
 from dibs.model.message import Delivery
 
@@ -255,7 +255,7 @@ def make_report(
     overrides: Mapping[str, int],
     *,
     rates: Mapping[str, RateOverride] = _NONE,
-    paces: Mapping[str, Pace] = _NONE,
+    rate_states: Mapping[str, RateState] = _NONE,
     now: int = 0,
 ) -> GateReport:
     """Summarize all gated jobs.
@@ -264,10 +264,10 @@ def make_report(
         groups: the jobs.
         declared: the terms that the workers declare, by the limit's name.
         overrides, rates: the numbers and the rates that were set by hand.
-        paces: by `Keys.limit_key`.
-        now: on the clock of the paces, in ms since 1970.
+        rate_states: by `Keys.limit_key`.
+        now: on the clock of the rate states, in ms since 1970.
     """
-    limits = _Limits(declared, overrides, rates, paces, now)
+    limits = _Limits(declared, overrides, rates, rate_states, now)
     by_name: dict[tuple[Kind, str], dict[str, list[Group]]] = {
         ("limit", name): {} for name in (*declared, *overrides, *rates)
     }
@@ -284,8 +284,8 @@ def make_report(
             fair_tasks.add(group.task)
     blocked, ready_since = _count_blocked(due, used, limits)
     pauses: defaultdict[str, list[int]] = defaultdict(list)
-    for key, pace in paces.items():
-        if until := paused_until(pace, now):
+    for key, state in rate_states.items():
+        if until := paused_until(state, now):
             pauses[key.rpartition(":")[0]].append(until)
     for name in pauses:
         by_name.setdefault(("limit", name), {})
@@ -303,7 +303,7 @@ def find_blockers(
     overrides: Mapping[str, int] = _NONE,
     *,
     rates: Mapping[str, RateOverride] = _NONE,
-    paces: Mapping[str, Pace] = _NONE,
+    rate_states: Mapping[str, RateState] = _NONE,
     now: int = 0,
     ahead: int = 0,
 ) -> list[Blocker]:
@@ -323,9 +323,9 @@ def find_blockers(
             blockers.append(replace(use, reason="order", behind=job.behind))
         elif len(ids) >= terms.running:
             blockers.append(use)
-        if pause := paused_until(paces.get(key), now):
+        if pause := paused_until(rate_states.get(key), now):
             blockers.append(replace(use, reason="pause", until=pause))
-        if (start := next_start(paces.get(key), terms, now)) > (pause or now):
+        if (start := next_start(rate_states.get(key), terms, now)) > (pause or now):
             blockers.append(replace(use, reason="rate", until=start, rate=terms.rate, per=terms.per))
     if blockers or not (keys.fair and ahead):
         return blockers
@@ -342,7 +342,7 @@ class _Limits(NamedTuple):
     declared: Mapping[str, Declared] = _NONE
     overrides: Mapping[str, int] = _NONE
     rates: Mapping[str, RateOverride] = _NONE
-    paces: Mapping[str, Pace] = _NONE
+    rate_states: Mapping[str, RateState] = _NONE
     now: int = 0
 
 
@@ -370,14 +370,14 @@ def _count_blocked(due: list[Group], used: Counter[str], limits: _Limits) -> tup
         keys, since = group.keys, group.since
         free = 0 if group.behind or used[keys.unique] else group.count
         if free and (key := keys.limit_key):
-            terms, pace = keys.terms(limits.declared, limits.overrides, limits.rates), limits.paces.get(key)
-            if used[key] >= terms.running or opens_at(pace, terms, limits.now) > limits.now:
+            terms, state = keys.terms(limits.declared, limits.overrides, limits.rates), limits.rate_states.get(key)
+            if used[key] >= terms.running or opens_at(state, terms, limits.now) > limits.now:
                 free = 0
             elif terms.rate:
                 free = min(free, terms.burst - startable[key])
                 startable[key] += free
-            if since and pace is not None:  # until then, the job did not wait for a worker
-                since = max(since, min(pace.idle_at, limits.now))
+            if since and state is not None:  # until then, the job did not wait for a worker
+                since = max(since, min(state.idle_at, limits.now))
         if free < group.count:
             blocked[group.queue] += group.count - free
         if free and since:
@@ -396,7 +396,8 @@ def _terms_in_code(kind: Kind, name: str, groups: list[Group], declared: Mapping
 
 def _sum_up(kind: Kind, name: str, by_key: dict[str, list[Group]], limits: _Limits, pauses: list[int]) -> LimitInfo:
     def weigh(key: str) -> tuple[bool, int]:
-        return paused_until(limits.paces.get(key), limits.now) is not None, _count(by_key[key], "ready", "running")
+        is_paused = paused_until(limits.rate_states.get(key), limits.now) is not None
+        return is_paused, _count(by_key[key], "ready", "running")
 
     groups = [group for alike in by_key.values() for group in alike]
     in_code = _terms_in_code(kind, name, groups, limits.declared)
@@ -414,7 +415,7 @@ def _sum_up(kind: Kind, name: str, by_key: dict[str, list[Group]], limits: _Limi
         waiting=_count(groups, "ready"),
         delayed=_count(groups, "delayed"),
         keys=len(by_key),
-        busiest=[_key_info(kind, by_key[key], terms, limits.paces.get(key), limits.now) for key in busiest],
+        busiest=[_key_info(kind, by_key[key], terms, limits.rate_states.get(key), limits.now) for key in busiest],
         queues=sorted({group.queue for group in groups}),
         tasks=sorted({group.task for group in groups}),
         late_tasks=sorted({group.task for group in groups if group.keys.is_late}),
@@ -432,16 +433,16 @@ def _sum_up(kind: Kind, name: str, by_key: dict[str, list[Group]], limits: _Limi
     )
 
 
-def _key_info(kind: Kind, groups: list[Group], terms: Terms, pace: Pace | None, now: int) -> KeyInfo:
+def _key_info(kind: Kind, groups: list[Group], terms: Terms, state: RateState | None, now: int) -> KeyInfo:
     labels = {_label(kind, group.keys) for group in groups}
     holders = sorted(group.id for group in groups if group.status == "running")
-    start = next_start(pace, terms, now)
+    start = next_start(state, terms, now)
     return KeyInfo(
         label=PRIVATE if PRIVATE in labels else min(labels),  # another job's label would reveal a private argument
         running=len(holders),
         waiting=_count(groups, "ready"),
         holders=holders[:SHOWN],
-        paused_until=paused_until(pace, now),
+        paused_until=paused_until(state, now),
         next_start=start if start > now else None,
         first=next((group.behind for group in groups if group.behind), None),
     )

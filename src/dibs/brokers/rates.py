@@ -1,7 +1,7 @@
 """The rules of rates, pauses and fair turns, without I/O. Every broker uses them.
 
-A limit's key has one `Pace`, or None if it is idle. Times are ms since 1970 on the clock that decides about starts.
-A clock that jumps, in either direction, costs a key one extra burst and its pause at most.
+A limit's key has one `RateState`, or None if it is idle. Times are ms since 1970 on the clock that decides about
+starts. A clock that jumps, in either direction, costs a key one extra burst and its pause at most.
 
 Real starts are a few ms late. If that would cost a key more than `_LOSS` of its rate, the key *catches up*: it counts
 each interval from when the last start was due. Its intervals are then a little longer, so no period gains a start.
@@ -18,9 +18,10 @@ from dibs.model.keys import LONGEST, Terms, read_keys
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Dead, Outcome, RetryIn
 
-#: In ms. If the clock goes back by more than this, the paces noted before count as idle. Otherwise keys wait it out.
+#: In ms. If the clock goes back by more than this, the rate states noted before count as idle. Otherwise keys wait it
+#: out.
 MAX_STEP_BACK = 5000
-#: In µs, about 3,000 years. It keeps `Pace.free_at_us` within 64 bits.
+#: In µs, about 3,000 years. It keeps `RateState.free_at_us` within 64 bits.
 _MAX_AHEAD = 10**17
 #: The share of a rate that late starts may cost. Of a second, it covers a clock's tick of 15.6 ms and a claim.
 _LOSS = 0.022
@@ -30,8 +31,8 @@ _MAX_LATENESS = 50_000
 _WORTH_RETURNING = 1_000_000
 
 
-class Pace(msgspec.Struct, frozen=True, gc=False):
-    """What a key's starts and pauses leave behind."""
+class RateState(msgspec.Struct, frozen=True, gc=False):
+    """The record of a key's starts and pauses, from which its next start follows."""
 
     #: The time of the last start or pause.
     noted_at: int
@@ -42,7 +43,7 @@ class Pace(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def idle_at(self) -> int:
-        """The time from which this pace affects no start."""
+        """The time from which this rate state affects no start."""
         return max(_to_ms(self.free_at_us + (_MAX_LATENESS if self.is_catching_up else 0)), self.paused_until)
 
 
@@ -54,38 +55,38 @@ def interval_us(terms: Terms, *, is_catching_up: bool = False) -> int:
     return math.ceil(min(period / terms.rate, LONGEST * 1000))
 
 
-def opens_at(pace: Pace | None, terms: Terms, now: int) -> int:
+def opens_at(state: RateState | None, terms: Terms, now: int) -> int:
     """Return when the key may start its next job, which is `now` if it is open.
 
     The answer changes if the terms change or the clock goes back, so a broker must ask again in these cases.
     """
-    return max(next_start(pace, terms, now), paused_until(pace, now) or now)
+    return max(next_start(state, terms, now), paused_until(state, now) or now)
 
 
-def next_start(pace: Pace | None, terms: Terms, now: int) -> int:
+def next_start(state: RateState | None, terms: Terms, now: int) -> int:
     """Return when the rate allows the next start, whether or not the key is paused. It is `now` or later."""
-    if pace is None or not terms.rate or is_idle(pace, now):
+    if state is None or not terms.rate or is_idle(state, now):
         return now
-    return max(now, _to_ms(_free_at_us(pace, terms) - _ahead_us(terms, terms.burst - 1)))
+    return max(now, _to_ms(_free_at_us(state, terms) - _ahead_us(terms, terms.burst - 1)))
 
 
-def paused_until(pace: Pace | None, now: int) -> int | None:
+def paused_until(state: RateState | None, now: int) -> int | None:
     """Return the end of the key's pause, or None if it is not paused."""
-    return None if pace is None or pace.paused_until <= now or is_idle(pace, now) else pace.paused_until
+    return None if state is None or state.paused_until <= now or is_idle(state, now) else state.paused_until
 
 
-def after_start(pace: Pace | None, terms: Terms, now: int) -> Pace | None:
-    """Return the pace of an open key that has started a job. Without a rate there is nothing to store."""
+def after_start(state: RateState | None, terms: Terms, now: int) -> RateState | None:
+    """Return the state of an open key that has started a job. Without a rate there is nothing to store."""
     if not terms.rate:
         return None
-    if pace is None or pace.noted_at > now + MAX_STEP_BACK:
-        return Pace(now, now * 1000 + interval_us(terms))
-    due_us = max(pace.noted_at * 1000, _free_at_us(pace, terms))
+    if state is None or state.noted_at > now + MAX_STEP_BACK:
+        return RateState(now, now * 1000 + interval_us(terms))
+    due_us = max(state.noted_at * 1000, _free_at_us(state, terms))
     late_us, tolerance_us = now * 1000 - due_us, _tolerance_us(terms)
-    if tolerance_us and late_us < _MAX_LATENESS and (pace.is_catching_up or late_us > _LOSS * interval_us(terms)):
+    if tolerance_us and late_us < _MAX_LATENESS and (state.is_catching_up or late_us > _LOSS * interval_us(terms)):
         counted_us = max(due_us, now * 1000 - tolerance_us)
-        return Pace(now, counted_us + interval_us(terms, is_catching_up=True), is_catching_up=True)
-    return Pace(now, max(due_us, now * 1000) + interval_us(terms))
+        return RateState(now, counted_us + interval_us(terms, is_catching_up=True), is_catching_up=True)
+    return RateState(now, max(due_us, now * 1000) + interval_us(terms))
 
 
 def as_unstarted(delivery: Delivery) -> Delivery:
@@ -95,16 +96,16 @@ def as_unstarted(delivery: Delivery) -> Delivery:
     return replace(delivery, is_unstarted=True) if is_slow else delivery
 
 
-def after_return(pace: Pace, terms: Terms, granted: int) -> Pace:
-    """Return the pace without an unused start from the time `granted`. Later starts keep their full intervals."""
-    passed_us = abs(pace.noted_at - granted) * 1000
-    return replace(pace, free_at_us=pace.free_at_us - max(0, interval_us(terms) - passed_us))
+def after_return(state: RateState, terms: Terms, granted: int) -> RateState:
+    """Return the state without an unused start from the time `granted`. Later starts keep their full intervals."""
+    passed_us = abs(state.noted_at - granted) * 1000
+    return replace(state, free_at_us=state.free_at_us - max(0, interval_us(terms) - passed_us))
 
 
-def used_up(terms: Terms, now: int) -> Pace:
-    """Return the pace of a key that has just used its whole burst. It is safe for a key whose starts are unknown."""
+def used_up(terms: Terms, now: int) -> RateState:
+    """Return the state of a key that has just used its whole burst. It is safe for a key whose starts are unknown."""
     ahead_us = _ahead_us(terms, terms.burst, is_catching_up=True)
-    return Pace(now, now * 1000 + ahead_us, is_catching_up=_tolerance_us(terms) > 0)
+    return RateState(now, now * 1000 + ahead_us, is_catching_up=_tolerance_us(terms) > 0)
 
 
 def pause_of(outcome: Outcome) -> int:
@@ -114,20 +115,20 @@ def pause_of(outcome: Outcome) -> int:
     return math.ceil(outcome.pause * 1000) if isinstance(outcome, Dead) else 0
 
 
-def after_pause(pace: Pace | None, duration: int, now: int) -> Pace:
-    """Return the pace of a key that rests for `duration` ms from now on. A longer pause is not shortened."""
-    if pace is None or is_idle(pace, now):
-        return Pace(now, 0, now + duration)
-    return replace(pace, noted_at=max(now, pace.noted_at), paused_until=max(pace.paused_until, now + duration))
+def after_pause(state: RateState | None, duration: int, now: int) -> RateState:
+    """Return the state of a key that rests for `duration` ms from now on. A longer pause is not shortened."""
+    if state is None or is_idle(state, now):
+        return RateState(now, 0, now + duration)
+    return replace(state, noted_at=max(now, state.noted_at), paused_until=max(state.paused_until, now + duration))
 
 
-def after_resume(pace: Pace) -> Pace:
-    """Return the pace of a key whose pause an operator has ended. Its rate still counts."""
-    return replace(pace, paused_until=0)
+def after_resume(state: RateState) -> RateState:
+    """Return the state of a key whose pause an operator has ended. Its rate still counts."""
+    return replace(state, paused_until=0)
 
 
 def drops_limit(delivered: Message, outcome: Outcome) -> bool:
-    """Tell whether the outcome frees a job from a limit that the code no longer has. Its key's pace is then void.
+    """Tell whether the outcome frees a job from a limit that the code no longer has. Its key's state is then void.
 
     Otherwise the jobs behind it would be freed only at the removed rate.
     """
@@ -137,9 +138,9 @@ def drops_limit(delivered: Message, outcome: Outcome) -> bool:
     return before is not None and before.is_undeclared and (after is None or after.limit != before.limit)
 
 
-def is_idle(pace: Pace, now: int) -> bool:
-    """Tell whether a broker may forget this pace."""
-    return pace.idle_at <= now or pace.noted_at > now + MAX_STEP_BACK
+def is_idle(state: RateState, now: int) -> bool:
+    """Tell whether a broker may forget this rate state."""
+    return state.idle_at <= now or state.noted_at > now + MAX_STEP_BACK
 
 
 def next_turn(clock: int, last: int | None) -> int:
@@ -162,10 +163,10 @@ def _tolerance_us(terms: Terms) -> int:
     return int(min(period / terms.rate, _LOSS * period, _MAX_LATENESS))
 
 
-def _free_at_us(pace: Pace, terms: Terms) -> int:
+def _free_at_us(state: RateState, terms: Terms) -> int:
     """Limit the stored time to what these terms can cause, so that a raised rate applies at once."""
-    ahead_us = _ahead_us(terms, terms.burst, is_catching_up=pace.is_catching_up)
-    return min(pace.free_at_us, pace.noted_at * 1000 + ahead_us)
+    ahead_us = _ahead_us(terms, terms.burst, is_catching_up=state.is_catching_up)
+    return min(state.free_at_us, state.noted_at * 1000 + ahead_us)
 
 
 def _ahead_us(terms: Terms, starts: int, *, is_catching_up: bool = False) -> int:

@@ -4,10 +4,10 @@
            ◄─ store ──            ◄──
 
 - A declaration is a digest of what a task derives for its jobs: keys, limit, order, debouncing and tags.
-- For a job, the declaration that counts is that of the most recently started live worker that has its task and
+- The *active* declaration for a job is that of the most recently started live worker that has its task and
   consumes its queue. Without such a worker, the job is left alone. See `Precedence`.
 - Only a worker with that declaration revises the job, so workers do not undo each other's changes.
-- A pass covers the ready, blocked, delayed and set-aside jobs of a task. It runs once per change and queue, and later
+- A pass covers the ready, blocked, delayed and paused jobs of a task. It runs once per change and queue, and later
   catches up with the jobs of outdated producers. Any other job is corrected when it is delivered.
 - A pass also covers the pending jobs, which get only tags from it.
 - If a job gets a key that one of its ancestors keeps, that ancestor frees it. See `dibs.model.covering`.
@@ -42,24 +42,24 @@ DISPUTED = "?"
 class Standing(msgspec.Struct, frozen=True, kw_only=True):
     """How the tasks of one worker compare with those of all live workers."""
 
-    #: Its tasks whose declaration counts in any queue.
+    #: Its tasks whose declaration is the active version in any queue.
     current: frozenset[str] = frozenset()
-    #: By task and queue, the options that count instead of its own.
+    #: By task and queue, the options of a newer worker that supersede its own.
     overruled: dict[tuple[str, str], DerivedOptions] = msgspec.field(default={}, name="overruled_by_queue")
-    #: The same by task, as RabbitMQ's workers and owners of 0.4.0 exchange it.
+    #: The same by task, as RabbitMQ's workers and leaders of 0.4.0 exchange it.
     overruled_tasks: dict[str, DerivedOptions] = msgspec.field(default={}, name="overruled")
-    #: Its current tasks to which another worker of their queues gives another unique key, or none.
+    #: Its current tasks with a conflict: another worker of their queues gives them another unique key, or none.
     disputed: frozenset[str] = frozenset()
     #: The tasks that it lacks and another worker has, each with those of its queues that such a worker consumes.
     elsewhere: dict[str, frozenset[str]] = {}
     #: Tasks that may have gated jobs in its queues, where no worker has them. Only for a worker with `find_task`.
     missing: frozenset[str] = frozenset()
-    #: The queues that workers consume. On RabbitMQ, an owner of 0.4.0 also sends the jobs of other queues.
+    #: The queues that workers consume. On RabbitMQ, a leader of 0.4.0 also sends the jobs of other queues.
     queues: frozenset[str] = frozenset()
 
 
 class Reconciler(Protocol):
-    """One worker's share in reconciling, from `Consumer.reconcile`. Only the consumer's owner uses it.
+    """One worker's share in reconciling, from `Consumer.reconcile`. Only the consumer's caller uses it.
 
     No method waits for a distant server. `Consumer.fileno` becomes readable when a background thread has news.
     """
@@ -81,7 +81,7 @@ class Reconciler(Protocol):
     def take(self) -> Sequence[Message]:
         """Do a bounded amount of work, and return a batch of waiting jobs of `Standing.current`, or nothing.
 
-        The owner calls this before each `receive`, so it must cost nothing while nothing is due. `Consumer.timeout`
+        The worker calls this before each `receive`, so it must cost nothing while nothing is due. `Consumer.timeout`
         covers the next call. There is no further batch until `store`. Can raise `BrokerError`.
         """
         ...
@@ -154,7 +154,7 @@ def with_tasks(member: Registration, tasks: dict[str, TaskEntry]) -> Registratio
 
 
 class Precedence:
-    """Which declaration counts for each task and queue, among these live workers."""
+    """Which declaration is active for each task and queue, among these live workers."""
 
     def __init__(self, members: Iterable[Registration]) -> None:
         newest_first = sorted(members, key=lambda member: (member.started, member.catalog), reverse=True)
@@ -176,12 +176,12 @@ class Precedence:
         return next((task for task, queues in self._tasks.get(name, ()) if queue in queues), None)
 
     def counts(self, name: str, task: TaskEntry, queue: str) -> bool:
-        """Tell whether the declaration of this description counts in a queue."""
+        """Tell whether the declaration of this description is active in a queue."""
         found = self.find(name, queue)
         return found is not None and found.declaration == task.declaration
 
     def queues(self, name: str, task: TaskEntry) -> Iterator[str]:
-        """Yield the queues in which the declaration of this description counts. They may repeat."""
+        """Yield the queues in which the declaration of this description is active. They may repeat."""
         for other, queues in self._tasks[name]:
             if other.declaration == task.declaration:
                 yield from (queue for queue in queues if self.counts(name, task, queue))

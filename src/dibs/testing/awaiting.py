@@ -57,7 +57,7 @@ class AwaitingConsumer(SqlConsumer):
     def _return_starts(self, released: Sequence[Delivery]) -> None:
         """Give a rate back the starts of jobs that were taken only to find the awaited one."""
         rated = [keys for each in released if (keys := read_keys(each.message.headers)) and keys.rate]
-        table, connection = self._table.gate.paces, self._session.connection
+        table, connection = self._table.gate.rates, self._session.connection
         with self._session.write():
             paces = table.read(connection, {keys.limit_key for keys in rated})
             for keys in rated:

@@ -49,7 +49,7 @@ def test_no_step_reads_other_keys_though_the_statistics_date_from_empty_tables(
     ordered = shop.task("ordered", **OPTIONS["order"])
 
     def fill(keys):
-        """Give each key a pace, a timer, and a job behind another."""
+        """Give each key a rate state, a timer, and a job behind another."""
         calls = (rated, rated, ordered.using(delay=HOUR), ordered)
         shop.app.enqueue_many(task.prepare(key) for key in keys for task in calls)
         got = receive(shop.consumer, len(keys), limit=1000)

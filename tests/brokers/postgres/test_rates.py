@@ -3,7 +3,7 @@
 import pytest
 
 from dibs import Limit
-from dibs.brokers.postgres.tables.rate_table import PostgresPaceTable
+from dibs.brokers.postgres.tables.rate_table import PostgresRateTable
 from dibs.brokers.sql.consumer import pruner
 from tests.brokers.postgres.gate_races import HOUR, ids, open_shop_fixture, race_fixture  # noqa: F401
 
@@ -12,7 +12,7 @@ pytestmark = pytest.mark.everyday
 HOURLY = Limit("web", rate=1, per=HOUR)
 
 
-def test_a_claim_reads_the_pace_again_after_its_choice(open_shop, race):
+def test_a_claim_reads_the_rate_state_again_after_its_choice(open_shop, race):
     shop = open_shop()
     call, other = shop.task("call", limit=HOURLY), shop.consume("other")
     call.enqueue(1)
@@ -32,7 +32,7 @@ def test_a_start_does_not_overwrite_a_pause(open_shop, race):
     shop.start(refused := call.enqueue(1))
     second = call.using(queue="other").enqueue(2)
 
-    with race.stopped(lambda: other.receive(1), before="store", of=PostgresPaceTable) as claim:
+    with race.stopped(lambda: other.receive(1), before="store", of=PostgresRateTable) as claim:
         pausing = race.blocked(lambda: shop.fail(refused, HOUR, pauses_limit=True))
     pausing.result()
 
@@ -83,7 +83,7 @@ def test_a_key_that_is_resumed_during_a_claim_gets_no_timer_for_its_pause(open_s
     shop.has("api", delayed=1)
     job = shop.limited.enqueue(1)
 
-    with race.stopped(lambda: shop.consumer.receive(1), before="hold_pauses", of=PostgresPaceTable) as claim:
+    with race.stopped(lambda: shop.consumer.receive(1), before="hold_pauses", of=PostgresRateTable) as claim:
         assert shop.app.broker.gate.resume("api") == 1
 
     assert ids(claim.result()) == [job.id] or shop.start(job)

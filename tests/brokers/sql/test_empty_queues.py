@@ -70,7 +70,7 @@ def use_the_gate(_, session):
     connection.execute(pruner.LEFTOVERS, (0, 0)).fetchall()
     gate.blocked_queues(connection)
     with session.write():
-        gate.paces.set_timers(connection, {"line": 1}, 0)
+        gate.rates.set_timers(connection, {"line": 1}, 0)
 
 
 def read_failures(_, session):

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from dibs.brokers.sql.gate.order_table import OrderTable
-from dibs.brokers.sql.gate.rate_table import PaceTable
+from dibs.brokers.sql.gate.rate_table import RateTable
 from dibs.brokers.sql.gate.table import GateTable
 from dibs.brokers.sql.gate.turn_table import TurnTable
 from dibs.brokers.sql.job_table import JobTable
@@ -57,7 +57,7 @@ def test_only_the_job_table_and_the_gate_have_statements_that_change_jobs():
     }
 
 
-@pytest.mark.parametrize("protocol", [JobTable, GateTable, OrderTable, PaceTable, TurnTable])
+@pytest.mark.parametrize("protocol", [JobTable, GateTable, OrderTable, RateTable, TurnTable])
 def test_an_engine_inherits_no_statement_and_cannot_forget_a_method(protocol):
     methods = {name for name, member in vars(protocol).items() if inspect.isfunction(member) and name[0] != "_"}
 

@@ -115,7 +115,7 @@ def test_only_a_few_are_forgotten_at_once_and_no_other_job_is_looked_at(
     consumer._pruner._is_behind = False
     assert steps() <= among_few * 1.1
     assert rows(world, "dibs_jobs") == 5000
-    assert steps() < among_few / 4  # one lookup each for jobs, flows and paces
+    assert steps() < among_few / 4  # one lookup each for jobs, flows and rate states
 
 
 def test_forgetting_keeps_up_with_what_ends(world: SqliteWorld, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""Wakes workers and waiting callers with NOTIFY, and paces the polling that finds the jobs nobody announced.
+"""Wakes workers and waiting callers with NOTIFY, and times the polling that finds unannounced jobs.
 
 A notification is a hint. It may be left out (see `schema/workers.sql`), and none arrives through a pooler.
 """

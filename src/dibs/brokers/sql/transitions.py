@@ -399,9 +399,9 @@ class Transaction:
         """Review a batch of the pictures of finished flows, and return whether more are due."""
         return self.flows().prune_pictures(most)
 
-    def prune_paces(self, most: int) -> int:
+    def prune_rate_states(self, most: int) -> int:
         """Delete at most `most` rows of keys that have become idle, and return their number."""
-        return self._jobs.gate.paces.prune(self._connection, self._jobs.now(), most)
+        return self._jobs.gate.rates.prune(self._connection, self._jobs.now(), most)
 
     def leave_orders(self, ids: Collection[str]) -> None:
         """Take jobs that no longer wait or run out of their orders, so that the next ones can start."""
@@ -438,7 +438,7 @@ class Transaction:
 
     def apply_terms(self) -> None:
         """Make the workers look at every waiting key again, because the terms of a limit may have changed."""
-        self._jobs.gate.paces.wake_all(self._connection)
+        self._jobs.gate.rates.wake_all(self._connection)
         self.wake_blocked()
 
     def _insert(self, messages: Sequence[Message], new: Sequence[rows.JobRow], *, may_merge: bool) -> Merges:
@@ -463,7 +463,7 @@ class Transaction:
         return merged
 
     def _free_keys(self, outcomes: Settled, ordered: Container[str]) -> None:
-        """Apply these outcomes to the paces and orders of their keys. See `settle` for `ordered`."""
+        """Apply these outcomes to the rate states and orders of their keys. See `settle` for `ordered`."""
         pauses: dict[str, int] = {}
         leaving, dropped = list[str](), set[str]()
         for delivery, outcome in outcomes:
@@ -480,9 +480,9 @@ class Transaction:
         if unstarted := [delivery for delivery, _ in outcomes if delivery.is_unstarted]:
             self._give_back_starts(unstarted)
         if dropped:
-            self._jobs.gate.paces.forget(self._connection, dropped)
+            self._jobs.gate.rates.forget(self._connection, dropped)
         if pauses:
-            self._jobs.gate.paces.pause(self._connection, pauses, self._jobs.now(), self._prefix)
+            self._jobs.gate.rates.pause(self._connection, pauses, self._jobs.now(), self._prefix)
         if leaving:
             self.leave_orders(leaving)
 
@@ -491,7 +491,7 @@ class Transaction:
         numbers = gate.numbers(self._connection, self._prefix)
         jobs = [(read_keys(delivery.message.headers), delivery.granted) for delivery in unstarted]
         starts = [UnusedStart(keys.limit_key, numbers.terms(keys), granted) for keys, granted in jobs if keys]
-        gate.paces.give_back(self._connection, starts, self._jobs.now())
+        gate.rates.give_back(self._connection, starts, self._jobs.now())
 
     def _store_history(self, settlement: Settlement) -> None:
         """Store the earlier runs, the logs and the failures of a batch."""
@@ -506,7 +506,7 @@ class Transaction:
 
     def _remove_worker(self, worker: int) -> bool:
         """Remove a worker, whose terms then no longer count. False: another process has removed it."""
-        self._jobs.gate.paces.wake_all(self._connection)
+        self._jobs.gate.rates.wake_all(self._connection)
         return workers.remove(self._connection, worker)
 
     def _refuse_taken_ids(self, outcomes: Settled, fan_outs: Sequence[FannedOut]) -> Settled | None:

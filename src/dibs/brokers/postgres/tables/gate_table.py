@@ -14,7 +14,7 @@ import msgspec
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.tables.gate_snapshot import Looks
 from dibs.brokers.postgres.tables.order_table import PostgresOrderTable
-from dibs.brokers.postgres.tables.rate_table import PostgresPaceTable
+from dibs.brokers.postgres.tables.rate_table import PostgresRateTable
 from dibs.brokers.postgres.tables.turn_table import PostgresTurnTable
 from dibs.brokers.rates import MAX_STEP_BACK
 from dibs.brokers.sql import rows
@@ -77,7 +77,7 @@ class PostgresGateTable(GateTable):
     def __init__(self, clock: ServerClock) -> None:
         self._clock = clock
         self.looks = Looks()
-        self.paces = self._paces = PostgresPaceTable(self.looks)
+        self.rates = self._rates = PostgresRateTable(self.looks)
         self.order = PostgresOrderTable(self.looks)
         self.turns = PostgresTurnTable(self.looks)
 
@@ -134,7 +134,7 @@ class PostgresGateTable(GateTable):
 
     def look(self, connection: Connection, queues: Collection[str], prefix: str, wanted: int) -> None:
         self.looks.take(connection, queues, prefix, wanted)
-        self._paces.follow_terms(connection)
+        self._rates.follow_terms(connection)
 
     def times(self, connection: Connection, queue: str) -> Times:
         """See `GateTable.times`. A call that waits to be merged counts as due."""

@@ -1,6 +1,6 @@
 """The statements of rates and pauses for PostgreSQL. See `schema/rates.sql`.
 
-Only the holder of a key's lock changes its pace. A statement on timers skips those that are being replaced.
+Only the holder of a key's lock changes its rate state. A statement on timers skips those that are being replaced.
 """
 
 from __future__ import annotations
@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 
 from dibs.brokers.postgres.tables.gate_snapshot import Looks
-from dibs.brokers.rates import Pace
+from dibs.brokers.rates import RateState
 from dibs.brokers.sql.gate import lines, rate_table
 from dibs.brokers.sql.gate.numbers import Numbers
-from dibs.brokers.sql.gate.rate_table import PaceTable
+from dibs.brokers.sql.gate.rate_table import RateTable
 from dibs.brokers.tables.connection import Connection
 
 _AWAIT_KEYS = "SELECT dibs_await_keys_1(?)"
@@ -39,17 +39,19 @@ WHERE ctid = ANY(ARRAY(SELECT ctid FROM dibs_timers WHERE wake > 0 FOR UPDATE SK
 """
 
 
-class PostgresPaceTable(PaceTable):
+class PostgresRateTable(RateTable):
     def __init__(self, looks: Looks) -> None:
         self._looks = looks
         #: The terms under which this connection has set timers.
         self._timed_under: Numbers | None = None
 
-    def read(self, connection: Connection, keys: Collection[str]) -> dict[str, Pace]:
+    def read(self, connection: Connection, keys: Collection[str]) -> dict[str, RateState]:
         return self._looks.read_ahead(connection, keys, rate_table.read)
 
-    def store(self, connection: Connection, paces: Mapping[str, Pace]) -> None:
-        rows = [(key, each.noted_at, each.free_at_us, each.paused_until, each.idle_at) for key, each in paces.items()]
+    def store(self, connection: Connection, states: Mapping[str, RateState]) -> None:
+        rows = [
+            (key, each.noted_at, each.free_at_us, each.paused_until, each.idle_at) for key, each in states.items()
+        ]
         connection.execute(_STORE, list(zip(*sorted(rows), strict=True)))
 
     def give_back(self, connection: Connection, starts: Sequence[rate_table.UnusedStart], now: int) -> None:
@@ -59,7 +61,7 @@ class PostgresPaceTable(PaceTable):
         self._looks.discard_keys()
 
     def pause(self, connection: Connection, durations: Mapping[str, int], now: int, prefix: str) -> None:
-        """See `PaceTable.pause`. It waits for the claims that have locked these keys."""
+        """See `RateTable.pause`. It waits for the claims that have locked these keys."""
         connection.execute(_AWAIT_KEYS, (list(durations),))
         self._looks.discard_keys()
         rate_table.store_pauses(self, connection, durations, now, prefix)
@@ -91,7 +93,7 @@ class PostgresPaceTable(PaceTable):
         self._looks.discard()
 
     def wake_all(self, connection: Connection) -> None:
-        """See `PaceTable.wake_all`. It misses the timers of claims that are not committed; see `follow_terms`."""
+        """See `RateTable.wake_all`. It misses the timers of claims that are not committed; see `follow_terms`."""
         connection.execute(_WAKE_ALL)
         self._looks.discard()
 

@@ -13,7 +13,7 @@ from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.amqp.channel import Envelope
 from dibs.brokers.rabbitmq.queues.flows.log import to_log
 from dibs.brokers.rabbitmq.queues.topology import Names
-from dibs.brokers.rates import Pace
+from dibs.brokers.rates import RateState
 from dibs.brokers.reconciling import Standing
 from dibs.ledger.flow_info import FlowInfo, FlowStatus
 from dibs.model.diagnostics import Unreconciled
@@ -292,7 +292,7 @@ class Paces(_Fields, frozen=True, tag="paces"):
 
     owner: str
     #: By `Keys.limit_key`.
-    keys: dict[str, Pace]
+    keys: dict[str, RateState]
     #: The limits whose starts are too frequent to be stored, by name.
     fast: dict[str, Terms]
     #: The pauses that an operator has ended. The next owner may read their reports again.

@@ -1,4 +1,4 @@
-"""Paces the deletion of finished jobs whose `keep` has passed, of finished flows and pictures, and of idle paces.
+"""Deletes finished jobs whose `keep` has passed, finished flows and pictures, and idle rate states, in steps.
 
 The same check finds what is left of large cancels.
 """
@@ -60,11 +60,11 @@ class Pruner:
         with session.read():
             left = session.connection.execute(LEFTOVERS, (self._flows_before(), session.jobs.now()))
             has_jobs = session.jobs.has_forgettable(session.connection)  # in the same round trip
-            has_flows, has_paces, cancelled_flow, has_pictures = left.fetchall()[0]
+            has_flows, has_rate_states, cancelled_flow, has_pictures = left.fetchall()[0]
         self._is_behind = has_jobs and session.deleting(self._delete, max(_AT_ONCE, owed))
         self._is_behind |= bool(has_flows) and session.deleting(self._delete_steps, _AT_ONCE)
         self._is_behind |= bool(has_pictures) and session.deleting(self._delete_pictures, _AT_ONCE)
-        self._is_behind |= bool(has_paces) and session.deleting(self._delete_paces, _AT_ONCE)
+        self._is_behind |= bool(has_rate_states) and session.deleting(self._delete_rate_states, _AT_ONCE)
         if self._is_behind and is_idle:
             self._next_pruning = now + (1 + _REST) * (time.monotonic() - now)
         if cancelled_flow is not None:
@@ -91,9 +91,9 @@ class Pruner:
         with self._session.write(size=most * 256):
             return Transaction(self._session.connection, self._session.jobs).prune_pictures(most)
 
-    def _delete_paces(self, most: int) -> bool:
+    def _delete_rate_states(self, most: int) -> bool:
         with self._session.write(size=most * 256):
-            return Transaction(self._session.connection, self._session.jobs).prune_paces(most) == most
+            return Transaction(self._session.connection, self._session.jobs).prune_rate_states(most) == most
 
     def _flows_before(self) -> int:
         return self._session.jobs.now() - round(FLOW_KEEP * 1000)

@@ -259,7 +259,7 @@ class FlowTransitions:
 
     def _open(self, keys: Sequence[str]) -> None:
         """Make the workers look at the jobs that wait for these freed keys."""
-        self._jobs.gate.paces.set_timers(self._connection, dict.fromkeys(lines.resting(keys), 0), self._jobs.now())
+        self._jobs.gate.rates.set_timers(self._connection, dict.fromkeys(lines.resting(keys), 0), self._jobs.now())
         self._changing.wake_blocked(len(keys) + 1)  # this worker may be idle too
 
 

@@ -4,7 +4,7 @@ Due jobs begin in the line "". A job that meets a closed key moves to a line of 
 while the key is closed. The cost of a claim therefore grows with the running jobs, not with the waiting ones.
 
 Where claims run at the same time, each chooses without a lock. It then locks the keys of its choice, reads their
-holders, paces and orders again, and keeps the jobs that still fit.
+holders, rate states and orders again, and keeps the jobs that still fit.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def next_times(connection: Connection, gate: GateTable, queue: str) -> list[int]
 
 def list_times(connection: Connection, gate: GateTable, queue: str, times: Times, now: int) -> list[int]:
     """Do as `next_times` with the result of `GateTable.times`."""
-    wake = gate.paces.next_wake(connection, queue, now) if times.has_timers else None
+    wake = gate.rates.next_wake(connection, queue, now) if times.has_timers else None
     return [time for time in (times.due, times.expiry, wake) if time is not None]
 
 
@@ -248,15 +248,15 @@ class _Lines:
     def confirm(self, started: Sequence[Candidate]) -> None:
         """Store what the starts of these jobs change."""
         connection, gate = self._connection, self._gate
-        if paces := self.use.confirm(started):
-            gate.paces.store(connection, paces)
+        if rate_states := self.use.confirm(started):
+            gate.rates.store(connection, rate_states)
         if self.rounds and (clocks := self.rounds.confirm(started)):
             gate.turns.advance(connection, clocks)
         if (self._woken or self._emptied or self.joined) and (wakes := self.timers({job.key for job in started})):
             if paused := set(filter(self.use.is_paused, map(lines.key_of, wakes))):
-                resumed = paused.difference(gate.paces.hold_pauses(connection, paused))
+                resumed = paused.difference(gate.rates.hold_pauses(connection, paused))
                 wakes |= dict.fromkeys(lines.resting(resumed), self.use.now)
-            gate.paces.set_timers(connection, wakes, self.use.now)
+            gate.rates.set_timers(connection, wakes, self.use.now)
 
     def _candidate(self, head: _Head) -> Candidate:
         (rank, turn, seq, _, header), queue, line, _ = head

@@ -1,4 +1,4 @@
-"""Which keys are open during one claim: their holders, their paces, and the first job of each order."""
+"""Which keys are open during one claim: their holders, their rate states, and the first job of each order."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Candidate(NamedTuple):
 
 
 class KeyUse:
-    """It only reads, and it reads a pace or an order only for a job that needs it."""
+    """It only reads, and it reads a rate state or an order only for a job that needs it."""
 
     def __init__(
         self, connection: Connection, gate: GateTable, numbers: Numbers, holders: Iterable[Header], now: int
@@ -57,9 +57,9 @@ class KeyUse:
             if keys := decode_keys(header):
                 self._used[keys.unique] += 1
                 self._used[keys.limit_key] += 1
-        #: The paces as they are stored, and as they are after the starts of this claim.
-        self._stored: dict[str, rates.Pace | None] = {}
-        self._paces: dict[str, rates.Pace | None] = {}
+        #: The rate states as they are stored, and as they are after the starts of this claim.
+        self._stored: dict[str, rates.RateState | None] = {}
+        self._rate_states: dict[str, rates.RateState | None] = {}
         self._firsts: dict[str, int | None] = {}
 
     def close(self, keys: Iterable[str]) -> None:
@@ -84,7 +84,7 @@ class KeyUse:
         """Read at once what `acquire` needs for these jobs."""
         if not (jobs := [job for job in jobs if job.key]):
             return
-        self._load_paces(jobs)
+        self._load_rate_states(jobs)
         if keys := {job.key for job in jobs if job.terms.is_ordered}.difference(self._firsts):
             found = self._gate.order.firsts(self._connection, keys)
             self._firsts |= {key: found[key].seq if key in found else None for key in keys}
@@ -111,12 +111,12 @@ class KeyUse:
         """Return when the rate, the pause and the hold of the job's key allow a start. It is `now` or later."""
         if self._numbers.held and job.key.rpartition(":")[0] in self._numbers.held:
             return self.now + _HELD_REST
-        self._load_paces([job])
-        return rates.opens_at(self._paces.get(job.key), job.terms, self.now)
+        self._load_rate_states([job])
+        return rates.opens_at(self._rate_states.get(job.key), job.terms, self.now)
 
     def is_paused(self, key: str) -> bool:
         """Tell whether a key that was loaded is paused."""
-        return rates.paused_until(self._paces.get(key), self.now) is not None
+        return rates.paused_until(self._rate_states.get(key), self.now) is not None
 
     def acquire(self, job: Candidate) -> str | None:
         """Count a start of the job, or return the line in which it must wait."""
@@ -137,25 +137,25 @@ class KeyUse:
             self._used[key] += 1
         return None
 
-    def confirm(self, started: Iterable[Candidate]) -> dict[str, rates.Pace]:
-        """Count only these of the acquired jobs for their rates, and return the paces that have changed."""
-        self._paces = dict(self._stored)
-        paced = [job for job in started if job.terms.rate]
-        for job in paced:
+    def confirm(self, started: Iterable[Candidate]) -> dict[str, rates.RateState]:
+        """Count only these of the acquired jobs for their rates, and return the rate states that have changed."""
+        self._rate_states = dict(self._stored)
+        rated = [job for job in started if job.terms.rate]
+        for job in rated:
             self._start(job)
-        return {job.key: pace for job in paced if (pace := self._paces[job.key]) is not None}
+        return {job.key: state for job in rated if (state := self._rate_states[job.key]) is not None}
 
     def _count_covers(self, key: str) -> int:
         if self._numbers.has_covers and key not in self._covered:
             self.load_covers([key])
         return self._covered.get(key, 0)
 
-    def _load_paces(self, jobs: Sequence[Candidate]) -> None:
-        paced = {job.key for job in jobs if job.key and (job.terms.rate or self._numbers.has_pauses)}
-        if keys := paced.difference(self._stored):
-            found = dict.fromkeys(keys) | self._gate.paces.read(self._connection, keys)
+    def _load_rate_states(self, jobs: Sequence[Candidate]) -> None:
+        rated = {job.key for job in jobs if job.key and (job.terms.rate or self._numbers.has_pauses)}
+        if keys := rated.difference(self._stored):
+            found = dict.fromkeys(keys) | self._gate.rates.read(self._connection, keys)
             self._stored |= found
-            self._paces |= found
+            self._rate_states |= found
 
     def _start(self, job: Candidate) -> None:
-        self._paces[job.key] = rates.after_start(self._paces.get(job.key), job.terms, self.now)
+        self._rate_states[job.key] = rates.after_start(self._rate_states.get(job.key), job.terms, self.now)

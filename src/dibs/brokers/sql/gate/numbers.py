@@ -50,7 +50,7 @@ class Numbers(msgspec.Struct):
     rates: dict[str, RateOverride] = {}
     #: The limits that have more than a number.
     with_terms: set[str] = set()
-    #: A key of any limit may be paused. Otherwise only the keys with a rate have a pace.
+    #: A key of any limit may be paused. Otherwise only the keys with a rate have a rate state.
     has_pauses: bool = False
     #: A pending job may hold a key.
     has_covers: bool = False

@@ -1,6 +1,6 @@
-"""What an engine must provide for rates and pauses: a `PaceTable`.
+"""What an engine must provide for rates and pauses: a `RateTable`.
 
-The keys' paces are in `dibs_rates`, and the resting lines in `dibs_timers`.
+The keys' rate states are in `dibs_rates`, and the resting lines in `dibs_timers`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import NamedTuple, Protocol
 from msgspec.structs import replace
 
 from dibs.brokers import rates
-from dibs.brokers.rates import Pace
+from dibs.brokers.rates import RateState
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.occupied import queues_in
 from dibs.model.keys import Terms
@@ -39,16 +39,16 @@ class UnusedStart(NamedTuple):
     granted: int
 
 
-class PaceTable(Protocol):
+class RateTable(Protocol):
     """As `GateTable`. A resting line that has jobs always has a timer, which is never later than its key opens."""
 
     @abstractmethod
-    def read(self, connection: Connection, keys: Collection[str]) -> dict[str, Pace]:
-        """Return the paces that these keys have."""
+    def read(self, connection: Connection, keys: Collection[str]) -> dict[str, RateState]:
+        """Return the rate states that these keys have."""
 
     @abstractmethod
-    def store(self, connection: Connection, paces: Mapping[str, Pace]) -> None:
-        """Store the paces of keys that the transaction has locked, after their starts."""
+    def store(self, connection: Connection, states: Mapping[str, RateState]) -> None:
+        """Store the rate states of keys that the transaction has locked, after their starts."""
 
     @abstractmethod
     def give_back(self, connection: Connection, starts: Sequence[UnusedStart], now: int) -> None:
@@ -68,11 +68,11 @@ class PaceTable(Protocol):
 
     @abstractmethod
     def forget(self, connection: Connection, keys: Collection[str]) -> None:
-        """Delete the paces of these keys, which are not locked, and let their timers run out."""
+        """Delete the rate states of these keys, which are not locked, and let their timers run out."""
 
     @abstractmethod
     def prune(self, connection: Connection, now: int, most: int) -> int:
-        """Delete at most `most` idle paces and unused timers, and return their number."""
+        """Delete at most `most` idle rate states and unused timers, and return their number."""
 
     @abstractmethod
     def next_wake(self, connection: Connection, queue: str, now: int) -> int | None:
@@ -87,41 +87,41 @@ class PaceTable(Protocol):
         """Let all timers run out, because the terms of a limit may have changed."""
 
 
-def read(connection: Connection, keys: Collection[str]) -> dict[str, Pace]:
-    """Return the paces that these keys have. `Pace.is_catching_up` has no column, because it shows in `idle_at`."""
-    paces = {}
+def read(connection: Connection, keys: Collection[str]) -> dict[str, RateState]:
+    """Return the states of these keys. `RateState.is_catching_up` has no column, because it shows in `idle_at`."""
+    states = {}
     for key, idle_at, *times in connection.execute(READ, (json.dumps(list(keys)),)):
-        pace = Pace(*times)
-        paces[key] = replace(pace, is_catching_up=idle_at > pace.idle_at)
-    return paces
+        state = RateState(*times)
+        states[key] = replace(state, is_catching_up=idle_at > state.idle_at)
+    return states
 
 
-def undo_starts(table: PaceTable, connection: Connection, starts: Sequence[UnusedStart], now: int) -> None:
-    """Do the work of `PaceTable.give_back`. No other transaction may change the paces of these keys."""
+def undo_starts(table: RateTable, connection: Connection, starts: Sequence[UnusedStart], now: int) -> None:
+    """Do the work of `RateTable.give_back`. No other transaction may change the rate states of these keys."""
     stored = table.read(connection, {start.key for start in starts})
     # `forget` would remove a paused key from its namespace's list.
-    paces = {key: pace for key, pace in stored.items() if not rates.paused_until(pace, now)}
+    states = {key: state for key, state in stored.items() if not rates.paused_until(state, now)}
     for key, terms, granted in starts:
-        if key in paces:
-            paces[key] = rates.after_return(paces[key], terms, granted)
-    if paces:
-        table.forget(connection, paces)
-        table.store(connection, paces)
+        if key in states:
+            states[key] = rates.after_return(states[key], terms, granted)
+    if states:
+        table.forget(connection, states)
+        table.store(connection, states)
 
 
 def store_pauses(
-    table: PaceTable, connection: Connection, durations: Mapping[str, int], now: int, prefix: str
+    table: RateTable, connection: Connection, durations: Mapping[str, int], now: int, prefix: str
 ) -> None:
-    """Do the work of `PaceTable.pause`. No other transaction may change the paces of these keys."""
-    paces = table.read(connection, durations)
-    table.store(connection, {key: rates.after_pause(paces.get(key), ms, now) for key, ms in durations.items()})
+    """Do the work of `RateTable.pause`. No other transaction may change the rate states of these keys."""
+    states = table.read(connection, durations)
+    table.store(connection, {key: rates.after_pause(states.get(key), ms, now) for key, ms in durations.items()})
     connection.executemany(_NOTE_NAMESPACE, [(prefix, key) for key in durations])
 
 
-def end_pauses(table: PaceTable, connection: Connection, keys: Collection[str], now: int) -> int:
-    """Do the work of `PaceTable.resume`. No other transaction may change the paces of these keys."""
-    paces = table.read(connection, keys)
-    resumed = {key: rates.after_resume(pace) for key, pace in paces.items() if rates.paused_until(pace, now)}
+def end_pauses(table: RateTable, connection: Connection, keys: Collection[str], now: int) -> int:
+    """Do the work of `RateTable.resume`. No other transaction may change the rate states of these keys."""
+    states = table.read(connection, keys)
+    resumed = {key: rates.after_resume(state) for key, state in states.items() if rates.paused_until(state, now)}
     if resumed:
         table.forget(connection, resumed)
         table.store(connection, resumed)

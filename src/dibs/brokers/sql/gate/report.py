@@ -10,7 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from dibs.brokers.gate import Blocker, GateReport, Group, KeyChoice, LimitInfo, find_blockers, make_report
-from dibs.brokers.rates import Pace
+from dibs.brokers.rates import RateState
 from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.app_scope import Ownership
 from dibs.brokers.sql.engine import Engine
@@ -85,8 +85,10 @@ class SqlGate:
                 apart = json.dumps(list(firsts.values()))
                 waiting = [_with_first(group, firsts) for group in self._groups(connection, WAITING, apart=apart)]
             groups = self._holders(connection) + waiting
-            paces = _find_paces(connection, groups, limits, self._paused(connection, now))
-        return make_report(groups, limits.declared, limits.overrides, rates=limits.rates, paces=paces, now=now)
+            rate_states = _find_rate_states(connection, groups, limits, self._paused(connection, now))
+        return make_report(
+            groups, limits.declared, limits.overrides, rates=limits.rates, rate_states=rate_states, now=now
+        )
 
     @repeatable
     def paused(self, queues: Collection[str]) -> list[LimitInfo]:
@@ -99,8 +101,12 @@ class SqlGate:
             for queue, (low, high) in product(queues, parked_ranges(states.PARKED // 2)):
                 values = {"prefix": self._prefix, "now": now, "queue": self._prefix + queue, "low": low, "high": high}
                 groups += _to_groups(connection.execute(FRONT, values))
-            paces = rate_table.read(connection, keys)
-        return [limit for limit in make_report(groups, {}, {}, paces=paces, now=now).limits if limit.paused_keys]
+            rate_states = rate_table.read(connection, keys)
+        return [
+            limit
+            for limit in make_report(groups, {}, {}, rate_states=rate_states, now=now).limits
+            if limit.paused_keys
+        ]
 
     @repeatable
     def blockers(self, job_id: str) -> list[Blocker]:
@@ -115,7 +121,7 @@ class SqlGate:
                 limits.declared,
                 limits.overrides,
                 rates=limits.rates,
-                paces=rate_table.read(connection, [keys.limit_key]),
+                rate_states=rate_table.read(connection, [keys.limit_key]),
                 now=self._engine.now(),
                 ahead=connection.execute(AHEAD, {"id": job_id}).fetchone()[0] if keys.fair else 0,
             )
@@ -170,7 +176,7 @@ class SqlGate:
     @at_most_once
     def _resume(self, keys: list[str]) -> int:
         with self._engine.session() as session, transaction(session) as changing:
-            count = session.jobs.gate.paces.resume(session.connection, keys, session.jobs.now())
+            count = session.jobs.gate.rates.resume(session.connection, keys, session.jobs.now())
             changing.wake_blocked()
         return count
 
@@ -203,8 +209,8 @@ def _with_first(group: Group, firsts: dict[str, str]) -> Group:
     return group if first == group.id else replace(group, behind=first)
 
 
-def _find_paces(
+def _find_rate_states(
     connection: Connection, groups: list[Group], limits: numbers.Numbers, paused: Collection[str]
-) -> dict[str, Pace]:
+) -> dict[str, RateState]:
     keys = {group.keys.limit_key for group in groups if group.keys.limit and limits.terms(group.keys).rate}
     return rate_table.read(connection, keys.union(paused)) if keys or paused else {}

@@ -16,7 +16,7 @@ import msgspec
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.gate import numbers
 from dibs.brokers.sql.gate.order_table import OrderTable
-from dibs.brokers.sql.gate.rate_table import PaceTable
+from dibs.brokers.sql.gate.rate_table import RateTable
 from dibs.brokers.sql.gate.turn_table import TurnTable, Value
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import PARKED, RUNNING, STALLED
@@ -103,7 +103,7 @@ class Locked(NamedTuple):
 class GateTable(Protocol):
     """The caller of a method that writes holds a write transaction. Queue names include the namespace."""
 
-    paces: PaceTable
+    rates: RateTable
     order: OrderTable
     turns: TurnTable
 

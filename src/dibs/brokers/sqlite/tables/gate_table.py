@@ -27,7 +27,7 @@ from dibs.brokers.sql.gate.table import (
 )
 from dibs.brokers.sql.gate.turn_table import Value
 from dibs.brokers.sqlite.tables.order_table import SqliteOrderTable
-from dibs.brokers.sqlite.tables.rate_table import SqlitePaceTable, woken
+from dibs.brokers.sqlite.tables.rate_table import SqliteRateTable, woken
 from dibs.brokers.sqlite.tables.turn_table import SqliteTurnTable
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.occupied import queues_in
@@ -126,7 +126,7 @@ WHERE seq IN (SELECT value FROM json_each(?)) RETURNING {rows.columns(rows.Claim
 
 
 class SqliteGateTable(GateTable):
-    paces = SqlitePaceTable()
+    rates = SqliteRateTable()
     order = SqliteOrderTable()
     turns = SqliteTurnTable()
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 
 from dibs.brokers import rates
-from dibs.brokers.rates import Pace
+from dibs.brokers.rates import RateState
 from dibs.brokers.sql.gate import lines
 from dibs.brokers.sql.gate.rate_table import (
     UNUSED_TIMERS,
-    PaceTable,
+    RateTable,
     UnusedStart,
     end_pauses,
     read,
@@ -47,14 +47,14 @@ DELETE FROM dibs_timers WHERE (line, of_queue) IN (SELECT line, of_queue FROM {U
 """  # noqa: S608
 
 
-class SqlitePaceTable(PaceTable):
-    def read(self, connection: Connection, keys: Collection[str]) -> dict[str, Pace]:
+class SqliteRateTable(RateTable):
+    def read(self, connection: Connection, keys: Collection[str]) -> dict[str, RateState]:
         return read(connection, keys)
 
-    def store(self, connection: Connection, paces: Mapping[str, Pace]) -> None:
+    def store(self, connection: Connection, states: Mapping[str, RateState]) -> None:
         connection.executemany(
             _STORE,
-            [(key, each.noted_at, each.free_at_us, each.paused_until, each.idle_at) for key, each in paces.items()],
+            [(key, each.noted_at, each.free_at_us, each.paused_until, each.idle_at) for key, each in states.items()],
         )
 
     def give_back(self, connection: Connection, starts: Sequence[UnusedStart], now: int) -> None:

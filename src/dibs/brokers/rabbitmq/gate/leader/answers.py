@@ -20,7 +20,7 @@ from dibs.brokers.rabbitmq.gate.leader.waitlist import Waitlist
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry
 from dibs.brokers.rabbitmq.gate.protocol import Answer, FlowQuery, Question
 from dibs.brokers.rabbitmq.ledger.control import ControlState
-from dibs.brokers.rates import Pace
+from dibs.brokers.rates import RateState
 from dibs.model.pauses import in_force
 
 #: No job starts while a report is built, so a report is cached for one second per this many jobs.
@@ -126,7 +126,7 @@ class Answers:
             groups = chain((self._group(job, now) for job in jobs if job.keys.is_gated), self._covering())
             paces = self._flows.paces.find_paused(now) | self._find_paces(jobs)
             declared, overrides, rates = numbers
-            self._report = make_report(groups, declared, overrides, rates=rates, paces=paces, now=now)
+            self._report = make_report(groups, declared, overrides, rates=rates, rate_states=paces, now=now)
             self._reported_at, self._reported_jobs, self._reported_numbers = now, len(jobs), numbers
         return self._report
 
@@ -139,13 +139,15 @@ class Answers:
         running = chain((group for group in held if group.status == "running"), self._covering())
         declared, overrides, rates = self._waitlist.limits
         group, paces, ahead = self._group(waiting, now), self._find_paces([waiting]), self._count_ahead(waiting, now)
-        return find_blockers(group, running, declared, overrides, rates=rates, paces=paces, now=now, ahead=ahead)
+        return find_blockers(
+            group, running, declared, overrides, rates=rates, rate_states=paces, now=now, ahead=ahead
+        )
 
     def _covering(self) -> Iterable[Group]:
         holders = (cover for cover in self._covers.held.values() if cover.keys.is_gated)
         return (Group(keys, job.task or "", job.queue, "running", job.id) for job, keys in holders)
 
-    def _find_paces(self, jobs: Iterable[GatedJob]) -> dict[str, Pace]:
+    def _find_paces(self, jobs: Iterable[GatedJob]) -> dict[str, RateState]:
         limited = {job.keys.limit_key: job.keys for job in jobs if job.keys.limit}
         found = ((key, self._flows.paces.find(keys, self._waitlist.terms(keys))) for key, keys in limited.items())
         return {key: pace for key, pace in found if pace is not None}

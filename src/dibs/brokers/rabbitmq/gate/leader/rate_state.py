@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from dibs.brokers import rates
 from dibs.brokers.rabbitmq.gate.protocol import KeyPause, Paces
-from dibs.brokers.rates import Pace
+from dibs.brokers.rates import RateState
 from dibs.model.keys import Keys, Terms
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -28,15 +28,15 @@ _SWEEP_INTERVAL = 60_000
 _SWEEP_KEYS = 1000
 #: The keys or limits in one message. Even the longest fit a server that allows messages of 512 KiB.
 _PAGE = 400
-_IDLE = Pace(0)
+_IDLE = RateState(0)
 
 
 class _Start(msgspec.Struct, gc=False):
     """A start that a worker may still decline."""
 
     key: str
-    before: Pace | None
-    after: Pace
+    before: RateState | None
+    after: RateState
     interval_us: int
     #: The `free_at_us` of `after`, less what earlier starts have given back since.
     end_us: int
@@ -48,12 +48,12 @@ class PaceBook:
     def __init__(self, owner: str) -> None:
         self._owner = owner
         #: By `Keys.limit_key`.
-        self._paces: dict[str, Pace] = {}
+        self._paces: dict[str, RateState] = {}
         #: The keys that belong in the log, and the fast limits that the log names.
         self._durable: set[str] = set()
         self._fast: dict[str, Terms] = {}
         #: The pace of any other key of a former owner's fast limit, by the limit's name.
-        self._assumed: dict[str, Pace] = {}
+        self._assumed: dict[str, RateState] = {}
         #: What former owners have stored, until the log is read, and the changes that are not stored yet.
         self._inherited: Paces | None = Paces(owner, {}, {})
         self._unlogged = Paces(owner, {}, {})
@@ -120,7 +120,7 @@ class PaceBook:
         pace = self.find(keys, terms) if terms.rate or self._paces else None
         return now if pace is None else rates.opens_at(pace, terms, now)
 
-    def find(self, keys: Keys, terms: Terms) -> Pace | None:
+    def find(self, keys: Keys, terms: Terms) -> RateState | None:
         """Return the pace of a limited job's key."""
         if (pace := self._paces.get(keys.limit_key)) is not None or not terms.rate:
             return pace
@@ -128,7 +128,7 @@ class PaceBook:
             return rates.used_up(terms, self._opened_at)  # without the log, any fast limit may have been in use
         return self._assumed.get(keys.limit)
 
-    def find_paused(self, now: int) -> dict[str, Pace]:
+    def find_paused(self, now: int) -> dict[str, RateState]:
         """Return the paces of the paused keys."""
         return {key: pace for key, pace in self._paces.items() if pace.paused_until > now}
 
@@ -181,7 +181,7 @@ class PaceBook:
         self._fast = {name: terms for name, terms in self._fast.items() if name in in_use}
         return self._split({key: self._paces[key] for key in self._durable}, dict(self._fast), list(self._ended))
 
-    def _close_gap(self, pace: Pace, declined: _Start) -> Pace:
+    def _close_gap(self, pace: RateState, declined: _Start) -> RateState:
         """Move the later starts of a key forward into a declined one's interval, but not before their own time."""
         gain = max(0, min(declined.interval_us, declined.end_us - pace.noted_at * 1000))
         for later in self._starts.values():
@@ -196,13 +196,13 @@ class PaceBook:
             if not rates.is_idle(pace, now):
                 known = [pace, *filter(None, (self._paces.get(key), self._assumed.get(_limit_of(key))))]
                 self._durable.add(key)
-                self._paces[key] = Pace(
+                self._paces[key] = RateState(
                     max(each.noted_at for each in known),
                     max(each.free_at_us for each in known),
                     max(each.paused_until for each in known),
                 )
 
-    def _set(self, key: str, pace: Pace, *, is_durable: bool) -> None:
+    def _set(self, key: str, pace: RateState, *, is_durable: bool) -> None:
         self._paces[key] = pace
         if is_durable:
             self._durable.add(key)
@@ -223,7 +223,9 @@ class PaceBook:
             self._unlogged = Paces(self._owner, _without_idle(self._unlogged.keys, now), self._unlogged.fast)
         self._swept_at, self._swept_keys = now, len(self._paces)
 
-    def _split(self, keys: Mapping[str, Pace], fast: Mapping[str, Terms], ended: list[KeyPause]) -> Iterator[Paces]:
+    def _split(
+        self, keys: Mapping[str, RateState], fast: Mapping[str, Terms], ended: list[KeyPause]
+    ) -> Iterator[Paces]:
         for first in range(0, len(ended), _PAGE):
             yield Paces(self._owner, {}, {}, ended[first : first + _PAGE])
         paces, limits = iter(keys.items()), iter(fast.items())
@@ -241,7 +243,7 @@ def _limit_of(key: str) -> str:
     return key.rpartition(":")[0]
 
 
-def _without_idle(paces: Mapping[str, Pace], now: int) -> dict[str, Pace]:
+def _without_idle(paces: Mapping[str, RateState], now: int) -> dict[str, RateState]:
     return {key: pace for key, pace in paces.items() if not rates.is_idle(pace, now)}
 
 
