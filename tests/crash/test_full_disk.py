@@ -237,7 +237,7 @@ def test_a_volume_that_takes_no_new_file_is_named_as_the_cause(world, spoil, cau
         world.open().send([a_job(10)])
     with pytest.raises(StoreUnusable, match=cause):
         connect(f"{world.url}.new").queues()
-    findings = diagnose(DoctorSnapshot(facts=world.open().examine(), now=now_ms(), version="1.0"))
+    findings = diagnose(DoctorSnapshot(diagnostics=world.open().examine(), now=now_ms(), version="1.0"))
 
     assert [each.name for each in findings if cause in each.what] == ["store-unusable"]
     assert "file-access" not in [each.name for each in findings]

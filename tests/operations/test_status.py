@@ -55,7 +55,7 @@ def ask_dashboard(app):
 def ask_doctor(app):
     seen = gather(app.broker, app.declared(), tasks=None, version=VERSION)
     (queue,) = seen.queues
-    return describe(queue, seen.workers if seen.facts.has_workers else None)
+    return describe(queue, seen.workers if seen.diagnostics.has_workers else None)
 
 
 def describe(queue, workers):

@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from dibs.brokers.reconciling import Reconciler
     from dibs.brokers.schedules import Scheduler, ScheduleStore
     from dibs.ledger.audit import AuditRecord
-    from dibs.model.diagnostics import Facts
+    from dibs.model.diagnostics import Diagnostics
     from dibs.model.pauses import PausedTask
     from dibs.model.start_marks import MarkAnswer
     from dibs.schedules.registrations import Registration
@@ -416,8 +416,8 @@ class Broker(Protocol):
         """
         ...
 
-    def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Facts:
-        """Inspect the broker's storage or server without changing it. Problems are returned among the facts.
+    def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Diagnostics:
+        """Inspect the broker's storage or server without changing it. Problems are returned among the diagnostics.
 
         Held by `tests/tools/doctor/`.
 

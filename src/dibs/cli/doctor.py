@@ -197,12 +197,12 @@ def _read_management(text: str) -> str:
 
 def run(options: argparse.Namespace) -> int:
     """Examine, and print what was found."""
-    scene = _examine(options)
-    findings = diagnose(scene)
+    snapshot = _examine(options)
+    findings = diagnose(snapshot)
     if options.json:
-        print_json(_as_json(scene, findings))
+        print_json(_as_json(snapshot, findings))
     else:
-        _show(scene, findings)
+        _show(snapshot, findings)
         if any(":***@" in finding.mend for finding in findings):
             print(f"\nReplace *** with the password, or set {url_setting()} and leave --url out.")
     return _SICK if any(finding.severity == "problem" for finding in findings) else 0
@@ -224,7 +224,7 @@ def _examine(options: argparse.Namespace) -> DoctorSnapshot:
     try:
         with suppress(BrokerError):  # the examination reports it
             remove_padding(options, broker)
-        scene = gather(
+        snapshot = gather(
             private_view(broker, app._private_tasks),  # noqa: SLF001
             _queues(app, options.names),
             tasks=set(app.tasks) if options.app else None,
@@ -238,8 +238,8 @@ def _examine(options: argparse.Namespace) -> DoctorSnapshot:
         )
         found = [each for task in app.tasks.values() for each in task.signature.find_bad_annotations()]
         others = list(find_other_apps(app)) if options.app else []
-        scene = msgspec.structs.replace(scene, bad_annotations=found, other_apps=others)
-        return add_management(scene, broker, options.management)
+        snapshot = msgspec.structs.replace(snapshot, bad_annotations=found, other_apps=others)
+        return add_management(snapshot, broker, options.management)
     finally:
         broker.close()
 
@@ -249,18 +249,18 @@ def _queues(app: Dibs, names: list[str]) -> list[Any]:
     return list(({check_queue_name(name): Queue(name=name) for name in names} | known).values())
 
 
-def _as_json(scene: DoctorSnapshot, findings: list[Finding]) -> dict[str, Any]:
+def _as_json(snapshot: DoctorSnapshot, findings: list[Finding]) -> dict[str, Any]:
     return {
-        "location": scene.facts.location,
-        "server": scene.facts.server,
-        "not_asked": scene.facts.not_asked,
+        "location": snapshot.diagnostics.location,
+        "server": snapshot.diagnostics.server,
+        "not_asked": snapshot.diagnostics.not_asked,
         "findings": msgspec.to_builtins(findings),
     }
 
 
-def _show(scene: DoctorSnapshot, findings: list[Finding]) -> None:
-    print(f"{scene.facts.location}  {scene.facts.server}")
-    for left_out in scene.facts.not_asked:
+def _show(snapshot: DoctorSnapshot, findings: list[Finding]) -> None:
+    print(f"{snapshot.diagnostics.location}  {snapshot.diagnostics.server}")
+    for left_out in snapshot.diagnostics.not_asked:
         print(f"not checked: {visible(left_out)}")
     for finding in findings:
         print(f"\n{finding.severity}: {visible(finding.what)}  [{finding.name}]")

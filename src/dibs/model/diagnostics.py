@@ -1,4 +1,4 @@
-"""The facts that a broker collects for `dibs doctor`, which judges them. Times are ms since 1970."""
+"""The diagnostics that a broker collects for the checks of `dibs doctor`. Times are ms since 1970."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import msgspec
 Right = Literal["configure", "write", "read"]
 
 
-class FileFacts(msgspec.Struct, frozen=True, kw_only=True):
+class FileDiagnostics(msgspec.Struct, frozen=True, kw_only=True):
     """One of the files of an SQLite database, or their directory."""
 
     path: str
@@ -37,7 +37,7 @@ class WorkerRow(msgspec.Struct, frozen=True, kw_only=True):
     is_stopped: bool
 
 
-class StoreFacts(msgspec.Struct, frozen=True, kw_only=True):
+class SqliteDiagnostics(msgspec.Struct, frozen=True, kw_only=True):
     """The state of an SQLite database and its file system."""
 
     path: str
@@ -67,7 +67,7 @@ class StoreFacts(msgspec.Struct, frozen=True, kw_only=True):
     locked_by: int | None = None
     is_locker_stopped: bool = False
     #: The database first.
-    files: list[FileFacts] = []
+    files: list[FileDiagnostics] = []
     run_directory: str
     has_run_directory: bool = True
     workers: list[WorkerRow] = []
@@ -104,7 +104,7 @@ class Denial(msgspec.Struct, frozen=True, kw_only=True):
     name: str
 
 
-class PolicyFacts(msgspec.Struct, frozen=True, kw_only=True):
+class PolicyDiagnostics(msgspec.Struct, frozen=True, kw_only=True):
     """A policy that applies to one of the queues."""
 
     name: str
@@ -114,19 +114,19 @@ class PolicyFacts(msgspec.Struct, frozen=True, kw_only=True):
     definition: dict[str, str | int]
 
 
-class ManagementFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """The facts from RabbitMQ's management API."""
+class ManagementDiagnostics(msgspec.Struct, frozen=True, kw_only=True):
+    """The diagnostics from RabbitMQ's management API."""
 
     #: The server's clock, against this machine's, in seconds: above 0, it is ahead.
     clock_offset: float | None = None
-    policies: list[PolicyFacts] = []
+    policies: list[PolicyDiagnostics] = []
     #: The consumer timeout of each queue in ms. RabbitMQ 4.0 reports it for queues with consumers.
     limits: dict[str, int] = {}
     #: A description of each alarm, with its node.
     alarms: list[str] = []
 
 
-class ServerFacts(msgspec.Struct, frozen=True, kw_only=True):
+class RabbitDiagnostics(msgspec.Struct, frozen=True, kw_only=True):
     """The state of a RabbitMQ server."""
 
     #: As in "3.10.8".
@@ -155,7 +155,7 @@ class ServerFacts(msgspec.Struct, frozen=True, kw_only=True):
     #: The missing exchanges for the workers' status requests and replies.
     missing_exchanges: list[str] = []
     #: None if the management API is unavailable.
-    management: ManagementFacts | None = None
+    management: ManagementDiagnostics | None = None
 
 
 class SnapshotHolder(msgspec.Struct, frozen=True, kw_only=True):
@@ -181,7 +181,7 @@ class Defect(msgspec.Struct, frozen=True, kw_only=True):
     repair: str = ""
 
 
-class PostgresFacts(msgspec.Struct, frozen=True, kw_only=True):
+class PostgresDiagnostics(msgspec.Struct, frozen=True, kw_only=True):
     """The state of a PostgreSQL server, and of dibs' schema in it."""
 
     #: The major version, and the oldest that dibs supports.
@@ -229,16 +229,16 @@ class Unreconciled(msgspec.Struct, frozen=True, kw_only=True):
     is_unreachable: bool = False
 
 
-class Facts(msgspec.Struct, frozen=True, kw_only=True):
-    """All facts about a broker. Collecting them changes nothing."""
+class Diagnostics(msgspec.Struct, frozen=True, kw_only=True):
+    """All diagnostics of a broker. Collecting them changes nothing."""
 
     #: Where the broker is, for people.
     location: str
     #: As in `Capabilities.server`.
     server: str
-    store: StoreFacts | None = None
-    rabbitmq: ServerFacts | None = None
-    postgres: PostgresFacts | None = None
+    store: SqliteDiagnostics | None = None
+    rabbitmq: RabbitDiagnostics | None = None
+    postgres: PostgresDiagnostics | None = None
     unreconciled: list[Unreconciled] = []
     #: The checks that were skipped, each with its reason.
     not_asked: list[str] = []

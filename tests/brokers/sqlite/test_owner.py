@@ -163,7 +163,7 @@ def test_the_doctor_hands_a_database_that_root_restored_back_to_its_user(world):
     as_root("chown", "-R", str(os.getuid() or NOBODY), f"{world.path}-run", otherwise="nobody else may take files")
     as_root("chown", "0", str(world.path), otherwise="nobody else may take files")
 
-    findings = diagnose(DoctorSnapshot(facts=world.open().examine(), now=0, version="1.0"))
+    findings = diagnose(DoctorSnapshot(diagnostics=world.open().examine(), now=0, version="1.0"))
 
     advice = {each.mend.split("  #")[0] for each in findings if each.name == "file-access"}
     assert advice == {f"sudo chown -R {os.getuid() or NOBODY} {world.path}*"}

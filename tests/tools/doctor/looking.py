@@ -34,13 +34,13 @@ def look(
     """Return all that is known, asked for through a broker that may make nothing."""
     broker = connect(url, namespace=namespace, handover_timeout=10, may_declare=False, may_create=False)
     with closing(broker):
-        scene = gather(broker, queues, tasks=tasks, version=VERSION, may_declare=may_declare, is_deep=is_deep)
-        return add_management(scene, broker, management)
+        seen = gather(broker, queues, tasks=tasks, version=VERSION, may_declare=may_declare, is_deep=is_deep)
+        return add_management(seen, broker, management)
 
 
-def found(scene: DoctorSnapshot) -> dict[str, Finding]:
+def found(seen: DoctorSnapshot) -> dict[str, Finding]:
     """Return what is wrong, by its name."""
-    return {finding.name: finding for finding in diagnose(scene)}
+    return {finding.name: finding for finding in diagnose(seen)}
 
 
 def namespace_of(world: World) -> str:

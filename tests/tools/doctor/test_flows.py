@@ -39,23 +39,23 @@ def test_flows_that_no_worker_can_advance_are_reported(shared_world, monkeypatch
         mill.total.enqueue([mill.number.prepare(1).output])
 
         until(lambda: app.broker.flows.summary().unread)
-        scene = look(app.url, namespace=app.namespace)
+        seen = look(app.url, namespace=app.namespace)
 
     workers = [replace(snapshot("old:1"), version="0.2.0"), replace(snapshot("new:1"), version=VERSION)]
-    assert (before.troubles, before.flows.unread, scene.troubles) == ([], 0, [])
-    assert found(scene)["flows-unread"].severity == "problem"
-    assert found(replace(scene, workers=workers))["workers-too-old"].what.endswith("flows: old:1 (0.2.0).")
-    assert "flows-large" in found(replace(scene, flows=FlowSummary(unfinished_jobs=500_001)))
+    assert (before.troubles, before.flows.unread, seen.troubles) == ([], 0, [])
+    assert found(seen)["flows-unread"].severity == "problem"
+    assert found(replace(seen, workers=workers))["workers-too-old"].what.endswith("flows: old:1 (0.2.0).")
+    assert "flows-large" in found(replace(seen, flows=FlowSummary(unfinished_jobs=500_001)))
 
 
 @pytest.mark.parametrize("shared_world", ["rabbitmq"], indirect=True)
 def test_a_member_that_waits_at_the_gate_beside_an_idle_worker_is_not_stuck(shared_world, monkeypatch):
     def is_seen():
         consumer.show(snapshot("new:1"))
-        scenes.append(scene := look(app.url, app.declared(), namespace=app.namespace))
-        return scene.workers and not scene.flows.unread and waiter.id in {job.id for job in scene.waiting}
+        snapshots.append(seen := look(app.url, app.declared(), namespace=app.namespace))
+        return seen.workers and not seen.flows.unread and waiter.id in {job.id for job in seen.waiting}
 
-    scenes = []
+    snapshots = []
     monkeypatch.setattr("dibs.tools.doctor.snapshot._STUCK_AFTER", -1000)
     monkeypatch.setattr("dibs.brokers.rabbitmq.gate.flows.releases.WINDOW", 1)
     with open_app(shared_world) as app:
@@ -66,4 +66,4 @@ def test_a_member_that_waits_at_the_gate_beside_an_idle_worker_is_not_stuck(shar
             mill.total.enqueue([waiter.output])
             until(is_seen)
 
-    assert scenes[-1].stuck == []
+    assert snapshots[-1].stuck == []

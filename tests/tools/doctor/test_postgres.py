@@ -24,11 +24,11 @@ def findings(url):
 
 
 def test_a_healthy_server_has_no_finding(world):
-    scene = look(world.url)
+    seen = look(world.url)
 
-    assert scene.facts.server.startswith("PostgreSQL ")
-    assert (scene.facts.not_asked, scene.troubles) == ([], [])
-    assert [finding.what for finding in found(scene).values()] == ["The server runs with fsync off."]
+    assert seen.diagnostics.server.startswith("PostgreSQL ")
+    assert (seen.diagnostics.not_asked, seen.troubles) == ([], [])
+    assert [finding.what for finding in found(seen).values()] == ["The server runs with fsync off."]
 
 
 def test_a_missing_schema_is_a_problem_and_is_not_created(postgres_world):

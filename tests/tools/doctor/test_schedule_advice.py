@@ -64,5 +64,5 @@ def test_the_doctor_without_an_app_says_that_it_skips_the_schedules_of_namespace
 
     without_app, with_app = look(shared_world.url), look(shared_world.url, namespace="shop", tasks=[])
 
-    assert ["--app" in line for line in without_app.facts.not_asked] == [True]
-    assert (with_app.facts.not_asked, "schedule-overdue" in found(with_app)) == ([], True)
+    assert ["--app" in line for line in without_app.diagnostics.not_asked] == [True]
+    assert (with_app.diagnostics.not_asked, "schedule-overdue" in found(with_app)) == ([], True)

@@ -30,14 +30,14 @@ def test_overdue_and_failing_schedules_are_named_in_one_finding_each(shared_worl
         store_each_status(app)
         store(app, record("delayed", due=PAST, delay=FUTURE), *(record(f"user-{n}", due=PAST) for n in range(30)))
 
-        scene = look(app.url, namespace=app.namespace)
+        seen = look(app.url, namespace=app.namespace)
 
-    overdue, beside_workers = found(scene)["schedule-overdue"], found(replace(scene, workers=[OLD, NEW]))
+    overdue, beside_workers = found(seen)["schedule-overdue"], found(replace(seen, workers=[OLD, NEW]))
     assert overdue.what.startswith("31 schedules of queue 'mail' overdue since Wed 2020-01-01 03:00:00 CET: 'late', ")
     assert overdue.what.endswith(" and 21 more.")
     assert (overdue.severity, overdue.mend) == ("problem", "dibs worker module:app -q mail")
-    assert found(scene)["schedule-failing"].mend == "dibs schedules show broken"
-    assert found(scene)["schedule-asleep"].what == "1 schedule will not tick: 'shop.digest'."
+    assert found(seen)["schedule-failing"].mend == "dibs schedules show broken"
+    assert found(seen)["schedule-asleep"].what == "1 schedule will not tick: 'shop.digest'."
     assert "logs" in beside_workers["schedule-overdue"].mend
     assert beside_workers["workers-too-old"].what.endswith("schedules: old:1 (0.1.0).")
 
@@ -46,10 +46,10 @@ def test_overdue_and_failing_schedules_are_named_in_one_finding_each(shared_worl
 def test_a_job_that_waits_for_its_limit_beside_an_idle_worker_is_not_stuck(shared_world, monkeypatch):
     def is_seen():
         shop.consumer.show(replace(snapshot(NEW.worker), queues=NEW.queues))
-        scenes.append(scene := look(app.url, app.declared(), namespace=app.namespace))
-        return scene.workers and scene.gate.blocked and waiter.id in {job.id for job in scene.waiting}
+        snapshots.append(seen := look(app.url, app.declared(), namespace=app.namespace))
+        return seen.workers and seen.gate.blocked and waiter.id in {job.id for job in seen.waiting}
 
-    scenes = []
+    snapshots = []
     monkeypatch.setattr("dibs.tools.doctor.snapshot._STUCK_AFTER", -1000)
     with open_app(shared_world) as app, closing(Shop(app)) as shop:
         app.broker.gate.override("api", 1)
@@ -57,8 +57,8 @@ def test_a_job_that_waits_for_its_limit_beside_an_idle_worker_is_not_stuck(share
 
         until(is_seen)
 
-    assert scenes[-1].stuck == []
-    assert found(scenes[-1])["limit-set-by-hand"].mend == "dibs limits reset api"
+    assert snapshots[-1].stuck == []
+    assert found(snapshots[-1])["limit-set-by-hand"].mend == "dibs limits reset api"
 
 
 @pytest.mark.parametrize(
@@ -108,23 +108,23 @@ def test_a_job_that_waits_for_its_turn_is_not_stuck_and_a_rate_by_hand_is_noted(
         job = shop.task("fair", fair="key").enqueue(7)
         shop.consumer.show(replace(snapshot(NEW.worker), queues=NEW.queues))
 
-        scene = look(app.url, app.declared())
+        seen = look(app.url, app.declared())
 
-    assert ([each.id for each in scene.waiting], len(scene.workers), scene.stuck) == ([job.id], 1, [])
-    assert found(scene)["limit-set-by-hand"].what == "Limit 'api' is set to a rate of 2 per minute by hand."
+    assert ([each.id for each in seen.waiting], len(seen.workers), seen.stuck) == ([job.id], 1, [])
+    assert found(seen)["limit-set-by-hand"].what == "Limit 'api' is set to a rate of 2 per minute by hand."
 
 
 def test_a_limit_that_no_worker_has_and_jobs_with_old_keys_are_named(tmp_path):
     with closing(Dibs(f"sqlite:///{tmp_path}/dibs.db")) as app, closing(Shop(app)) as shop:
         shop.limited.enqueue(7)
-        scene = replace(look(app.url), workers=[NEW])
+        seen = replace(look(app.url), workers=[NEW])
         shop.consume(api=1)
         declared = replace(look(app.url), workers=[NEW])
     tasks = [Unreconciled(task="book", held_limit="books"), Unreconciled(task="mail", is_unreachable=True)]
 
-    findings = found(replace(scene, facts=replace(scene.facts, unreconciled=tasks)))
+    findings = found(replace(seen, diagnostics=replace(seen.diagnostics, unreconciled=tasks)))
 
     assert findings["limit-undeclared"].mend.endswith("dibs cancel --task limited")
     assert "limit 'books' starts no job" in findings["jobs-outdated"].why
     assert "'mail'" in findings["jobs-unreachable"].what
-    assert "limit-undeclared" not in found(declared) | found(replace(scene, workers=[]))
+    assert "limit-undeclared" not in found(declared) | found(replace(seen, workers=[]))

@@ -250,7 +250,7 @@ def test_that_workers_can_not_be_asked_is_said_and_what_is_recorded_looked_at(ra
 
     looked = look(rabbit.url, QUEUES, namespace=rabbit.namespace)
 
-    assert any(f"no exchange {rabbit.stored('dibs.roll')}" in said for said in looked.facts.not_asked)
+    assert any(f"no exchange {rabbit.stored('dibs.roll')}" in said for said in looked.diagnostics.not_asked)
     assert [job.status for job in looked.dead] == ["dead"]
     assert "unreadable" not in found(looked)
 
@@ -376,16 +376,16 @@ def test_policies_that_drop_and_alarms_are_read_from_the_management_api(managed_
         until(lambda: "dropping-policy" not in findings(world, management=api))
         with managed_node.alarm():
             alarm = findings(world, management=api)["alarm"]
-        scene = look(world.url, QUEUES, namespace=world.namespace, management=api)
+        seen = look(world.url, QUEUES, namespace=world.namespace, management=api)
 
     assert told["dropping-policy"].mend.startswith("rabbitmqctl clear_policy -p / short  # ")
     assert told["dropping-policy"].severity == "problem"
     assert "60000 ms" in told["dropping-policy"].what
     assert "resource memory" in alarm.what
-    assert not any("management" in said for said in scene.facts.not_asked)
-    assert scene.facts.rabbitmq is not None
-    assert scene.facts.rabbitmq.management is not None
-    assert abs(scene.facts.rabbitmq.management.clock_offset or 99) < 5
+    assert not any("management" in said for said in seen.diagnostics.not_asked)
+    assert seen.diagnostics.rabbitmq is not None
+    assert seen.diagnostics.rabbitmq.management is not None
+    assert abs(seen.diagnostics.rabbitmq.management.clock_offset or 99) < 5
 
 
 @pytest.mark.parametrize(
@@ -416,7 +416,7 @@ def test_a_policy_that_wins_over_checkpoint_queues_is_named_while_no_job_runs(ma
 
 
 def test_where_there_is_no_management_api_that_is_said(rabbit: RabbitWorld) -> None:
-    (said,) = look(rabbit.url, namespace=rabbit.namespace).facts.not_asked
+    (said,) = look(rabbit.url, namespace=rabbit.namespace).diagnostics.not_asked
 
     assert said.startswith("the management API")
 

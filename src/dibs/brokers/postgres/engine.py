@@ -21,7 +21,7 @@ from dibs.brokers.sql.engine import CAPABILITIES, Engine
 from dibs.brokers.sql.rows import NewJobs
 from dibs.errors import AccessRefused, BrokerBusy, BrokerUnavailable
 from dibs.ledger.job_info import Ending
-from dibs.model.diagnostics import Facts
+from dibs.model.diagnostics import Diagnostics
 from dibs.model.url import Address
 from dibs.process.lazy_property import LazyProperty
 
@@ -119,7 +119,7 @@ class PostgresEngine(Engine):
         except (AccessRefused, BrokerUnavailable):
             return False
 
-    def examine(self, *, is_deep: bool) -> Facts:  # noqa: ARG002
+    def examine(self, *, is_deep: bool) -> Diagnostics:  # noqa: ARG002
         """Examine the server and the schema."""
         return diagnostics.examine(self._database)
 

@@ -28,7 +28,7 @@ from dibs.brokers.rabbitmq.queues.topology import FLOWS, GATE, LOST, Names, Topo
 from dibs.brokers.rabbitmq.url_options import Retention, read_retention
 from dibs.errors import AccessRefused, BadOption, BrokerUnavailable, LedgerUnavailable, UnknownQueue, UsageError
 from dibs.model import sizes
-from dibs.model.diagnostics import Facts, ManagementFacts
+from dibs.model.diagnostics import Diagnostics, ManagementDiagnostics
 from dibs.model.headers import FLOW
 from dibs.model.message import Message, now_ms
 from dibs.model.names import DEAD_SUFFIX, REMEMBERED_QUEUES, is_family
@@ -362,8 +362,8 @@ class RabbitBroker:
                 )
             return self._schedules
 
-    def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Facts:
-        """Collect facts from the server. See `Broker.examine`."""
+    def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Diagnostics:
+        """Collect diagnostics from the server. See `Broker.examine`."""
         del is_deep
         from dibs.brokers.rabbitmq.admin import diagnosis  # noqa: PLC0415
 
@@ -374,7 +374,7 @@ class RabbitBroker:
             missing = " and ".join(server.missing_exchanges)
             not_asked.append(f"workers and running jobs: no exchange {missing}; a starting worker declares it")
         may_ask = (server.has_ledger or not streams) and not (server.is_fresh or server.alarm or server.unavailable)
-        return Facts(
+        return Diagnostics(
             location=self.location,
             server=f"RabbitMQ {server.version}",
             rabbitmq=server,
@@ -385,8 +385,8 @@ class RabbitBroker:
             has_workers=bool(streams) and not server.missing_exchanges,
         )
 
-    def ask_management(self, url: str | None, queues: Collection[str]) -> ManagementFacts | str:
-        """Return the facts from the management API, or the reason why there are none. See `management.ask`."""
+    def ask_management(self, url: str | None, queues: Collection[str]) -> ManagementDiagnostics | str:
+        """Return the diagnostics from the management API, or the reason why there are none. See `management.ask`."""
         from dibs.brokers.rabbitmq.admin import management  # noqa: PLC0415
 
         return management.ask(self._address, url, self._names, [self._names.stored(queue) for queue in queues])

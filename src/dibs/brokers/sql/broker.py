@@ -39,7 +39,7 @@ from dibs.brokers.sql.schedules.store import SqlSchedules
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.tables import queries
 from dibs.errors import BrokerError, UnknownQueue
-from dibs.model.diagnostics import Facts
+from dibs.model.diagnostics import Diagnostics
 from dibs.model.message import Message
 from dibs.model.names import is_family
 from dibs.model.pauses import PausedTask
@@ -263,18 +263,20 @@ class SqlBroker:
         """The stored schedules."""
         return SqlSchedules(self._engine, prefix=self._prefix)
 
-    def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Facts:
+    def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Diagnostics:
         from dibs.brokers.sql.reconciling import passes  # noqa: PLC0415 -- producers do not need it
 
         del queues  # a database can list its queues
-        facts = self._engine.examine(is_deep=is_deep)
-        if not facts.has_workers:
-            return facts
+        diagnostics = self._engine.examine(is_deep=is_deep)
+        if not diagnostics.has_workers:
+            return diagnostics
         try:
             with self._engine.session() as session, session.read():
-                return replace(facts, unreconciled=passes.report(session, self._prefix))
+                return replace(diagnostics, unreconciled=passes.report(session, self._prefix))
         except BrokerError as error:
-            return replace(facts, not_asked=[*facts.not_asked, f"whether waiting jobs follow the code: {error}"])
+            return replace(
+                diagnostics, not_asked=[*diagnostics.not_asked, f"whether waiting jobs follow the code: {error}"]
+            )
 
     def check_storage(self) -> None:
         self._engine.check_storage()

@@ -24,7 +24,7 @@ from dibs.brokers.tables.ledger.history import Begun
 from dibs.errors import BrokerError
 from dibs.ledger.job_info import Ending
 from dibs.ledger.snapshot import WorkerInfo
-from dibs.model.diagnostics import Facts
+from dibs.model.diagnostics import Diagnostics
 from dibs.model.message import Delivery, now_ms
 
 _T = TypeVar("_T")
@@ -98,8 +98,8 @@ class Engine(Protocol):
     def check_storage(self) -> None:
         return
 
-    def examine(self, *, is_deep: bool) -> Facts:  # noqa: ARG002
-        return Facts(location=self.location, server=self.capabilities.server)
+    def examine(self, *, is_deep: bool) -> Diagnostics:  # noqa: ARG002
+        return Diagnostics(location=self.location, server=self.capabilities.server)
 
     def identify(self) -> str:
         """Return a text that identifies the database, however its URL is spelled. Creates nothing."""

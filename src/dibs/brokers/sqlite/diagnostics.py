@@ -1,4 +1,4 @@
-"""Collects facts about a database file and its surroundings for `dibs doctor`, which judges them.
+"""Collects diagnostics of a database file and its surroundings for `dibs doctor`, which judges them.
 
 It changes nothing: it creates no table or directory, and runs no migration.
 """
@@ -28,7 +28,7 @@ from dibs.brokers.sqlite.storage.path_checks import check_place, check_reachable
 from dibs.brokers.tables.schema import SCHEMA_VERSION, read_version, statements
 from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, READY, RUNNING
 from dibs.errors import BrokerError, StoreUnusable
-from dibs.model.diagnostics import FileFacts, StoreFacts, WorkerRow
+from dibs.model.diagnostics import FileDiagnostics, SqliteDiagnostics, WorkerRow
 from dibs.system.files import HAS_MODES, disk_space, file_uri
 from dibs.system.mounts import find_filesystem
 from dibs.system.processes import is_stopped
@@ -54,8 +54,8 @@ SELECT (SELECT count(*) FROM dibs_jobs)
 """
 
 
-def look(path: Path, *, is_allowed: bool, is_deep: bool) -> StoreFacts:
-    """Return the facts about the database at `path`.
+def look(path: Path, *, is_allowed: bool, is_deep: bool) -> SqliteDiagnostics:
+    """Return the diagnostics of the database at `path`.
 
     Args:
         path: the file, with symbolic links resolved.
@@ -64,7 +64,7 @@ def look(path: Path, *, is_allowed: bool, is_deep: bool) -> StoreFacts:
     """
     directory = path.with_name(path.name + "-run")
     kind = find_filesystem(path.parent)
-    facts = StoreFacts(
+    diagnostics = SqliteDiagnostics(
         path=str(path),
         sqlite=sqlite3.sqlite_version,
         known_schema=SCHEMA_VERSION,
@@ -98,7 +98,7 @@ def look(path: Path, *, is_allowed: bool, is_deep: bool) -> StoreFacts:
         changes["is_damaged"] = is_corrupt(error)
     except (OSError, BrokerError) as error:
         changes["trouble"] = str(error)
-    return msgspec.structs.replace(facts, **changes)
+    return msgspec.structs.replace(diagnostics, **changes)
 
 
 def _open(path: Path) -> sqlite3.Connection:
@@ -120,9 +120,9 @@ def _surroundings(path: Path, directory: Path) -> dict[str, object]:
     }
 
 
-def _file(path: Path) -> FileFacts:
+def _file(path: Path) -> FileDiagnostics:
     found = path.stat()
-    return FileFacts(
+    return FileDiagnostics(
         path=str(path),
         owner=found.st_uid,
         mode=found.st_mode & (0o7777 if HAS_MODES else 0o700),

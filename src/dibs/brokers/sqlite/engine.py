@@ -29,7 +29,7 @@ from dibs.brokers.sqlite.storage.store import Store, check_path
 from dibs.brokers.tables.schema import SCHEMA_VERSION, write_version
 from dibs.errors import BrokerBusy, DibsError
 from dibs.ledger.job_info import Ending
-from dibs.model.diagnostics import Facts
+from dibs.model.diagnostics import Diagnostics
 from dibs.model.url import Address
 from dibs.process.interruptions import ensuring
 from dibs.system.forks import PerProcess
@@ -157,13 +157,13 @@ class SqliteEngine(Engine):
             finally:
                 store.limit_waiting(connection, self._timeout)
 
-    def examine(self, *, is_deep: bool) -> Facts:
+    def examine(self, *, is_deep: bool) -> Diagnostics:
         """Examine the file and its surroundings."""
         path = Path(os.path.realpath(self._path))
         store = diagnostics.look(path, is_allowed=self._is_unsafe, is_deep=is_deep)
         is_usable = store.trouble is None and store.schema == SCHEMA_VERSION and store.has_run_directory
         is_usable = is_usable and not store.lost_tables and (self._is_unsafe or not store.is_network)
-        return Facts(
+        return Diagnostics(
             location=self.location,
             server=self.capabilities.server,
             store=store,

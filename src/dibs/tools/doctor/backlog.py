@@ -20,17 +20,17 @@ _WAIT = (
 )
 
 
-def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
-    yield from _unconsumed(scene)
-    yield from _unknown(scene)
-    yield from _stuck(scene)
-    yield from _overdue(scene)
+    yield from _unconsumed(snapshot)
+    yield from _unknown(snapshot)
+    yield from _stuck(snapshot)
+    yield from _overdue(snapshot)
 
 
-def _unconsumed(scene: DoctorSnapshot) -> Iterator[Finding]:
-    served = {queue for worker in scene.workers for queue in worker.queues}
-    for queue in scene.queues:
+def _unconsumed(snapshot: DoctorSnapshot) -> Iterator[Finding]:
+    served = {queue for worker in snapshot.workers for queue in worker.queues}
+    for queue in snapshot.queues:
         if queue.is_paused and (queue.ready or queue.delayed):
             later = f" and {count(queue.delayed, 'delayed job')}" if queue.delayed else ""
             yield Finding(
@@ -38,14 +38,14 @@ def _unconsumed(scene: DoctorSnapshot) -> Iterator[Finding]:
                 severity="warning",
                 what=f"Queue {queue.name!r} is paused and has {count(queue.ready, 'waiting job')}{later}.",
                 why="Its jobs will not start until the queue is resumed.",
-                mend=scene.command("resume", queue.name),
+                mend=snapshot.command("resume", queue.name),
             )
         elif queue.consumers or queue.name in served:
             continue
-        elif stranded := _stranded(scene, queue):
+        elif stranded := _stranded(snapshot, queue):
             yield stranded
         elif queue.ready:
-            family = None if queue.name in scene.named else family_of(queue.name, scene.named)
+            family = None if queue.name in snapshot.named else family_of(queue.name, snapshot.named)
             yield Finding(
                 name="nobody-consumes",
                 severity="problem",
@@ -53,20 +53,20 @@ def _unconsumed(scene: DoctorSnapshot) -> Iterator[Finding]:
                 why=f"A worker consumes a member of the family {family!r} only if -q names it."
                 if family
                 else "Jobs do not run until a worker consumes their queue.",
-                mend=scene.worker_command(queue.name),
+                mend=snapshot.worker_command(queue.name),
             )
 
 
-def _stranded(scene: DoctorSnapshot, queue: QueueInfo) -> Finding | None:
+def _stranded(snapshot: DoctorSnapshot, queue: QueueInfo) -> Finding | None:
     """Return a finding if jobs wait in a queue that the app does not declare, so that no restart will run them."""
-    if scene.tasks is None or queue.name in scene.named or family_of(queue.name, scene.named):
+    if snapshot.tasks is None or queue.name in snapshot.named or family_of(queue.name, snapshot.named):
         return None
-    tasks = {task: number for (name, task), number in scene.backlog.counts.items() if name == queue.name and task}
+    tasks = {task: number for (name, task), number in snapshot.backlog.counts.items() if name == queue.name and task}
     if not tasks:
         return None
-    mend = scene.worker_command(queue.name) + "  # until the queue is empty"
-    if scene.tasks.isdisjoint(tasks):
-        advice = advise_unknown(min(tasks), scene.tasks, scene.other_apps)
+    mend = snapshot.worker_command(queue.name) + "  # until the queue is empty"
+    if snapshot.tasks.isdisjoint(tasks):
+        advice = advise_unknown(min(tasks), snapshot.tasks, snapshot.other_apps)
         mend = advice or f"{_restore(min(tasks))}, or use the app that has it; then run: {mend}"
     return Finding(
         name="stranded",
@@ -82,35 +82,35 @@ def _restore(task: str) -> str:
     return f"if the task was renamed or removed, register it with @app.task(name={task!r})"
 
 
-def _unknown(scene: DoctorSnapshot) -> Iterator[Finding]:
-    waiting = [(task, queue, number) for (queue, task), number in scene.backlog.counts.items() if task is not None]
+def _unknown(snapshot: DoctorSnapshot) -> Iterator[Finding]:
+    waiting = [(task, queue, number) for (queue, task), number in snapshot.backlog.counts.items() if task is not None]
     for task, queue, number in sorted(waiting):
-        known = [worker.tasks for worker in scene.workers if queue in worker.queues]
+        known = [worker.tasks for worker in snapshot.workers if queue in worker.queues]
         if any(tasks is None or task in tasks for tasks in known):
             continue
-        is_ours = scene.tasks is not None and task in scene.tasks
-        names = {name for tasks in known for name in tasks or ()} if known else set(scene.tasks or ())
+        is_ours = snapshot.tasks is not None and task in snapshot.tasks
+        names = {name for tasks in known for name in tasks or ()} if known else set(snapshot.tasks or ())
         # Without a worker, only another name is worth a finding: a second app has its own.
-        advice = advise_unknown(task, names, scene.other_apps if known else ())
-        if not known and (is_ours or not advice or not scene.facts.has_workers):
+        advice = advise_unknown(task, names, snapshot.other_apps if known else ())
+        if not known and (is_ours or not advice or not snapshot.diagnostics.has_workers):
             continue
-        start = scene.worker_command(queue)
+        start = snapshot.worker_command(queue)
         if not is_ours:
-            start = command("worker", "module:app", q=queue, url=scene.url)
+            start = command("worker", "module:app", q=queue, url=snapshot.url)
             start += f"  # with the app that has this task; {_restore(task)}"
         yield Finding(
             name="unknown-task",
             severity="problem" if known else "warning",
             what=f"{count(number, 'job')} of task {task!r} in queue {queue!r}, and no worker there has this task"
-            + (" (neither does the app)." if scene.tasks is not None and not is_ours else "."),
+            + (" (neither does the app)." if snapshot.tasks is not None and not is_ours else "."),
             why="A job with an unknown task is retried for an hour, then becomes a dead letter.",
             mend=advice or start,
         )
 
 
-def _stuck(scene: DoctorSnapshot) -> Iterator[Finding]:
-    for job in scene.stuck:
-        seconds = (scene.now - waits_since(job)) // 1000
+def _stuck(snapshot: DoctorSnapshot) -> Iterator[Finding]:
+    for job in snapshot.stuck:
+        seconds = (snapshot.now - waits_since(job)) // 1000
         yield Finding(
             name="stuck",
             severity="problem",
@@ -120,11 +120,11 @@ def _stuck(scene: DoctorSnapshot) -> Iterator[Finding]:
         )
 
 
-def _overdue(scene: DoctorSnapshot) -> Iterator[Finding]:
-    server = scene.facts.rabbitmq
+def _overdue(snapshot: DoctorSnapshot) -> Iterator[Finding]:
+    server = snapshot.diagnostics.rabbitmq
     first = "first replay the jobs in dibs.dead, which count as missing; " if server and server.lost else ""
-    for found in scene.overdue:
-        seconds = (scene.now - waits_since(found.oldest)) // 1000
+    for found in snapshot.overdue:
+        seconds = (snapshot.now - waits_since(found.oldest)) // 1000
         example = f" Job {found.oldest.id} was due {seconds:,} s ago." if found.is_queue_empty else ""
         is_delayed = found.oldest.due is not None
         yield Finding(
@@ -136,5 +136,5 @@ def _overdue(scene: DoctorSnapshot) -> Iterator[Finding]:
             "since it lost its majority, or a consumer took them without reporting it." + _RESTART * is_delayed,
             mend=f"{first}{_WAIT * is_delayed}after a cluster's outage, restart the node that stayed up; "
             "otherwise exclude the queues of dibs from such policies, and enqueue the lost jobs again: "
-            + scene.command("jobs", q=found.queue, state="ready"),
+            + snapshot.command("jobs", q=found.queue, state="ready"),
         )

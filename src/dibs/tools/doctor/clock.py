@@ -11,15 +11,15 @@ from dibs.tools.doctor.snapshot import DoctorSnapshot
 _ALLOWED = 5000
 
 
-def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
-    for worker in scene.workers:
-        ahead = max(worker.at, worker.started) - scene.now
+    for worker in snapshot.workers:
+        ahead = max(worker.at, worker.started) - snapshot.now
         if ahead > _ALLOWED:
             yield _skew(f"The clock of worker {worker.worker} is {ahead / 1000:.0f} s ahead of this machine's.")
     early = {
         job.worker: job.enqueued - job.started
-        for job in scene.started
+        for job in snapshot.started
         if job.started is not None and job.enqueued is not None and job.started < job.enqueued - _ALLOWED
     }
     for name, gap in early.items():
@@ -27,10 +27,10 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
             f"Worker {name or 'unknown'} started a job {gap / 1000:.0f} s before it was enqueued: a clock is "
             "wrong or was changed."
         )
-    server = scene.facts.rabbitmq
+    server = snapshot.diagnostics.rabbitmq
     offset = server.management.clock_offset if server is not None and server.management is not None else None
-    if scene.facts.postgres is not None:
-        offset = scene.facts.postgres.clock_offset
+    if snapshot.diagnostics.postgres is not None:
+        offset = snapshot.diagnostics.postgres.clock_offset
     if offset is not None and abs(offset) * 1000 > _ALLOWED:
         yield _skew(
             f"The server's clock is {abs(offset):.0f} s {'ahead of' if offset > 0 else 'behind'} this machine's."

@@ -14,14 +14,18 @@ from dibs.tools.doctor.snapshot import MOST_JOBS, DoctorSnapshot
 _MANY, _TIMES = 10, 2
 
 
-def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
-    start = floor(scene.now - HOUR, MINUTE)  # as `dibs errors` rounds it
-    letters = [job for job in scene.dead if (job.ended or 0) >= start]
+    start = floor(snapshot.now - HOUR, MINUTE)  # as `dibs errors` rounds it
+    letters = [job for job in snapshot.dead if (job.ended or 0) >= start]
     # A letter that was moved here from another broker is not in the statistics.
-    died = max(sum(minute.dead for minute in scene.minutes if minute.start >= start), len(letters))
-    before = max(sum(minute.dead for minute in scene.minutes if minute.start < start), len(scene.dead) - len(letters))
-    is_cut = len(scene.dead) == MOST_JOBS > sum(minute.dead for minute in scene.minutes)  # neither count is whole
+    died = max(sum(minute.dead for minute in snapshot.minutes if minute.start >= start), len(letters))
+    before = max(
+        sum(minute.dead for minute in snapshot.minutes if minute.start < start), len(snapshot.dead) - len(letters)
+    )
+    is_cut = (
+        len(snapshot.dead) == MOST_JOBS > sum(minute.dead for minute in snapshot.minutes)
+    )  # neither count is whole
     if len(letters) >= _MANY and died > _TIMES * before and not (is_cut and before):
         (reason, task, queue), most = Counter(
             (job.reason or "unknown", job.task or "plain messages", job.queue) for job in letters
@@ -33,32 +37,32 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
             f"{'' if is_cut else f'{before} in the hour before; '}"
             f"{'at least ' if died > len(letters) else ''}{most} of them from {task} ({reason}).",
             why="A sudden rise usually means that a bug was deployed or a service is down.",
-            mend=_inspect_and_replay(scene, queue, reason=reason, newer="1h"),
+            mend=_inspect_and_replay(snapshot, queue, reason=reason, newer="1h"),
         )
     else:
-        yield from _letters(scene)
-    yield from _crashes(scene)
+        yield from _letters(snapshot)
+    yield from _crashes(snapshot)
 
 
-def _inspect_and_replay(scene: DoctorSnapshot, queue: str, **filters: str) -> str:
-    replay = scene.command("dead replay", all=not filters, q=queue, **filters)
-    return f"{scene.command('dead list', queue, **filters)}  # fix the cause, then: {replay}"
+def _inspect_and_replay(snapshot: DoctorSnapshot, queue: str, **filters: str) -> str:
+    replay = snapshot.command("dead replay", all=not filters, q=queue, **filters)
+    return f"{snapshot.command('dead list', queue, **filters)}  # fix the cause, then: {replay}"
 
 
-def _letters(scene: DoctorSnapshot) -> Iterator[Finding]:
-    for queue in scene.queues:
+def _letters(snapshot: DoctorSnapshot) -> Iterator[Finding]:
+    for queue in snapshot.queues:
         if queue.dead:
             yield Finding(
                 name="dead-letters",
                 severity="note",
                 what=f"{count(queue.dead, 'dead letter')} in queue {queue.name!r}.",
                 why="Dead letters do not run again until you replay them.",
-                mend=_inspect_and_replay(scene, queue.name),
+                mend=_inspect_and_replay(snapshot, queue.name),
             )
 
 
-def _crashes(scene: DoctorSnapshot) -> Iterator[Finding]:
-    guilty = {job.id: job.task or "a plain message" for job in (*scene.waiting, *scene.dead) if job.crashes}
+def _crashes(snapshot: DoctorSnapshot) -> Iterator[Finding]:
+    guilty = {job.id: job.task or "a plain message" for job in (*snapshot.waiting, *snapshot.dead) if job.crashes}
     if guilty:
         tasks = ", ".join(f"{task} ({number})" for task, number in Counter(guilty.values()).most_common(3))
         yield Finding(
@@ -67,5 +71,5 @@ def _crashes(scene: DoctorSnapshot) -> Iterator[Finding]:
             what=f"{count(len(guilty), 'job')} crashed an executor: {tasks}.",
             why="The usual causes are a lack of memory and a bug in native code. After three crashes a job becomes "
             "a dead letter.",
-            mend=scene.command("job", next(iter(guilty))) + "  # shows the signal and the memory in use",
+            mend=snapshot.command("job", next(iter(guilty))) + "  # shows the signal and the memory in use",
         )

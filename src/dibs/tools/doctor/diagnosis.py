@@ -45,7 +45,7 @@ _CHECKS: tuple[Callable[[DoctorSnapshot], Iterable[Finding]], ...] = (
 )
 
 
-def diagnose(scene: DoctorSnapshot) -> list[Finding]:
+def diagnose(snapshot: DoctorSnapshot) -> list[Finding]:
     """Return the findings, the most severe first."""
-    found = [finding for check in _CHECKS for finding in check(scene)]
+    found = [finding for check in _CHECKS for finding in check(snapshot)]
     return sorted(found, key=lambda finding: SEVERITIES.index(finding.severity))

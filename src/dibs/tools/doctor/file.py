@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dibs.model.diagnostics import FileFacts, StoreFacts
+from dibs.model.diagnostics import FileDiagnostics, SqliteDiagnostics
 from dibs.model.url import of_file
 from dibs.system.files import HAS_MODES
 from dibs.system.identity import user_id
@@ -28,9 +28,9 @@ _GO_ON = "sed 's/^ROLLBACK; -- due to errors$/COMMIT;/'"
 _STRANGE = '"UPDATE dibs_jobs SET state = 0 WHERE state NOT BETWEEN 0 AND 5"'
 
 
-def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
-    store = scene.facts.store
+    store = snapshot.diagnostics.store
     if store is None:
         return
     if store.trouble is not None:
@@ -39,10 +39,10 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
             severity="problem",
             what=store.trouble,
             why="Jobs cannot be enqueued or run.",
-            mend=_mend(scene, store),
+            mend=_mend(snapshot, store),
         )
     yield from _place(store)
-    yield from _schema(scene, store)
+    yield from _schema(snapshot, store)
     yield from _files(store)
     yield from _lock(store)
     yield from _wal(store)
@@ -50,16 +50,16 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     yield from _rows(store)
 
 
-def _mend(scene: DoctorSnapshot, store: StoreFacts) -> str:
+def _mend(snapshot: DoctorSnapshot, store: SqliteDiagnostics) -> str:
     """Return the fix for an unusable file."""
     if store.is_missing:
-        return f"{scene.worker_command()}  # creates it; or set {url_setting()} to the right file"
+        return f"{snapshot.worker_command()}  # creates it; or set {url_setting()} to the right file"
     if store.is_damaged and not store.damage:
-        return scene.command("doctor", deep=True) + "  # shows what is damaged and how to save the rest"
+        return snapshot.command("doctor", deep=True) + "  # shows what is damaged and how to save the rest"
     return _salvage(store.path) if store.damage else "fix this error"
 
 
-def _place(store: StoreFacts) -> Iterator[Finding]:
+def _place(store: SqliteDiagnostics) -> Iterator[Finding]:
     if store.is_network:
         yield Finding(
             name="network-filesystem",
@@ -81,7 +81,7 @@ def _place(store: StoreFacts) -> Iterator[Finding]:
         )
 
 
-def _schema(scene: DoctorSnapshot, store: StoreFacts) -> Iterator[Finding]:
+def _schema(snapshot: DoctorSnapshot, store: SqliteDiagnostics) -> Iterator[Finding]:
     if lost := store.lost_tables | store.lost_indexes:
         yield Finding(
             name="incomplete-copy",
@@ -101,7 +101,7 @@ def _schema(scene: DoctorSnapshot, store: StoreFacts) -> Iterator[Finding]:
             what=f"{store.path} has no dibs tables.",
             why="No job was ever enqueued there, so it may be the wrong file. Or it was copied without its -wal "
             "file, or loaded from a dump that was cut short.",
-            mend=f"{scene.worker_command(url=shared)}  # creates them; or set {url_setting()} to the right file",
+            mend=f"{snapshot.worker_command(url=shared)}  # creates them; or set {url_setting()} to the right file",
         )
     elif store.schema < store.known_schema:
         yield Finding(
@@ -122,7 +122,7 @@ def _schema(scene: DoctorSnapshot, store: StoreFacts) -> Iterator[Finding]:
         )
 
 
-def _files(store: StoreFacts) -> Iterator[Finding]:
+def _files(store: SqliteDiagnostics) -> Iterator[Finding]:
     if not store.files:
         return
     database = store.files[0]
@@ -169,7 +169,7 @@ def _files(store: StoreFacts) -> Iterator[Finding]:
         )
 
 
-def _grant(file: FileFacts) -> str:
+def _grant(file: FileDiagnostics) -> str:
     """Return how this user gets access to a file."""
     if not HAS_MODES:
         return shell("attrib", "-R", f"{file.path}*")
@@ -190,7 +190,7 @@ def _access(what: str, mend: str) -> Finding:
     )
 
 
-def _lock(store: StoreFacts) -> Iterator[Finding]:
+def _lock(store: SqliteDiagnostics) -> Iterator[Finding]:
     pid = store.locked_by
     if pid is not None:
         yield Finding(
@@ -206,7 +206,7 @@ def _lock(store: StoreFacts) -> Iterator[Finding]:
         )
 
 
-def _wal(store: StoreFacts) -> Iterator[Finding]:
+def _wal(store: SqliteDiagnostics) -> Iterator[Finding]:
     if (store.wal_backlog_bytes or 0) > _BACKLOG:
         pids = ", ".join(map(str, store.readers))
         who = f" Process {pids} is reading the database." if pids else " The reading process is unknown."
@@ -231,7 +231,7 @@ def _wal(store: StoreFacts) -> Iterator[Finding]:
         )
 
 
-def _workers(store: StoreFacts) -> Iterator[Finding]:
+def _workers(store: SqliteDiagnostics) -> Iterator[Finding]:
     for worker in store.workers:
         who = f"Worker {worker.id} ({worker.host}, process {worker.pid})"
         if worker.is_unproven:
@@ -252,7 +252,7 @@ def _workers(store: StoreFacts) -> Iterator[Finding]:
             )
 
 
-def _rows(store: StoreFacts) -> Iterator[Finding]:
+def _rows(store: SqliteDiagnostics) -> Iterator[Finding]:
     if store.strange_rows > 0:
         yield Finding(
             name="strange-rows",

@@ -6,7 +6,7 @@ from typing import Literal
 
 import msgspec
 
-from dibs.model.diagnostics import ServerFacts
+from dibs.model.diagnostics import RabbitDiagnostics
 from dibs.text.commands import shell
 
 #: "problem": jobs are lost, stuck or refused, or soon will be. "warning": they may be. "note": information.
@@ -20,7 +20,7 @@ def count(number: int, noun: str) -> str:
     return f"{number:,} {noun}" if number == 1 else f"{number:,} {noun}s"
 
 
-def delete_queue(server: ServerFacts, name: str, *, is_empty: bool = False) -> str:
+def delete_queue(server: RabbitDiagnostics, name: str, *, is_empty: bool = False) -> str:
     """Return the command that deletes a queue of a RabbitMQ server.
 
     Args:

@@ -12,9 +12,9 @@ from dibs.tools.doctor.workers import report_too_old
 _MANY_JOBS = 500_000
 
 
-def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
-    flows = scene.flows
+    flows = snapshot.flows
     if flows.stalled_flows:
         causes = "; ".join(f"{cause.id} ({cause.task})" for cause in flows.causes)
         first = flows.causes[0].id if flows.causes else "ID"
@@ -25,7 +25,8 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
             what=f"{count(jobs, 'job')} in {count(flows.stalled_flows, 'flow')} cannot start because "
             f"of dead letters{causes and f', such as {causes}'}.",
             why="A flow continues when its dead letter is replayed. Dropping the letter cancels these jobs.",
-            mend=f"{scene.command('flows', first)}  # fix the cause, then: {scene.command('dead replay', first)}",
+            mend=f"{snapshot.command('flows', first)}  # fix the cause, then: "
+            f"{snapshot.command('dead replay', first)}",
         )
     if flows.unread and not flows.has_reader:
         yield Finding(
@@ -34,9 +35,9 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
             what=f"No worker has read {count(flows.unread, 'message')} of flows.",
             why="On RabbitMQ, one worker coordinates all flows, and none advances without it. A worker of dibs 0.2 "
             "can hold that role, but does not read flows.",
-            mend=scene.worker_command() + "  # and stop the workers of dibs 0.2",
+            mend=snapshot.worker_command() + "  # and stop the workers of dibs 0.2",
         )
-    if scene.facts.rabbitmq is not None and flows.unfinished_jobs > _MANY_JOBS:
+    if snapshot.diagnostics.rabbitmq is not None and flows.unfinished_jobs > _MANY_JOBS:
         yield Finding(
             name="flows-large",
             severity="warning",
@@ -46,4 +47,4 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
         )
     if flows.unfinished_flows or flows.unread:
         why = "Flows can advance late or stand still beside them, and they cannot finish a job that fans out."
-        yield from report_too_old(scene.workers, "flows", why, needs="0.3")
+        yield from report_too_old(snapshot.workers, "flows", why, needs="0.3")

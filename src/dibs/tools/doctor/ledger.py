@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dibs.model.diagnostics import Difference, ServerFacts
+from dibs.model.diagnostics import Difference, RabbitDiagnostics
 from dibs.tools.doctor.finding import Finding, delete_queue
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 
@@ -12,9 +12,9 @@ from dibs.tools.doctor.snapshot import DoctorSnapshot
 _OPTIONS = {"x-max-age": "ledger_age", "x-max-length-bytes": "ledger_bytes"}
 
 
-def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
-    server = scene.facts.rabbitmq
+    server = snapshot.diagnostics.rabbitmq
     if server is not None and not server.is_fresh:
         for name in server.missing_streams:
             yield Finding(
@@ -27,24 +27,24 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
             )
         for difference in server.other_streams:
             yield _other(difference, server)
-    if scene.unread is not None:
-        read, total = scene.unread
+    if snapshot.unread is not None:
+        read, total = snapshot.unread
         yield Finding(
             name="ledger-unread",
             severity="note",
             what=f"Reading the ledger timed out after {read:,} of {total:,} records.",
             why="The job checks (unknown tasks, dead letters, clocks) were skipped.",
-            mend=scene.command("jobs") + "  # reads the whole ledger",
+            mend=snapshot.command("jobs") + "  # reads the whole ledger",
         )
-    if scene.backlog.is_cut:
+    if snapshot.backlog.is_cut:
         yield Finding(
             name="ledger-unread",
             severity="note",
-            what=f"Counting the backlog by task timed out after {sum(scene.backlog.counts.values()):,} jobs.",
+            what=f"Counting the backlog by task timed out after {sum(snapshot.backlog.counts.values()):,} jobs.",
             why="Some jobs with unknown tasks may be missing from this report.",
             mend="check again when the workers have caught up",
         )
-    for trouble in scene.troubles:
+    for trouble in snapshot.troubles:
         yield Finding(
             name="unreadable",
             severity="warning",
@@ -54,7 +54,7 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
         )
 
 
-def _other(difference: Difference, server: ServerFacts) -> Finding:
+def _other(difference: Difference, server: RabbitDiagnostics) -> Finding:
     is_control = difference.name == f"{server.prefix}dibs.control"
     recreate = f"{delete_queue(server, difference.name)}  # then restart workers and producers to declare it"
     if difference.argument == "x-queue-type":

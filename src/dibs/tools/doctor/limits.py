@@ -15,12 +15,14 @@ from dibs.tools.doctor.snapshot import DoctorSnapshot
 from dibs.tools.doctor.workers import is_too_old, report_too_old
 
 
-def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings, and a reminder of each limit that was set by hand."""
-    yield from check_gate(scene.gate, scene.workers if scene.facts.has_workers else None, scene.gating)
-    yield from _check_unreconciled(scene)
-    for limit in scene.gate.limits:
-        yield from _check_waits(scene, limit)
+    yield from check_gate(
+        snapshot.gate, snapshot.workers if snapshot.diagnostics.has_workers else None, snapshot.gating
+    )
+    yield from _check_unreconciled(snapshot)
+    for limit in snapshot.gate.limits:
+        yield from _check_waits(snapshot, limit)
         values = [str(limit.allowed)] if limit.is_set_by_hand else []
         if limit.is_rate_set_by_hand and limit.rate:
             values.append(f"a rate of {format_rate(limit.rate, limit.per)}")
@@ -32,12 +34,12 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
                 why="The number in the code has no effect until the limit is reset."
                 if limit.declared is not None
                 else "No running worker declares it. The number applies again if the limit returns.",
-                mend=scene.command("limits reset", limit.name),
+                mend=snapshot.command("limits reset", limit.name),
             )
 
 
-def _check_unreconciled(scene: DoctorSnapshot) -> Iterator[Finding]:
-    for each in scene.facts.unreconciled:
+def _check_unreconciled(snapshot: DoctorSnapshot) -> Iterator[Finding]:
+    for each in snapshot.diagnostics.unreconciled:
         if each.is_unreachable:
             yield Finding(
                 name="jobs-unreachable",
@@ -58,9 +60,9 @@ def _check_unreconciled(scene: DoctorSnapshot) -> Iterator[Finding]:
             )
 
 
-def _check_waits(scene: DoctorSnapshot, limit: LimitInfo) -> Iterator[Finding]:
+def _check_waits(snapshot: DoctorSnapshot, limit: LimitInfo) -> Iterator[Finding]:
     jobs = limit.waiting + limit.delayed
-    is_served = any(queue in limit.queues for worker in scene.workers for queue in worker.queues)
+    is_served = any(queue in limit.queues for worker in snapshot.workers for queue in worker.queues)
     if jobs and is_served and not limit.is_declared:
         yield Finding(
             name="limit-undeclared",
@@ -69,7 +71,7 @@ def _check_waits(scene: DoctorSnapshot, limit: LimitInfo) -> Iterator[Finding]:
             f"{list_names(limit.tasks)}.",
             why="A job keeps the limit that it was enqueued with, until a worker that has its task updates it.",
             mend="start a current worker that has the task, or cancel the jobs: "
-            + scene.command("cancel", task=limit.tasks[0]),
+            + snapshot.command("cancel", task=limit.tasks[0]),
         )
     if limit.paused_keys:
         yield Finding(
@@ -77,7 +79,7 @@ def _check_waits(scene: DoctorSnapshot, limit: LimitInfo) -> Iterator[Finding]:
             severity="note",
             what=f"Limit {limit.name!r} has {count(limit.paused_keys, 'paused key')}.",
             why="A job raised Retry(pause_limit=True). No job of its key starts until the pause ends.",
-            mend=scene.command("limits resume", limit.name),
+            mend=snapshot.command("limits resume", limit.name),
         )
 
 

@@ -1,4 +1,4 @@
-"""Adds the facts from RabbitMQ's management API to a snapshot. Nothing else in dibs contacts that API."""
+"""Adds the diagnostics from RabbitMQ's management API to a snapshot. Nothing else in dibs contacts that API."""
 
 from __future__ import annotations
 
@@ -13,18 +13,20 @@ if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.broker import RabbitBroker
 
 
-def add_management(scene: DoctorSnapshot, broker: Broker, url: str | None) -> DoctorSnapshot:
-    """Return the snapshot with the API's facts, or with the reason why they are missing.
+def add_management(snapshot: DoctorSnapshot, broker: Broker, url: str | None) -> DoctorSnapshot:
+    """Return the snapshot with the API's diagnostics, or with the reason why they are missing.
 
     `url` is the API's address, "off", or None for the standard address. Other brokers have no such API.
     """
-    facts, server = scene.facts, scene.facts.rabbitmq
+    diagnostics, server = snapshot.diagnostics, snapshot.diagnostics.rabbitmq
     if server is None:
-        return scene
-    answer = cast("RabbitBroker", broker).ask_management(url, scene.named)
+        return snapshot
+    answer = cast("RabbitBroker", broker).ask_management(url, snapshot.named)
     if isinstance(answer, str):
         missing = f"the management API (policies, clock, consumer_timeout): {answer}"
-        facts = msgspec.structs.replace(facts, not_asked=[missing, *facts.not_asked])
+        diagnostics = msgspec.structs.replace(diagnostics, not_asked=[missing, *diagnostics.not_asked])
     else:
-        facts = msgspec.structs.replace(facts, rabbitmq=msgspec.structs.replace(server, management=answer))
-    return msgspec.structs.replace(scene, facts=facts)
+        diagnostics = msgspec.structs.replace(
+            diagnostics, rabbitmq=msgspec.structs.replace(server, management=answer)
+        )
+    return msgspec.structs.replace(snapshot, diagnostics=diagnostics)

@@ -10,20 +10,20 @@ from dibs.tools.doctor.snapshot import DoctorSnapshot
 from dibs.tools.doctor.workers import report_too_old
 
 
-def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
-    for pause in scene.pauses:
-        jobs = sum(number for (_, task), number in scene.backlog.counts.items() if task == pause.task)
+    for pause in snapshot.pauses:
+        jobs = sum(number for (_, task), number in snapshot.backlog.counts.items() if task == pause.task)
         end = "the task is resumed" if pause.until is None else "the pause ends by itself, or the task is resumed"
         yield Finding(
             name="task-paused",
             severity="warning" if jobs else "note",
             what=f"Task {pause.task!r} is paused" + (f" and has {count(jobs, 'unfinished job')}." if jobs else "."),
             why=f"Its jobs will not start until {end}.",
-            mend=scene.command("resume", task=pause.task),
+            mend=snapshot.command("resume", task=pause.task),
         )
-    if scene.pauses:
-        yield from report_ignoring(scene.workers, {pause.task for pause in scene.pauses})
+    if snapshot.pauses:
+        yield from report_ignoring(snapshot.workers, {pause.task for pause in snapshot.pauses})
 
 
 def report_ignoring(workers: Sequence[WorkerInfo], tasks: Collection[str]) -> Iterator[Finding]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from urllib.parse import quote
 
-from dibs.model.diagnostics import PostgresFacts, SnapshotHolder
+from dibs.model.diagnostics import PostgresDiagnostics, SnapshotHolder
 from dibs.text.commands import url_setting
 from dibs.text.spelling import list_names
 from dibs.tools.doctor.finding import Finding, count
@@ -52,13 +52,13 @@ _DEFECTS = {
 }
 
 
-def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
-    server = scene.facts.postgres
+    server = snapshot.diagnostics.postgres
     if server is None:
         return
-    yield from _server(scene, server)
-    yield from _schema(scene, server)
+    yield from _server(snapshot, server)
+    yield from _schema(snapshot, server)
     for defect in server.defects:
         why, mend = _DEFECTS[defect.name]
         yield Finding(
@@ -70,7 +70,7 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
             severity="warning",
             what=f"Role {server.role!r} may only read, so no trial job was stored.",
             why="That is enough for monitoring, but not for producers and workers.",
-            mend=_by_administrator(scene, server),
+            mend=_by_administrator(snapshot, server),
         )
     elif server.denials:
         yield Finding(
@@ -79,7 +79,7 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
             what=f"Role {server.role!r} lacks {list_names(server.denials)}.",
             why="Producers and workers need to read and write all of dibs' tables. A restore with --no-owner or "
             "--no-acl drops these rights.",
-            mend=_by_administrator(scene, server),
+            mend=_by_administrator(snapshot, server),
         )
     if server.row_security:
         yield _row_security(server)
@@ -87,12 +87,12 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
         yield _old_snapshot(oldest)
 
 
-def _server(scene: DoctorSnapshot, server: PostgresFacts) -> Iterator[Finding]:
+def _server(snapshot: DoctorSnapshot, server: PostgresDiagnostics) -> Iterator[Finding]:
     if server.version < server.oldest_version:
         yield Finding(
             name="server-too-old",
             severity="problem",
-            what=f"The server is {scene.facts.server}.",
+            what=f"The server is {snapshot.diagnostics.server}.",
             why=f"dibs needs PostgreSQL {server.oldest_version} or newer.",
             mend="upgrade the server",
         )
@@ -123,9 +123,9 @@ def _server(scene: DoctorSnapshot, server: PostgresFacts) -> Iterator[Finding]:
         )
 
 
-def _schema(scene: DoctorSnapshot, server: PostgresFacts) -> Iterator[Finding]:
+def _schema(snapshot: DoctorSnapshot, server: PostgresDiagnostics) -> Iterator[Finding]:
     name = f"schema {server.schema_name!r}"
-    by_administrator = _by_administrator(scene, server)
+    by_administrator = _by_administrator(snapshot, server)
     if not server.has_tables and server.other_schemas:
         yield Finding(
             name="no-tables",
@@ -133,14 +133,14 @@ def _schema(scene: DoctorSnapshot, server: PostgresFacts) -> Iterator[Finding]:
             what=f"dibs' tables are not in the {name}, but in {list_names(server.other_schemas)}.",
             why="The schema was renamed, or no job was ever enqueued in this one.",
             mend=f"set schema={quote(server.other_schemas[0])} in {url_setting()}, or create new tables: "
-            + (scene.worker_command() if server.may_install else by_administrator),
+            + (snapshot.worker_command() if server.may_install else by_administrator),
         )
     elif not server.has_tables:
-        by_worker = f"{scene.worker_command()}  # creates them; or set {url_setting()} to the right database"
+        by_worker = f"{snapshot.worker_command()}  # creates them; or set {url_setting()} to the right database"
         yield Finding(
             name="no-tables",
             severity="problem",
-            what=f"{scene.facts.location} has no dibs tables in the {name}.",
+            what=f"{snapshot.diagnostics.location} has no dibs tables in the {name}.",
             why="No job was ever enqueued there, so it may be the wrong database or schema. A restore with "
             "--data-only creates no tables.",
             mend=by_worker if server.may_install else by_administrator,
@@ -177,11 +177,11 @@ def _schema(scene: DoctorSnapshot, server: PostgresFacts) -> Iterator[Finding]:
             why="The next producer or worker of this version adds them. Older versions keep working."
             if server.may_install
             else "Producers and workers of this version cannot start without them.",
-            mend=f"{scene.worker_command()}  # adds them" if server.may_install else by_administrator,
+            mend=f"{snapshot.worker_command()}  # adds them" if server.may_install else by_administrator,
         )
 
 
-def _row_security(server: PostgresFacts) -> Finding:
+def _row_security(server: PostgresDiagnostics) -> Finding:
     schema = '"{}"'.format(server.schema_name.replace('"', '""'))
     return Finding(
         name="row-security",
@@ -193,8 +193,8 @@ def _row_security(server: PostgresFacts) -> Finding:
     )
 
 
-def _by_administrator(scene: DoctorSnapshot, server: PostgresFacts) -> str:
-    return scene.command("schema", role=server.role) + "  # prints the SQL for an administrator"
+def _by_administrator(snapshot: DoctorSnapshot, server: PostgresDiagnostics) -> str:
+    return snapshot.command("schema", role=server.role) + "  # prints the SQL for an administrator"
 
 
 def _is_old(holder: SnapshotHolder) -> bool:

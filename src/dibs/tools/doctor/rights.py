@@ -5,18 +5,18 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from dibs.model.diagnostics import Denial, ServerFacts
+from dibs.model.diagnostics import Denial, RabbitDiagnostics
 from dibs.text.commands import shell
 from dibs.tools.doctor.finding import Finding
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 
-def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
-    server = scene.facts.rabbitmq
+    server = snapshot.diagnostics.rabbitmq
     if server is None:
         return
-    denials = [each for each in server.denials if scene.may_declare or not _is_for_declaring(each, server)]
+    denials = [each for each in server.denials if snapshot.may_declare or not _is_for_declaring(each, server)]
     if not denials:
         return
     exchange = f"{server.prefix}dibs"
@@ -36,22 +36,22 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
         why="This user cannot enqueue jobs."
         if is_mute
         else "This user can enqueue jobs, but workers and monitoring commands need more permissions.",
-        mend=_line(scene, server),
+        mend=_line(snapshot, server),
     )
 
 
-def _is_for_declaring(denial: Denial, server: ServerFacts) -> bool:
+def _is_for_declaring(denial: Denial, server: RabbitDiagnostics) -> bool:
     """Tell whether an app that declares nothing can work without this permission."""
     own = tuple(f"{server.prefix}dibs.{kind}." for kind in ("roll", "reply", "lease", "gate.inbox"))
     return denial.right == "configure" and not denial.name.startswith(own)
 
 
-def _line(scene: DoctorSnapshot, server: ServerFacts) -> str:
+def _line(snapshot: DoctorSnapshot, server: RabbitDiagnostics) -> str:
     """Return the command that grants a worker the permissions that it needs, and no more."""
     dibs = re.escape(f"{server.prefix}dibs")
-    names = sorted(re.escape(server.prefix + queue) for queue in scene.named)
+    names = sorted(re.escape(server.prefix + queue) for queue in snapshot.named)
     queues = f"({'|'.join(names)})" if names else ".*"
-    if scene.may_declare:
+    if snapshot.may_declare:
         everything = f"^({queues}(\\.dead)?|{dibs}.*)$"
         patterns = [everything] * 3
     else:

@@ -19,22 +19,22 @@ from dibs.tools.doctor.workers import is_too_old, report_too_old
 _MOST_REMOVED = 10
 
 
-def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
-    enabled = [each for each in scene.schedules if not each.is_paused]
+    enabled = [each for each in snapshot.schedules if not each.is_paused]
     overdue: defaultdict[str, list[ScheduleInfo]] = defaultdict(list)
     for schedule in enabled:
-        if status_of(schedule, scene.now) == "overdue":
+        if status_of(schedule, snapshot.now) == "overdue":
             overdue[schedule.queue].append(schedule)
     for queue in sorted(overdue):
-        yield _overdue(scene, queue, overdue[queue])
-    if asleep := [each for each in enabled if each.is_asleep and status_of(each, scene.now) != "overdue"]:
+        yield _overdue(snapshot, queue, overdue[queue])
+    if asleep := [each for each in enabled if each.is_asleep and status_of(each, snapshot.now) != "overdue"]:
         yield Finding(
             name="schedule-asleep",
             severity="warning",
             what=f"{count(len(asleep), 'schedule')} will not tick: {_names(asleep)}.",
             why="No worker both declares them and consumes their queue. Remove those that are obsolete.",
-            mend=_mend_idle(scene, asleep),
+            mend=_mend_idle(snapshot, asleep),
         )
     failing: defaultdict[str, list[ScheduleInfo]] = defaultdict(list)
     for schedule in enabled:
@@ -47,22 +47,22 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
             severity="warning",
             what=f"{count(len(alike), 'failing schedule')}: {_names(alike)}.",
             why=f"The error of {alike[0].name!r} is: {alike[0].error}",
-            mend=_mend_failing(scene, kind, alike[0]),
+            mend=_mend_failing(snapshot, kind, alike[0]),
         )
     if enabled:
-        yield from report_too_old(scene.workers, "schedules", "They enqueue no ticks.")
+        yield from report_too_old(snapshot.workers, "schedules", "They enqueue no ticks.")
 
 
-def _overdue(scene: DoctorSnapshot, queue: str, schedules: Sequence[ScheduleInfo]) -> Finding:
+def _overdue(snapshot: DoctorSnapshot, queue: str, schedules: Sequence[ScheduleInfo]) -> Finding:
     _, since = min((to_ms(each.next_at), format_time(each.next_at, each)) for each in schedules if each.next_at)
-    mend = _mend_idle(scene, schedules)
-    if all(map(is_too_old, scene.workers)):
+    mend = _mend_idle(snapshot, schedules)
+    if all(map(is_too_old, snapshot.workers)):
         why = "Ticks are only enqueued while a worker of dibs 0.2 or newer runs."
     elif any(each.is_asleep for each in schedules):
         why = "No worker both declares them and consumes their queue. Remove those that are obsolete."
     elif failing := next((each for each in schedules if each.error), None):
         why = f"Workers run, but enqueue no ticks. The error of {failing.name!r} is: {failing.error}"
-        mend = scene.command("schedules show", failing.name)
+        mend = snapshot.command("schedules show", failing.name)
     else:
         why = "Workers run, but enqueue no ticks. One may hang, lack a permission, or have a wrong clock."
         mend = "check the workers' logs and clocks, then restart them"
@@ -75,29 +75,29 @@ def _overdue(scene: DoctorSnapshot, queue: str, schedules: Sequence[ScheduleInfo
     )
 
 
-def _mend_idle(scene: DoctorSnapshot, schedules: Sequence[ScheduleInfo]) -> str:
+def _mend_idle(snapshot: DoctorSnapshot, schedules: Sequence[ScheduleInfo]) -> str:
     """Return a command that the present app accepts. A stored schedule can name a queue of an earlier deployment."""
-    if scene.tasks is None:
-        return scene.worker_command(schedules[0].queue)
-    declared = {each.name: each.template.queue for each in scene.declared}
+    if snapshot.tasks is None:
+        return snapshot.worker_command(schedules[0].queue)
+    declared = {each.name: each.template.queue for each in snapshot.declared}
     if wanted := next((each for each in schedules if each.name in declared or not each.is_asleep), None):
         queue = declared.get(wanted.name, wanted.queue)
-        return scene.worker_command(queue if queue in scene.named else None)
-    remove = scene.command("schedules remove", *(each.name for each in schedules[:_MOST_REMOVED]))
+        return snapshot.worker_command(queue if queue in snapshot.named else None)
+    remove = snapshot.command("schedules remove", *(each.name for each in schedules[:_MOST_REMOVED]))
     return f"{remove}  # not declared by this app; if another app declares them, start its worker instead"
 
 
-def _mend_failing(scene: DoctorSnapshot, kind: str, schedule: ScheduleInfo) -> str:
+def _mend_failing(snapshot: DoctorSnapshot, kind: str, schedule: ScheduleInfo) -> str:
     queue = schedule.queue
-    if kind == "skipping" and any(each.name == queue and each.is_paused for each in scene.queues):
-        return scene.command("resume", queue)
+    if kind == "skipping" and any(each.name == queue and each.is_paused for each in snapshot.queues):
+        return snapshot.command("resume", queue)
     if kind != "unserved":
-        return scene.command("schedules show", schedule.name)
-    if scene.tasks is None or queue in scene.named:
-        return scene.worker_command(queue)
-    if schedule.task in scene.tasks:
-        return f"{scene.worker_command(queue)}  # add app.queue({queue!r}), or put the schedule with another queue"
-    start = command("worker", "module:app", q=queue, url=scene.url)
+        return snapshot.command("schedules show", schedule.name)
+    if snapshot.tasks is None or queue in snapshot.named:
+        return snapshot.worker_command(queue)
+    if schedule.task in snapshot.tasks:
+        return f"{snapshot.worker_command(queue)}  # add app.queue({queue!r}), or put the schedule with another queue"
+    start = command("worker", "module:app", q=queue, url=snapshot.url)
     return f"{start}  # with the app that has task {schedule.task!r}; if there is none, remove the schedule"
 
 

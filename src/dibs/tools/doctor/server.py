@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 
 from dibs.model.checkpoints import CHECKPOINT_BYTES
-from dibs.model.diagnostics import PolicyFacts, ServerFacts
+from dibs.model.diagnostics import PolicyDiagnostics, RabbitDiagnostics
 from dibs.text.commands import shell
 from dibs.tools.doctor.finding import Finding
 from dibs.tools.doctor.snapshot import DoctorSnapshot
@@ -43,9 +43,9 @@ _OVERRULING = {
 }
 
 
-def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
-    server = scene.facts.rabbitmq
+    server = snapshot.diagnostics.rabbitmq
     if server is None:
         return
     alarms = [server.alarm] if server.alarm is not None else []
@@ -66,7 +66,7 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
         yield from _limits(server, server.management.limits)
 
 
-def _version(server: ServerFacts) -> Iterator[Finding]:
+def _version(server: RabbitDiagnostics) -> Iterator[Finding]:
     major, minor = (int(part) for part in re.findall(r"\d+", server.version + ".0.0")[:2])
     if (major, minor) < _OLDEST:
         yield Finding(
@@ -88,7 +88,7 @@ def _version(server: ServerFacts) -> Iterator[Finding]:
         )
 
 
-def _limits(server: ServerFacts, limits: Mapping[str, int]) -> Iterator[Finding]:
+def _limits(server: RabbitDiagnostics, limits: Mapping[str, int]) -> Iterator[Finding]:
     """Report consumer timeouts that expire before workers renew their deliveries."""
     for queue, limit in sorted(limits.items()):
         if limit < _RENEWED:
@@ -104,14 +104,14 @@ def _limits(server: ServerFacts, limits: Mapping[str, int]) -> Iterator[Finding]
             )
 
 
-def _lifts_limit(key: str, value: str | int, server: ServerFacts) -> bool:
+def _lifts_limit(key: str, value: str | int, server: RabbitDiagnostics) -> bool:
     """Tell whether a policy sets a limit so high that it protects jobs, as the guide recommends."""
     if key not in {"delivery-limit", "consumer-timeout"} or not isinstance(value, int):
         return False
     return value >= _UNREACHABLE or (value < 0 and not server.version.startswith("3."))
 
 
-def _policies(policies: Sequence[PolicyFacts], server: ServerFacts) -> Iterator[Finding]:
+def _policies(policies: Sequence[PolicyDiagnostics], server: RabbitDiagnostics) -> Iterator[Finding]:
     """Report each policy once, because a policy for all queues matches dozens of dibs' own."""
     harmed: dict[tuple[bool, str, str], list[str]] = {}
     own = f"{server.prefix}dibs."
@@ -134,7 +134,7 @@ def _policies(policies: Sequence[PolicyFacts], server: ServerFacts) -> Iterator[
         )
 
 
-def _checkpoint_policies(policies: Sequence[PolicyFacts], server: ServerFacts) -> Iterator[Finding]:
+def _checkpoint_policies(policies: Sequence[PolicyDiagnostics], server: RabbitDiagnostics) -> Iterator[Finding]:
     """Report the limits that win over the arguments of checkpoint queues and start marks."""
     for policy in policies:
         harm = [
@@ -154,7 +154,7 @@ def _checkpoint_policies(policies: Sequence[PolicyFacts], server: ServerFacts) -
             )
 
 
-def _clear(server: ServerFacts, name: str, *, is_operators: bool) -> str:
+def _clear(server: RabbitDiagnostics, name: str, *, is_operators: bool) -> str:
     command = "clear_operator_policy" if is_operators else "clear_policy"
     advice = "  # or change its pattern to exclude these queues"
     return shell("rabbitmqctl", command, "-p", server.virtual_host, name) + advice

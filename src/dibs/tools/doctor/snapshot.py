@@ -16,7 +16,7 @@ from dibs.functions.annotations import BadAnnotation
 from dibs.ledger.job_info import Backlog, JobInfo, JobSelection, Status
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import Minute
-from dibs.model.diagnostics import Facts
+from dibs.model.diagnostics import Diagnostics
 from dibs.model.headers import FLOW
 from dibs.model.names import family_of, is_family
 from dibs.model.pauses import PausedTask
@@ -47,7 +47,7 @@ _OVER: frozenset[Status] = frozenset({"done", "dead", "cancelled"})
 class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """The data for the checks. A field is empty if it could not be queried."""
 
-    facts: Facts
+    diagnostics: Diagnostics
     #: In ms since 1970.
     now: int
     #: The version of dibs in this process.
@@ -98,7 +98,7 @@ class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
 
     def may_be_gated(self, job: JobInfo) -> bool:
         """Tell whether a job may wait for a key, a limit or its turn, or on RabbitMQ behind members of flows."""
-        if self.facts.rabbitmq is not None and FLOW in job.tags:
+        if self.diagnostics.rabbitmq is not None and FLOW in job.tags:
             return True
         if self.gate.unread or job.task in self.gate.fair_tasks:
             return True
@@ -144,9 +144,9 @@ def gather(
     """
     named = frozenset(queue.name for queue in queues)
     queues = [queue for queue in queues if not is_family(queue.name)]
-    facts = broker.examine(queues, is_deep=is_deep)
-    scene = DoctorSnapshot(
-        facts=facts,
+    diagnostics = broker.examine(queues, is_deep=is_deep)
+    snapshot = DoctorSnapshot(
+        diagnostics=diagnostics,
         now=time.time_ns() // 1_000_000,
         version=version,
         app=app,
@@ -160,156 +160,185 @@ def gather(
     counts = (_ask_workers, _ask_queues, _ask_pauses, _ask_gate, _ask_flows)
     for ask in (*counts, _ask_jobs, _ask_former_queues, _ask_overdue, _ask_schedules, _try_job):
         try:
-            scene = ask(scene, broker, [queue.name for queue in queues])
+            snapshot = ask(snapshot, broker, [queue.name for queue in queues])
         except BrokerError as error:
-            scene = msgspec.structs.replace(scene, troubles=[*scene.troubles, str(error)])
-    return scene
+            snapshot = msgspec.structs.replace(snapshot, troubles=[*snapshot.troubles, str(error)])
+    return snapshot
 
 
-def _try_job(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
-    """Store a job and roll it back. The facts about RabbitMQ already include a trial."""
+def _try_job(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
+    """Store a job and roll it back. The diagnostics about RabbitMQ already include a trial."""
     del names
-    facts = scene.facts
-    if facts.rabbitmq is not None or not facts.has_jobs:
-        return scene
-    if (facts.postgres and facts.postgres.is_read_only) or (facts.store and facts.store.locked_by):
-        return scene  # these have their own findings
+    diagnostics = snapshot.diagnostics
+    if diagnostics.rabbitmq is not None or not diagnostics.has_jobs:
+        return snapshot
+    if (diagnostics.postgres and diagnostics.postgres.is_read_only) or (
+        diagnostics.store and diagnostics.store.locked_by
+    ):
+        return snapshot  # these have their own findings
     try:
         broker.check_storage()
     except BrokerError as error:
-        if facts.postgres and facts.postgres.is_reader and isinstance(error, AccessRefused):
-            return scene
-        if facts.store is None or not isinstance(error, BrokerBusy):  # a file's writers may only be taking turns
-            return msgspec.structs.replace(scene, refusal=str(error))
-    return scene
+        if diagnostics.postgres and diagnostics.postgres.is_reader and isinstance(error, AccessRefused):
+            return snapshot
+        if diagnostics.store is None or not isinstance(
+            error, BrokerBusy
+        ):  # a file's writers may only be taking turns
+            return msgspec.structs.replace(snapshot, refusal=str(error))
+    return snapshot
 
 
-def _ask_queues(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
-    if not scene.facts.has_queues:
-        return scene
+def _ask_queues(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
+    if not snapshot.diagnostics.has_queues:
+        return snapshot
     # Discovery would read the ledger without a time limit. `_ask_former_queues` adds the queues with waiting jobs.
-    status = gather_status(broker, names, roll_call=RollCall(workers=scene.workers), discovers_queues=False)
-    return msgspec.structs.replace(scene, queues=status.queues)
+    status = gather_status(broker, names, roll_call=RollCall(workers=snapshot.workers), discovers_queues=False)
+    return msgspec.structs.replace(snapshot, queues=status.queues)
 
 
-def _ask_former_queues(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
+def _ask_former_queues(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     """Add the queues that only waiting jobs name, and members with dead letters. RabbitMQ cannot list them."""
-    members = {job.queue for job in scene.dead if family_of(job.queue, scene.named)}
-    others = members.union(queue for queue, _ in scene.backlog.counts) - {queue.name for queue in scene.queues}
-    return _ask_queues(scene, broker, [*names, *others]) if others else scene
+    members = {job.queue for job in snapshot.dead if family_of(job.queue, snapshot.named)}
+    others = members.union(queue for queue, _ in snapshot.backlog.counts) - {queue.name for queue in snapshot.queues}
+    return _ask_queues(snapshot, broker, [*names, *others]) if others else snapshot
 
 
-def _ask_workers(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
+def _ask_workers(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     del names
-    if not scene.facts.has_workers:
-        return scene
+    if not snapshot.diagnostics.has_workers:
+        return snapshot
     try:
         roll_call = call_roll(broker)
     except BrokerError as error:  # any error is a finding here
         roll_call = RollCall(no_workers=str(error))
     if roll_call.no_workers is None:
-        return msgspec.structs.replace(scene, workers=roll_call.workers)
+        return msgspec.structs.replace(snapshot, workers=roll_call.workers)
     # Otherwise the checks would conclude that no worker answers.
-    facts = msgspec.structs.replace(scene.facts, has_workers=False)
-    return msgspec.structs.replace(scene, facts=facts, troubles=[*scene.troubles, roll_call.no_workers])
+    diagnostics = msgspec.structs.replace(snapshot.diagnostics, has_workers=False)
+    return msgspec.structs.replace(
+        snapshot, diagnostics=diagnostics, troubles=[*snapshot.troubles, roll_call.no_workers]
+    )
 
 
-def _ask_pauses(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
+def _ask_pauses(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     del names
-    return msgspec.structs.replace(scene, pauses=broker.paused_tasks()) if scene.facts.has_queues else scene
+    return (
+        msgspec.structs.replace(snapshot, pauses=broker.paused_tasks())
+        if snapshot.diagnostics.has_queues
+        else snapshot
+    )
 
 
-def _ask_gate(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
+def _ask_gate(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     del names
-    return msgspec.structs.replace(scene, gate=broker.gate.report()) if scene.facts.has_queues else scene
+    return (
+        msgspec.structs.replace(snapshot, gate=broker.gate.report()) if snapshot.diagnostics.has_queues else snapshot
+    )
 
 
-def _ask_flows(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
+def _ask_flows(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     del names
-    if not scene.facts.has_queues:
-        return scene
-    return msgspec.structs.replace(scene, flows=broker.flows.summary(is_thorough=True))
+    if not snapshot.diagnostics.has_queues:
+        return snapshot
+    return msgspec.structs.replace(snapshot, flows=broker.flows.summary(is_thorough=True))
 
 
-def _ask_schedules(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
+def _ask_schedules(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     del names
     try:
-        records = broker.schedules.read() if scene.facts.has_queues else []
+        records = broker.schedules.read() if snapshot.diagnostics.has_queues else []
     except AccessRefused as error:  # an app without schedules needs no permission for them
-        facts = msgspec.structs.replace(scene.facts, not_asked=[*scene.facts.not_asked, f"schedules: {error}"])
-        return msgspec.structs.replace(scene, facts=facts)
-    if scene.tasks is None and broker.capabilities.lists_queues and any("." in queue.name for queue in scene.queues):
-        not_asked = [*scene.facts.not_asked, "the schedules of apps with a namespace: pass --app for each"]
-        scene = msgspec.structs.replace(scene, facts=msgspec.structs.replace(scene.facts, not_asked=not_asked))
-    has_ledger = scene.facts.has_jobs and scene.unread is None
+        diagnostics = msgspec.structs.replace(
+            snapshot.diagnostics, not_asked=[*snapshot.diagnostics.not_asked, f"schedules: {error}"]
+        )
+        return msgspec.structs.replace(snapshot, diagnostics=diagnostics)
+    if (
+        snapshot.tasks is None
+        and broker.capabilities.lists_queues
+        and any("." in queue.name for queue in snapshot.queues)
+    ):
+        not_asked = [*snapshot.diagnostics.not_asked, "the schedules of apps with a namespace: pass --app for each"]
+        snapshot = msgspec.structs.replace(
+            snapshot, diagnostics=msgspec.structs.replace(snapshot.diagnostics, not_asked=not_asked)
+        )
+    has_ledger = snapshot.diagnostics.has_jobs and snapshot.unread is None
     stored = {record.name for record in records}
-    records += [Record.new(each, scene.now) for each in scene.declared if each.name not in stored]
+    records += [Record.new(each, snapshot.now) for each in snapshot.declared if each.name not in stored]
     records.sort(key=lambda record: record.name)
-    return msgspec.structs.replace(scene, schedules=describe(broker, records, {}, reads_ledger=has_ledger))
+    return msgspec.structs.replace(snapshot, schedules=describe(broker, records, {}, reads_ledger=has_ledger))
 
 
-def _ask_jobs(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
+def _ask_jobs(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     del names
-    if not scene.facts.has_jobs:
-        return scene
+    if not snapshot.diagnostics.has_jobs:
+        return snapshot
     try:
         refresh_within(broker.ledger, _LONGEST_REFRESH)
     except LedgerUnread as error:
-        return msgspec.structs.replace(scene, unread=(error.read, error.total))
-    since = scene.now - _LOOK_BACK
+        return msgspec.structs.replace(snapshot, unread=(error.read, error.total))
+    since = snapshot.now - _LOOK_BACK
     dead = _jobs(broker, JobSelection(statuses=frozenset({"dead"}), since=since))
-    scene = msgspec.structs.replace(
-        scene,
+    snapshot = msgspec.structs.replace(
+        snapshot,
         backlog=broker.ledger.backlog(),
         dead=[job for job in dead if job.reason != "dependency"],
         minutes=broker.ledger.minutes(since),
         started=_jobs(broker, JobSelection(statuses=_OVER, since=since)),
     )
-    if not scene.facts.has_workers:
-        return scene  # without the workers, waiting jobs cannot be told from running ones
+    if not snapshot.diagnostics.has_workers:
+        return snapshot  # without the workers, waiting jobs cannot be told from running ones
     waiting = _jobs(broker, JobSelection(statuses=_WAITING))
     return msgspec.structs.replace(
-        scene,
+        snapshot,
         waiting=waiting,
-        started=scene.started + _jobs(broker, JobSelection(statuses=_RUNNING, since=since)),
-        stuck=_find_stuck(scene, broker, [job for job in waiting if not scene.may_be_gated(job)]),
+        started=snapshot.started + _jobs(broker, JobSelection(statuses=_RUNNING, since=since)),
+        stuck=_find_stuck(snapshot, broker, [job for job in waiting if not snapshot.may_be_gated(job)]),
     )
 
 
-def _ask_overdue(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
+def _ask_overdue(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     """Compare the ledger with the queues, if every place that can hold a job could be counted."""
-    server, facts = scene.facts.rabbitmq, scene.facts
-    if server is None or not facts.has_jobs or scene.unread or scene.troubles or scene.gate.unread or server.alarm:
-        return scene
-    if scene.flows.unread or not scene.flows.has_reader:  # members are in the ledger, and no queue counts them yet
-        return scene
+    server, diagnostics = snapshot.diagnostics.rabbitmq, snapshot.diagnostics
+    if (
+        server is None
+        or not diagnostics.has_jobs
+        or snapshot.unread
+        or snapshot.troubles
+        or snapshot.gate.unread
+        or server.alarm
+    ):
+        return snapshot
+    if (
+        snapshot.flows.unread or not snapshot.flows.has_reader
+    ):  # members are in the ledger, and no queue counts them yet
+        return snapshot
     if any(denial.name.startswith(f"{server.prefix}dibs.gate") for denial in server.denials):
-        return scene
-    others = {queue for queue, _ in scene.backlog.counts}.difference(names)
+        return snapshot
+    others = {queue for queue, _ in snapshot.backlog.counts}.difference(names)
     unavailable = set(server.unavailable)
-    if uncounted := others.difference(queue.name for queue in scene.queues):  # each is deleted or unavailable
+    if uncounted := others.difference(queue.name for queue in snapshot.queues):  # each is deleted or unavailable
         again = broker.examine([Queue(name=name) for name in uncounted]).rabbitmq
         unavailable.update((again or server).unavailable)
     names = [name for name in (*names, *others) if server.prefix + name not in unavailable]
-    overdue = find_overdue(broker, names, scene.now)
+    overdue = find_overdue(broker, names, snapshot.now)
     empty = {each.queue for each in overdue if each.is_queue_empty}  # their workers are not to blame
-    stuck = [job for job in scene.stuck if job.queue not in empty]
-    return msgspec.structs.replace(scene, overdue=overdue, stuck=stuck)
+    stuck = [job for job in snapshot.stuck if job.queue not in empty]
+    return msgspec.structs.replace(snapshot, overdue=overdue, stuck=stuck)
 
 
 def _jobs(broker: Broker, selection: JobSelection) -> list[JobInfo]:
     return broker.ledger.jobs(selection, limit=MOST_JOBS).jobs
 
 
-def _find_stuck(scene: DoctorSnapshot, broker: Broker, waiting: Sequence[JobInfo]) -> list[JobInfo]:
+def _find_stuck(snapshot: DoctorSnapshot, broker: Broker, waiting: Sequence[JobInfo]) -> list[JobInfo]:
     """Return each queue's oldest job that waits while a worker is idle, if that is still so a moment later."""
-    paused = {queue.name for queue in scene.queues if queue.is_paused}
-    paused_tasks = {pause.task for pause in scene.pauses}
+    paused = {queue.name for queue in snapshot.queues if queue.is_paused}
+    paused_tasks = {pause.task for pause in snapshot.pauses}
     oldest: dict[str, JobInfo] = {}
     for job in waiting:  # newest first, so a queue's last job is its oldest
-        is_old = scene.now - waits_since(job) > _STUCK_AFTER
+        is_old = snapshot.now - waits_since(job) > _STUCK_AFTER
         is_paused = job.queue in paused or job.task in paused_tasks
-        if job.status == "ready" and is_old and not is_paused and has_idle(scene.workers, job.queue):
+        if job.status == "ready" and is_old and not is_paused and has_idle(snapshot.workers, job.queue):
             oldest[job.queue] = job
     if not oldest:
         return []

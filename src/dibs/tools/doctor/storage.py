@@ -8,13 +8,13 @@ from dibs.tools.doctor.finding import Finding
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 
-def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the finding."""
-    if scene.refusal is not None:
+    if snapshot.refusal is not None:
         yield Finding(
             name="cannot-store",
             severity="problem",
             what="A trial job could not be stored.",
-            why=scene.refusal,
+            why=snapshot.refusal,
             mend="remove that cause; producers and workers need no restart",
         )

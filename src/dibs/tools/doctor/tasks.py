@@ -9,12 +9,12 @@ from dibs.tools.doctor.snapshot import DoctorSnapshot
 from dibs.worker.other_apps import OtherApp
 
 
-def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
-    for problem in scene.bad_annotations:
+    for problem in snapshot.bad_annotations:
         yield Finding(name="bad-annotation", severity="warning", what=problem.what, why=problem.why, mend=problem.fix)
-    for other in scene.other_apps:
-        if not (other.is_intended or _has_worker(scene, other)):
+    for other in snapshot.other_apps:
+        if not (other.is_intended or _has_worker(snapshot, other)):
             yield Finding(
                 name="second-app",
                 severity="note" if other.is_apart else "warning",
@@ -29,10 +29,10 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
             )
 
 
-def _has_worker(scene: DoctorSnapshot, other: OtherApp) -> bool:
+def _has_worker(snapshot: DoctorSnapshot, other: OtherApp) -> bool:
     return (
         not other.is_apart
-        and {task for worker in scene.workers for task in worker.tasks or ()}.issuperset(other.tasks)
-        and {queue for worker in scene.workers for queue in worker.queues}.issuperset(other.consumers)
-        and {schedule.name for schedule in scene.schedules}.issuperset(other.schedules)
+        and {task for worker in snapshot.workers for task in worker.tasks or ()}.issuperset(other.tasks)
+        and {queue for worker in snapshot.workers for queue in worker.queues}.issuperset(other.consumers)
+        and {schedule.name for schedule in snapshot.schedules}.issuperset(other.schedules)
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dibs.model.diagnostics import Difference, ServerFacts
+from dibs.model.diagnostics import Difference, RabbitDiagnostics
 from dibs.model.names import DEAD_SUFFIX
 from dibs.tools.doctor.finding import Finding, count, delete_queue
 from dibs.tools.doctor.snapshot import DoctorSnapshot
@@ -18,9 +18,9 @@ _CLASSIC = "A classic queue is not replicated, does not count worker crashes, an
 _ELSE = "dibs uses it as it is, but would declare it differently on a new server."
 
 
-def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
-    server = scene.facts.rabbitmq
+    server = snapshot.diagnostics.rabbitmq
     if server is None:
         return
     for error in server.unavailable.values():
@@ -51,11 +51,11 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
             what=f"{count(server.lost, 'delayed job')} could not be delivered: the queue was deleted, or had not yet "
             "recovered from a server crash.",
             why="The jobs stay in dibs.dead until you replay them.",
-            mend=scene.command("dead replay", all=True, q="dibs") + "  # declares the queue again",
+            mend=snapshot.command("dead replay", all=True, q="dibs") + "  # declares the queue again",
         )
 
 
-def _level(difference: Difference, server: ServerFacts) -> Finding:
+def _level(difference: Difference, server: RabbitDiagnostics) -> Finding:
     return Finding(
         name="other-level",
         severity="problem",
@@ -67,7 +67,7 @@ def _level(difference: Difference, server: ServerFacts) -> Finding:
     )
 
 
-def _form(difference: Difference, server: ServerFacts) -> Finding:
+def _form(difference: Difference, server: RabbitDiagnostics) -> Finding:
     is_classic = difference.fitting_type == "classic" or difference.found == "classic"
     empty = "replay or drop its dead letters" if difference.name.endswith(DEAD_SUFFIX) else "let workers empty it"
     mend = (

@@ -33,25 +33,25 @@ def report_too_old(workers: Sequence[WorkerInfo], feature: str, why: str, *, nee
         )
 
 
-def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
-    yield from _failing(scene.workers)
-    yield from _stopped_parts(scene.workers)
-    others = [worker for worker in scene.workers if worker.version != scene.version]
+    yield from _failing(snapshot.workers)
+    yield from _stopped_parts(snapshot.workers)
+    others = [worker for worker in snapshot.workers if worker.version != snapshot.version]
     if others:
         named = ", ".join(f"{worker.worker} {worker.version}" for worker in others[:_NAMED])
         yield Finding(
             name="versions-differ",
             severity="warning",
-            what=f"dibs is {scene.version} here, but a different version on {len(others)} of "
-            f"{count(len(scene.workers), 'worker')}: {named}{' …' if len(others) > _NAMED else '.'}",
+            what=f"dibs is {snapshot.version} here, but a different version on {len(others)} of "
+            f"{count(len(snapshot.workers), 'worker')}: {named}{' …' if len(others) > _NAMED else '.'}",
             why="Older versions do not support all features of newer ones.",
             mend="install the newest dibs on each machine, then restart the workers",
         )
-    if not scene.facts.has_workers:
+    if not snapshot.diagnostics.has_workers:
         return
-    served = {queue for worker in scene.workers for queue in worker.queues}
-    for queue in scene.queues:
+    served = {queue for worker in snapshot.workers for queue in worker.queues}
+    for queue in snapshot.queues:
         if queue.consumers and queue.name not in served:
             yield Finding(
                 name="silent-consumer",

@@ -1,4 +1,4 @@
-"""Collects the facts about a PostgreSQL server for `dibs doctor`. It creates nothing, and needs no special right."""
+"""Collects a PostgreSQL server's diagnostics for `dibs doctor`. It creates nothing, and needs no special right."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from dibs.brokers.postgres.admin import restore_checks, storage_check
 from dibs.brokers.postgres.database import OLDEST_SERVER, Database
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.errors import AccessRefused, BrokerBusy
-from dibs.model.diagnostics import Facts, PostgresFacts, SnapshotHolder
+from dibs.model.diagnostics import Diagnostics, PostgresDiagnostics, SnapshotHolder
 
 # Additions to an existing table need its owner.
 _ROLE = """
@@ -55,7 +55,7 @@ WHERE transactions IS NOT NULL ORDER BY transactions DESC, since LIMIT 10
 """
 
 
-def examine(database: Database) -> Facts:
+def examine(database: Database) -> Diagnostics:
     not_asked = []
     with closing(database.connect(installs=False)) as connection:
         try:
@@ -72,7 +72,7 @@ def examine(database: Database) -> Facts:
     is_usable = is_usable and not found.row_security  # it hides rows without an error
     if not is_usable:
         not_asked.append("queues, jobs and workers: dibs' schema is not usable")
-    return Facts(
+    return Diagnostics(
         location=database.location,
         server=database.server,
         postgres=found,
@@ -83,7 +83,9 @@ def examine(database: Database) -> Facts:
     )
 
 
-def _collect(connection: PostgresConnection, database: Database, holders: list[SnapshotHolder]) -> PostgresFacts:
+def _collect(
+    connection: PostgresConnection, database: Database, holders: list[SnapshotHolder]
+) -> PostgresDiagnostics:
     schema = database.schema
     role, is_read_only, settings_off, may_install = connection.execute(_ROLE, (schema,)).fetchone()
     denials = json.loads(connection.execute(rights.LACKING, (schema,)).fetchone()[0] or "[]")
@@ -101,7 +103,7 @@ def _collect(connection: PostgresConnection, database: Database, holders: list[S
             defects = restore_checks.find_defects(connection, schema) or restore_checks.find_incomplete_jobs(
                 connection, schema, missing
             )
-    return PostgresFacts(
+    return PostgresDiagnostics(
         version=connection.server_version // 10_000,
         oldest_version=OLDEST_SERVER,
         role=role,

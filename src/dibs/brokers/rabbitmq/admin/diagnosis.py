@@ -1,4 +1,4 @@
-"""Collects facts about a server for `dibs doctor`, on its own connection. Changes nothing.
+"""Collects diagnostics of a server for `dibs doctor`, on its own connection. Changes nothing.
 
 Permissions are tested with requests that cannot succeed: the server checks permissions before arguments.
 """
@@ -26,7 +26,7 @@ from dibs.brokers.rabbitmq.amqp.publisher import Publisher
 from dibs.brokers.rabbitmq.ledger.streams import STREAM
 from dibs.brokers.rabbitmq.queues.topology import ARGUMENTS, LEVELS, QUORUM, Names, level_arguments
 from dibs.errors import BrokerUnavailable
-from dibs.model.diagnostics import Denial, Difference, Right, ServerFacts
+from dibs.model.diagnostics import Denial, Difference, RabbitDiagnostics, Right
 from dibs.model.url import Address
 
 #: Seconds that the server may take to say that it takes a message, or why not.
@@ -60,8 +60,8 @@ class Diagnosis:
         self._queues = queues
         self._streams = streams
 
-    def look(self, timeout: float) -> ServerFacts:
-        """Return the facts. Raises a BrokerError if the server is unreachable or refuses the login."""
+    def look(self, timeout: float) -> RabbitDiagnostics:
+        """Return the diagnostics. Raises a BrokerError if the server is unreachable or refuses the login."""
         link = Link(self._address, "doctor")
         try:
             link.run(Channel.open, timeout, "running diagnostics")
@@ -71,7 +71,7 @@ class Diagnosis:
 
     # The methods below run on the I/O thread.
 
-    async def _look(self, connection: Connection) -> ServerFacts:
+    async def _look(self, connection: Connection) -> RabbitDiagnostics:
         names = self._names
         depths, unavailable = await self._survey(connection)
         has_exchange, has_reply, has_roll = await asyncio.gather(
@@ -87,7 +87,7 @@ class Diagnosis:
         differences = await asyncio.gather(*(self._compare(connection, queue, depths) for queue in there))
         other_streams = [await _stream_difference(connection, name, self._streams[name]) for name in streams]
         missing_levels, other_levels = await self._levels(connection, depths, unavailable)
-        return ServerFacts(
+        return RabbitDiagnostics(
             version=connection.version,
             user=login.credentials(self._address)[0],
             virtual_host=self._address.path or "/",

@@ -19,7 +19,7 @@ import msgspec
 
 from dibs.brokers.rabbitmq.amqp import login
 from dibs.brokers.rabbitmq.queues.topology import Names
-from dibs.model.diagnostics import ManagementFacts, PolicyFacts
+from dibs.model.diagnostics import ManagementDiagnostics, PolicyDiagnostics
 from dibs.model.url import Address
 
 #: Seconds for one answer.
@@ -72,8 +72,8 @@ class _Health(msgspec.Struct, frozen=True):
     alarms: list[dict[str, object]] = []
 
 
-def ask(address: Address, url: str | None, names: Names, queues: Collection[str]) -> ManagementFacts | str:
-    """Return the facts about `queues` (their full names) and dibs' own queues, or the reason why there are none.
+def ask(address: Address, url: str | None, names: Names, queues: Collection[str]) -> ManagementDiagnostics | str:
+    """Return the diagnostics of `queues` (their full names) and dibs' own queues, or the reason why there are none.
 
     `url` is the API's address, "off", or None for the standard address.
     """
@@ -102,7 +102,7 @@ def standard_url(address: Address) -> str | None:
     return f"{scheme}://[{host}]:{api_port}" if ":" in host else f"{scheme}://{host}:{api_port}"
 
 
-def _ask(api: _Api, address: Address, names: Names, queues: Collection[str]) -> ManagementFacts:
+def _ask(api: _Api, address: Address, names: Names, queues: Collection[str]) -> ManagementDiagnostics:
     try:
         vhost = quote(address.path or "/", safe="")
         columns = "name,policy,operator_policy,effective_policy_definition"
@@ -112,7 +112,7 @@ def _ask(api: _Api, address: Address, names: Names, queues: Collection[str]) -> 
         rows = [row for row in rows if not row.name.startswith(names.checkpoint(""))]
         policies = [_policy(row) for row in rows if row.name in queues or row.name.startswith(own)]
         policies += _checkpoint_policies(api, vhost, names)
-        return ManagementFacts(
+        return ManagementDiagnostics(
             clock_offset=api.clock_offset,
             policies=[
                 each for each in policies if each.definition and each.queue not in {names.ledger, names.control}
@@ -124,8 +124,8 @@ def _ask(api: _Api, address: Address, names: Names, queues: Collection[str]) -> 
         api.close()
 
 
-def _policy(row: _QueueRow) -> PolicyFacts:
-    return PolicyFacts(
+def _policy(row: _QueueRow) -> PolicyDiagnostics:
+    return PolicyDiagnostics(
         name=row.policy or row.operator_policy or "",
         is_operators=not row.policy,
         queue=row.name,
@@ -133,16 +133,16 @@ def _policy(row: _QueueRow) -> PolicyFacts:
     )
 
 
-def _checkpoint_policies(api: _Api, vhost: str, names: Names) -> Iterator[PolicyFacts]:
+def _checkpoint_policies(api: _Api, vhost: str, names: Names) -> Iterator[PolicyDiagnostics]:
     """Yield the policy and the operator policy of a new checkpoint queue. Such queues exist only while jobs run."""
     for path, is_operators in ("policies", False), ("operator-policies", True):
         try:
             rows = msgspec.json.decode(api.get(f"/api/{path}/{vhost}"), type=list[_PolicyRow])
-        except _Unavailable:  # a host that hides them may still show the other facts
+        except _Unavailable:  # a host that hides them may still show the other diagnostics
             continue
         matching = (row for row in rows if _matches_classic_queue(row, names.checkpoint("0" * 32)))
         if (row := max(matching, key=lambda row: row.priority, default=None)) is not None:
-            yield PolicyFacts(
+            yield PolicyDiagnostics(
                 name=row.name,
                 is_operators=is_operators,
                 queue=names.checkpoint("*"),
