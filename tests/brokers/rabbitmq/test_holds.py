@@ -20,7 +20,7 @@ from dibs.brokers.rabbitmq.broker import RabbitBroker
 from dibs.brokers.rabbitmq.queues.consumer import subscription
 from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.consumer.held import HeldMessage
-from dibs.brokers.rabbitmq.queues.consumer.requeues import RequeueCounter
+from dibs.brokers.rabbitmq.queues.consumer.recovery import RequeueCounter
 from dibs.errors import ReceiptLost
 from dibs.model.message import Delivery
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn

@@ -131,7 +131,7 @@ class RabbitBroker:
                 has_flows |= FLOW in message.headers
         producer = self._producer()
         if has_flows:
-            from dibs.brokers.rabbitmq.queues.flows.batch import mixed_batch  # noqa: PLC0415
+            from dibs.brokers.rabbitmq.queues.flow_batch import mixed_batch  # noqa: PLC0415
 
             batch, messages = mixed_batch(
                 messages, self._names, reply_to=self.reply_queue, is_call=merges, has_ledger=self._has_ledger

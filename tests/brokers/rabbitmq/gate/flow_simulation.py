@@ -10,7 +10,7 @@ from dibs.brokers.rabbitmq.ledger.history.job import JobHistory
 from dibs.brokers.rabbitmq.ledger.history.outcomes import ENDS
 from dibs.brokers.rabbitmq.queues.consumer import flow_outcomes
 from dibs.brokers.rabbitmq.queues.consumer.held import GatedReceipt, key_of
-from dibs.brokers.rabbitmq.queues.flows.batch import REPLAY_STEP, advance
+from dibs.brokers.rabbitmq.queues.flow_batch import REPLAY_STEP, advance
 from dibs.model.covering import COVERS
 from dibs.model.flows import Stencil, membership_of, with_membership
 from dibs.model.keys import to_header

@@ -12,7 +12,7 @@ from dibs.brokers.rabbitmq.admin.dead_scan import DeadScan
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, Replayed
 from dibs.brokers.rabbitmq.queues import wire
-from dibs.brokers.rabbitmq.queues.flows.batch import drop_batch, replay_batch
+from dibs.brokers.rabbitmq.queues.flow_batch import drop_batch, replay_batch
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.model.message import Message, now_ms

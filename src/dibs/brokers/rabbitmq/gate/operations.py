@@ -19,7 +19,7 @@ from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, FlowQuery, FlowRead, Question, Topic, to_jobs
 from dibs.brokers.rabbitmq.gate.rpc_client import RpcClient
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, LimitSet, RateSet
-from dibs.brokers.rabbitmq.queues.flows.log import log_batch
+from dibs.brokers.rabbitmq.queues.flow_log import log_batch
 from dibs.brokers.rabbitmq.queues.topology import GATE
 from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, LedgerUnavailable, UsageError
 from dibs.model.diagnostics import Unreconciled

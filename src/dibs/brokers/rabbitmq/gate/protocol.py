@@ -11,7 +11,7 @@ from dibs.brokers.flows.contract import Change, FlowSummary, Links
 from dibs.brokers.gate import Blocker, GateReport, KeyChoice
 from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.amqp.channel import Envelope
-from dibs.brokers.rabbitmq.queues.flows.log import to_log
+from dibs.brokers.rabbitmq.queues.flow_log import to_log
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.rates import RateState
 from dibs.brokers.reconciling import Standing

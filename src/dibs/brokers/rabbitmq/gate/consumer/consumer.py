@@ -22,8 +22,8 @@ from dibs.brokers.rabbitmq.gate.consumer.reservation import Reservation
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.protocol import TICK, Marker, to_jobs
 from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.queues.consumer.fairness import PICKUP_TIMEOUT
 from dibs.brokers.rabbitmq.queues.consumer.held import GatedReceipt, HeldMessage, Replacement
+from dibs.brokers.rabbitmq.queues.consumer.queue_order import PICKUP_TIMEOUT
 from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.consumer.strict_order import Precedence
 from dibs.brokers.rabbitmq.queues.gate_stamp import enqueue_position

@@ -23,10 +23,10 @@ from dibs.brokers.rabbitmq.gate.consumer.reporter import Reporter
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.leader.leader import GateLeader
 from dibs.brokers.rabbitmq.gate.protocol import TICK, Assignment, Offer, Order
-from dibs.brokers.rabbitmq.queues.consumer.fairness import PICKUP_TIMEOUT
 from dibs.brokers.rabbitmq.queues.consumer.held import GatedReceipt, HeldMessage, Replacement, key_of
 from dibs.brokers.rabbitmq.queues.consumer.mailbox import Mailbox
 from dibs.brokers.rabbitmq.queues.consumer.outcomes import OutcomeWriter
+from dibs.brokers.rabbitmq.queues.consumer.queue_order import PICKUP_TIMEOUT
 from dibs.brokers.rabbitmq.queues.consumer.retry_publisher import Republisher
 from dibs.errors import DibsError
 from dibs.model.keys import Declared, Terms, running_of

@@ -12,7 +12,7 @@ from dibs.brokers.flows import listing, reading
 from dibs.brokers.flows.contract import Member
 from dibs.brokers.rabbitmq.gate.flows.names import find_names, id_of, last_job_of, plain_member
 from dibs.brokers.rabbitmq.gate.protocol import FlowPage, FlowRead
-from dibs.brokers.rabbitmq.queues.flows.batch import shown_flow
+from dibs.brokers.rabbitmq.queues.flow_batch import shown_flow
 from dibs.ledger.flow_info import FlowInfo
 
 #: The members in one answer.

@@ -1,7 +1,7 @@
 """Names the members in the owner's tables by their id and their flow, so that a reused id is another job.
 
 The log and the ledger have plain ids. A name follows from the record alone, so the order of records does not matter.
-`queues/flows/batch.py` makes the id of each flow unique.
+`queues/flow_batch.py` makes the id of each flow unique.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from dibs.brokers.flows.contract import Cause, Links, Member, Neighbours
 from dibs.brokers.flows.reading import listed
 from dibs.brokers.flows.records import Record
-from dibs.brokers.rabbitmq.queues.flows.batch import shown_flow
+from dibs.brokers.rabbitmq.queues.flow_batch import shown_flow
 from dibs.model.flows import InputEnd
 
 #: A tab, which no id has, and a digest of the flow.

@@ -24,7 +24,7 @@ from dibs.brokers.rabbitmq.gate.flows.entries import FlowEntries
 from dibs.brokers.rabbitmq.gate.flows.names import find_names, id_of, plain_end
 from dibs.brokers.rabbitmq.gate.flows.reader import PART_BYTES
 from dibs.brokers.rabbitmq.queues.consumer.flow_outcomes import done_record
-from dibs.brokers.rabbitmq.queues.flows.batch import advance
+from dibs.brokers.rabbitmq.queues.flow_batch import advance
 from dibs.brokers.rabbitmq.queues.gate_stamp import POSITION, Stamp
 from dibs.model.flows import InputEnd, finish, release, with_problem
 from dibs.model.keys import Keys

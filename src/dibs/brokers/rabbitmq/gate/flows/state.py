@@ -34,7 +34,7 @@ from dibs.brokers.rabbitmq.gate.leader.rate_state import PaceBook
 from dibs.brokers.rabbitmq.gate.protocol import FlowPage, FlowRead, Logged, LogPart, Paces, Returns, Signal
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Entry
-from dibs.brokers.rabbitmq.queues.flows.batch import advance
+from dibs.brokers.rabbitmq.queues.flow_batch import advance
 from dibs.model.covering import covered_keys
 from dibs.model.flows import FIRST_VERSION, with_problem
 from dibs.outcome import Dead

@@ -13,7 +13,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from dibs.brokers.rabbitmq.gate.leader.orders import Orders
+from dibs.brokers.rabbitmq.gate.leader.key_orders import Orders
 from dibs.brokers.rabbitmq.gate.leader.wait_queues import Item, Line, Rotation, Ticket, first_of, queue_of
 from dibs.model.keys import Declared, Keys, RateOverride, Terms, override
 

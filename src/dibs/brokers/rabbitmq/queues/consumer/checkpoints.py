@@ -21,7 +21,7 @@ from dibs.brokers.rabbitmq.ledger.entries import Noted
 from dibs.brokers.rabbitmq.queues.consumer.checkpoint_queues import CheckpointQueue, CheckpointQueues, queue_of
 from dibs.brokers.rabbitmq.queues.consumer.held import HeldMessage
 from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
-from dibs.brokers.rabbitmq.queues.consumer.requeues import copy_of
+from dibs.brokers.rabbitmq.queues.consumer.recovery import copy_of
 from dibs.errors import DibsError
 from dibs.model.checkpoints import Saved, read_saved, with_checkpoint
 from dibs.model.headers import CHECKPOINT, SCHEDULE

@@ -17,8 +17,8 @@ from dibs.brokers.flows.records import Record
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of
 from dibs.brokers.rabbitmq.queues.consumer.held import GatedReceipt, HeldMessage, Replacement, replacement_of
-from dibs.brokers.rabbitmq.queues.flows.batch import REPLAY_STEP, advance, in_flow, ledger_records, unique_flow
-from dibs.brokers.rabbitmq.queues.flows.log import to_log
+from dibs.brokers.rabbitmq.queues.flow_batch import REPLAY_STEP, advance, in_flow, ledger_records, unique_flow
+from dibs.brokers.rabbitmq.queues.flow_log import to_log
 from dibs.brokers.rabbitmq.queues.gate_stamp import POSITION
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import MessageTooLarge

@@ -26,11 +26,11 @@ from dibs.brokers.rabbitmq.ledger.presence import Presence
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.consumer.early_arrivals import EarlyArrivals
-from dibs.brokers.rabbitmq.queues.consumer.fairness import PICKUP_TIMEOUT, RoundRobin
 from dibs.brokers.rabbitmq.queues.consumer.held import ChannelSession, HeldMessage, Replacement, key_of
 from dibs.brokers.rabbitmq.queues.consumer.mailbox import Mailbox
+from dibs.brokers.rabbitmq.queues.consumer.queue_order import PICKUP_TIMEOUT, RoundRobin
+from dibs.brokers.rabbitmq.queues.consumer.recovery import add_earlier
 from dibs.brokers.rabbitmq.queues.consumer.renewal import Renewal
-from dibs.brokers.rabbitmq.queues.consumer.requeues import add_earlier
 from dibs.brokers.rabbitmq.queues.consumer.settlement import Acknowledger
 from dibs.brokers.rabbitmq.queues.consumer.strict_order import Precedence
 from dibs.brokers.rabbitmq.queues.consumer.subscription import Subscription, serve_apart

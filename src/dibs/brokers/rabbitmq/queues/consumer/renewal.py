@@ -28,7 +28,7 @@ from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch
 from dibs.brokers.rabbitmq.queues.consumer.held import ChannelSession, HeldMessage, key_of
-from dibs.brokers.rabbitmq.queues.consumer.requeues import copy_of
+from dibs.brokers.rabbitmq.queues.consumer.recovery import copy_of
 from dibs.brokers.rabbitmq.queues.consumer.settlement import Acknowledger
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.topology import LONG_RUN, QUORUM, Topology

@@ -15,8 +15,8 @@ from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.queues.consumer.held import ChannelSession, HeldMessage, Key, Replacement
 from dibs.brokers.rabbitmq.queues.consumer.mailbox import Mailbox
 from dibs.brokers.rabbitmq.queues.consumer.outcomes import OutcomeWriter
+from dibs.brokers.rabbitmq.queues.consumer.recovery import RequeueCounter, copy_of
 from dibs.brokers.rabbitmq.queues.consumer.redeliveries import Redeliveries
-from dibs.brokers.rabbitmq.queues.consumer.requeues import RequeueCounter, copy_of
 from dibs.brokers.rabbitmq.queues.consumer.retry_publisher import Republisher
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.topology import Names

@@ -14,7 +14,7 @@ from dibs.brokers.flows import records
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Entry
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of, enqueued_by
-from dibs.brokers.rabbitmq.queues.flows.log import to_log
+from dibs.brokers.rabbitmq.queues.flow_log import to_log
 from dibs.brokers.rabbitmq.queues.gate_stamp import POSITION
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.ledger.job_info import Progress

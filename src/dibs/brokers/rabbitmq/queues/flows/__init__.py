@@ -1,1 +1,0 @@
-"""What producers and workers write to the log of flows."""
