@@ -2,9 +2,8 @@
 
 from dibs.brokers.rabbitmq.ledger.entries import GATED, Began, Ended, Enqueued
 from dibs.brokers.rabbitmq.ledger.history.call import RecordedCall
-from dibs.brokers.rabbitmq.ledger.history.notes import Notes
 from dibs.brokers.rabbitmq.ledger.history.outcomes import Outcomes
-from dibs.brokers.rabbitmq.ledger.history.runs import Runs
+from dibs.brokers.rabbitmq.ledger.history.runs import Notes, Runs
 from dibs.brokers.rabbitmq.ledger.index import rows
 from dibs.brokers.tables.states import DEAD, DONE, READY
 

@@ -8,7 +8,7 @@ import pytest
 from pika.channel import Channel as PikaChannel
 
 from dibs import Dibs, Every
-from dibs.brokers.rabbitmq.ledger import idleness, reader, results
+from dibs.brokers.rabbitmq.ledger import reader, results
 from dibs.brokers.rabbitmq.ledger.reader import StreamEnd
 from dibs.ledger.job_info import JobSelection
 from dibs.model.message import now_ms
@@ -168,7 +168,7 @@ def test_the_end_is_right_after_more_entries_than_the_window_and_for_a_new_strea
 
 
 def test_an_unused_reader_is_closed(stream, monkeypatch):
-    monkeypatch.setattr(idleness, "_IDLE_AFTER", 0)  # less than any search takes
+    monkeypatch.setattr(reader, "_IDLE_AFTER", 0)  # less than any search takes
 
     async def count_channels(connection):
         return len(connection._channels)
@@ -182,12 +182,12 @@ def test_an_unused_reader_is_closed(stream, monkeypatch):
 @pytest.fixture
 def clock(monkeypatch):
     clock = SimpleNamespace(now=0, monotonic=lambda: clock.now)
-    monkeypatch.setattr(idleness, "time", clock)
+    monkeypatch.setattr(reader, "time", clock)
     return clock
 
 
 def test_an_idle_process_stops_receiving_the_ledger_and_can_wait_again(world, clock, monkeypatch):
-    monkeypatch.setattr(idleness, "_IDLE_AFTER", 0.1)
+    monkeypatch.setattr(reader, "_IDLE_AFTER", 0.1)
     world.open().ledger.refresh()  # it writes the index
     broker, readers, create = world.open(), [], reader.StreamReader.__init__
     monkeypatch.setattr(reader.StreamReader, "__init__", lambda new, *rest: readers.append(new) or create(new, *rest))
@@ -209,9 +209,9 @@ def test_an_idle_process_stops_receiving_the_ledger_and_can_wait_again(world, cl
 
 @pytest.mark.parametrize(("period", "kept"), [(15, 20), (60, 65), (600, 5)])
 def test_a_process_that_polls_keeps_its_reader_in_between(clock, monkeypatch, period, kept):
-    timer, delays = idleness.IdleTimer(), []
+    timer, delays = reader.IdleTimer(), []
     loop = SimpleNamespace(call_later=lambda delay, _: delays.append(delay))
-    monkeypatch.setattr(idleness, "asyncio", SimpleNamespace(get_running_loop=lambda: loop))
+    monkeypatch.setattr(reader, "asyncio", SimpleNamespace(get_running_loop=lambda: loop))
 
     for clock.now in 0, period, period:
         timer.restart(print)

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from dibs import BrokerError, RetryIn
-from dibs.brokers.rabbitmq.amqp.watchdog import ConfirmWatchdog
+from dibs.brokers.rabbitmq.amqp.publisher import ConfirmWatchdog
 from dibs.model.backoff import Backoff
 from tests.conformance.asking import status
 from tests.support.rabbitmq.ledgers import wait_for_confirms

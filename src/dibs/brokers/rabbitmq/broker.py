@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import threading
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import closing
@@ -22,7 +23,6 @@ from dibs.brokers.rabbitmq.amqp.probe import TIMEOUT, Probe, ask_each
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Acted, Cancel, Dropped, Entry, Pause, Purged, TaskPause
 from dibs.brokers.rabbitmq.ledger.streams import Streams
-from dibs.brokers.rabbitmq.queues import capabilities
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of, enqueued_by
 from dibs.brokers.rabbitmq.queues.topology import FLOWS, GATE, LOST, Names, Topology
 from dibs.brokers.rabbitmq.url_options import Retention, read_retention
@@ -59,6 +59,8 @@ _log = logging.getLogger("dibs.rabbitmq")
 _STORAGE_TIMEOUT = 3.0
 #: The most dead letters of a queue that every worker may read in each of its periodic drops.
 _FEW_LETTERS = 500
+#: The largest body that every server takes; RabbitMQ before 4.0 takes more.
+_BODY_BYTES, _OLD_BODY_BYTES = 16 * 1024 * 1024, 128 * 1024 * 1024
 
 
 class RabbitBroker:
@@ -106,8 +108,8 @@ class RabbitBroker:
         """The server's capabilities. Connects to read its version."""
         producer = self._producer()
         if self._capabilities is None:
-            version = producer.link.repeat(capabilities.version_of, self._timeout, "reading the server version")
-            self._capabilities = capabilities.of(version, has_ledger=self._has_ledger)
+            version = producer.link.repeat(_version_of, self._timeout, "reading the server version")
+            self._capabilities = _capabilities_of(version, has_ledger=self._has_ledger)
         return self._capabilities
 
     def declare(self, queues: Sequence[Queue]) -> None:
@@ -537,7 +539,7 @@ class RabbitBroker:
 
     def _check_sizes(self, batch: PublishBatch, producer: Producer) -> None:
         """Reject oversized messages. The server would close the channel that all threads share."""
-        limit = producer.body_bytes or capabilities.BODY_BYTES
+        limit = producer.body_bytes or _BODY_BYTES
         if batch.largest_bytes > limit:
             limit = producer.body_bytes or self.capabilities.body_bytes
         if batch.largest_bytes > limit:
@@ -610,3 +612,23 @@ async def _purge(connection: Connection, name: str, queue: str) -> int:
             raise UnknownQueue(f"There is no queue {queue!r}.") from error
         raise
     return int(purged.message_count)
+
+
+async def _version_of(connection: Connection) -> str:
+    return connection.version
+
+
+def _capabilities_of(version: str, *, has_ledger: bool) -> Capabilities:
+    major = int(re.findall(r"\d+", version + ".0")[0])
+    return Capabilities(
+        server=f"RabbitMQ {version}",
+        is_shared=True,
+        has_atomic_settle=False,
+        pushes_deliveries=True,
+        counts_deaths=False,
+        counts_held=False,
+        lists_queues=False,
+        has_ledger=has_ledger,
+        is_ledger_exact=False,
+        body_bytes=_OLD_BODY_BYTES if major < 4 else _BODY_BYTES,
+    )

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.rabbitmq.gate.consumer.reservation import Reservation
+from dibs.brokers.rabbitmq.gate.consumer.consumer import Reservation
 from dibs.brokers.rabbitmq.gate.decisions import lineup, renewals, takeover
 from dibs.brokers.rabbitmq.gate.leader import backlog
 from dibs.brokers.rabbitmq.gate.leader.intake import Intake

@@ -14,14 +14,15 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from contextvars import Context
 from typing import Any, TypeVarTuple
 
-from dibs.brokers.rabbitmq.amqp.green_threads import hidden_from_other_greenlets
 from dibs.brokers.rabbitmq.amqp.shared_loop import GUEST, Guest
 from dibs.process.threads import Pool
 from dibs.process.uwsgi import is_uwsgi_master
 from dibs.system.forks import PID
+from dibs.system.green import has_green_threads
 
 #: Seconds that a caller runs the loop before it checks again whether its wait is over.
 _TURN = 0.002
@@ -161,7 +162,7 @@ class Loop(asyncio.SelectorEventLoop):
 
     def _run_to_end(self) -> None:
         with (
-            hidden_from_other_greenlets(),
+            _hidden_from_other_greenlets(),
             self.resources,
             asyncio.Runner(loop_factory=lambda: self),
             contextlib.suppress(asyncio.CancelledError),
@@ -182,3 +183,35 @@ class Loop(asyncio.SelectorEventLoop):
                 yield
             finally:
                 asyncio._set_running_loop(outer)  # noqa: SLF001
+
+
+@contextmanager
+def _hidden_from_other_greenlets() -> Iterator[None]:
+    """Make a loop that runs in this block the running one only while this greenlet runs.
+
+    Under gevent or eventlet, all threads are greenlets, and so are one thread to asyncio. Every greenlet would take
+    the loop for its own. Django then refuses all queries, as it does in a coroutine.
+    """
+    if not has_green_threads():
+        yield
+        return
+    greenlet = sys.modules["greenlet"]
+    own, earlier = greenlet.getcurrent(), greenlet.gettrace()
+    aside: asyncio.AbstractEventLoop | None = None
+
+    def swap(event: str, greenlets: tuple[Any, Any]) -> None:
+        nonlocal aside
+        if own in greenlets:
+            running = asyncio._get_running_loop()  # noqa: SLF001 -- exported for implementers of loops
+            asyncio._set_running_loop(aside)  # noqa: SLF001
+            aside = running
+        if earlier is not None:
+            earlier(event, greenlets)
+
+    greenlet.settrace(swap)
+    try:
+        yield
+    finally:
+        own = None
+        if greenlet.gettrace() is swap:  # otherwise a later tracer calls this one
+            greenlet.settrace(earlier)

@@ -13,6 +13,6 @@ reports.
 The owner also reads the log of flows, `dibs.gate.flows`, into tables, and treats each member that is ready as a gated
 job. A worker stores a member's end in that log before it reports. See `flows/state.py`.
 
-`leader/state.py` with its parts in `decisions/`, `leader/worker_registry.py`, `consumer/worker_state.py`,
-`leader/rate_state.py` and `consumer/reservation.py` need no connection and no clock.
+`leader/state.py` with its parts in `decisions/`, `leader/worker_registry.py`, `leader/rate_state.py` and
+`consumer/worker_state.py` need no connection and no clock.
 """

@@ -22,8 +22,7 @@ from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
-from dibs.brokers.rabbitmq.amqp.watchdog import ConfirmWatchdog
+from dibs.brokers.rabbitmq.amqp.publisher import ConfirmWatchdog, Publisher, PublishState
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Dropped
 from dibs.brokers.rabbitmq.ledger.fitting import fit_entries

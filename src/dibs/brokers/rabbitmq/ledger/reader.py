@@ -9,6 +9,7 @@ and again must therefore keep its `StreamReader` or `StreamEnd`. `end_of` and `o
 from __future__ import annotations
 
 import asyncio
+import math
 import struct
 import time
 from collections.abc import AsyncGenerator, Callable
@@ -19,7 +20,6 @@ from pika.exceptions import AMQPError, ChannelClosed, ChannelClosedByClient
 from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, Channel
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.frames import Assembler, FrameFilter
-from dibs.brokers.rabbitmq.ledger.idleness import IdleTimer
 
 #: An offset, "first", "next", or an age by the server's clock such as "90s", which may start slightly earlier.
 Start = int | str
@@ -39,6 +39,10 @@ _COUNTED_WITHIN, _COUNT_PAUSE = 15.0, 0.02
 #: The encoded name and type of the offset header.
 _OFFSET = b"\x0fx-stream-offsetl"
 _LONG = struct.Struct(">q")
+#: Seconds after its last use at which a reader is idle.
+_IDLE_AFTER = 5.0
+#: A process that reads again within this many seconds, as for metrics, keeps its reader in between.
+_LONGEST_PERIOD = 90.0
 
 
 class StreamAssembler(Assembler):
@@ -307,3 +311,28 @@ async def _close(channel: Channel) -> None:
     except AMQPError:
         pass  # closed already
     FrameFilter.of(connection).remove(number)
+
+
+class IdleTimer:
+    """Closes a reader that is no longer used. It outlasts the reader.
+
+    An open reader receives every entry. But a new one costs round trips, and memory on RabbitMQ 3.10.
+    """
+
+    def __init__(self) -> None:
+        self._used = -math.inf
+        self._period = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def restart(self, close: Callable[[], None]) -> None:
+        """Record the end of a use, and call `close` if no other follows in time."""
+        self.cancel()
+        now = time.monotonic()
+        pause, self._used = now - self._used, now
+        self._period = max(self._period, pause) if pause < _LONGEST_PERIOD else 0.0
+        self._timer = asyncio.get_running_loop().call_later(self._period + _IDLE_AFTER, close)
+
+    def cancel(self) -> None:
+        """Keep the reader until the next `restart`."""
+        if self._timer is not None:
+            self._timer.cancel()

@@ -19,8 +19,7 @@ from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Ended, Enqueued, Merged, Replayed, is_earlier
-from dibs.brokers.rabbitmq.ledger.idleness import IdleTimer
-from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of, offset_at
+from dibs.brokers.rabbitmq.ledger.reader import Batch, IdleTimer, StreamReader, end_of, offset_at
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.model.message import now_ms
 

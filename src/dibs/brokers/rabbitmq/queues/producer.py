@@ -13,7 +13,7 @@ import logging
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from pika import exceptions
 
@@ -22,16 +22,14 @@ from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
-from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
+from dibs.brokers.rabbitmq.amqp.publisher import ConfirmWatchdog, Publisher, PublishState
 from dibs.brokers.rabbitmq.amqp.storage_check import try_publish, try_size
-from dibs.brokers.rabbitmq.amqp.watchdog import ConfirmWatchdog
 from dibs.brokers.rabbitmq.ledger import control, entries
 from dibs.brokers.rabbitmq.ledger.entries import Entry
 from dibs.brokers.rabbitmq.ledger.journal import Journal, JournalMessage
 from dibs.brokers.rabbitmq.ledger.notifications import Notification, Notifier
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch
-from dibs.brokers.rabbitmq.queues.inbox import Inbox
 from dibs.brokers.rabbitmq.queues.topology import Topology, splits_levels
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, MessageTooLarge
 from dibs.model.backoff import Backoff
@@ -480,3 +478,38 @@ class Producer:
 def _next_pause(batch: PublishBatch) -> float:
     batch.failures += 1
     return _BACKOFF.delay_after(batch.failures)
+
+
+class Inbox:
+    """The batches that the I/O thread has not taken yet. Concurrent callers share one wake-up and one write."""
+
+    def __init__(self, tell: Callable[[], None]) -> None:
+        """`tell` makes the I/O thread call `take`. It raises a DibsError if that thread has ended."""
+        self._tell = tell
+        self._batches: deque[tuple[PublishBatch, Callable[[], object]]] = deque()
+        self._told_by: int | None = None
+
+    def put(self, batch: PublishBatch, on_over: Callable[[], object]) -> None:
+        """Add a batch and its completion callback. Thread-safe. Raises a DibsError if the I/O thread has ended."""
+        self._batches.append((batch, on_over))
+        thread = threading.get_ident()
+        # Another thread's call covers this batch. A signal handler may have interrupted this thread before its call.
+        if self._told_by is None or self._told_by == thread:
+            self._told_by = thread
+            try:
+                self._tell()
+            except DibsError as error:
+                self.refuse(error)
+                raise
+
+    def refuse(self, error: DibsError) -> None:
+        """Fail all batches, because the I/O thread has ended."""
+        for batch, on_over in self.take():
+            batch.error = error
+            on_over()
+
+    def take(self) -> Iterator[tuple[PublishBatch, Callable[[], object]]]:
+        """Remove and yield all batches."""
+        self._told_by = None  # first, so that a later `put` wakes the thread again
+        while self._batches:
+            yield self._batches.popleft()

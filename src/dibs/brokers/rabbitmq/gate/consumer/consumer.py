@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -18,14 +19,12 @@ from dibs.brokers.rabbitmq.amqp.probe import exists
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.gate.consumer.health import GateHealth
 from dibs.brokers.rabbitmq.gate.consumer.reconciler import RabbitReconciler
-from dibs.brokers.rabbitmq.gate.consumer.reservation import Reservation
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.protocol import TICK, Marker, to_jobs
 from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.consumer.held import GatedReceipt, HeldMessage, Replacement
-from dibs.brokers.rabbitmq.queues.consumer.queue_order import PICKUP_TIMEOUT
+from dibs.brokers.rabbitmq.queues.consumer.queue_order import PICKUP_TIMEOUT, Precedence
 from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
-from dibs.brokers.rabbitmq.queues.consumer.strict_order import Precedence
 from dibs.brokers.rabbitmq.queues.gate_stamp import enqueue_position
 from dibs.brokers.rabbitmq.queues.topology import GATE
 from dibs.brokers.rates import drops_limit, pause_of
@@ -259,6 +258,44 @@ class GatedConsumer(RabbitConsumer):
             else:
                 if PublishState.RETURNED not in states:
                     self.use_gate()
+
+
+class Reservation:
+    """Shares a worker's room between gated and plain jobs, so that neither kind starves. Times are monotonic seconds.
+
+    Both kinds arrive some time after room is offered, so the faster one would always fill it. While both have a
+    backlog, each therefore gets its share reserved. Used on the worker's thread.
+    """
+
+    def __init__(self) -> None:
+        #: How many more plain than gated jobs were started while both had a backlog.
+        self._lead = 0
+        self._overdue_count = 0
+        #: A plain job was requeued for lack of room, and is expected back until this time.
+        self._expected_until = 0.0
+
+    def expects_plain(self, overdue_count: int, now: float) -> bool:
+        """Return whether a requeued plain job may still be waiting. `overdue_count` grows with each such requeue."""
+        if overdue_count != self._overdue_count:
+            self._overdue_count, self._expected_until = overdue_count, math.inf
+        return now < self._expected_until
+
+    def gated_share(self, room: int) -> int:
+        """Return the part of the room that is reserved for gated jobs. The rest is reserved for plain ones."""
+        return max(0, min(room, (room + self._lead + 1) // 2))
+
+    def offer_plain(self, deadline: float) -> None:
+        """Record that plain jobs have room. If none arrives by the earliest deadline, other workers took them."""
+        self._expected_until = min(self._expected_until, deadline)
+
+    def count(self, gated: int, plain: int, *, is_contested: bool) -> None:
+        """Count the jobs that were started."""
+        if plain:
+            self._expected_until = 0.0
+        if is_contested:
+            self._lead += plain - gated
+        elif gated or plain:
+            self._lead = 0 if plain else -1
 
 
 def _needs_position(received: Message, requeued: Message) -> bool:

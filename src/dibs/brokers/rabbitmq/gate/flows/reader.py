@@ -7,8 +7,10 @@ parts.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from itertools import islice
 
+from dibs.brokers.flows.records import Record
 from dibs.brokers.rabbitmq.gate.protocol import LogPart, Marker, Paces, Returns, Signal
 from dibs.brokers.rabbitmq.queues.gate_stamp import new_token
 
@@ -125,3 +127,43 @@ class LogReader:
             return None
         del self._parts[part.id]
         return b"".join(parts[index].data for index in sorted(parts))
+
+
+class Feed:
+    """The records that were read and not applied. The caller takes slices from both deques in turn.
+
+    A large flow then does not hold up the messages behind it. Records may be applied in any order. Only the fan-outs
+    of one flow keep theirs, because the first of two runs counts.
+    """
+
+    def __init__(self) -> None:
+        #: The rest of the last message.
+        self.current: deque[Record] = deque()
+        #: The large messages, which later ones overtake.
+        self.large: deque[Record] = deque()
+        #: The flows in `large`, and the last marker that was read before them.
+        self._flows: set[str] = set()
+        self._marker = 0
+
+    def __bool__(self) -> bool:
+        """Tell whether any record is left."""
+        return bool(self.current or self.large)
+
+    @property
+    def flows(self) -> set[str]:
+        """The flows of which only some members may be applied."""
+        return {record.flow for record in islice(self.current, 1)}.union(self._flows if self.large else ())
+
+    def add(self, message: Sequence[Record], *, is_large: bool, marker: int) -> None:
+        """Add the records of a message. `marker` is the last one that was read."""
+        if not self.large:
+            self._flows, self._marker = set(), marker
+        if is_large or any(record.children and record.flow in self._flows for record in message):
+            self.large += message
+            self._flows.update(record.flow for record in message)
+        else:
+            self.current += message
+
+    def has_passed(self, marker: int) -> bool:
+        """Return whether no large message is left that may precede this marker."""
+        return not self.large or marker <= self._marker

@@ -25,9 +25,8 @@ from dibs.brokers.flows.update import Effects
 from dibs.brokers.rabbitmq.gate.flows import listing
 from dibs.brokers.rabbitmq.gate.flows.cancels import FlowCancels
 from dibs.brokers.rabbitmq.gate.flows.entries import FlowEntries
-from dibs.brokers.rabbitmq.gate.flows.feed import Feed
 from dibs.brokers.rabbitmq.gate.flows.names import find_names, name_of, named, plain_cause, plain_record
-from dibs.brokers.rabbitmq.gate.flows.reader import LogReader
+from dibs.brokers.rabbitmq.gate.flows.reader import Feed, LogReader
 from dibs.brokers.rabbitmq.gate.flows.releases import MemberGate, Releases
 from dibs.brokers.rabbitmq.gate.leader.dispatch import STEP_BYTES
 from dibs.brokers.rabbitmq.gate.leader.rate_state import PaceBook

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import os
 import socket
 import threading
@@ -14,6 +15,7 @@ from collections.abc import Callable
 
 from pika import exceptions
 
+from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope, reach_queue
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.election import Candidate, subscribe
@@ -28,13 +30,14 @@ from dibs.brokers.rabbitmq.gate.inbox import to_inbox
 from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJobs
 from dibs.brokers.rabbitmq.gate.leader.dispatch import STEP_BYTES
 from dibs.brokers.rabbitmq.gate.leader.intake import Intake
-from dibs.brokers.rabbitmq.gate.leader.pass_log import PassLog
 from dibs.brokers.rabbitmq.gate.leader.recorder import Recorder
 from dibs.brokers.rabbitmq.gate.leader.state import LeaderState
 from dibs.brokers.rabbitmq.gate.protocol import TICK, Gone
+from dibs.brokers.rabbitmq.ledger.entries import Entry
 from dibs.brokers.rabbitmq.queues.gate_stamp import address_to_gate
 from dibs.brokers.rabbitmq.queues.topology import GATE
 from dibs.errors import BrokerError, BrokerUnavailable, DibsError
+from dibs.model.diagnostics import Unreconciled
 from dibs.model.merging import HeaderWarnings
 from dibs.model.message import now_ms
 
@@ -47,6 +50,10 @@ _GRACE = 4.0
 _CLOSE_TIMEOUT = 2.0
 #: The server closes a silent connection after three heartbeats.
 _SILENT_BEATS = 4
+#: Seconds after which a hold is logged. Most end sooner.
+_LONG_HOLD = 3.0
+_HELD = "An ordered limit starts no job until the older jobs of a task have their places. limit=%s task=%s"
+_UNREACHABLE = "If these tasks have delayed jobs without keys, those get them only when they are due. tasks=%s"
 
 
 class GateLeader:
@@ -249,6 +256,42 @@ class _Term:
         self._publisher.channel.check()
         if self._is_rejected:
             raise BrokerUnavailable(f"A queue of {self._names.gate!r} is missing, full or without a leader.")
+
+
+class PassLog:
+    """Tells the operator and later owners how far reconciling has come: in the log, and in the control stream."""
+
+    def __init__(self, context: GateContext, connection: Connection) -> None:
+        self._context = context
+        self._connection = connection
+        self._background = BackgroundTasks()
+        #: Keeps the entries in their order.
+        self._lock = asyncio.Lock()
+        #: When each hold must be logged.
+        self._holds: dict[Unreconciled, float] = {}
+
+    def write(self, step: Step, unreconciled: list[Unreconciled]) -> None:
+        """Record a step whose copies are confirmed, without waiting."""
+        if step.to_control:
+            self._background.begin(self._store(step.to_control))
+        with contextlib.suppress(DibsError):  # a logging handler that enqueues must not end the term
+            if step.newly_gated:
+                _log.info(_UNREACHABLE, ",".join(sorted(step.newly_gated)))
+            if unreconciled or self._holds:
+                self._log_holds([each for each in unreconciled if each.held_limit])
+
+    def _log_holds(self, holds: list[Unreconciled]) -> None:
+        now = time.monotonic()
+        self._holds = {each: self._holds.get(each, now + _LONG_HOLD) for each in holds}
+        for each in holds:
+            if self._holds[each] <= now:
+                self._holds[each] = math.inf
+                _log.info(_HELD, each.held_limit, each.task)
+
+    async def _store(self, entries: list[Entry]) -> None:
+        async with self._lock:
+            with contextlib.suppress(exceptions.AMQPError, DibsError):  # the next owner repeats the pass
+                await self._context.topology().write_control(self._connection, entries)
 
 
 async def _wait(event: asyncio.Event, timeout: float) -> None:

@@ -14,13 +14,12 @@ from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.debouncing import Debouncer
 from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
 from dibs.brokers.rabbitmq.gate.decisions.merging import Merger
-from dibs.brokers.rabbitmq.gate.decisions.reconciling import Passes
+from dibs.brokers.rabbitmq.gate.decisions.reconciling import Passes, UnreleasedMembers
 from dibs.brokers.rabbitmq.gate.decisions.renewals import Renewals
 from dibs.brokers.rabbitmq.gate.decisions.reports import Reports
 from dibs.brokers.rabbitmq.gate.decisions.rewriting import Rewriter
 from dibs.brokers.rabbitmq.gate.decisions.step import Step
 from dibs.brokers.rabbitmq.gate.decisions.takeover import Takeover
-from dibs.brokers.rabbitmq.gate.decisions.unreleased import UnreleasedMembers
 from dibs.brokers.rabbitmq.gate.flows.state import FlowState
 from dibs.brokers.rabbitmq.gate.leader.answers import Answers
 from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJobs

@@ -16,9 +16,8 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     is_earlier,
 )
 from dibs.brokers.rabbitmq.ledger.history.call import RecordedCall
-from dibs.brokers.rabbitmq.ledger.history.notes import Notes
 from dibs.brokers.rabbitmq.ledger.history.outcomes import ENDS, Outcomes
-from dibs.brokers.rabbitmq.ledger.history.runs import Runs
+from dibs.brokers.rabbitmq.ledger.history.runs import Notes, Runs
 from dibs.brokers.tables.states import DEAD, DONE, READY
 from dibs.model.headers import SNOOZE_REASON, SNOOZES
 

@@ -44,7 +44,7 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     is_earlier,
 )
 from dibs.brokers.rabbitmq.ledger.history.job import JobHistory
-from dibs.brokers.rabbitmq.ledger.index import failures, index_file, lost_runs, merges, rows, statistics
+from dibs.brokers.rabbitmq.ledger.index import index_file, merges, rows, statistics
 from dibs.brokers.rabbitmq.ledger.index.rows import COLUMNS
 from dibs.brokers.tables import pruning, schema, tags
 from dibs.brokers.tables.ledger import audit, releases
@@ -114,6 +114,14 @@ SELECT id FROM dibs_jobs WHERE state IN ({DONE}, {CANCELLED}) AND state >= {DONE
 """  # noqa: S608 -- of constants
 # Served by dibs_index_gone.
 _FORGET_GONE = "DELETE FROM dibs_index_beside WHERE gone IS NOT NULL AND gone < ?"
+# Both are served by dibs_runs_of.
+_ENDED_RUNS = """
+SELECT attempt, started, ended, worker FROM dibs_runs WHERE job = ? AND outcome <> 'lost' AND ifnull(ended, 0) >= ?
+"""
+_FORGET_LOST_RUNS = "DELETE FROM dibs_runs WHERE job = ? AND outcome = 'lost'"
+_PUT_LOST_RUN = """
+INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome, error) VALUES (?, ?, ?, ?, ?, ?, ?)
+"""
 
 
 class Overtaken(Exception):
@@ -300,7 +308,7 @@ class Index:
             job.apply_changes()
         ends = [(entry, histories[job_id]) for job_id, entry in by_job if isinstance(entry, Ended)]
         statistics.count(self._connection, ends, [entry for _, entry in by_job if type(entry) is Interrupted], now)
-        failures.count(self._connection, ends, now)
+        statistics.count_failures(self._connection, ends, now)
         self._store(histories.values(), now)
 
     def _load(self, ids: Collection[str]) -> dict[str, JobHistory]:
@@ -328,7 +336,7 @@ class Index:
         plain: list[tuple[str]] = []
         noted: list[JobHistory] = []
         for job in jobs:
-            lost_runs.find(self._connection, job)
+            _find_lost_runs(self._connection, job)
             queue = job.call.queue
             purged, dropped = self._marks.get(queue or "", (0, 0))
             is_gone = job.is_gone(now, purged, dropped)
@@ -356,7 +364,7 @@ class Index:
         many(_DELETE, deleted)
         many(_UPDATE, updated)
         many(_INSERT, inserted)
-        failures.group_letters(self._connection, jobs, [seq for (seq,) in deleted])
+        statistics.group_letters(self._connection, jobs, [seq for (seq,) in deleted])
         if beside or plain:
             many(_PUT_BESIDE, beside)
             many(_DELETE_BESIDE, plain)
@@ -390,7 +398,7 @@ class Index:
         # A stored run may have turned out to be the job's last, which the job's own columns hold.
         ends = [(job.id, job.outcomes) for job in living if job.outcomes.last_run]
         many(_DELETE_RUN, [(job_id, end.attempt, end.started, end.worker) for job_id, end in ends])
-        lost_runs.store(self._connection, [job for job in living if job.runs.had_begun])
+        _store_lost_runs(self._connection, [job for job in living if job.runs.had_begun])
         notes = [(job.id, job.shown_progress, job.notes.log) for job in living if job.id not in gone]
         many(
             _PUT_NOTES,
@@ -445,6 +453,29 @@ def _add_rare(job: JobHistory, entry: Entry) -> None:
         job.add_ended(entry)
     elif isinstance(entry, Dropped):
         job.add_dropped(entry.at)
+
+
+def _find_lost_runs(connection: sqlite3.Connection, job: JobHistory) -> None:
+    """Find the runs that were lost with their workers: they started, and another run followed instead of their end.
+
+    They are recomputed whenever the job gets a new entry, so the result does not depend on the order of the entries.
+    """
+    if not job.runs.had_begun:
+        return
+    outcomes = job.outcomes
+    finished = connection.execute(_ENDED_RUNS, (job.id, job.runs.valid_from)).fetchall()
+    if outcomes.last_run is not None:
+        finished.append(outcomes.last_run[:4])
+    events = [job.replayed]
+    if outcomes.state != READY:
+        events.append(outcomes.started or outcomes.ended or 0)
+    job.runs.find_lost(finished, events)
+
+
+def _store_lost_runs(connection: sqlite3.Connection, jobs: Collection[JobHistory]) -> None:
+    """Replace the lost runs of these jobs with the result of `_find_lost_runs`."""
+    connection.executemany(_FORGET_LOST_RUNS, [(job.id,) for job in jobs])
+    connection.executemany(_PUT_LOST_RUN, [(job.id, *run) for job in jobs for run in job.runs.lost])
 
 
 def _is_sound(entry: Entry) -> bool:

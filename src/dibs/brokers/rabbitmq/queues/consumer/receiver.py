@@ -8,9 +8,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import logging
+import math
 import os
 import socket
 import threading
+import time
 from collections.abc import Callable, Sequence
 
 from dibs.brokers.rabbitmq.amqp import errors
@@ -25,21 +28,19 @@ from dibs.brokers.rabbitmq.ledger.long_runs import LongRuns
 from dibs.brokers.rabbitmq.ledger.presence import Presence
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues import wire
-from dibs.brokers.rabbitmq.queues.consumer.early_arrivals import EarlyArrivals
 from dibs.brokers.rabbitmq.queues.consumer.held import ChannelSession, HeldMessage, Replacement, key_of
 from dibs.brokers.rabbitmq.queues.consumer.mailbox import Mailbox
-from dibs.brokers.rabbitmq.queues.consumer.queue_order import PICKUP_TIMEOUT, RoundRobin
+from dibs.brokers.rabbitmq.queues.consumer.queue_order import PICKUP_TIMEOUT, Precedence, RoundRobin
 from dibs.brokers.rabbitmq.queues.consumer.recovery import add_earlier
 from dibs.brokers.rabbitmq.queues.consumer.renewal import Renewal
 from dibs.brokers.rabbitmq.queues.consumer.settlement import Acknowledger
-from dibs.brokers.rabbitmq.queues.consumer.strict_order import Precedence
 from dibs.brokers.rabbitmq.queues.consumer.subscription import Subscription, serve_apart
 from dibs.brokers.rabbitmq.queues.producer import Producer
-from dibs.brokers.rabbitmq.queues.topology import Topology, counts_requeues
+from dibs.brokers.rabbitmq.queues.topology import DELAY_STEP, Topology, counts_requeues
 from dibs.errors import AccessRefused, BrokerUnavailable, DibsError
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.keys import read_keys
-from dibs.model.message import Delivery, Message
+from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.url import Address
 
 #: Seconds that a stopping consumer waits for its subscriptions to end. An unavailable queue does not answer.
@@ -48,6 +49,12 @@ _STOP_TIMEOUT = 2.0
 _TRIALS = 16
 #: Channels of a connection that are left for the ledger, the roll call and renewals.
 _SPARE_CHANNELS = 8
+_log = logging.getLogger("dibs.rabbitmq")
+
+#: Seconds by which a job must be early for a warning, because clocks differ a little.
+_NOTABLY_EARLY = 1.0
+#: Seconds between warnings.
+_WARNING_INTERVAL = 3600.0
 
 
 class Receiver:
@@ -391,3 +398,27 @@ class Receiver:
                 subscription.widen(max(1, self.capacity))
             else:
                 self.mailbox.wake()
+
+
+class EarlyArrivals:
+    """Recognises delayed jobs that arrive before their time, so that the consumer delays them again.
+
+    The server uses the lower of a queue's own TTL and a policy's, so a `message-ttl` policy shortens the delays.
+    """
+
+    def __init__(self) -> None:
+        self._warned = -math.inf
+
+    def is_early(self, message: Message) -> bool:
+        """Tell whether more than one delay step of a job's delay is left, and warn of the cause."""
+        left = ((message.due or 0) - now_ms()) / 1000
+        if left > _NOTABLY_EARLY and time.monotonic() > self._warned + _WARNING_INTERVAL:
+            self._warned = time.monotonic()
+            _log.warning(
+                "A delayed job arrived %.0f s early and is delayed again. Check that the clocks agree, and that no "
+                "policy sets `message-ttl` for the queues of dibs: it also drops waiting jobs. job=%s queue=%s",
+                left,
+                message.id,
+                message.queue,
+            )
+        return left > DELAY_STEP

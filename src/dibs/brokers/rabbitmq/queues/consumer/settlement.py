@@ -16,7 +16,6 @@ from dibs.brokers.rabbitmq.queues.consumer.held import ChannelSession, HeldMessa
 from dibs.brokers.rabbitmq.queues.consumer.mailbox import Mailbox
 from dibs.brokers.rabbitmq.queues.consumer.outcomes import OutcomeWriter
 from dibs.brokers.rabbitmq.queues.consumer.recovery import RequeueCounter, copy_of
-from dibs.brokers.rabbitmq.queues.consumer.redeliveries import Redeliveries
 from dibs.brokers.rabbitmq.queues.consumer.retry_publisher import Republisher
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.topology import Names
@@ -206,3 +205,45 @@ class Acknowledger:
             over = HeldMessage(key)
             over.is_over = True
             self.expected.expect(key, over)
+
+
+class Redeliveries:
+    """Messages that this consumer expects and must not run when they arrive.
+
+    These are running jobs whose channel was lost, finished jobs that only need an acknowledgement, and lease copies.
+    If another consumer receives one instead, the job runs there again.
+    """
+
+    def __init__(self, memory: int) -> None:
+        """Remember all running jobs, and at most `memory` other messages."""
+        self._memory = memory
+        self._lost: dict[Key, HeldMessage] = {}
+        self._others: dict[Key, HeldMessage] = {}
+
+    def lose(self, hold: HeldMessage) -> None:
+        """Remember a running job whose channel was lost."""
+        if hold.key is not None:
+            self._lost[hold.key] = hold
+
+    def expect(self, key: Key | None, hold: HeldMessage) -> None:
+        """Remember a finished job or a lease copy. Beyond the limit, forget the oldest."""
+        if key is None:
+            return
+        self._others[key] = hold
+        while len(self._others) > self._memory:
+            del self._others[next(iter(self._others))]
+
+    def settle(self, hold: HeldMessage) -> None:
+        """Mark a lost job as finished."""
+        if hold.key is not None and self._lost.get(hold.key) is hold:
+            del self._lost[hold.key]
+            self.expect(hold.key, hold)
+
+    def forget(self, hold: HeldMessage) -> None:
+        """Let a lost job run again when it is redelivered."""
+        if hold.key is not None and self._lost.get(hold.key) is hold:
+            del self._lost[hold.key]
+
+    def pop(self, key: Key) -> HeldMessage | None:
+        """Remove and return the expected message with this key. None means that the job must run."""
+        return self._lost.pop(key, None) or self._others.pop(key, None)
