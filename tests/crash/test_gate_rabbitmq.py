@@ -213,7 +213,7 @@ def test_an_owner_may_connect_before_its_constructor_has_returned(world, monkeyp
         time.sleep(2 * TICK)  # it may announce the gate for one tick
         return link
 
-    monkeypatch.setattr(leader, "Candidate", late)
+    monkeypatch.setattr(leader, "CandidateLink", late)
     broker = world.open()
     broker.send([limited()])
     until(lambda: ready(broker) == 1)

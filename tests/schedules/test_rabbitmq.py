@@ -80,7 +80,7 @@ def test_a_job_that_is_confirmed_during_a_search_has_not_vanished(stage, quick_s
     app, searches = stage.app(), []
     monkeypatch.setattr(tracker, "_MISSES", 1)
     monkeypatch.setattr(tracker.Tracker, "_find_missing", miss_once)
-    monkeypatch.setattr(outbox.Outbox, "_on_answer", lambda *_: None)
+    monkeypatch.setattr(outbox.TickOutbox, "_on_answer", lambda *_: None)
     app.schedules.put("note", MINUTELY, app.note.prepare())
     stage.advance(minutes=1)
 

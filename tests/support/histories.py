@@ -8,13 +8,13 @@ from dataclasses import dataclass, field
 from dibs.brokers.rabbitmq.ledger.entries import (
     Began,
     Dropped,
-    Ended,
     Enqueued,
     Entry,
     Interrupted,
     Noted,
     Purged,
     Replayed,
+    Settled,
 )
 
 QUEUES = ("a", "b")
@@ -105,7 +105,7 @@ class History:
     def _ended(self, job: Sim, outcome: str, *, has_run: bool, **fields: object) -> None:
         started, ended = (self.now - 5, self.now - 2) if has_run else (None, None)
         log = [f"line {self.now}"] if has_run and self._random.random() < 0.3 else []
-        entry = Ended(
+        entry = Settled(
             job.id,
             job.queue,
             "t",

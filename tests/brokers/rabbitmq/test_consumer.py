@@ -17,9 +17,9 @@ from dibs.brokers import connect
 from dibs.brokers.contract import Consumer, Queue
 from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.amqp.channel import MOST_CONSUMERS
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.queues.consumer.mailbox import Mailbox
+from dibs.brokers.rabbitmq.queues.consumer.mailbox import DeliveryMailbox
 from dibs.brokers.rabbitmq.queues.consumer.settlement import Acknowledger
 from dibs.errors import AccessRefused, DibsError
 from dibs.outcome import Dead, Done, Released, RetryIn
@@ -116,14 +116,14 @@ def test_an_owner_is_woken_behind_a_giving_back(world: RabbitWorld, monkeypatch:
     broker.send([job("a")])
     consumer = broker.consume(["a"], limit=1)
     assert isinstance(consumer, RabbitConsumer)
-    receiver, ring = consumer._receiver, Mailbox._wake
+    receiver, ring = consumer._receiver, DeliveryMailbox._wake
     rung: list[tuple[int, int]] = []
 
-    def noted(mailbox: Mailbox) -> None:
+    def noted(mailbox: DeliveryMailbox) -> None:
         rung.append((len(receiver.mailbox._arrived), receiver.capacity))
         ring(mailbox)
 
-    monkeypatch.setattr(Mailbox, "_wake", noted)
+    monkeypatch.setattr(DeliveryMailbox, "_wake", noted)
 
     consumer.receive(1)  # subscribes; what comes is left lying
 
@@ -185,13 +185,13 @@ def test_what_is_given_back_together_goes_in_one_write(world: RabbitWorld, monke
     consumer = broker.consume(["a"], limit=100)
     got = receive(consumer, 100)
     writes: list[int] = []
-    write = Connection.write
+    write = AmqpConnection.write
 
-    def counted(connection: Connection, frames: bytes) -> None:
+    def counted(connection: AmqpConnection, frames: bytes) -> None:
         writes.append(frames.count(b"\x00\x3c\x00\x78"))
         write(connection, frames)
 
-    monkeypatch.setattr(Connection, "write", counted)
+    monkeypatch.setattr(AmqpConnection, "write", counted)
 
     consumer.settle([(delivery, Released()) for delivery in got])
     consumer.close()
@@ -350,7 +350,7 @@ def test_closing_hides_no_fault_of_what_it_waits_for(world: RabbitWorld, monkeyp
     assert isinstance(consumer, RabbitConsumer)
     assert consumer.receive(1) == []
 
-    async def fail(connection: Connection) -> None:
+    async def fail(connection: AmqpConnection) -> None:
         raise ZeroDivisionError
 
     monkeypatch.setattr(consumer._receiver, "finish", fail)

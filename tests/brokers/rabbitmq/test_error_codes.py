@@ -8,7 +8,7 @@ from pika.adapters.utils.connection_workflow import AMQPConnectorSocketConnectEr
 
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import request
-from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.brokers.url import parse
 from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, QueueMismatch
 from tests.support.waiting import TIMEOUT, job, receive, until
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.releases, pytest.mark.everyday]
 
 
 def failure(url, method="queue_declare", **arguments):
-    with closing(Link(parse(url), "test")) as link, pytest.raises(BrokerError) as raised:
+    with closing(AmqpLink(parse(url), "test")) as link, pytest.raises(BrokerError) as raised:
         link.run(lambda connection: request(connection, method, **arguments), TIMEOUT, "testing")
     return raised.value
 
@@ -34,7 +34,7 @@ def test_a_missing_virtual_host_is_named_as_such(rabbit_node, name):
 def test_a_virtual_host_that_is_down_is_tried_again(rabbit_node):
     with rabbit_node.virtual_host({"max-queues": 9}) as url:
         rabbit_node.eval(f'ok = rabbit_vhost_sup_sup:stop_and_delete_vhost(<<"{parse(url).path}">>).')
-        with closing(Link(parse(url), "test")) as link:
+        with closing(AmqpLink(parse(url), "test")) as link:
             until(lambda: "not answered yet" not in str(link.trouble))
 
     assert type(link.trouble) is BrokerUnavailable

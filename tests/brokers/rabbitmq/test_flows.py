@@ -14,7 +14,7 @@ from dibs.brokers.rabbitmq.gate.consumer import consumer as gated
 from dibs.brokers.rabbitmq.ledger import journal
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.batch import batch_of
-from dibs.brokers.rabbitmq.queues.producer import Producer
+from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.model.backoff import Backoff
 from dibs.model.message import now_ms
 from dibs.model.selection import EVERY
@@ -45,9 +45,9 @@ def mill(world):
 @pytest.fixture
 def submitted(monkeypatch):
     """The batches that workers publish, in order."""
-    batches, submit = [], Producer.submit
+    batches, submit = [], RabbitProducer.submit
     monkeypatch.setattr(
-        Producer, "submit", lambda self, batch, on_over: (batches.append(batch), submit(self, batch, on_over))
+        RabbitProducer, "submit", lambda self, batch, on_over: (batches.append(batch), submit(self, batch, on_over))
     )
     return batches
 
@@ -78,11 +78,11 @@ def test_ends_share_a_message_and_follow_the_dead_letter_and_its_alert(mill, wor
 def test_a_queue_is_not_drained_while_an_end_is_on_its_way_to_the_log(mill, monkeypatch):
     member = mill.number.prepare(1)
     job = mill.total.enqueue([member.output])
-    withheld, submit = [], Producer.submit
+    withheld, submit = [], RabbitProducer.submit
 
     with mill.holding(member) as (consumer, (held,)):
         with monkeypatch.context() as patch:
-            patch.setattr(Producer, "submit", lambda *arguments: withheld.append(arguments))
+            patch.setattr(RabbitProducer, "submit", lambda *arguments: withheld.append(arguments))
             consumer.settle([(held, Done(b"1", run=a_run()))])
             until(lambda: withheld)
         is_drained = are_drained(mill.app.broker.queues(["default"]), ["default"])

@@ -24,7 +24,7 @@ from dibs.brokers.rabbitmq.amqp.publisher import Publisher
 from dibs.brokers.rabbitmq.broker import RabbitBroker
 from dibs.brokers.rabbitmq.queues.batch import batch_of
 from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.queues.producer import Producer
+from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.brokers.rabbitmq.queues.topology import Topology
 from dibs.brokers.url import parse
 from dibs.errors import (
@@ -504,7 +504,7 @@ def test_a_handover_that_is_interrupted_is_given_up(world: RabbitWorld, rabbit_n
     assert receive_nothing(consumer)
 
 
-def ids_of(publisher: Producer) -> set[str]:
+def ids_of(publisher: RabbitProducer) -> set[str]:
     """Return what is being handed over."""
     return {letter.id for batch in tuple(publisher._batches.values()) for letter in batch.envelopes}
 
@@ -779,14 +779,14 @@ def test_a_dead_letter_without_a_place_holds_up_no_other_outcome(
 def test_who_gives_up_connecting_as_it_succeeds_leaves_no_connection_open(
     rabbit_node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    made: list[connection.Connection] = []
+    made: list[connection.AmqpConnection] = []
 
-    class Noted(connection.Connection):
+    class Noted(connection.AmqpConnection):
         def __init__(self, *arguments: Any, **named: Any) -> None:
             super().__init__(*arguments, **named)
             made.append(self)
 
-    monkeypatch.setattr(connection, "Connection", Noted)
+    monkeypatch.setattr(connection, "AmqpConnection", Noted)
 
     async def give_up() -> None:
         parameters = login.parameters(parse(rabbit_node.url), "publisher")[0]

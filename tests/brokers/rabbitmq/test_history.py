@@ -1,9 +1,9 @@
 """The parts of a job's history, and its stored form. `test_index.py` tests them together."""
 
-from dibs.brokers.rabbitmq.ledger.entries import GATED, Began, Ended, Enqueued
+from dibs.brokers.rabbitmq.ledger.entries import GATED, Began, Enqueued, Settled
 from dibs.brokers.rabbitmq.ledger.history.call import RecordedCall
-from dibs.brokers.rabbitmq.ledger.history.outcomes import Outcomes
-from dibs.brokers.rabbitmq.ledger.history.runs import Notes, Runs
+from dibs.brokers.rabbitmq.ledger.history.outcomes import RecordedOutcomes
+from dibs.brokers.rabbitmq.ledger.history.runs import RecordedNotes, RecordedRuns
 from dibs.brokers.rabbitmq.ledger.index import rows
 from dibs.brokers.tables.states import DEAD, DONE, READY
 
@@ -13,7 +13,7 @@ def enqueued(**fields):
 
 
 def ended(outcome, at, *, attempt=1, queue="a", **fields):
-    return Ended("j", queue, "t", 0, outcome, at, "host:1", attempt, 0, 1000, False, at - 5, at, **fields)
+    return Settled("j", queue, "t", 0, outcome, at, "host:1", attempt, 0, 1000, False, at - 5, at, **fields)
 
 
 def began(started, worker):
@@ -41,7 +41,7 @@ def test_only_a_gated_job_takes_the_queue_in_which_it_ran():
 
 
 def test_the_newest_retry_decides_how_a_job_waits():
-    outcomes = Outcomes()
+    outcomes = RecordedOutcomes()
 
     outcomes.add_retry(ended("retry", 20, attempt=2, due=90, error="second"))
     outcomes.add_retry(ended("retry", 10, due=15, error="first"))
@@ -50,7 +50,7 @@ def test_the_newest_retry_decides_how_a_job_waits():
 
 
 def test_a_further_end_counts_once_the_first_is_forgotten():
-    outcomes = Outcomes()
+    outcomes = RecordedOutcomes()
     assert outcomes.add_end(ended("dead", 10))
     assert not outcomes.add_end(ended("done", 30))
     assert outcomes.add_end(ended("dead", 10))
@@ -62,7 +62,7 @@ def test_a_further_end_counts_once_the_first_is_forgotten():
 
 
 def test_a_long_run_that_snoozes_is_neither_listed_nor_lost():
-    runs = Runs()
+    runs = RecordedRuns()
     runs.add_ended(ended("retry", 15, is_snooze=True))
     runs.add_began(began(10, "host:1"))
     runs.add_began(began(50, "host:2"))
@@ -73,7 +73,7 @@ def test_a_long_run_that_snoozes_is_neither_listed_nor_lost():
 
 
 def test_of_two_checkpoints_in_one_millisecond_the_higher_count_is_the_newer():
-    notes = Notes()
+    notes = RecordedNotes()
 
     notes.add_checkpoint(5, '{"count":10}')
     notes.add_checkpoint(5, '{"count":9}')
@@ -82,7 +82,7 @@ def test_of_two_checkpoints_in_one_millisecond_the_higher_count_is_the_newer():
 
 
 def test_a_run_is_lost_when_the_next_one_begins():
-    runs = Runs()
+    runs = RecordedRuns()
     runs.add_began(began(50, "host:2"))
     runs.add_began(began(10, "host:1"))
 
@@ -92,7 +92,7 @@ def test_a_run_is_lost_when_the_next_one_begins():
 
 
 def test_a_run_that_ended_is_not_lost():
-    runs = Runs()
+    runs = RecordedRuns()
     runs.add_began(began(10, "host:1"))
     runs.add_ended(ended("retry", 20))
 
@@ -102,14 +102,14 @@ def test_a_run_that_ended_is_not_lost():
 
 
 def test_the_newest_notes_count_until_they_are_forgotten():
-    notes = Notes()
+    notes = RecordedNotes()
     notes.add_progress(20, b"2")
     notes.add_progress(10, b"1")
     notes.add_log(10, ["old"])
 
     notes.forget_before(15)
 
-    assert notes == Notes(progress=(20, b"2"), log=None)
+    assert notes == RecordedNotes(progress=(20, b"2"), log=None)
 
 
 def test_each_column_is_the_field_of_its_name():

@@ -13,9 +13,9 @@ from pika.channel import Channel as PikaChannel
 from dibs.brokers import connect
 from dibs.brokers.rabbitmq.admin.move_reader import MoveReader
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.entries import Cancel, Dropped, Ended, Noted
+from dibs.brokers.rabbitmq.ledger.entries import Cancel, Dropped, Noted, Settled
 from dibs.brokers.rabbitmq.ledger.fitting import fit_entries
-from dibs.brokers.rabbitmq.queues.producer import Producer
+from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.errors import BrokerBusy, BrokerUnavailable, MessageTooLarge
 from dibs.ledger.snapshot import Running
 from dibs.model.message import new_id
@@ -202,7 +202,7 @@ def test_a_worker_whose_report_is_above_the_limit_lists_fewer_jobs(world):
 
 def test_entries_lose_only_what_they_must():
     log = [f"{number:099}" for number in range(100)]
-    ended = Ended("j", "a", "t", 1, "done", 2, "w", 1, 0, 0, False, result=b"1" * 100, log=log)
+    ended = Settled("j", "a", "t", 1, "done", 2, "w", 1, 0, 0, False, result=b"1" * 100, log=log)
 
     bodies = fit_entries(entries.encode([ended, Noted("j", 1, b"{}", log), Noted("k" * 5000, 1, None, None)]), 3000)
 
@@ -234,7 +234,7 @@ def test_a_queue_limit_is_named(rabbit_node, caplog, queues, delay):
 def test_a_retry_that_a_queue_limit_holds_back_is_logged(rabbit_node, caplog, monkeypatch):
     monkeypatch.setattr("dibs.brokers.rabbitmq.queues.consumer.retry_publisher._FIRST_REPORT", 0.05)
     monkeypatch.setattr("dibs.brokers.rabbitmq.queues.consumer.retry_publisher._NEXT_REPORT", 3600.0)
-    recover = Producer._recover
+    recover = RabbitProducer._recover
 
     async def recover_after_the_first_report(*arguments):
         while "does not confirm an outcome" not in caplog.text:
@@ -248,7 +248,7 @@ def test_a_retry_that_a_queue_limit_holds_back_is_logged(rabbit_node, caplog, mo
         broker.send([sent := job("a")])
         consumer = broker.consume(["a"], limit=1)
         (first,) = receive(consumer, 1)
-        monkeypatch.setattr(Producer, "_recover", recover_after_the_first_report)
+        monkeypatch.setattr(RabbitProducer, "_recover", recover_after_the_first_report)
 
         consumer.settle([(first, RetryIn(1.0, first.message))])
         until(lambda: "Raise the server's queue limit" in caplog.text)

@@ -17,8 +17,8 @@ import pytest
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker
-from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
+from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.brokers.rabbitmq.broker import RabbitBroker
 from dibs.brokers.rabbitmq.ledger import control, entries, journal, streams
 from dibs.brokers.rabbitmq.ledger import reader as stream
@@ -27,13 +27,13 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     Began,
     Cancel,
     Dropped,
-    Ended,
     Enqueued,
     Entry,
     Noted,
-    Pause,
     Purged,
+    QueuePause,
     Replayed,
+    Settled,
 )
 from dibs.brokers.rabbitmq.ledger.journal import Journal
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader
@@ -69,7 +69,7 @@ def of_kind(world: RabbitWorld, kind: type[_E], count: int = 1, *, stream: str =
     """Return the entries of a kind, once there are so many."""
     found: list[_E] = []
 
-    async def read(connection: Connection) -> list[_E]:
+    async def read(connection: AmqpConnection) -> list[_E]:
         batch: Batch = []
         reader = await StreamReader.open(connection, world.stored(stream), start="first", on_batch=batch.extend)
         await reader.reach(await reader.end())
@@ -81,7 +81,7 @@ def of_kind(world: RabbitWorld, kind: type[_E], count: int = 1, *, stream: str =
             found[:] = link.run(read, TIMEOUT, "testing")
         return len(found) >= count
 
-    with closing(Link(parse(world.url), "test")) as link:
+    with closing(AmqpLink(parse(world.url), "test")) as link:
         until(are_there)
     return found
 
@@ -192,7 +192,7 @@ def test_each_outcome_is_recorded_with_its_run(world: RabbitWorld) -> None:
     )
     consumer.close()
 
-    found = {entry.id: entry for entry in of_kind(world, Ended, 4)}
+    found = {entry.id: entry for entry in of_kind(world, Settled, 4)}
     assert {entry.outcome for entry in found.values()} == {"done", "retry", "dead", "cancelled"}
     assert found[done.id].result == b"1"
     assert (found[done.id].started, found[done.id].ended, found[done.id].log) == (run.started, run.ended, ["so far"])
@@ -211,7 +211,7 @@ def test_what_came_of_a_private_job_is_not_recorded(world: RabbitWorld) -> None:
     consumer.note([(by_id[done.id], Note(Progress(1, 2), ["card 4711"]))])
     consumer.settle([(by_id[done.id], Done(b"4711", None, run)), (by_id[dead.id], Dead("failed", "4711", run=run))])
 
-    ended = of_kind(world, Ended, 2)
+    ended = of_kind(world, Settled, 2)
     assert {(entry.result, entry.error, tuple(entry.log)) for entry in ended} == {(None, None, ())}
     assert [note.log for note in of_kind(world, Noted)] == [None]
 
@@ -250,7 +250,7 @@ def test_a_run_is_recorded_once_it_has_gone_on_for_a_while(world: RabbitWorld) -
     assert (first.task, first.queue, first.attempt) == ("t", "a", 1)
     assert first.started == shown.executors[0].running[0].since <= first.at - 1000
     consumer.settle([(by_id[long.id], Done())])
-    assert first.worker == next(ended.worker for ended in of_kind(world, Ended, 2) if ended.id == long.id)
+    assert first.worker == next(ended.worker for ended in of_kind(world, Settled, 2) if ended.id == long.id)
 
 
 def test_replay_drop_and_purge_are_recorded(world: RabbitWorld) -> None:
@@ -301,7 +301,7 @@ def test_one_job_goes_with_its_record_in_one_write(world: RabbitWorld, monkeypat
     of_kind(world, Enqueued)
     monkeypatch.setattr(journal, "_COMPANY", 0.0)  # so that the one before was long ago
     calls = Calls()
-    calls.spy(monkeypatch, Connection, "write", lambda _, frames: frames.count(b"\x00\x3c\x00\x28"))
+    calls.spy(monkeypatch, AmqpConnection, "write", lambda _, frames: frames.count(b"\x00\x3c\x00\x28"))
 
     broker.send([job("a")])
 
@@ -317,7 +317,7 @@ def test_jobs_that_are_handed_over_one_by_one_share_a_record_that_is_there_for_w
     monkeypatch.setattr(journal, "_COMPANY", 3600.0)
     messages = [job("a", enqueued=now_ms()) for _ in range(20)]
     calls = Calls()
-    calls.spy(monkeypatch, Connection, "write", lambda _, frames: frames.count(b"\x00\x3c\x00\x28"))
+    calls.spy(monkeypatch, AmqpConnection, "write", lambda _, frames: frames.count(b"\x00\x3c\x00\x28"))
 
     for message in messages:
         broker.send([message])
@@ -360,7 +360,7 @@ def test_threads_that_hand_over_together_share_one_wake_up_and_one_write(
     assert isinstance(broker, RabbitBroker)
     publisher = broker._producer()
     calls = Calls()
-    calls.spy(monkeypatch, Connection, "write", lambda _, frames: frames.count(b"\x00\x3c\x00\x28"))
+    calls.spy(monkeypatch, AmqpConnection, "write", lambda _, frames: frames.count(b"\x00\x3c\x00\x28"))
     wakes: list[None] = []
     wake = publisher._inbox._tell
     monkeypatch.setattr(publisher._inbox, "_tell", lambda: wakes.append(wake()))
@@ -414,12 +414,16 @@ def test_a_confirm_is_read_without_asking_the_socket_for_more(
 
 
 def test_entries_that_are_gathered_are_all_there_however_many_came_together() -> None:
-    bodies = [entries.encode([Pause(f"{number}-{n}", True, 0) for n in range(number)]) for number in range(1, 40)]
+    bodies = [
+        entries.encode([QueuePause(f"{number}-{n}", True, 0) for n in range(number)]) for number in range(1, 40)
+    ]
 
     gathered = entries.gather(bodies)
 
     assert len(gathered) < len(bodies)
-    found = sorted(entry.queue for body in gathered for entry in entries.decode(body) if isinstance(entry, Pause))
+    found = sorted(
+        entry.queue for body in gathered for entry in entries.decode(body) if isinstance(entry, QueuePause)
+    )
     assert found == sorted(f"{number}-{n}" for number in range(1, 40) for n in range(number))
 
 
@@ -431,7 +435,7 @@ def test_a_thousand_jobs_take_ten_records_and_no_write_more(
     of_kind(world, Enqueued)
     monkeypatch.setattr(journal, "_COMPANY", 0.0)  # so that the one before was long ago
     calls = Calls()
-    calls.spy(monkeypatch, Connection, "write", lambda _, frames: frames.count(b"\x00\x3c\x00\x28"))
+    calls.spy(monkeypatch, AmqpConnection, "write", lambda _, frames: frames.count(b"\x00\x3c\x00\x28"))
 
     broker.send([job("a") for _ in range(1000)])
 
@@ -491,7 +495,7 @@ def test_long_results_are_split_over_records(world: RabbitWorld, monkeypatch: py
 
     assert len(calls.of("write")) == 4
     assert max(calls.of("write")) < 210_000
-    assert len(of_kind(world, Ended, 4)) == 4
+    assert len(of_kind(world, Settled, 4)) == 4
 
 
 # That it never stands in the way
@@ -540,7 +544,7 @@ def test_jobs_go_on_and_the_stream_is_made_again_when_it_is_deleted(world: Rabbi
     assert receive_nothing(other)
     wait_for_confirms(broker)
     assert is_settled(world)
-    assert {entry.id for entry in of_kind(world, Ended)} == by_id.keys()
+    assert {entry.id for entry in of_kind(world, Settled)} == by_id.keys()
     assert [entry.queue for entry in of_kind(world, Enqueued)][-1] == "b"
 
 
@@ -557,7 +561,7 @@ def test_jobs_go_on_during_an_alarm_and_are_recorded_behind_it(world: RabbitWorl
         consumer.close()
         assert is_settled(world)
 
-    assert sorted(entry.result or b"" for entry in of_kind(world, Ended, 3)) == [b"1", b"2", b"3"]
+    assert sorted(entry.result or b"" for entry in of_kind(world, Settled, 3)) == [b"1", b"2", b"3"]
 
 
 def test_what_is_not_confirmed_in_time_is_let_go_of_and_told_once(
@@ -575,15 +579,15 @@ def test_what_is_not_confirmed_in_time_is_let_go_of_and_told_once(
 
     assert is_settled(world)
     assert sum("without it" in record.getMessage() for record in caplog.records) == 1
-    assert len(of_kind(world, Ended, 3)) == 3  # it was stored; nobody heard
+    assert len(of_kind(world, Settled, 3)) == 3  # it was stored; nobody heard
 
 
 def test_records_share_a_timer_and_each_has_its_whole_timeout(world, monkeypatch):
     delays = []
     monkeypatch.setattr(outcomes, "_TIMEOUT", 3600.0)
-    watch = outcomes.OutcomeWriter._watch
+    watch = outcomes.OutcomeBatcher._watch
     monkeypatch.setattr(
-        outcomes.OutcomeWriter, "_watch", lambda own, delay: delays.append(delay) or watch(own, delay)
+        outcomes.OutcomeBatcher, "_watch", lambda own, delay: delays.append(delay) or watch(own, delay)
     )
     consumer, by_id = held(world.open(), job("a"), job("a"))
     confirmed, unconfirmed = by_id.values()
@@ -668,7 +672,7 @@ def test_what_is_lost_before_its_record_is_confirmed_is_recorded_once_and_settle
     consumer.close()
 
     assert is_settled(world)
-    assert [entry.result for entry in of_kind(world, Ended)] == [b"1"]
+    assert [entry.result for entry in of_kind(world, Settled)] == [b"1"]
 
 
 @pytest.mark.everyday
@@ -697,7 +701,7 @@ def test_records_are_kept_within_bounds_and_what_is_missing_is_counted(
     until(lambda: bool(lost()))
     (missing,) = lost()
     assert missing > 0
-    assert len(of_kind(world, Ended, 20 - missing)) == 20 - missing
+    assert len(of_kind(world, Settled, 20 - missing)) == 20 - missing
 
 
 @pytest.mark.everyday
@@ -732,7 +736,7 @@ def test_a_record_that_is_too_large_for_the_server_holds_up_no_other(world: Rabb
         consumer.close()
 
         assert is_settled(world)
-        assert [entry.result for entry in of_kind(world, Ended)] == [None, b"2"]
+        assert [entry.result for entry in of_kind(world, Settled)] == [None, b"2"]
 
 
 def test_a_program_that_ends_at_once_is_in_the_ledger(world: RabbitWorld) -> None:
@@ -807,7 +811,7 @@ def test_a_producer_and_a_worker_have_a_ledger_with_the_rights_that_the_guide_na
         consumer.close()
         broker.close()
 
-    assert {entry.id for entry in of_kind(world, Ended, 2)} == {delivery.message.id for delivery in got}
+    assert {entry.id for entry in of_kind(world, Settled, 2)} == {delivery.message.id for delivery in got}
     assert message.id in {entry.id for entry in of_kind(world, Enqueued, 2)}
     assert not [record for record in caplog.records if "Grant the documented" in record.getMessage()]
 
@@ -837,7 +841,7 @@ def test_an_operator_can_ask_and_steer_with_the_rights_that_the_guide_names(
         assert [info.name for info in operator.queues(["a"]) if info.name == "a"] == ["a"]
         operator.close()
 
-    assert {entry.queue for entry in of_kind(world, Pause, stream="dibs.control")} == {"b"}
+    assert {entry.queue for entry in of_kind(world, QueuePause, stream="dibs.control")} == {"b"}
     assert not [record for record in caplog.records if "Grant the documented" in record.getMessage()]
 
 
@@ -871,7 +875,7 @@ def test_whoever_waits_is_told_with_one_message_for_each_batch(world: RabbitWorl
             return told[-1] != b""
 
         until(is_told)
-        ended = [entry for entry in entries.decode(told[-1]) if isinstance(entry, Ended)]
+        ended = [entry for entry in entries.decode(told[-1]) if isinstance(entry, Settled)]
         assert {entry.id for entry in ended} == {waited.id, cancelled.id}
         assert channel.basic_get(reply)[0] is None
     consumer.close()
@@ -985,7 +989,7 @@ def test_orders_are_heeded_though_their_stream_was_deleted_under_a_consumer(
     until(lambda: consumer._receiver._subscriptions["a"].is_paused)  # only after the whole stream was read
     broker.send([job("a")])
     assert receive_nothing(consumer)
-    assert [entry.queue for entry in of_kind(world, Pause, stream="dibs.control")] == ["a"]
+    assert [entry.queue for entry in of_kind(world, QueuePause, stream="dibs.control")] == ["a"]
 
 
 @pytest.mark.long
@@ -1141,7 +1145,7 @@ def test_outcomes_that_follow_each_other_share_records_and_what_the_server_waits
 def test_what_is_over_and_not_yet_recorded_makes_nobody_ask_for_more_than_there_is_room_for(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(outcomes.OutcomeWriter, "add", lambda *_: None)
+    monkeypatch.setattr(outcomes.OutcomeBatcher, "add", lambda *_: None)
     broker = world.open()
     broker.send([job("a") for _ in range(20)])
     consumer = broker.consume(["a"], limit=10)
@@ -1156,5 +1160,5 @@ def test_what_is_over_and_not_yet_recorded_makes_nobody_ask_for_more_than_there_
     assert consumer._receiver.capacity == 2
 
 
-async def _nothing(_connection: Connection) -> None:
+async def _nothing(_connection: AmqpConnection) -> None:
     """Stand behind what was posted before."""

@@ -17,7 +17,7 @@ import pytest
 
 from dibs.brokers.contract import Broker
 from dibs.brokers.rabbitmq.ledger import entries, ledger
-from dibs.brokers.rabbitmq.ledger.entries import Ended, Enqueued
+from dibs.brokers.rabbitmq.ledger.entries import Enqueued, Settled
 from dibs.brokers.rabbitmq.ledger.index import index
 from dibs.brokers.rabbitmq.ledger.index.index import Index
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader
@@ -355,7 +355,7 @@ def test_what_was_kept_for_long_enough_is_forgotten_though_nothing_more_is_recor
     broker = world.open()
     broker.ledger.refresh()
     job, at = handed_over(), now_ms()
-    write(world, [job, Ended(job.id, "a", "t", at, "done", at, "host:1", 1, 0, _HOUR, False, at, at)])
+    write(world, [job, Settled(job.id, "a", "t", at, "done", at, "host:1", 1, 0, _HOUR, False, at, at)])
     assert ids(broker) == {job.id}
 
     monkeypatch.setattr(index, "now_ms", lambda: at + 2 * _HOUR)

@@ -16,7 +16,7 @@ from pika import exceptions
 from dibs.brokers import connect
 from dibs.brokers.contract import Consumer, Queue
 from dibs.brokers.rabbitmq.amqp.channel import Channel
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.queues.consumer import renewal
 from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
@@ -399,7 +399,7 @@ def test_a_connection_that_is_lost_as_a_lease_ends_comes_back(world: RabbitWorld
     assert isinstance(consumer, RabbitConsumer)
     receiver = consumer._receiver
 
-    async def lose(connection: Connection) -> None:
+    async def lose(connection: AmqpConnection) -> None:
         channel = await Channel.open(connection)
         session = receiver.settlement.open_session(channel, is_lease=True)
         channel.watch(partial(receiver._renewal._on_session_closed, session))

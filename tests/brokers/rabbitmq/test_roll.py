@@ -12,7 +12,7 @@ import pytest
 
 from dibs.brokers import connect
 from dibs.brokers.rabbitmq.amqp.channel import Channel
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.ledger import presence as roll
 from dibs.brokers.rabbitmq.ledger import replies
 from dibs.brokers.rabbitmq.ledger.presence import Presence
@@ -41,13 +41,13 @@ def world(rabbit_node: Node) -> Iterator[RabbitWorld]:
 def heard(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """How many answers had come to a roll call, with each that came."""
     counts: list[int] = []
-    take = replies._Call.take
+    take = replies._Ping.take
 
-    def counted(self: replies._Call, body: bytes) -> None:
+    def counted(self: replies._Ping, body: bytes) -> None:
         take(self, body)
         counts.append(self.heard)
 
-    monkeypatch.setattr(replies._Call, "take", counted)
+    monkeypatch.setattr(replies._Ping, "take", counted)
     return counts
 
 
@@ -154,7 +154,7 @@ def test_workers_answer_while_the_queue_that_counts_them_does_not(world, monkeyp
 
 
 def test_where_nobody_can_be_counted_all_are_heard(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def pass_over(self: Presence, connection: Connection) -> None:
+    async def pass_over(self: Presence, connection: AmqpConnection) -> None:
         """Be left out of the count."""
 
     monkeypatch.setattr(Presence, "_be_counted", pass_over)

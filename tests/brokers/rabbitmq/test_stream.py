@@ -12,7 +12,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from dibs.brokers.rabbitmq.amqp.channel import Channel
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of, offset_at
 from dibs.errors import BrokerError
 from tests.support.rabbit_node import Node
@@ -62,10 +62,10 @@ def test_a_reader_goes_on_live_while_other_channels_of_its_connection_work(strea
     got: Batch = []
     stream.write(b"first")
 
-    async def begin(connection: Connection) -> StreamReader:
+    async def begin(connection: AmqpConnection) -> StreamReader:
         return await StreamReader.open(connection, stream.name, start="first", on_batch=got.extend)
 
-    async def work(connection: Connection) -> tuple[int, bytes]:
+    async def work(connection: AmqpConnection) -> tuple[int, bytes]:
         channel = await Channel.open(connection)
         queue = (await channel.call(channel.raw.queue_declare, queue="", exclusive=True)).queue
         channel.raw.basic_publish("", queue, b"for the other channel")
@@ -97,7 +97,7 @@ def test_reading_begins_where_the_server_still_has_entries_and_says_what_it_miss
         until(lambda: first() > 100)
         end, got = stream.end(), list[tuple[int, bytes]]()
 
-        async def read(connection: Connection) -> int:
+        async def read(connection: AmqpConnection) -> int:
             reader = await StreamReader.open(connection, stream.name, start=50, on_batch=got.extend)
             await reader.reach(end)
             await reader.close()
@@ -184,7 +184,7 @@ def test_what_was_said_before_a_time_is_passed_over(stream: Stream) -> None:
 def test_a_stream_that_is_deleted_under_its_reader_ends_it(stream: Stream) -> None:
     ended: list[BaseException] = []
 
-    async def begin(connection: Connection) -> StreamReader:
+    async def begin(connection: AmqpConnection) -> StreamReader:
         return await StreamReader.open(
             connection, stream.name, start="first", on_batch=lambda _: None, on_closed=ended.append
         )

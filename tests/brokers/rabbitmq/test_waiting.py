@@ -15,10 +15,10 @@ from dibs.brokers import connect
 from dibs.brokers.contract import Broker
 from dibs.brokers.rabbitmq.broker import RabbitBroker
 from dibs.brokers.rabbitmq.ledger import replies, results
-from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger, _Question
+from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger, _EndLookup
 from dibs.brokers.rabbitmq.ledger.replies import Replies, made_at
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch
-from dibs.brokers.rabbitmq.queues.producer import Producer
+from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.errors import DibsError, LedgerUnavailable
 from dibs.ledger.job_info import Ending
 from dibs.model.message import new_id, now_ms
@@ -244,13 +244,13 @@ def test_a_job_that_ends_while_it_is_replayed_is_over(world: RabbitWorld, monkey
     broker.send([message])
     finish(world, outcome=Dead("failed", "boom", run=a_run()))
     until(lambda: len(broker.dead("a", limit=1)) == 1)
-    publish = Producer.publish
+    publish = RabbitProducer.publish
 
-    def hand_over_to_the_quick(publisher: Producer, batch: PublishBatch, timeout: float) -> None:
+    def hand_over_to_the_quick(publisher: RabbitProducer, batch: PublishBatch, timeout: float) -> None:
         publish(publisher, batch, timeout)
         finish(world)
 
-    monkeypatch.setattr(Producer, "publish", hand_over_to_the_quick)
+    monkeypatch.setattr(RabbitProducer, "publish", hand_over_to_the_quick)
     broker.replay("a")
     monkeypatch.undo()
 
@@ -483,7 +483,7 @@ def test_an_error_of_the_system_is_told_to_those_who_have_no_answer_yet(
     made, answered, unanswered = ledger_of(broker), Future[Ending | None](), Future[Ending | None]()
     monkeypatch.setattr(made, "_replies", fail)
 
-    made._opened.get().asked = [_Question("order-1", answered, False), _Question("order-2", unanswered, False)]
+    made._opened.get().asked = [_EndLookup("order-1", answered, False), _EndLookup("order-2", unanswered, False)]
     made._ask()
 
     assert result(answered) == b"1"

@@ -4,7 +4,7 @@ from typing import Any
 
 import msgspec
 
-from dibs.brokers.rabbitmq.ledger.entries import Ended, Enqueued
+from dibs.brokers.rabbitmq.ledger.entries import Enqueued, Settled
 from dibs.model.message import new_id, now_ms
 
 HOUR = 3_600_000
@@ -24,7 +24,7 @@ def ended(job, outcome, at, **fields):
         "crashes": 0,
         "is_private": False,
     }
-    return Ended(id=job.id, queue="a", task="t", at=at, outcome=outcome, worker="w", attempt=1, **fields)
+    return Settled(id=job.id, queue="a", task="t", at=at, outcome=outcome, worker="w", attempt=1, **fields)
 
 
 def handed_over(job_id: str, *, at: int = NOW, **fields: Any) -> Enqueued:
@@ -33,9 +33,9 @@ def handed_over(job_id: str, *, at: int = NOW, **fields: Any) -> Enqueued:
     return msgspec.structs.replace(plain, **fields)
 
 
-def over(job_id: str, outcome: str = "done", *, at: int = NOW + 5, **fields: Any) -> Ended:
+def over(job_id: str, outcome: str = "done", *, at: int = NOW + 5, **fields: Any) -> Settled:
     """Return the entry for a job that is over."""
-    plain = Ended(
+    plain = Settled(
         job_id, "a", "t", NOW // 1000 * 1000, outcome, at, "host:1", 1, 0, 86_400_000, False, at - 3, at - 1
     )
     return msgspec.structs.replace(plain, **fields)

@@ -10,8 +10,8 @@ from typing import Any, TypeVar
 import pika
 from pika.adapters.blocking_connection import BlockingChannel
 
-from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
+from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of
 from dibs.brokers.url import parse
 from dibs.errors import BrokerError
@@ -29,7 +29,7 @@ class Stream:
         self._node = node
         self._stranger = pika.BlockingConnection(pika.URLParameters(f"{node.url}%2f"))
         self.channel: BlockingChannel = self._stranger.channel()
-        self.link = Link(parse(node.url), "test")
+        self.link = AmqpLink(parse(node.url), "test")
 
     def make(self, **arguments: Any) -> None:
         """Declare it."""
@@ -72,7 +72,7 @@ class Stream:
         name = f'rabbit_misc:r(<<"/">>, queue, <<"{self.name}">>)'
         return f"amqqueue:get_pid(element(2, rabbit_amqqueue:lookup({name})))"
 
-    def run(self, work: Callable[[Connection], Coroutine[Any, Any, _T]]) -> _T:
+    def run(self, work: Callable[[AmqpConnection], Coroutine[Any, Any, _T]]) -> _T:
         """Run on the I/O thread."""
         return self.link.run(work, TIMEOUT, "testing")
 
@@ -84,7 +84,7 @@ class Stream:
         """Return all that is there from some place on."""
         got: Batch = []
 
-        async def read(connection: Connection) -> None:
+        async def read(connection: AmqpConnection) -> None:
             end = await end_of(connection, self.name)
             reader = await StreamReader.open(connection, self.name, start=start, on_batch=got.extend)
             await reader.reach(end)

@@ -18,10 +18,10 @@ from pika import exceptions
 from dibs.brokers.contract import CancelAnswer, Capabilities, PurgeState, Queue, QueueInfo, ignore_batch
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import request
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.probe import TIMEOUT, Probe, ask_each
 from dibs.brokers.rabbitmq.ledger.control import ControlState
-from dibs.brokers.rabbitmq.ledger.entries import Acted, Cancel, Dropped, Entry, Pause, Purged, TaskPause
+from dibs.brokers.rabbitmq.ledger.entries import Acted, Cancel, Dropped, Entry, Purged, QueuePause, TaskPause
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of, enqueued_by
 from dibs.brokers.rabbitmq.queues.topology import FLOWS, GATE, LOST, Names, Topology
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.gate.flows.report import RabbitFlows
     from dibs.brokers.rabbitmq.gate.operations import RabbitGate
     from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
-    from dibs.brokers.rabbitmq.queues.producer import Producer
+    from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
     from dibs.brokers.rabbitmq.schedules.store import RabbitSchedules
     from dibs.ledger.audit import AuditRecord
 
@@ -91,9 +91,9 @@ class RabbitBroker:
         self._capabilities: Capabilities | None = None
         self._pid = PID.get()
         self._lock = PerProcess(threading.RLock)
-        self._open_producer: Producer | None = None
+        self._open_producer: RabbitProducer | None = None
         #: A parent's, kept so that nothing of it is closed.
-        self._inherited: list[Producer | RabbitGate | None] = []
+        self._inherited: list[RabbitProducer | RabbitGate | None] = []
         self._consumers: list[GatedConsumer] = []
         self._open_gate: RabbitGate | None = None
         self._has_sent_gated = False
@@ -275,11 +275,11 @@ class RabbitBroker:
 
     def pause(self, queue: str) -> None:
         """Stop all workers from taking this queue's jobs. See `Broker.pause`."""
-        self._order([Pause(queue, True, now_ms())], f"pausing {queue!r}")
+        self._order([QueuePause(queue, True, now_ms())], f"pausing {queue!r}")
 
     def resume(self, queue: str) -> None:
         """End a pause. See `Broker.resume`."""
-        self._order([Pause(queue, False, now_ms())], f"resuming {queue!r}")
+        self._order([QueuePause(queue, False, now_ms())], f"resuming {queue!r}")
 
     def pause_task(self, pause: PausedTask) -> None:
         self._order([TaskPause(pause.task, True, pause.since, pause.until)], f"pausing task {pause.task!r}")
@@ -438,13 +438,13 @@ class RabbitBroker:
             self._open_producer.close()
             self._open_producer = None
 
-    def _producer(self) -> Producer:
+    def _producer(self) -> RabbitProducer:
         """Return this process's producer, made at its first use."""
         with self._own_lock():
             if self._open_producer is None or not self._open_producer.link.is_alive:
-                from dibs.brokers.rabbitmq.queues.producer import Producer  # noqa: PLC0415
+                from dibs.brokers.rabbitmq.queues.producer import RabbitProducer  # noqa: PLC0415
 
-                self._open_producer = Producer(self._address, self._new_topology(), self._streams)
+                self._open_producer = RabbitProducer(self._address, self._new_topology(), self._streams)
                 close_with(self, self._open_producer)
                 self._following = None  # it ran on the previous producer's thread
             return self._open_producer
@@ -537,7 +537,7 @@ class RabbitBroker:
     def _purge(self, queue: str, name: str) -> int:
         return self._producer().link.run(partial(_purge, name=name, queue=queue), self._timeout, f"purging {name}")
 
-    def _check_sizes(self, batch: PublishBatch, producer: Producer) -> None:
+    def _check_sizes(self, batch: PublishBatch, producer: RabbitProducer) -> None:
         """Reject oversized messages. The server would close the channel that all threads share."""
         limit = producer.body_bytes or _BODY_BYTES
         if batch.largest_bytes > limit:
@@ -553,7 +553,7 @@ class RabbitBroker:
             )
         self._producer().order(wanted, self._timeout, doing)
 
-    async def _paused(self, connection: Connection) -> frozenset[str]:
+    async def _paused(self, connection: AmqpConnection) -> frozenset[str]:
         """Return the paused queues. An unavailable control stream must not keep the queues from being counted."""
         if self._following is None or self._following.done():
             self._following = asyncio.create_task(self._control.follow(connection))
@@ -563,7 +563,7 @@ class RabbitBroker:
             await asyncio.wait([following], timeout=0.8 * self._timeout)
         return self._control.paused
 
-    async def _declare(self, topology: Topology, queues: Sequence[str], connection: Connection) -> None:
+    async def _declare(self, topology: Topology, queues: Sequence[str], connection: AmqpConnection) -> None:
         """Declare queues. One that fails is declared again when it is used, and only that use gets the error."""
         answers = await ask_each(queues, lambda queue: topology.ensure(connection, [queue]))
         refusals = [error for error in answers.values() if error and not isinstance(error, BrokerUnavailable)]
@@ -572,7 +572,7 @@ class RabbitBroker:
         self._log_unavailable(answers)
 
     async def _count(
-        self, probe: Probe, queues: Sequence[str], connection: Connection
+        self, probe: Probe, queues: Sequence[str], connection: AmqpConnection
     ) -> dict[str, tuple[int, int, int]]:
         """Return the numbers of ready messages, consumers and dead letters of each queue that exists and answers."""
         stored = {queue: self._names.stored(queue) for queue in queues if queue != LOST}
@@ -604,7 +604,7 @@ class RabbitBroker:
                 _log.warning("A queue is unavailable. queue=%s error=%s", queue, errors.text_of(answer))
 
 
-async def _purge(connection: Connection, name: str, queue: str) -> int:
+async def _purge(connection: AmqpConnection, name: str, queue: str) -> int:
     try:
         purged = await request(connection, "queue_purge", queue=name)
     except exceptions.ChannelClosedByBroker as error:
@@ -614,7 +614,7 @@ async def _purge(connection: Connection, name: str, queue: str) -> int:
     return int(purged.message_count)
 
 
-async def _version_of(connection: Connection) -> str:
+async def _version_of(connection: AmqpConnection) -> str:
     return connection.version
 
 

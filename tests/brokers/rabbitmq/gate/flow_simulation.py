@@ -5,7 +5,7 @@ import json
 from msgspec.structs import replace
 
 from dibs.brokers.flows import records
-from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Ended, Replayed
+from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Replayed, Settled
 from dibs.brokers.rabbitmq.ledger.history.job import JobHistory
 from dibs.brokers.rabbitmq.ledger.history.outcomes import ENDS
 from dibs.brokers.rabbitmq.queues.consumer import flow_outcomes
@@ -98,8 +98,8 @@ class FlowServer(Server):
         for entry in self.ledger:
             if isinstance(entry, Replayed) and job_id in entry.ids:
                 history.add_replayed(entry.at, entry.queue)
-            elif isinstance(entry, Awaiting | Ended) and entry.id == job_id:
-                history.add_ended(entry) if isinstance(entry, Ended) else history.add_awaiting(entry)
+            elif isinstance(entry, Awaiting | Settled) and entry.id == job_id:
+                history.add_ended(entry) if isinstance(entry, Settled) else history.add_awaiting(entry)
         history.apply_changes()
         statuses = {state: outcome for outcome, state in ENDS.items()}
         return "pending" if history.is_pending else statuses.get(history.outcomes.state, "ready")

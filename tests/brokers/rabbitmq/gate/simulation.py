@@ -123,7 +123,7 @@ class Server:
         self.ledger, self.answers, self.starts, self.done = [], [], [], []
         self.numbers = itertools.count(1)
         self.now = 1_000_000
-        self.backlog = backlog.GatedJobs()
+        self.backlog = backlog.GateBacklog()
         self.replace_owner()
 
     @property
@@ -153,7 +153,7 @@ class Server:
         self.jobs.requeue()
         self.reports.requeue()
         self.backlog.close()
-        self.backlog = backlog.GatedJobs()
+        self.backlog = backlog.GateBacklog()
         self.owner = LeaderState(self.backlog, self.control, worker="owner", max_silence=MAX_SILENCE)
 
     def step(self, crash_after=None):

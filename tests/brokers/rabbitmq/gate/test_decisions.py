@@ -6,16 +6,16 @@ from types import SimpleNamespace
 import pytest
 
 from dibs.brokers.rabbitmq.gate.decisions.barriers import Markers, Orphans
-from dibs.brokers.rabbitmq.gate.decisions.cancelling import Canceller
+from dibs.brokers.rabbitmq.gate.decisions.cancelling import GateCanceller
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.debouncing import Debouncer
 from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
 from dibs.brokers.rabbitmq.gate.decisions.merging import Merger
 from dibs.brokers.rabbitmq.gate.decisions.renewals import RENEW_AFTER, Renewals
-from dibs.brokers.rabbitmq.gate.decisions.reports import Reports
-from dibs.brokers.rabbitmq.gate.decisions.step import Step
+from dibs.brokers.rabbitmq.gate.decisions.reports import ReportHandler
+from dibs.brokers.rabbitmq.gate.decisions.step import LeaderStep
 from dibs.brokers.rabbitmq.gate.decisions.takeover import RESIGN_AFTER, Takeover
-from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJobs
+from dibs.brokers.rabbitmq.gate.leader.backlog import GateBacklog
 from dibs.brokers.rabbitmq.gate.leader.waitlist import Waitlist
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry
 from dibs.brokers.rabbitmq.gate.protocol import CancelNotice, Gone, Marker
@@ -31,7 +31,7 @@ LIMITED, UNIQUE = Keys(limit="api"), Keys(unique="aa")
 
 @pytest.fixture
 def step():
-    return Step()
+    return LeaderStep()
 
 
 @pytest.fixture
@@ -50,7 +50,7 @@ def markers(flows, step):
 def lineup(markers, step):
     waitlist = Waitlist(lambda *_: 0)
     registry = WorkerRegistry(waitlist, max_silence=60)
-    with closing(GatedJobs()) as backlog:
+    with closing(GateBacklog()) as backlog:
         yield Lineup(backlog, waitlist, registry, ControlState(None, bool), markers, step)
 
 
@@ -78,8 +78,8 @@ def test_a_step_that_was_taken_gets_no_later_effects(step):
 
     taken = step.take()
 
-    assert taken == Step(acknowledged=["a"], next_at=NOW, drops_copies=True)
-    assert step == Step()
+    assert taken == LeaderStep(acknowledged=["a"], next_at=NOW, drops_copies=True)
+    assert step == LeaderStep()
 
 
 def test_deferred_work_waits_for_its_own_marker_and_for_the_log(markers, flows, step):
@@ -174,7 +174,7 @@ def test_a_debounced_call_is_newer_than_its_key_unless_a_former_owner_saw_it(
 
 
 def test_a_cancel_notice_spares_a_job_that_arrived_after_it(lineup, flows, step):
-    canceller = Canceller(lineup, flows, worker="owner")
+    canceller = GateCanceller(lineup, flows, worker="owner")
     add(lineup, "earlier")
     add(lineup, "later", is_admitted=False)
 
@@ -186,7 +186,7 @@ def test_a_cancel_notice_spares_a_job_that_arrived_after_it(lineup, flows, step)
 
 
 def test_a_cancel_of_a_merged_call_reaches_its_job(lineup, flows):
-    merger = Merger(lineup, None, Canceller(lineup, flows, worker="owner"), Covers(lineup, None, flows))
+    merger = Merger(lineup, None, GateCanceller(lineup, flows, worker="owner"), Covers(lineup, None, flows))
     merger.arrivals += [add(lineup, name, UNIQUE, is_admitted=False) for name in ("job", "call")]
     merger.admit(NOW)
     assert [job.message.id for job in lineup.backlog.jobs.values()] == ["job"]
@@ -221,7 +221,7 @@ def test_the_returns_of_an_unread_job_are_stored_when_it_arrives(lineup, flows, 
 
 
 def test_a_spent_report_is_acknowledged_two_ticks_after_the_takeover(lineup, takeover, step):
-    reports = Reports(lineup, SimpleNamespace(has_unapplied_pauses=False), takeover, None, None, None, None)
+    reports = ReportHandler(lineup, SimpleNamespace(has_unapplied_pauses=False), takeover, None, None, None, None)
     reports.on_gone(Gone("inbox"), "receipt")
     acknowledged = []
 

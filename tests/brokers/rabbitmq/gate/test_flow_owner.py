@@ -12,7 +12,7 @@ from dibs.brokers.rabbitmq.gate.flows import reader as flow_reader
 from dibs.brokers.rabbitmq.gate.flows import releases as flow_releases
 from dibs.brokers.rabbitmq.gate.flows import state as flow_state
 from dibs.brokers.rabbitmq.gate.protocol import LogPart, Marker
-from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Dropped, Ended
+from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Dropped, Settled
 from dibs.ledger.job_info import Progress
 from dibs.model.flows import problem_of
 from dibs.model.keys import with_keys
@@ -363,7 +363,7 @@ def test_nested_fan_outs_end_without_a_worker(server):
     server.replace_owner()
     server.run()
 
-    results = [each.result for each in server.ledger if isinstance(each, Ended) and each.id == "0"]
+    results = [each.result for each in server.ledger if isinstance(each, Settled) and each.id == "0"]
     assert results == [b"[" * 250 + b"7" + b"]" * 250]
 
 

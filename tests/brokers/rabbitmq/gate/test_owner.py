@@ -12,7 +12,7 @@ from dibs.brokers.rabbitmq.gate.decisions import lineup, renewals, takeover
 from dibs.brokers.rabbitmq.gate.leader import backlog
 from dibs.brokers.rabbitmq.gate.leader.intake import Intake
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry
-from dibs.brokers.rabbitmq.gate.protocol import Order
+from dibs.brokers.rabbitmq.gate.protocol import WorkOrder
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.queues.gate_stamp import new_stamp
 from dibs.errors import BrokerUnavailable
@@ -310,7 +310,7 @@ def test_a_silent_worker_is_gone_even_if_a_cluster_keeps_its_inbox(server, holde
 
 
 def test_an_owner_resigns_if_a_worker_has_seen_a_higher_term(server, holder):
-    holder.inbox.append(Order((7, 1)))
+    holder.inbox.append(WorkOrder((7, 1)))
 
     with pytest.raises(BrokerUnavailable, match="later owner"):
         server.run()

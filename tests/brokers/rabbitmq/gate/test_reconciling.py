@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from dibs.brokers.rabbitmq.gate.decisions import reconciling
 from dibs.brokers.rabbitmq.gate.flows import releases as flow_releases
-from dibs.brokers.rabbitmq.gate.protocol import PlainAnswer, Question, Revised, Revision
+from dibs.brokers.rabbitmq.gate.protocol import PlainAnswer, Question, RevisedJobs, Revision
 from dibs.brokers.rabbitmq.ledger.entries import Reconciled
 from dibs.brokers.rabbitmq.queues.gate_stamp import Stamp
 from dibs.model.diagnostics import Unreconciled
@@ -45,7 +45,9 @@ class Deployed(FlowWorker):
         for order in map(transmit, self.inbox if self.answers else ()):
             if order.batch:
                 send(
-                    transmit(Revised(inbox, "task", {token: self.revise(job) for token, job in order.batch.items()}))
+                    transmit(
+                        RevisedJobs(inbox, "task", {token: self.revise(job) for token, job in order.batch.items()})
+                    )
                 )
             if order.plain_question:
                 send(PlainAnswer(inbox, order.plain_question.round, ["task"], ["task"] * self.has_plain))

@@ -20,7 +20,7 @@ from dibs.brokers.rabbitmq.admin import verbatim
 from dibs.brokers.rabbitmq.admin.browser import Browsed, Receipt
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope, reach_queue
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.queues.topology import LEVELS, Names, splits_levels
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError
@@ -50,7 +50,7 @@ class Copier:
         self._above: defaultdict[Channel, set[int]] = defaultdict(set)
 
     @classmethod
-    async def open(cls, connection: Connection, names: Names, queue: str) -> Copier:
+    async def open(cls, connection: AmqpConnection, names: Names, queue: str) -> Copier:
         """Check that copies can be published. `queue` is the name in the server.
 
         Raises:
@@ -98,7 +98,7 @@ class Copier:
                 self._floors[channel] += 1
                 above.remove(self._floors[channel])
 
-    async def replace_batch(self, _: Connection) -> bool:
+    async def replace_batch(self, _: AmqpConnection) -> bool:
         """Replace the next messages by their copies, after the last `add`. Return False if there were none.
 
         Raises:
@@ -138,7 +138,7 @@ class Copier:
         await reach_queue(channel, self._queue)
 
 
-async def _can_publish(connection: Connection, exchange: str) -> bool:
+async def _can_publish(connection: AmqpConnection, exchange: str) -> bool:
     """Publish in a transaction that is rolled back. Return False if the server blocks publishers."""
     channel = await Channel.open(connection)
     await channel.call(channel.raw.tx_select)

@@ -13,7 +13,7 @@ from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, Replayed
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.flow_batch import drop_batch, replay_batch
-from dibs.brokers.rabbitmq.queues.producer import Producer
+from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.model.message import Message, now_ms
 from dibs.model.selection import Selection
@@ -27,7 +27,7 @@ class DeadQueue:
         self,
         scan: Callable[..., DeadScan],
         names: Names,
-        producer: Callable[[], Producer],
+        producer: Callable[[], RabbitProducer],
         record: Callable[[Entry], None],
         control: ControlState | None,
         timeout: float,

@@ -28,8 +28,8 @@ from dibs.brokers.rabbitmq.admin.browser import Browsed, Browser, Receipt, reque
 from dibs.brokers.rabbitmq.admin.copier import Copier
 from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, MAX_PREFETCH, Channel, request
-from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
+from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.brokers.rabbitmq.amqp.probe import Probe
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.topology import Names, counts_requeues
@@ -88,7 +88,7 @@ class DeadScan(contextlib.AbstractContextManager["DeadScan"]):
         self._seen: set[bytes] = set()
         self._has_unconfirmed_deletions = False
         self._copier: Copier | None = None
-        self._link = Link(address, "dead-letters")
+        self._link = AmqpLink(address, "dead-letters")
         try:
             self._link.run(self._open, timeout, self._doing)
             if may_declare:
@@ -206,7 +206,7 @@ class DeadScan(contextlib.AbstractContextManager["DeadScan"]):
 
     # The methods below run on the I/O thread.
 
-    async def _lock(self, connection: Connection) -> None:
+    async def _lock(self, connection: AmqpConnection) -> None:
         """Wait for other scans. The lock is an exclusive queue, which disappears with its connection."""
         name = self._names.walk(self._queue)
         deadline = asyncio.get_running_loop().time() + self._timeout
@@ -227,17 +227,17 @@ class DeadScan(contextlib.AbstractContextManager["DeadScan"]):
                 )
             await asyncio.sleep(_PAUSE)
 
-    async def _open(self, connection: Connection) -> None:
+    async def _open(self, connection: AmqpConnection) -> None:
         if await Probe().depth(connection, self._name) is None:
             raise UnknownQueue(f"There is no queue {self._queue!r} in {self._link.location}.")
         if counts_requeues(connection):
             self._copier = await Copier.open(connection, self._names, self._name)
         self._channels.append(await Channel.open(connection))
 
-    async def _take(self, _: Connection) -> list[Browsed]:
+    async def _take(self, _: AmqpConnection) -> list[Browsed]:
         return self._pop(_BATCH)
 
-    async def _skip_arrived(self, _: Connection) -> None:
+    async def _skip_arrived(self, _: AmqpConnection) -> None:
         self._pop(len(self._browser.arrived))
 
     def _pop(self, most: int) -> list[Browsed]:
@@ -247,7 +247,7 @@ class DeadScan(contextlib.AbstractContextManager["DeadScan"]):
                 self._copier.add(arrival)
         return batch
 
-    async def _open_window(self, connection: Connection) -> int | None:
+    async def _open_window(self, connection: AmqpConnection) -> int | None:
         """Start a consumer, and return the browser's count at which it is full, or None if no letter is counted."""
         browser = self._browser
         self._channels[-1].check()
@@ -267,17 +267,17 @@ class DeadScan(contextlib.AbstractContextManager["DeadScan"]):
             self._has_emptied = True
         return enough
 
-    async def _poll(self, connection: Connection) -> bool:
+    async def _poll(self, connection: AmqpConnection) -> bool:
         """Fetch one letter, if there is one. It will be requeued ahead of those of its channel's consumers."""
         await self._ensure_unused_channel(connection)
         return await self._browser.poll(self._channels[-1])
 
-    async def _ensure_unused_channel(self, connection: Connection) -> None:
+    async def _ensure_unused_channel(self, connection: AmqpConnection) -> None:
         if not self._is_channel_unused:
             self._channels.append(await Channel.open(connection))
             self._is_channel_unused = True
 
-    async def _fill(self, enough: int, patient_until: float, _: Connection) -> bool:
+    async def _fill(self, enough: int, patient_until: float, _: AmqpConnection) -> bool:
         """Wait for some letters of the window, and return False once it is full or the queue was empty."""
         browser, channel = self._browser, self._channels[-1]
         while browser.count < enough and not await browser.wait(channel, enough - browser.count):
@@ -288,7 +288,7 @@ class DeadScan(contextlib.AbstractContextManager["DeadScan"]):
             return False
         return time.monotonic() < patient_until or await channel.count(self._name) > 0 or await browser.poll(channel)
 
-    async def _close_window(self, enough: int, connection: Connection) -> None:
+    async def _close_window(self, enough: int, connection: AmqpConnection) -> None:
         """Cancel the consumer. It would receive more after each deletion, and disturb the order of the requeue."""
         browser = self._browser
         browser.unsubscribe(self._channels[-1])
@@ -307,10 +307,10 @@ class DeadScan(contextlib.AbstractContextManager["DeadScan"]):
         most = max(_DELETED, count // 50) if self._deletes else max(_DOUBLED, count // 4)
         return max(1, min(count, most, self._browser.fitting(_WINDOW_BYTES), MAX_PREFETCH))
 
-    async def _confirm_deletions(self, channel: Channel, _: Connection) -> None:
+    async def _confirm_deletions(self, channel: Channel, _: AmqpConnection) -> None:
         await self._browser.flush_acknowledgements(channel)
 
-    async def _acknowledge(self, holds: Collection[Receipt], _: Connection) -> None:
+    async def _acknowledge(self, holds: Collection[Receipt], _: AmqpConnection) -> None:
         for channel, tag in holds:
             channel.check()
             channel.raw.basic_ack(tag)
@@ -319,5 +319,5 @@ class DeadScan(contextlib.AbstractContextManager["DeadScan"]):
         for channel in {channel for channel, _ in holds}:
             await channel.round_trip()
 
-    async def _requeue(self, channel: Channel, _: Connection) -> None:
+    async def _requeue(self, channel: Channel, _: AmqpConnection) -> None:
         await requeue_all(channel, self._name)

@@ -19,8 +19,8 @@ from dibs.brokers.contract import Queue
 from dibs.brokers.rabbitmq.admin.browser import requeue_all
 from dibs.brokers.rabbitmq.amqp import codec, errors, login
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope, request
-from dibs.brokers.rabbitmq.amqp.connection import Connection, resolve
-from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection, resolve
+from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.brokers.rabbitmq.amqp.probe import Probe, ask_each, exists
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher
 from dibs.brokers.rabbitmq.ledger.streams import STREAM
@@ -62,7 +62,7 @@ class Diagnosis:
 
     def look(self, timeout: float) -> RabbitDiagnostics:
         """Return the diagnostics. Raises a BrokerError if the server is unreachable or refuses the login."""
-        link = Link(self._address, "doctor")
+        link = AmqpLink(self._address, "doctor")
         try:
             link.run(Channel.open, timeout, "running diagnostics")
             return link.run(self._look, _LONGEST, "running diagnostics")
@@ -71,7 +71,7 @@ class Diagnosis:
 
     # The methods below run on the I/O thread.
 
-    async def _look(self, connection: Connection) -> RabbitDiagnostics:
+    async def _look(self, connection: AmqpConnection) -> RabbitDiagnostics:
         names = self._names
         depths, unavailable = await self._survey(connection)
         has_exchange, has_reply, has_roll = await asyncio.gather(
@@ -105,7 +105,7 @@ class Diagnosis:
             alarm=await _alarm(connection, names.exchange if has_exchange else "amq.direct"),  # last: it may block
         )
 
-    async def _survey(self, connection: Connection) -> tuple[dict[str, int], dict[str, str]]:
+    async def _survey(self, connection: AmqpConnection) -> tuple[dict[str, int], dict[str, str]]:
         """Return the number of messages in each queue that exists, and the error of each one that is unavailable."""
         names = self._names
         asked = [name for queue in self._queues for name in _pair(names, queue)]
@@ -123,7 +123,7 @@ class Diagnosis:
                 depths[name] = answer[0] if isinstance(answer, tuple) else 0
         return depths, unavailable
 
-    async def _compare(self, connection: Connection, queue: Queue, existing: Collection[str]) -> list[Difference]:
+    async def _compare(self, connection: AmqpConnection, queue: Queue, existing: Collection[str]) -> list[Difference]:
         """Redeclare an existing queue and its dead-letter queue, so that the server reports any difference."""
         stored, dead = _pair(self._names, queue)
         found = [await _work_queue_difference(connection, stored, queue.type)]
@@ -132,7 +132,7 @@ class Diagnosis:
         return [each for each in found if each is not None]
 
     async def _denials(
-        self, connection: Connection, there: Sequence[Queue], streams: Sequence[str], exchanges: Sequence[str]
+        self, connection: AmqpConnection, there: Sequence[Queue], streams: Sequence[str], exchanges: Sequence[str]
     ) -> list[Denial]:
         """Return the permissions that workers and roll calls need and this login lacks."""
         names = self._names
@@ -147,7 +147,7 @@ class Diagnosis:
         return [denial for denial in await asyncio.gather(*asked) if denial is not None]
 
     async def _levels(
-        self, connection: Connection, existing: Collection[str], unavailable: Collection[str]
+        self, connection: AmqpConnection, existing: Collection[str], unavailable: Collection[str]
     ) -> tuple[list[str], list[Difference]]:
         """Return the delay levels that are missing, and those with other arguments."""
         levels = [self._names.level(number) for number in range(LEVELS)]
@@ -179,7 +179,7 @@ def _pair(names: Names, queue: Queue) -> tuple[str, str]:
     return names.stored(queue.name), names.dead(queue.name)
 
 
-async def _check_leader(shared: Connection, name: str) -> None:
+async def _check_leader(shared: AmqpConnection, name: str) -> None:
     """Raise `BrokerUnavailable` if a queue that counts no messages and no consumers does so because it has no leader.
 
     Only asking for a message shows that. The server may answer by closing the connection, so this opens its own.
@@ -199,7 +199,7 @@ async def _check_leader(shared: Connection, name: str) -> None:
         await connection.shut_down(_CLOSE_TIMEOUT)
 
 
-async def _try(connection: Connection, method: str, **arguments: Any) -> _Reply:
+async def _try(connection: AmqpConnection, method: str, **arguments: Any) -> _Reply:
     """Call a method on a channel of its own, which the server may close."""
     try:
         await request(connection, method, **arguments)
@@ -208,11 +208,11 @@ async def _try(connection: Connection, method: str, **arguments: Any) -> _Reply:
     return _Reply(0, "")
 
 
-async def _has_exchange(connection: Connection, name: str) -> bool:
+async def _has_exchange(connection: AmqpConnection, name: str) -> bool:
     return (await _try(connection, "exchange_declare", exchange=name, passive=True)).code != errors.NOT_FOUND
 
 
-async def _difference(connection: Connection, name: str, arguments: Mapping[str, Any]) -> Difference | None:
+async def _difference(connection: AmqpConnection, name: str, arguments: Mapping[str, Any]) -> Difference | None:
     reply = await _try(connection, "queue_declare", queue=name, durable=True, arguments=arguments)
     if reply.code != errors.PRECONDITION_FAILED or (said := _DIFFERENCE.search(reply.text)) is None:
         return None  # it matches, or `_denials` reports the missing permission
@@ -222,7 +222,7 @@ async def _difference(connection: Connection, name: str, arguments: Mapping[str,
     return Difference(name=name, argument=argument, wanted=wanted, found=found)
 
 
-async def _work_queue_difference(connection: Connection, name: str, wanted_type: str) -> Difference | None:
+async def _work_queue_difference(connection: AmqpConnection, name: str, wanted_type: str) -> Difference | None:
     """Compare a work queue with the type that the app expects, and find the type that fits it instead."""
     difference = await _difference(connection, name, ARGUMENTS[wanted_type])
     if difference is None:
@@ -233,7 +233,9 @@ async def _work_queue_difference(connection: Connection, name: str, wanted_type:
     return difference
 
 
-async def _stream_difference(connection: Connection, name: str, arguments: Mapping[str, Any]) -> Difference | None:
+async def _stream_difference(
+    connection: AmqpConnection, name: str, arguments: Mapping[str, Any]
+) -> Difference | None:
     """Compare a stream, its type first, because the server reports only one difference."""
     other = await _difference(connection, name, STREAM)
     if other is not None and other.argument == "x-queue-type":
@@ -247,7 +249,7 @@ def _value(text: str) -> str:
     return quoted[1] if quoted else text.strip()
 
 
-async def _denial(connection: Connection, right: Right, name: str) -> Denial | None:
+async def _denial(connection: AmqpConnection, right: Right, name: str) -> Denial | None:
     """Test a permission with a request that has no effect."""
     match right:
         case "configure":
@@ -264,7 +266,7 @@ async def _denial(connection: Connection, right: Right, name: str) -> Denial | N
     return Denial(right=right, name=name) if is_denied else None
 
 
-async def _gate_denials(connection: Connection, names: Names, *, has_log: bool) -> list[Denial]:
+async def _gate_denials(connection: AmqpConnection, names: Names, *, has_log: bool) -> list[Denial]:
     """Return the permissions that the gate needs and this login lacks."""
     queues = [names.gate_jobs, names.gate_reports, *([names.flow_log] if has_log else [])]
     denials = await asyncio.gather(
@@ -275,7 +277,7 @@ async def _gate_denials(connection: Connection, names: Names, *, has_log: bool) 
     return [denial for denial in denials if denial is not None]
 
 
-async def _denial_to_bind(connection: Connection, exchange: str, written: str) -> Denial | None:
+async def _denial_to_bind(connection: AmqpConnection, exchange: str, written: str) -> Denial | None:
     """Test the read permission of an exchange by removing a binding that does not exist."""
     key = os.urandom(8).hex()
     reply = await _try(connection, "exchange_unbind", destination=written, source=exchange, routing_key=key)
@@ -287,7 +289,7 @@ def _ignore(*_: Any) -> None:
     """Take a message that can't come."""
 
 
-async def _alarm(connection: Connection, exchange: str) -> str | None:
+async def _alarm(connection: AmqpConnection, exchange: str) -> str | None:
     """Publish an unroutable message. Return the reason if the server blocks it."""
     said: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
 

@@ -14,7 +14,7 @@ from pika import exceptions
 from dibs.brokers.move_contract import BATCH, BATCH_BYTES
 from dibs.brokers.rabbitmq.admin.browser import Browsed, Browser, requeue_all
 from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, MOST_CONSUMERS, Channel
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 
 #: The prefetch before message sizes are known, and its later limits in messages and bytes.
 _FIRST_AHEAD, _AHEAD, _AHEAD_BYTES = 50, 1000, 16 * 1024 * 1024
@@ -39,7 +39,7 @@ class MoveReader:
         self.is_over = False
 
     @classmethod
-    async def open(cls, connection: Connection, name: str) -> MoveReader | None:
+    async def open(cls, connection: AmqpConnection, name: str) -> MoveReader | None:
         """Start reading a queue. Return None if it does not exist."""
         channel = await Channel.open(connection)
         declared = await channel.look(name)

@@ -13,13 +13,13 @@ import msgspec
 
 from dibs.brokers.move_contract import Arrivals, MoveItem, began
 from dibs.brokers.rabbitmq.amqp.channel import Envelope
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.probe import exists
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of
-from dibs.brokers.rabbitmq.queues.producer import Producer
+from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import BrokerError, BrokerUnavailable, MessageTooLarge, UsageError
 from dibs.model import sizes
@@ -41,10 +41,10 @@ class RabbitSink:
         self,
         address: Address,
         names: Names,
-        producer: Callable[[], Producer],
+        producer: Callable[[], RabbitProducer],
         *,
         send: Callable[[Sequence[Message]], None],
-        check: Callable[[PublishBatch, Producer], None],
+        check: Callable[[PublishBatch, RabbitProducer], None],
         has_ledger: bool,
         timeout: float,
     ) -> None:
@@ -158,7 +158,7 @@ class MoveReceipts:
         #: The ids of the jobs that arrived.
         self.found: set[str] = set()
 
-    async def search(self, connection: Connection, name: str) -> None:
+    async def search(self, connection: AmqpConnection, name: str) -> None:
         """Read the stream from the start of the earliest move. Raises as `StreamReader.open` does."""
         if not self._marks:
             return
@@ -174,7 +174,7 @@ class MoveReceipts:
                     case entries.Moved(ids, mark) if mark in self._marks:
                         self._begun.add(mark)
                         self.found |= {each for each in ids if self._has(each, mark)}
-                    case entries.Ended(id=job) if job in self._wanted:
+                    case entries.Settled(id=job) if job in self._wanted:
                         # The job ran after the move. A late entry of an earlier run has a lower attempt.
                         piece = self._wanted[job]
                         if piece.mark in self._begun and entry.attempt >= piece.message.attempt:

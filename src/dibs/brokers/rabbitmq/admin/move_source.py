@@ -22,8 +22,8 @@ from dibs.brokers.rabbitmq.admin.copier import Copier
 from dibs.brokers.rabbitmq.admin.move_reader import MoveReader
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, request
-from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
+from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.brokers.rabbitmq.amqp.probe import exists
 from dibs.brokers.rabbitmq.gate.drainer import Drainer
 from dibs.brokers.rabbitmq.gate.flows.report import RabbitFlows
@@ -87,7 +87,7 @@ class RabbitSource:
         self._may_declare = may_declare
         self._timeout = timeout
         self._address = address
-        self._link = Link(address, "mover")
+        self._link = AmqpLink(address, "mover")
         self._reader: MoveReader | None = None
         #: The current reader's messages that the target refused, or that stay with their flow.
         self._refused: list[Browsed] = []
@@ -251,7 +251,7 @@ class RabbitSource:
             raise
         return True
 
-    def _run(self, work: Callable[[Connection], Coroutine[Any, Any, _T]]) -> _T:
+    def _run(self, work: Callable[[AmqpConnection], Coroutine[Any, Any, _T]]) -> _T:
         return self._link.run(work, self._timeout, "moving jobs")
 
 
@@ -284,7 +284,7 @@ def _find_flaw(headers: Mapping[str, Any]) -> str | None:
     return None
 
 
-async def _existing(connection: Connection, names: Sequence[str]) -> list[str]:
+async def _existing(connection: AmqpConnection, names: Sequence[str]) -> list[str]:
     """Return those of these queues that exist, up to the first that does not: the server logs each as an error."""
     found = []
     for name in names:

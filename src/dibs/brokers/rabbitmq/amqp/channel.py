@@ -14,7 +14,7 @@ from pika import exceptions, spec
 from pika.channel import Channel as PikaChannel
 
 from dibs.brokers.rabbitmq.amqp import codec, errors
-from dibs.brokers.rabbitmq.amqp.connection import Connection, resolve
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection, resolve
 
 #: The largest prefetch that AMQP can express.
 MAX_PREFETCH = 65535
@@ -39,7 +39,7 @@ class Envelope(msgspec.Struct, frozen=True):
 class Channel:
     """One AMQP channel."""
 
-    def __init__(self, connection: Connection, raw: PikaChannel) -> None:
+    def __init__(self, connection: AmqpConnection, raw: PikaChannel) -> None:
         self.connection = connection
         #: pika's channel, for `call` and for methods without an answer.
         self.raw = raw
@@ -50,7 +50,7 @@ class Channel:
         raw.add_on_close_callback(self._on_close)
 
     @classmethod
-    async def open(cls, connection: Connection) -> Channel:
+    async def open(cls, connection: AmqpConnection) -> Channel:
         """Open a channel on `connection`."""
         if connection.reason is not None:  # pika's error would not name the cause
             raise exceptions.ConnectionWrongStateError(errors.text_of(connection.reason))
@@ -182,7 +182,7 @@ async def reach_queue(channel: Channel, queue: str) -> None:
         await channel.look(queue)
 
 
-async def request(connection: Connection, method: str, **arguments: Any) -> Any:
+async def request(connection: AmqpConnection, method: str, **arguments: Any) -> Any:
     """Call a method of pika's channel on a temporary channel, and return the server's answer.
 
     Raises:

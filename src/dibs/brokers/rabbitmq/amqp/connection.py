@@ -65,7 +65,7 @@ class _Connector(AMQPConnector):
     This happens if IPv6 is off or too many files are open. pika's connector would never call back.
     """
 
-    def __init__(self, connection: Connection, services: Any) -> None:
+    def __init__(self, connection: AmqpConnection, services: Any) -> None:
         super().__init__(lambda _: _StreamingProtocolShim(connection), services)
         self._connection = connection
 
@@ -81,7 +81,7 @@ class _Connector(AMQPConnector):
             )
 
 
-class Connection(AsyncioConnection):
+class AmqpConnection(AsyncioConnection):
     """A connection that bypasses pika for message headers, confirms and writes."""
 
     #: Removes deliveries from the received bytes and returns the other frames.
@@ -122,7 +122,7 @@ class Connection(AsyncioConnection):
         """Tell whether it is known if a body of this size fits. See `trial.try_size`."""
         return size_bytes <= self.tried_bytes or self.size_limit is not None
 
-    async def open_another(self) -> Connection:
+    async def open_another(self) -> AmqpConnection:
         """Open another connection to the same node. Raises as `connect` does."""
         return await connect(cast("pika.ConnectionParameters", self.params), lambda _: None, self.login)
 
@@ -251,7 +251,7 @@ class Connection(AsyncioConnection):
 
 async def connect(
     parameters: pika.ConnectionParameters, on_lost: Callable[[BaseException], None], login: Login | None = None
-) -> Connection:
+) -> AmqpConnection:
     """Open a connection. `on_lost` is called once, when the open connection ends.
 
     Raises:
@@ -270,7 +270,7 @@ async def connect(
         connection.ended.set()
         on_lost(error)
 
-    connection = Connection(
+    connection = AmqpConnection(
         await with_password(parameters, login),
         on_open_callback=lambda _: resolve(opened, None),
         on_open_error_callback=on_error,

@@ -16,8 +16,8 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, Channel
-from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
+from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.errors import BrokerUnavailable, DibsError
 from dibs.model.url import Address
 
@@ -27,10 +27,12 @@ _log = logging.getLogger("dibs.rabbitmq")
 SINGLE_CONSUMER = {"x-single-active-consumer": True, "x-consumer-disconnected-timeout": 1000}
 
 
-class Candidate(Link):
+class CandidateLink(AmqpLink):
     """A connection that is used only for one election and for the owner's work."""
 
-    def __init__(self, address: Address, role: str, serve: Callable[[Connection], Coroutine[Any, Any, None]]) -> None:
+    def __init__(
+        self, address: Address, role: str, serve: Callable[[AmqpConnection], Coroutine[Any, Any, None]]
+    ) -> None:
         """Run `serve` on each connection, on the I/O thread.
 
         `serve` is cancelled when its connection is lost. When it returns or raises, the candidate resigns by closing
@@ -40,7 +42,7 @@ class Candidate(Link):
         self.error: Exception | None = None
         #: The `trouble` that only followed from the last resignation.
         self._resignation: Exception | None = None
-        #: Called with the error of a lost or failed connection, or None for a new one. See `Mailbox.report`.
+        #: Called with the error of a lost or failed connection, or None for a new one. See `DeliveryMailbox.report`.
         self.report_fault: Callable[[Hashable, DibsError | None], None] = lambda _step, _error: None
         self._role = role
         self._serve_connection = serve
@@ -53,7 +55,7 @@ class Candidate(Link):
         trouble = self.trouble
         return (self.error or trouble) if trouble is None or trouble is self._resignation else trouble
 
-    def _start(self, connection: Connection) -> None:
+    def _start(self, connection: AmqpConnection) -> None:
         self.report_fault(self, None)
         self._serving = asyncio.create_task(self._serve_then_resign(connection))
 
@@ -67,7 +69,7 @@ class Candidate(Link):
         if self._serving is not None and not self._serving.cancel():
             self._resignation = self.trouble
 
-    async def _serve_then_resign(self, connection: Connection) -> None:
+    async def _serve_then_resign(self, connection: AmqpConnection) -> None:
         try:
             await self._serve_connection(connection)
         except Exception as error:  # noqa: BLE001 -- whatever failed, another worker must take over
@@ -117,7 +119,7 @@ async def subscribe(
     channel.watch(lambda reason: _resign(channel.connection, queue, reason))
 
 
-def _resign(connection: Connection, queue: str, reason: Exception) -> None:
+def _resign(connection: AmqpConnection, queue: str, reason: Exception) -> None:
     if connection.is_open:
         _log.warning("The server closed a channel. queue=%s error=%s", queue, errors.text_of(reason))
         connection.abort()

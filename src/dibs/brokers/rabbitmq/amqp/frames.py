@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 
 from dibs.brokers.rabbitmq.amqp.codec import FRAME
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 
 _METHOD, _HEADER, _BODY = 1, 2, 3
 _DELIVER = b"\x00\x3c\x00\x3c"
@@ -63,7 +63,7 @@ class Assembler:
 class FrameFilter:
     """Routes one connection's frames to the assemblers of their channels."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: AmqpConnection) -> None:
         self._connection = connection
         self._assemblers: dict[int, Assembler] = {}
         #: An incomplete frame.
@@ -71,7 +71,7 @@ class FrameFilter:
         connection.frame_filter = self
 
     @classmethod
-    def of(cls, connection: Connection) -> FrameFilter:
+    def of(cls, connection: AmqpConnection) -> FrameFilter:
         """Return the connection's filter, and install it on first use."""
         return connection.frame_filter if isinstance(connection.frame_filter, cls) else cls(connection)
 

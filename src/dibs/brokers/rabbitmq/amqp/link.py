@@ -22,7 +22,7 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors, login
 from dibs.brokers.rabbitmq.amqp.background import wait_at_most
-from dibs.brokers.rabbitmq.amqp.connection import Connection, connect
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection, connect
 from dibs.brokers.rabbitmq.amqp.loop import WAKES, Loop
 from dibs.brokers.rabbitmq.amqp.shared_loop import GUEST, Guest
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, UsageError
@@ -46,7 +46,7 @@ _CLOSE_TIMEOUT, _JOIN_TIMEOUT = 2.0, 3.0
 _THREAD_PREFIX = "dibs-rabbitmq-"
 
 
-class Link:
+class AmqpLink:
     """One connection at a time. Its role names the thread and the connection."""
 
     def __init__(
@@ -54,8 +54,8 @@ class Link:
         address: Address,
         role: str,
         *,
-        host: Link | None = None,
-        on_open: Callable[[Connection], None] = lambda _: None,
+        host: AmqpLink | None = None,
+        on_open: Callable[[AmqpConnection], None] = lambda _: None,
         on_lost: Callable[[BaseException], None] = lambda _: None,
         on_refused: Callable[[AccessRefused], None] = lambda _: None,
     ) -> None:
@@ -75,7 +75,7 @@ class Link:
         self._parameters = login.parameters(address, role)
         self._login = address.login
         random.shuffle(self._parameters)  # so that the clients of a cluster spread over its nodes
-        self._connection: Connection | None = None
+        self._connection: AmqpConnection | None = None
         self._refusals = 0
         self._refused_pause = _REFUSED_PAUSE if address.login is None else 0.0
         #: Consecutive attempts without a lasting connection.
@@ -159,7 +159,7 @@ class Link:
         self.post(self._loop.add_reader, receiver, on_readable)
         return wake
 
-    def run(self, work: Callable[[Connection], Coroutine[Any, Any, _T]], timeout: float, doing: str) -> _T:
+    def run(self, work: Callable[[AmqpConnection], Coroutine[Any, Any, _T]], timeout: float, doing: str) -> _T:
         """Run `work` with the connection on the I/O thread, and return its result.
 
         Raises:
@@ -169,11 +169,11 @@ class Link:
         """
         return self.wait(self.begin(work), timeout, doing)
 
-    def repeat(self, work: Callable[[Connection], Coroutine[Any, Any, _T]], timeout: float, doing: str) -> _T:
+    def repeat(self, work: Callable[[AmqpConnection], Coroutine[Any, Any, _T]], timeout: float, doing: str) -> _T:
         """Do as `run`, for work that is safe to repeat. See `repeating`."""
         return self.run(functools.partial(self.repeating, work), timeout, doing)
 
-    def begin(self, work: Callable[[Connection], Coroutine[Any, Any, _T]]) -> concurrent.futures.Future[_T]:
+    def begin(self, work: Callable[[AmqpConnection], Coroutine[Any, Any, _T]]) -> concurrent.futures.Future[_T]:
         """Start `work` as `run` does, and return a future for `wait`."""
 
         async def with_connection() -> _T:
@@ -241,7 +241,7 @@ class Link:
         """Retry a refused login now."""
         self._asked.set()
 
-    async def connected(self) -> Connection:
+    async def connected(self) -> AmqpConnection:
         """Wait for a connection.
 
         Raises:
@@ -254,7 +254,9 @@ class Link:
                 raise self.trouble
         return self._connection
 
-    async def repeating(self, work: Callable[[Connection], Coroutine[Any, Any, _T]], connection: Connection) -> _T:
+    async def repeating(
+        self, work: Callable[[AmqpConnection], Coroutine[Any, Any, _T]], connection: AmqpConnection
+    ) -> _T:
         """Run `work`, and again on the next connection if this one is cut or its server shuts down meanwhile."""
         while True:
             try:
@@ -285,7 +287,7 @@ class Link:
             if not self._is_closing:
                 await self._pause()
 
-    async def _use(self, connection: Connection, lost: asyncio.Future[BaseException]) -> None:
+    async def _use(self, connection: AmqpConnection, lost: asyncio.Future[BaseException]) -> None:
         """Make the connection available until it is lost."""
         self._connection, self.trouble = connection, None
         self._refused_pause = 0.0
@@ -340,7 +342,7 @@ class Link:
             self._task.cancel()
 
 
-async def _was_cut(connection: Connection) -> bool:
+async def _was_cut(connection: AmqpConnection) -> bool:
     """Tell whether a connection has ended, unless by an error that a request has caused and would cause again."""
     if connection.is_open:
         return False

@@ -15,7 +15,7 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel, request
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.errors import BrokerError, BrokerUnavailable
 
 _T = TypeVar("_T")
@@ -40,7 +40,7 @@ class Probe:
         #: The unanswered request of each silent queue, and the time from which the queue may be asked again.
         self._silent: dict[str, tuple[asyncio.Task[Any], float]] = {}
 
-    async def depth(self, connection: Connection, name: str) -> tuple[int, int] | None:
+    async def depth(self, connection: AmqpConnection, name: str) -> tuple[int, int] | None:
         """Return a queue's numbers of ready messages and of consumers, or None if it does not exist.
 
         Raises:
@@ -56,7 +56,7 @@ class Probe:
             raise
         return declared.message_count, declared.consumer_count
 
-    async def declare(self, connection: Connection, name: str, arguments: dict[str, Any]) -> None:
+    async def declare(self, connection: AmqpConnection, name: str, arguments: dict[str, Any]) -> None:
         """Declare a durable queue. Raises as `depth` does."""
         pending = await self._send(connection, name, durable=True, arguments=arguments)
         await asyncio.wait([pending], timeout=self._timeout / 4)
@@ -69,7 +69,7 @@ class Probe:
                     raise
         await self._wait(connection, name, pending, 5 * self._timeout)
 
-    async def _send(self, connection: Connection, name: str, **options: Any) -> asyncio.Task[Any]:
+    async def _send(self, connection: AmqpConnection, name: str, **options: Any) -> asyncio.Task[Any]:
         if name in self._silent:
             pending, until = self._silent[name]
             if not pending.done() and time.monotonic() < until:
@@ -79,7 +79,7 @@ class Probe:
         pending.add_done_callback(lambda done: done.cancelled() or done.exception())  # asyncio logs unread errors
         return pending
 
-    async def _wait(self, connection: Connection, name: str, pending: asyncio.Task[Any], timeout: float) -> Any:
+    async def _wait(self, connection: AmqpConnection, name: str, pending: asyncio.Task[Any], timeout: float) -> Any:
         await asyncio.wait([pending], timeout=timeout * 3 / 4)
         if not pending.done():
             await (await Channel.open(connection)).close()  # as many round trips as the request takes
@@ -90,7 +90,7 @@ class Probe:
         return pending.result()
 
 
-async def exists(connection: Connection, name: str) -> bool:
+async def exists(connection: AmqpConnection, name: str) -> bool:
     """Tell whether a queue exists and this user may see it. Another connection's exclusive queue counts."""
     try:
         await request(connection, "queue_declare", queue=name, passive=True)

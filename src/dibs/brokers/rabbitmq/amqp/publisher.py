@@ -14,7 +14,7 @@ from typing import Any, Generic, TypeVar
 
 from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
-from dibs.brokers.rabbitmq.amqp.connection import Confirm, Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection, Confirm
 from dibs.model.backoff import Backoff
 
 _T = TypeVar("_T")
@@ -55,7 +55,10 @@ class Publisher(Generic[_T]):
 
     @classmethod
     async def open(
-        cls, connection: Connection, on_answer: Callable[[_T, PublishState], None], after_answers: Callable[[], None]
+        cls,
+        connection: AmqpConnection,
+        on_answer: Callable[[_T, PublishState], None],
+        after_answers: Callable[[], None],
     ) -> Publisher[_T]:
         """Open the channel. If it closes, the unanswered messages may or may not be stored: see `abandon`.
 
@@ -127,7 +130,7 @@ def _identity(header: bytes) -> tuple[str, str]:
     return properties.get("message_id", ""), str(properties.get("headers", {}).get("dibs-put"))
 
 
-async def publish_confirmed(connection: Connection, envelopes: Sequence[Envelope]) -> list[PublishState]:
+async def publish_confirmed(connection: AmqpConnection, envelopes: Sequence[Envelope]) -> list[PublishState]:
     """Publish messages on a temporary channel, and return the server's answer to each.
 
     Raises:

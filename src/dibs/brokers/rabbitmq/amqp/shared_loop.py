@@ -1,7 +1,7 @@
 """The work of a link that runs on another link's event loop. It ends as if that link had closed a loop of its own.
 
 asyncio passes a context on to all tasks, timers and readers that begin in it. So `GUEST` tells whose they are,
-as long as links call each other only through `Link` and `threadsafe_callback`, which switch the context.
+as long as links call each other only through `AmqpLink` and `threadsafe_callback`, which switch the context.
 """
 
 from __future__ import annotations

@@ -12,13 +12,13 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 
 #: A trial is up to twice as large as the message, but at most this much larger, so that few trials are needed.
 _HEADROOM_BYTES = 1024 * 1024
 
 
-async def try_publish(connection: Connection, exchange: str, size_bytes: int = 1) -> None:
+async def try_publish(connection: AmqpConnection, exchange: str, size_bytes: int = 1) -> None:
     """Publish in a transaction that is rolled back. During an alarm, this waits for its end.
 
     Raises:
@@ -34,7 +34,7 @@ async def try_publish(connection: Connection, exchange: str, size_bytes: int = 1
     await channel.close()
 
 
-async def try_size(connection: Connection, exchange: str, size_bytes: int) -> None:
+async def try_size(connection: AmqpConnection, exchange: str, size_bytes: int) -> None:
     """Find out whether a body of this size fits. If not, `connection.size_limit` is set.
 
     Raises:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.ledger.control import ControlState
-from dibs.brokers.rabbitmq.queues.producer import Producer
+from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.brokers.rabbitmq.queues.topology import GATE, Names, Topology
 from dibs.model.url import Address
 
@@ -17,7 +17,7 @@ class GateContext(NamedTuple):
 
     address: Address
     names: Names
-    producer: Callable[[], Producer]
+    producer: Callable[[], RabbitProducer]
     #: Returns a new topology. One cannot be shared between I/O threads.
     topology: Callable[[], Topology]
     #: Another connection keeps it current. With `ledger=off` it stays empty.
@@ -26,6 +26,6 @@ class GateContext(NamedTuple):
     #: Seconds that the server may take for one request.
     timeout: float
 
-    async def declare(self, connection: Connection) -> None:
+    async def declare(self, connection: AmqpConnection) -> None:
         """Declare the gate's queues, unless the app has `declare=False`."""
         await self.topology().ensure(connection, [GATE])

@@ -16,12 +16,12 @@ from msgspec.structs import replace
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.move_contract import BATCH
 from dibs.brokers.rabbitmq.amqp.background import wait_at_most
-from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.election import Candidate
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
+from dibs.brokers.rabbitmq.amqp.election import CandidateLink
 from dibs.brokers.rabbitmq.gate.consumer.reporter import Reporter
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.leader.leader import GateLeader
-from dibs.brokers.rabbitmq.gate.protocol import Assignment, Offer, Order
+from dibs.brokers.rabbitmq.gate.protocol import Assignment, Offer, WorkOrder
 from dibs.errors import BrokerError, BrokerUnavailable
 
 #: Seconds that a takeover may last while its owner keeps sending orders, and between checks for errors.
@@ -52,7 +52,7 @@ class Drainer:
         #: The tokens of jobs that may already be stored elsewhere. The next move detects them by their `returns`.
         self.doubtful: set[str] = set()
         self._reporter = Reporter(context, self)
-        self._link = Candidate(context.address, "gate-taker", self._reporter.serve)
+        self._link = CandidateLink(context.address, "gate-taker", self._reporter.serve)
 
     def take(self) -> list[Assignment]:
         """Return the next batch. An empty batch means that no jobs are left."""
@@ -74,7 +74,7 @@ class Drainer:
     def offer(self) -> Offer:
         return self._offer
 
-    def on_order(self, order: Order, jobs: Sequence[Assignment]) -> None:
+    def on_order(self, order: WorkOrder, jobs: Sequence[Assignment]) -> None:
         if jobs:
             self._batch += jobs
             self._offer = replace(self._offer, room=0)
@@ -84,7 +84,7 @@ class Drainer:
     def on_connection(self, *, is_open: bool) -> None:
         self._is_lost |= not is_open
 
-    async def _take(self, _: Connection) -> list[Assignment]:
+    async def _take(self, _: AmqpConnection) -> list[Assignment]:
         self._offer, self._heard = replace(self._offer, room=BATCH), time.monotonic()
         self._reporter.report_soon()
         while not (self._batch or self._is_over):
@@ -99,12 +99,12 @@ class Drainer:
         batch, self._batch = self._batch, []
         return batch
 
-    async def _end(self, jobs: Collection[Assignment], _: Connection) -> None:
+    async def _end(self, jobs: Collection[Assignment], _: AmqpConnection) -> None:
         for job in jobs:
             self._reporter.worker_state.end(job.token)
         await self._reporter.flush()
 
-    async def _leave(self, connection: Connection) -> None:
+    async def _leave(self, connection: AmqpConnection) -> None:
         self._offer, worker_state = Offer(), self._reporter.worker_state
         for token in worker_state.holds.keys() - self.doubtful:
             worker_state.give_back(token)

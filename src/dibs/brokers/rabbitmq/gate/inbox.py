@@ -13,8 +13,8 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, Channel, Envelope
-from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.gate.protocol import Answer, Order, Signal, decode
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
+from dibs.brokers.rabbitmq.gate.protocol import Answer, Signal, WorkOrder, decode
 from dibs.brokers.rabbitmq.queues.gate_stamp import new_token
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import AccessRefused, BrokerError
@@ -23,7 +23,7 @@ from dibs.model.message import new_id
 _PART_BYTES = 64 * 1024
 
 
-def to_inbox(signal: Order | Answer, inbox: str, names: Names) -> list[Envelope]:
+def to_inbox(signal: WorkOrder | Answer, inbox: str, names: Names) -> list[Envelope]:
     """Address the parts of a message to an inbox."""
     body = msgspec.msgpack.encode(signal)
     starts = range(0, len(body), _PART_BYTES)
@@ -31,7 +31,7 @@ def to_inbox(signal: Order | Answer, inbox: str, names: Names) -> list[Envelope]
     return [Envelope(names.gate, inbox, header, body[start : start + _PART_BYTES]) for start in starts]
 
 
-async def open_inbox(connection: Connection, names: Names, on_signal: Callable[[Signal], None]) -> str:
+async def open_inbox(connection: AmqpConnection, names: Names, on_signal: Callable[[Signal], None]) -> str:
     """Declare and consume a new inbox, and return its name. If the inbox is lost, the connection is closed."""
     name = f"{names.gate}.inbox.{new_token()}"
     parts: list[bytes] = []

@@ -16,7 +16,7 @@ import msgspec
 from dibs.brokers.gate import Blocker, GateReport, KeyChoice, LimitInfo, make_report
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.gate.context import GateContext
-from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, FlowQuery, FlowRead, Question, Topic, to_jobs
+from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, FlowRead, MemberQuery, Question, Topic, to_jobs
 from dibs.brokers.rabbitmq.gate.rpc_client import RpcClient
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, LimitSet, RateSet
 from dibs.brokers.rabbitmq.queues.flow_log import log_batch
@@ -233,7 +233,7 @@ class RabbitGate:
         return self._is_in_use()
 
     def ask(
-        self, topic: Topic, job_id: str = "", query: FlowQuery | None = None, read: FlowRead | None = None
+        self, topic: Topic, job_id: str = "", query: MemberQuery | None = None, read: FlowRead | None = None
     ) -> Answer | None:
         """Return the owner's answer, or None if there is no owner."""
         return self._open_rpc_client().send(

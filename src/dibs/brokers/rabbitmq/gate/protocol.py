@@ -64,9 +64,9 @@ class Offer(_Fields, frozen=True):
     terms: dict[str, Terms] = {}
     #: In a strict order, the queues from which it takes jobs now, the most urgent first.
     strict: tuple[str, ...] = ()
-    #: Whether it answers `Order.batch`. None for a move, a purge and a worker of 0.3.0.
+    #: Whether it answers `WorkOrder.batch`. None for a move, a purge and a worker of 0.3.0.
     reconciles: bool | None = None
-    #: Its catalog, and a count of its changes. They are repeated until `Order.member_serial` has that count.
+    #: Its catalog, and a count of its changes. They are repeated until `WorkOrder.member_serial` has that count.
     member: Registration | None = None
     member_serial: int = 0
 
@@ -143,8 +143,8 @@ class Revision(_Fields, frozen=True):
     due: int | None
 
 
-class Revised(_Fields, frozen=True, tag="revised"):
-    """A part of a worker's answer to `Order.batch`."""
+class RevisedJobs(_Fields, frozen=True, tag="revised"):
+    """A part of a worker's answer to `WorkOrder.batch`."""
 
     inbox: str
     task: str
@@ -171,7 +171,7 @@ class PlainAnswer(_Fields, frozen=True, tag="plain"):
     held: list[str]
 
 
-class Order(_Fields, frozen=True, tag="order"):
+class WorkOrder(_Fields, frozen=True, tag="order"):
     """The owner's message to one worker."""
 
     number: Number
@@ -197,7 +197,7 @@ class Order(_Fields, frozen=True, tag="order"):
     plain_question: PlainQuestion | None = None
 
 
-class FlowQuery(_Fields, frozen=True):
+class MemberQuery(_Fields, frozen=True):
     """A question about flows. It comes with the topic "links", so that an owner of 0.3.0 answers at all."""
 
     kind: Change | Literal["awaited"]
@@ -234,7 +234,7 @@ class Question(_Fields, frozen=True, tag="question"):
     id: str
     topic: Topic
     job_id: str = ""
-    query: FlowQuery | None = None
+    query: MemberQuery | None = None
     #: With "blockers", so that an owner of 0.3.0 answers at all: the ids of the jobs whose delays must end.
     retry: list[str] = []
     #: Likewise, the keys whose pauses must end.
@@ -264,7 +264,7 @@ class Answer(_Fields, frozen=True, tag="answer"):
     retried: list[str] = []
     #: The number of pauses that `Question.resume` has ended. None from an owner of 0.3.0.
     resumed: int | None = None
-    #: The answers to a `FlowQuery`.
+    #: The answers to a `MemberQuery`.
     reach: int | None = None
     awaited: list[tuple[str, str]] = []
     #: None from an owner of 0.3.0.
@@ -301,7 +301,7 @@ class Paces(_Fields, frozen=True, tag="paces"):
 
 #: What an owner stores in the log of flows.
 Logged = LogPart | Returns | Paces
-Signal = Report | Gone | Marker | CancelNotice | Order | Question | Answer | Revised | PlainAnswer | Logged
+Signal = Report | Gone | Marker | CancelNotice | WorkOrder | Question | Answer | RevisedJobs | PlainAnswer | Logged
 _DECODER = msgspec.msgpack.Decoder(Signal)
 
 
@@ -314,7 +314,7 @@ def decode(body: bytes) -> Signal | None:
     return signal
 
 
-def to_reports(signal: Report | Gone | Marker | Question | Revised | PlainAnswer, names: Names) -> Envelope:
+def to_reports(signal: Report | Gone | Marker | Question | RevisedJobs | PlainAnswer, names: Names) -> Envelope:
     """Address a message to the queue of reports."""
     return Envelope(names.gate, names.gate_reports, _header(), msgspec.msgpack.encode(signal))
 

@@ -8,8 +8,8 @@ from functools import partial
 from msgspec.structs import replace
 from pika import exceptions
 
-from dibs.brokers.rabbitmq.amqp.connection import Connection, resolve
-from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection, resolve
+from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.brokers.rabbitmq.amqp.probe import Probe
 from dibs.brokers.rabbitmq.amqp.publisher import publish_confirmed
 from dibs.brokers.rabbitmq.gate.inbox import open_inbox
@@ -29,7 +29,7 @@ class RpcClient:
         self._inbox: asyncio.Task[str] | None = None
         self._pending: dict[str, asyncio.Future[Answer | None]] = {}
         self._alarm: str | None = None
-        self.link = Link(address, "gate-asker", on_open=self._on_open)
+        self.link = AmqpLink(address, "gate-asker", on_open=self._on_open)
 
     def ask(self, topic: Topic, job_id: str, timeout: float) -> Answer | None:
         """Return the owner's answer, or None if there is no owner. Raises a `BrokerError` otherwise."""
@@ -46,7 +46,7 @@ class RpcClient:
 
     # The methods below run on the I/O thread.
 
-    def _on_open(self, connection: Connection) -> None:
+    def _on_open(self, connection: AmqpConnection) -> None:
         self._inbox = self._alarm = None
         connection.watch_alarms(self._on_alarm, partial(self._on_alarm, None))
 
@@ -59,7 +59,7 @@ class RpcClient:
         if isinstance(signal, Answer) and signal.id in self._pending:
             resolve(self._pending[signal.id], signal)
 
-    async def _ask(self, question: Question, connection: Connection) -> Answer | None:
+    async def _ask(self, question: Question, connection: AmqpConnection) -> Answer | None:
         self._check_alarm()
         answer = self._pending[question.id] = asyncio.get_running_loop().create_future()
         asking = asyncio.create_task(self._ask_while_owned(connection, question))
@@ -73,7 +73,7 @@ class RpcClient:
             del self._pending[question.id]
             asking.add_done_callback(lambda done: done.cancelled() or done.exception())  # asyncio logs unread errors
 
-    async def _ask_while_owned(self, connection: Connection, question: Question) -> None:
+    async def _ask_while_owned(self, connection: AmqpConnection, question: Question) -> None:
         """Send a question, and return when the last candidate has left. An owner passes it on to its successor."""
         while question.id in self._pending:
             depth = await self._probe.depth(connection, self._names.gate_reports)
@@ -87,7 +87,7 @@ class RpcClient:
                 await publish_confirmed(connection, [to_reports(question, self._names)])
             await asyncio.sleep(TICK)
 
-    async def _open_inbox(self, connection: Connection) -> str:
+    async def _open_inbox(self, connection: AmqpConnection) -> str:
         if self._inbox is None:
             self._inbox = asyncio.create_task(open_inbox(connection, self._names, self._on_signal))
         try:

@@ -14,7 +14,7 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
-from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection, Encoded
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import (
@@ -23,7 +23,7 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     Entry,
     InUse,
     LimitSet,
-    Pause,
+    QueuePause,
     RateSet,
     Reconciled,
     Replayed,
@@ -58,7 +58,7 @@ _HEARD = 0.1
 _UNHEEDED = "This process ignores pauses and cancellations"
 
 
-async def order(connection: Connection, streams: Streams, wanted: Collection[Entry]) -> None:
+async def order(connection: AmqpConnection, streams: Streams, wanted: Collection[Entry]) -> None:
     """Store entries in the control stream, and declare it if it is missing.
 
     Raises:
@@ -100,7 +100,7 @@ class CancelRequests:
         self._asked: dict[str, int] = {}
         self._since = 0
 
-    async def find(self, connection: Connection, jobs: Mapping[str, int | None]) -> dict[str, int]:
+    async def find(self, connection: AmqpConnection, jobs: Mapping[str, int | None]) -> dict[str, int]:
         """Return the time of the last cancel request of each job that has one. Empty if the stream is unreadable.
 
         `jobs` has the time of each job's enqueue by its id, and must not be empty.
@@ -117,7 +117,7 @@ class CancelRequests:
             asked = {job_id: self._asked[job_id] for job_id in jobs if job_id in self._asked}
         return {job_id: at for job_id, at in asked.items() if _means(at, job_id, jobs[job_id])}
 
-    async def _open(self, connection: Connection, enqueued: int) -> StreamReader:
+    async def _open(self, connection: AmqpConnection, enqueued: int) -> StreamReader:
         if self._reader is not None:
             await self._reader.close()
         now = now_ms()
@@ -157,7 +157,7 @@ class ControlState:
         """Start empty. Once the stream is read to its end, `on_news` is called after each change."""
         self._streams = streams
         self._on_news = on_news
-        self._connection: Connection | None = None
+        self._connection: AmqpConnection | None = None
         #: Reads again after a while.
         self._retry: asyncio.Task[None] | None = None
         self._lock = asyncio.Lock()
@@ -213,14 +213,14 @@ class ControlState:
         at = self.cancels.get(message.id)
         return at is not None and _means(at, message.id, message.enqueued)
 
-    async def revoke(self, connection: Connection, *, messages: Sequence[Message]) -> None:
+    async def revoke(self, connection: AmqpConnection, *, messages: Sequence[Message]) -> None:
         """Revoke the cancel requests of dead jobs that are about to be replayed. Raises as `order` does."""
         await self.follow(connection)
         if meant := [message.id for message in messages if self.means(message)]:
             await order(connection, self._streams, [Replayed(meant, "", now_ms())])
             await asyncio.sleep(_HEARD)
 
-    async def follow(self, connection: Connection) -> None:
+    async def follow(self, connection: AmqpConnection) -> None:
         """Read the stream to its end, then follow it. A failure is logged once and retried."""
         if self._connection is connection and self._retry is not None and not self._retry.done():
             return
@@ -231,7 +231,7 @@ class ControlState:
             elif self._connection is not connection or (not self._is_live and self._retry is None):
                 await self._follow(connection)
 
-    async def _follow(self, connection: Connection) -> None:
+    async def _follow(self, connection: AmqpConnection) -> None:
         self._connection, self._is_live = connection, False
         if self._retry is not asyncio.current_task():
             self._give_up_retry()
@@ -257,7 +257,7 @@ class ControlState:
                     self._streams.tell(_UNHEEDED, errors.text_of(error))
                     self._is_costly, self._is_hopeless = True, errors.has_no_streams(error)
 
-    def _follow_soon(self, connection: Connection) -> None:
+    def _follow_soon(self, connection: AmqpConnection) -> None:
         self._give_up_retry()
         if not self._is_hopeless:
             self._retry = asyncio.get_running_loop().create_task(self._follow_later(connection))
@@ -267,7 +267,7 @@ class ControlState:
         if retry is not None and retry is not asyncio.current_task():
             retry.cancel()
 
-    async def _catch_up(self, connection: Connection, limit: asyncio.Timeout) -> bool:
+    async def _catch_up(self, connection: AmqpConnection, limit: asyncio.Timeout) -> bool:
         """Read the existing entries. Return False if the server has not started the stream yet."""
         try:
             await self._read(connection, limit)
@@ -279,7 +279,7 @@ class ControlState:
             return False
         return True
 
-    async def _read(self, connection: Connection, limit: asyncio.Timeout) -> None:
+    async def _read(self, connection: AmqpConnection, limit: asyncio.Timeout) -> None:
         stream = self._streams.names.control
         async with self._streams.turn():
             end = await end_of(connection, stream)
@@ -296,7 +296,7 @@ class ControlState:
         finally:
             await reader.close()
 
-    async def _go_on(self, connection: Connection) -> None:
+    async def _go_on(self, connection: AmqpConnection) -> None:
         """Follow the stream through pika. A `StreamReader` would add a small cost to every job on this connection."""
         channel = await Channel.open(connection)
         channel.watch(lambda _: self._begin_again(connection))
@@ -312,7 +312,7 @@ class ControlState:
         self._crashes, self._is_down = 0, False
         self._give_up_retry()
 
-    def _begin_again(self, connection: Connection, *, is_deleted: bool = False) -> None:
+    def _begin_again(self, connection: AmqpConnection, *, is_deleted: bool = False) -> None:
         """Follow the stream again after it was deleted or its channel closed."""
         if self._is_live and self._connection is connection and connection.is_open:
             self._is_live = False
@@ -320,7 +320,7 @@ class ControlState:
                 self._next = 0
             self._follow_soon(connection)
 
-    async def _follow_later(self, connection: Connection) -> None:
+    async def _follow_later(self, connection: AmqpConnection) -> None:
         await asyncio.sleep((_COSTLY_BACKOFF if self._is_costly else _BACKOFF).delay_after(self._retries + 1))
         self._retries += 1
         async with self._lock:
@@ -362,7 +362,7 @@ class ControlState:
                 self.rates = {each: value for each, value in rates.items() if value.starts > 0}
             case Reconciled():
                 self.add_reconciled(entry)
-            case Pause(queue=queue, is_paused=is_paused):
+            case QueuePause(queue=queue, is_paused=is_paused):
                 self.paused = self.paused | {queue} if is_paused else self.paused - {queue}
             case TaskPause(task=task, is_paused=is_paused, at=at, until=until):
                 pauses = {**self.pauses, task: PausedTask(task=task, since=at, until=until)}

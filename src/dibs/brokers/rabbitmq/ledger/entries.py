@@ -50,7 +50,7 @@ class Enqueued(msgspec.Struct, frozen=True, tag=0, array_like=True):
     headers: str | None = None
 
 
-class Ended(msgspec.Struct, frozen=True, tag=1, array_like=True):
+class Settled(msgspec.Struct, frozen=True, tag=1, array_like=True):
     """A run ended, or a job ended without a run. It describes the job well enough if the enqueue is not recorded."""
 
     id: str
@@ -113,7 +113,7 @@ class Replayed(msgspec.Struct, frozen=True, tag=3, array_like=True):
     ids: list[str]
     queue: str
     at: int
-    #: As in `Ended`, if it must not affect a later job with the same id.
+    #: As in `Settled`, if it must not affect a later job with the same id.
     enqueued: int | None = None
 
 
@@ -143,7 +143,7 @@ class Cancel(msgspec.Struct, frozen=True, tag=6, array_like=True):
     at: int
 
 
-class Pause(msgspec.Struct, frozen=True, tag=7, array_like=True):
+class QueuePause(msgspec.Struct, frozen=True, tag=7, array_like=True):
     """In `dibs.control`: a queue is paused, or resumed. The last entry counts."""
 
     queue: str
@@ -169,13 +169,13 @@ class Began(msgspec.Struct, frozen=True, tag=9, array_like=True):
     id: str
     queue: str
     task: str | None
-    #: As in `Ended`.
+    #: As in `Settled`.
     enqueued: int | None
     at: int
     #: `host:pid`.
     worker: str
     attempt: int
-    #: When the worker gave it to an executor: up to some ms before `started` in `Ended`.
+    #: When the worker gave it to an executor: up to some ms before `started` in `Settled`.
     started: int
 
 
@@ -185,7 +185,7 @@ class Interrupted(msgspec.Struct, frozen=True, tag=10, array_like=True):
     id: str
     queue: str
     task: str | None
-    #: As in `Ended`.
+    #: As in `Settled`.
     enqueued: int | None
     at: int
     #: `host:pid`.
@@ -287,7 +287,7 @@ class ReleaseSeen(msgspec.Struct, frozen=True, tag=45, array_like=True):
     started: int
 
 
-class FanOut(Ended, frozen=True, tag=41, array_like=True):
+class FanOut(Settled, frozen=True, tag=41, array_like=True):
     """A run fanned out. It has a kind of its own, because older readers take an unknown outcome for a cancel."""
 
     @property
@@ -298,13 +298,13 @@ class FanOut(Ended, frozen=True, tag=41, array_like=True):
 
 Entry = (
     Enqueued
-    | Ended
+    | Settled
     | Noted
     | Replayed
     | Dropped
     | Purged
     | Cancel
-    | Pause
+    | QueuePause
     | Moved
     | Acted
     | Began
@@ -414,7 +414,7 @@ def interrupted(message: Message, run: Run, worker: str, at: int) -> Interrupted
     )
 
 
-def ended(message: Message, outcome: Done | RetryIn | Dead | Cancelled | FannedOut, worker: str, at: int) -> Ended:
+def ended(message: Message, outcome: Done | RetryIn | Dead | Cancelled | FannedOut, worker: str, at: int) -> Settled:
     """Return the entry for the outcome of a message.
 
     Args:
@@ -425,7 +425,7 @@ def ended(message: Message, outcome: Done | RetryIn | Dead | Cancelled | FannedO
     """
     run, crashes, due, next_attempt = outcome.run, message.crashes, None, None
     result = note = reason = error = None
-    latest, kind = message, Ended
+    latest, kind = message, Settled
     match outcome:
         case Done():
             word, result, note = "done", outcome.result, outcome.note

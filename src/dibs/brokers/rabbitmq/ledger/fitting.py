@@ -15,13 +15,13 @@ from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import (
     Cancel,
     Dropped,
-    Ended,
     Enqueued,
     Entry,
     Merged,
     Moved,
     Noted,
     Replayed,
+    Settled,
 )
 from dibs.ledger.snapshot import WorkerInfo
 
@@ -70,15 +70,15 @@ def _shrink(entry: Entry, limit: int) -> list[Entry]:
     match entry:
         case Cancel(ids=ids) | Dropped(ids=ids) | Moved(ids=ids) | Replayed(ids=ids) if ids and len(ids) > 1:
             return [replace(entry, ids=ids[: len(ids) // 2]), replace(entry, ids=ids[len(ids) // 2 :])]
-        case Ended(result=bytes(result)) if len(result) > sum(map(len, entry.log)):
+        case Settled(result=bytes(result)) if len(result) > sum(map(len, entry.log)):
             note = _note("result", len(result), limit)
             _log.warning("%s job=%s", note, entry.id)
             return [replace(entry, result=None, note=note)]
-        case Ended(log=[_, *_] as lines) | Noted(log=[_, *_] as lines):
+        case Settled(log=[_, *_] as lines) | Noted(log=[_, *_] as lines):
             return [replace(entry, log=lines[len(lines) // 2 + 1 :])]
         case Noted(checkpoint=str()):
             return [replace(entry, checkpoint=None)]
-        case Ended(error=str(error)) if len(error) > _ERROR_END:
+        case Settled(error=str(error)) if len(error) > _ERROR_END:
             return [replace(entry, error=error[-_ERROR_END:])]
         case Enqueued(body=bytes(body)):
             return [replace(entry, body=None, note=_note("body", len(body), limit))]

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable
 
 from dibs.brokers.rabbitmq.amqp import errors
-from dibs.brokers.rabbitmq.amqp.election import Candidate
+from dibs.brokers.rabbitmq.amqp.election import CandidateLink
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -35,7 +35,7 @@ class Standstill:
         self._is_worker_connected = is_worker_connected
         self._timer: asyncio.TimerHandle | None = None
 
-    def watch(self, link: Candidate) -> None:
+    def watch(self, link: CandidateLink) -> None:
         """Report the link's failures until `end`. Call this at the start, and when the part stops working."""
         if self._timer is None:
             self._check(link, 0)
@@ -54,7 +54,7 @@ class Standstill:
         if self._shown.pop(self._part, None):
             _log.info("This part of the worker works again. part=%s", self._part)
 
-    def _check(self, link: Candidate, failures: int) -> None:
+    def _check(self, link: CandidateLink, failures: int) -> None:
         error = link.failure
         failures = failures + 1 if error is not None and self._is_worker_connected() else 0
         if failures >= _CHECKS:

@@ -21,7 +21,7 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.publisher import ConfirmWatchdog, Publisher, PublishState
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Dropped
@@ -76,7 +76,7 @@ class Journal:
     def __init__(self, streams: Streams, answers: Notifier) -> None:
         self._streams = streams
         self._answers = answers
-        self._connection: Connection | None = None
+        self._connection: AmqpConnection | None = None
         self._publisher: Publisher[JournalMessage] | None = None
         self._watchdog = ConfirmWatchdog(self._on_silent)
         self._background = BackgroundTasks()
@@ -112,7 +112,7 @@ class Journal:
         #: Callbacks that are due once all records below their number are stored.
         self._asked: deque[tuple[int, Callable[[], object]]] = deque()
 
-    def on_open(self, connection: Connection) -> None:
+    def on_open(self, connection: AmqpConnection) -> None:
         """Use this connection from now on."""
         self._connection, self._publisher = connection, None
         self._is_missing, self._is_blocked = self._is_hopeless, False
@@ -247,7 +247,7 @@ class Journal:
             self._is_opening = True
             self._background.begin(self._open(connection, pause, declares=declares))
 
-    async def _open(self, connection: Connection, pause: float, *, declares: bool) -> None:
+    async def _open(self, connection: AmqpConnection, pause: float, *, declares: bool) -> None:
         """Open the channel. A missing stream is detected by the first publish."""
         is_down = False
         try:

@@ -84,7 +84,7 @@ FROM dibs_index WHERE first > 0
 _T = TypeVar("_T")
 
 
-class _Question(NamedTuple):
+class _EndLookup(NamedTuple):
     """A pending lookup of whether a job has ended."""
 
     id: str
@@ -100,7 +100,7 @@ class _Opened:
         self.follower: Follower | None = None
         self.replies: Replies | None = None
         #: The jobs that `asker` must still look up.
-        self.asked: list[_Question] = []
+        self.asked: list[_EndLookup] = []
         self.asker: threading.Thread | None = None
 
 
@@ -284,7 +284,7 @@ class RabbitLedger(TableLedger):
                 asker = threading.Thread(target=self._ask, name="dibs-rabbitmq-asker", daemon=True)
                 asker.start()  # which may fail
                 opened.asker = asker
-            opened.asked.append(_Question(id, future, is_ours))
+            opened.asked.append(_EndLookup(id, future, is_ours))
         return future
 
     def workers(self) -> list[WorkerInfo]:
@@ -362,7 +362,7 @@ class RabbitLedger(TableLedger):
                 with opened.lock:
                     opened.asked += later
 
-    def _tell(self, asked: list[_Question]) -> list[_Question]:
+    def _tell(self, asked: list[_EndLookup]) -> list[_EndLookup]:
         """Answer the questions, and return those whose job may not be recorded yet."""
         self.refresh()
         follower = self._follower()

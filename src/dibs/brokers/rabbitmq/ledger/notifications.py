@@ -17,7 +17,7 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.storage_check import try_size
 from dibs.brokers.rabbitmq.ledger.fitting import fit_entries
 
@@ -47,14 +47,14 @@ class Notifier:
     def __init__(self, exchange: str) -> None:
         """`exchange` routes to the reply queues. Their owners declare it."""
         self._exchange = exchange
-        self._connection: Connection | None = None
+        self._connection: AmqpConnection | None = None
         self._channel: Channel | None = None
         self._waiting: deque[Notification] = deque(maxlen=_MOST)
         self._opening: asyncio.Task[None] | None = None
         self._is_refused = False
         self._background = BackgroundTasks()
 
-    def on_open(self, connection: Connection) -> None:
+    def on_open(self, connection: AmqpConnection) -> None:
         """Use this connection from now on."""
         self._connection, self._channel, self._is_refused = connection, None, False
         self.send([])
@@ -71,7 +71,7 @@ class Notifier:
         elif self._opening is None or self._opening.done():
             self._opening = asyncio.get_running_loop().create_task(self._open(self._connection))
 
-    async def _open(self, connection: Connection) -> None:
+    async def _open(self, connection: AmqpConnection) -> None:
         try:
             channel = await Channel.open(connection)
         except exceptions.AMQPError:
@@ -94,7 +94,7 @@ class Notifier:
         self._waiting.clear()
         connection.write(channel.frames(envelopes, is_mandatory=False))
 
-    async def _send_large(self, connection: Connection, answer: Notification) -> None:
+    async def _send_large(self, connection: AmqpConnection, answer: Notification) -> None:
         with contextlib.suppress(exceptions.AMQPError):  # the connection is lost
             await try_size(connection, self._exchange, len(answer.body))
             self.send([answer])

@@ -18,7 +18,7 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp.background import threadsafe_callback
 from dibs.brokers.rabbitmq.amqp.channel import Channel, request
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.probe import exists
 from dibs.brokers.rabbitmq.ledger.notifications import Notification
 from dibs.brokers.rabbitmq.ledger.streams import Streams
@@ -65,7 +65,7 @@ class Peers:
             self._send("gone", self._queue, self._names.roll)
         self._identity = None
 
-    async def watch(self, connection: Connection, queue: str) -> None:
+    async def watch(self, connection: AmqpConnection, queue: str) -> None:
         """Greet the others from this roll call queue, and watch them. A worker that is alone sets no timer."""
         news = asyncio.Event()
         self._wake()  # ends the watch on the last connection
@@ -96,7 +96,7 @@ class Peers:
             if greeting.kind == "new":
                 self._send("here", self._queue, greeting.queue)
 
-    async def _count(self, connection: Connection) -> None:
+    async def _count(self, connection: AmqpConnection) -> None:
         """Count the workers while there are others. Checking their queues instead would fill the server's log."""
         channel, checked = None, None
         strangers = 0  # consumers that do not greet, such as older workers
@@ -116,7 +116,7 @@ class Peers:
         if channel is not None:
             await channel.close()
 
-    async def _check_next(self, connection: Connection) -> None:
+    async def _check_next(self, connection: AmqpConnection) -> None:
         """Log the dead workers between this one and the next live one, so that each is logged once."""
         await asyncio.sleep(_PAUSE)  # the server deletes a queue after its consumers
         missing = []

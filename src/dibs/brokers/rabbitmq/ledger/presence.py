@@ -20,7 +20,7 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, Channel, request
-from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded, resolve
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection, Encoded, resolve
 from dibs.brokers.rabbitmq.ledger.fitting import fit_snapshot
 from dibs.brokers.rabbitmq.ledger.notifications import Notification
 from dibs.brokers.rabbitmq.ledger.peers import GREETING, Peers
@@ -49,7 +49,7 @@ class Presence:
         #: See `WorkerInfo.errors`. Any thread may change it.
         self.errors: dict[str, str] = {}
         self._snapshot: WorkerInfo | None = None
-        self._connection: Connection | None = None
+        self._connection: AmqpConnection | None = None
         self._background = BackgroundTasks()
         #: Keeps the worker counted while the connection lasts.
         self._counting: asyncio.Task[None] | None = None
@@ -64,7 +64,7 @@ class Presence:
         requests = self._stack_requests
         return [requests.popleft() for _ in range(len(requests))] if requests else []
 
-    async def join(self, connection: Connection) -> None:
+    async def join(self, connection: AmqpConnection) -> None:
         """Answer roll calls on this connection. A failure is logged once, and a refusal is tried again."""
         if connection is self._connection:
             return
@@ -73,13 +73,13 @@ class Presence:
         if await self._is_refused(connection, queue):
             self._background.begin(self._join_later(connection, queue))
 
-    async def _join_later(self, connection: Connection, queue: str) -> None:
+    async def _join_later(self, connection: AmqpConnection, queue: str) -> None:
         for tries in itertools.count(1):
             await asyncio.sleep(AFTER_REFUSAL.delay_after(tries))
             if not (connection.is_open and await self._is_refused(connection, queue)):
                 return
 
-    async def _is_refused(self, connection: Connection, queue: str) -> bool:
+    async def _is_refused(self, connection: AmqpConnection, queue: str) -> bool:
         """Try to receive roll calls in this queue, and tell whether a permission was missing."""
         channel = None
         try:
@@ -106,7 +106,7 @@ class Presence:
             return errors.code_of(error) == errors.ACCESS_REFUSED
         return False
 
-    async def _be_counted(self, connection: Connection) -> None:
+    async def _be_counted(self, connection: AmqpConnection) -> None:
         """Start consuming the shared queue. Raises AMQPError if that is refused or the connection is lost."""
         loop = asyncio.get_running_loop()
         tried: asyncio.Future[None] = loop.create_future()
@@ -114,7 +114,7 @@ class Presence:
         with contextlib.suppress(TimeoutError):  # it keeps trying, and the worker answers meanwhile
             await asyncio.wait_for(tried, _COUNT_TIMEOUT)
 
-    async def _stay_counted(self, connection: Connection, tried: asyncio.Future[None]) -> None:
+    async def _stay_counted(self, connection: AmqpConnection, tried: asyncio.Future[None]) -> None:
         """Keep a consumer on the shared queue.
 
         The queue is classic: on 3.10, consuming a quorum queue that lost its log closes the connection. While the
@@ -133,13 +133,13 @@ class Presence:
             if await ended is not None:
                 await asyncio.sleep(_PAUSE)
 
-    def _give_up(self, connection: Connection, error: Exception, tried: asyncio.Future[None]) -> None:
+    def _give_up(self, connection: AmqpConnection, error: Exception, tried: asyncio.Future[None]) -> None:
         if not tried.done():
             tried.set_exception(error)
         elif connection.is_open:
             self._streams.tell("This worker may be missing from lists of workers", errors.text_of(error))
 
-    async def _consume_nothing(self, connection: Connection, ended: asyncio.Future[Exception | None]) -> None:
+    async def _consume_nothing(self, connection: AmqpConnection, ended: asyncio.Future[Exception | None]) -> None:
         channel = await Channel.open(connection)
         queue, declare = self._names.present, channel.raw.queue_declare
         channel.raw.add_on_cancel_callback(lambda _: resolve(ended, None))
@@ -147,7 +147,7 @@ class Presence:
         await channel.call(channel.raw.basic_consume, queue=queue, on_message_callback=lambda *_: None, auto_ack=True)
         channel.watch(lambda reason: resolve(ended, reason))
 
-    async def _make_way_back(self, connection: Connection) -> None:
+    async def _make_way_back(self, connection: AmqpConnection) -> None:
         """Declare the reply exchange if permitted, for callers that may not declare it."""
         with contextlib.suppress(exceptions.ChannelClosedByBroker):
             await request(connection, "exchange_declare", exchange=self._names.reply, durable=True)

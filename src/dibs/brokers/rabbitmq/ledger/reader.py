@@ -18,7 +18,7 @@ from contextlib import asynccontextmanager, suppress
 from pika.exceptions import AMQPError, ChannelClosed, ChannelClosedByClient
 
 from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, Channel
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.frames import Assembler, FrameFilter
 
 #: An offset, "first", "next", or an age by the server's clock such as "90s", which may start slightly earlier.
@@ -88,7 +88,7 @@ class StreamReader:
     @classmethod
     async def open(
         cls,
-        connection: Connection,
+        connection: AmqpConnection,
         name: str,
         *,
         start: Start,
@@ -210,7 +210,7 @@ class StreamEnd:
         self._idle = IdleTimer()
         self._closing: asyncio.Task[None] | None = None
 
-    async def find(self, connection: Connection) -> int:
+    async def find(self, connection: AmqpConnection) -> int:
         """Return what `end_of` returns."""
         async with self._lock:
             self._idle.cancel()
@@ -219,7 +219,7 @@ class StreamEnd:
             finally:
                 self._idle.restart(self.close)
 
-    async def _find(self, connection: Connection) -> int:
+    async def _find(self, connection: AmqpConnection) -> int:
         if self._reader is not None and self._reader.is_open:
             return await self._reader.end()
         self.close()
@@ -238,7 +238,7 @@ class StreamEnd:
             self._closing = asyncio.get_running_loop().create_task(reader.close())
 
 
-async def end_of(connection: Connection, name: str) -> int:
+async def end_of(connection: AmqpConnection, name: str) -> int:
     """Return the offset after a stream's last entry, or 0 if it is empty. Raises as `StreamReader.open` does.
 
     The server's message count lags by up to 5 s, so this reads the last entries. Until the first entry is counted,
@@ -257,7 +257,7 @@ async def end_of(connection: Connection, name: str) -> int:
     return max(seen, default=-1) + 1
 
 
-async def offset_at(connection: Connection, name: str, start: Start) -> int | None:
+async def offset_at(connection: AmqpConnection, name: str, start: Start) -> int | None:
     """Return the offset of the first entry from `start` on, or None. Raises as `StreamReader.open` does."""
     async with _glance(connection, name, start, 1) as (channel, _, seen):
         await channel.round_trip()
@@ -268,7 +268,7 @@ async def offset_at(connection: Connection, name: str, start: Start) -> int | No
 
 @asynccontextmanager
 async def _glance(
-    connection: Connection, name: str, start: Start, window: int
+    connection: AmqpConnection, name: str, start: Start, window: int
 ) -> AsyncGenerator[tuple[Channel, Assembler, list[int]]]:
     """Collect the offsets of up to `window` entries from `start` on. The block's end awaits those in transit."""
     channel = await Channel.open(connection)

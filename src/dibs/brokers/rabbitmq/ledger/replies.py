@@ -24,11 +24,11 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, Channel, request
-from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
-from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection, Encoded
+from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.brokers.rabbitmq.amqp.login import heartbeat
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.entries import Ended, Merged, is_earlier
+from dibs.brokers.rabbitmq.ledger.entries import Merged, Settled, is_earlier
 from dibs.brokers.rabbitmq.ledger.results import ResultWatcher
 from dibs.brokers.rabbitmq.ledger.streams import Streams, refusal
 from dibs.errors import AccessRefused, BrokerBusy, DibsError, UsageError
@@ -51,7 +51,7 @@ _SILENT_BEATS = 4
 _SNAPSHOT = msgspec.json.Decoder(WorkerInfo)
 
 
-class _Call:
+class _Ping:
     """A roll call that goes on."""
 
     def __init__(self) -> None:
@@ -96,18 +96,20 @@ class Replies:
         self._is_set_up = asyncio.Event()
         self._waiting: dict[str, list[Future[Ending | None]]] = {}
         #: Recent outcomes and merges, oldest first.
-        self._remembered: OrderedDict[str, Ended | Merged] = OrderedDict()
+        self._remembered: OrderedDict[str, Settled | Merged] = OrderedDict()
         self._remembered_bytes = 0
         #: The enqueue time of the job that a future waits for, by id. An earlier job with that id may still end.
         self._enqueued: WeakKeyDictionary[Future[Ending | None], dict[str, int]] = WeakKeyDictionary()
         self._watcher = ResultWatcher(streams, self._on_ended, self._on_unreadable)
         #: The running roll calls, by their marks.
-        self._calls: dict[str, _Call] = {}
+        self._calls: dict[str, _Ping] = {}
         self._counting: asyncio.Task[int] | None = None
         #: During an alarm the server reads nothing more here, once something was published.
         self._is_blocked = asyncio.Event()
         self._alarm = BrokerBusy()
-        self._link = Link(address, "replies", on_open=self.on_open, on_lost=self.on_lost, on_refused=self.on_refused)
+        self._link = AmqpLink(
+            address, "replies", on_open=self.on_open, on_lost=self.on_lost, on_refused=self.on_refused
+        )
 
     def watch(self, id: str, future: Future[Ending | None]) -> None:  # noqa: A002 -- the API's word
         """Resolve a future with the outcome of a job that this process enqueued under a generated id."""
@@ -142,7 +144,7 @@ class Replies:
 
     # The methods below run on the I/O thread.
 
-    def on_open(self, connection: Connection) -> None:
+    def on_open(self, connection: AmqpConnection) -> None:
         """Declare the queue again, and search for the outcomes that were missed."""
         self._is_set_up.clear()
         self._is_blocked.clear()
@@ -171,7 +173,7 @@ class Replies:
                 if not future.done() and future.set_running_or_notify_cancel():
                     future.set_exception(why)
 
-    async def _set_up(self, connection: Connection) -> None:
+    async def _set_up(self, connection: AmqpConnection) -> None:
         """Declare the reply queue. If that fails, all outcomes are read from the stream."""
         names = self._names
         try:
@@ -212,8 +214,8 @@ class Replies:
         enqueued: int | None = None,
     ) -> None:
         known = (self._remembered.get(id) or self._watcher.passed.get(id)) if offset is None else None
-        may_come_again = isinstance(known, Ended) and known.outcome == "dead"  # by a replay: the stream knows
-        if isinstance(known, Ended) and not may_come_again:
+        may_come_again = isinstance(known, Settled) and known.outcome == "dead"  # by a replay: the stream knows
+        if isinstance(known, Settled) and not may_come_again:
             _resolve(future, _ending_of(known))
             return
         self._link.ask()
@@ -253,12 +255,12 @@ class Replies:
         mark = codec.decode(properties.data).get("correlation_id")
         if mark is None:
             for entry in entries.decode(body):
-                if isinstance(entry, Merged) or (isinstance(entry, Ended) and entry.is_final):
+                if isinstance(entry, Merged) or (isinstance(entry, Settled) and entry.is_final):
                     self._on_ended(entry)
         elif mark in self._calls:
             self._calls[mark].take(body)
 
-    def _on_ended(self, entry: Ended | Merged) -> None:
+    def _on_ended(self, entry: Settled | Merged) -> None:
         self._remember(entry)
         if isinstance(entry, Merged):
             self._follow_merge(entry)
@@ -271,7 +273,7 @@ class Replies:
         if entry.id not in self._waiting:
             self._watcher.forget(entry.id)
 
-    def _remember(self, entry: Ended | Merged) -> None:
+    def _remember(self, entry: Settled | Merged) -> None:
         """Cache an outcome. Evicted ones are searched in the stream."""
         before = self._remembered.pop(entry.id, None)
         if before is not None:
@@ -290,7 +292,7 @@ class Replies:
         )
         self._is_blocked.set()
 
-    async def _call_roll_unless_blocked(self, connection: Connection, body: bytes) -> list[WorkerInfo]:
+    async def _call_roll_unless_blocked(self, connection: AmqpConnection, body: bytes) -> list[WorkerInfo]:
         """Call the roll. During an alarm the server takes neither the question nor the answers."""
         if self._is_blocked.is_set():
             raise self._alarm
@@ -305,7 +307,7 @@ class Replies:
             asking.cancel()
             blocked.cancel()
 
-    async def _call_roll(self, connection: Connection, body: bytes) -> list[WorkerInfo]:
+    async def _call_roll(self, connection: AmqpConnection, body: bytes) -> list[WorkerInfo]:
         await self._is_set_up.wait()
         if self._channel is None or not self._channel.is_open:
             raise self._why_not
@@ -313,7 +315,7 @@ class Replies:
         channel = await Channel.open(connection)
         travel = _ROUND_TRIPS * (time.monotonic() - began)
         channel.raw.add_on_return_callback(lambda _channel, _method, properties, _body: self._on_return(properties))
-        mark, call = os.urandom(6).hex(), _Call()
+        mark, call = os.urandom(6).hex(), _Ping()
         channel.watch(lambda _: call.is_news.set())
         self._calls[mark] = call
         try:
@@ -333,7 +335,7 @@ class Replies:
         # Without the exchange, there has never been a worker.
         return sorted(call.answers.values(), key=lambda snapshot: snapshot.worker)
 
-    async def _count_workers(self, connection: Connection, timeout: float) -> int:
+    async def _count_workers(self, connection: AmqpConnection, timeout: float) -> int:
         """Return the number of workers, or 0. If the queue's node is dead, the server may take a minute to say so."""
         if self._counting is None or self._counting.done():
             self._counting = asyncio.create_task(_count(connection, self._names.present))
@@ -348,14 +350,14 @@ class Replies:
             call.is_news.set()
 
 
-async def _count(connection: Connection, queue: str) -> int:
+async def _count(connection: AmqpConnection, queue: str) -> int:
     """Return how many workers there are; 0: none, or the server can't tell, or not this user."""
     with contextlib.suppress(exceptions.AMQPError):
         return int((await request(connection, "queue_declare", queue=queue, passive=True)).consumer_count)
     return 0
 
 
-async def _declare(connection: Connection, exchange: str) -> None:
+async def _declare(connection: AmqpConnection, exchange: str) -> None:
     """Declare the reply exchange if permitted. `declare=False` does not apply, as for the reply queue."""
     try:
         await request(connection, "exchange_declare", exchange=exchange, durable=True)
@@ -378,7 +380,7 @@ def _resolve(future: Future[Ending | None], ending: Ending | None) -> None:
         future.set_result(ending)
 
 
-def _ending_of(entry: Ended) -> Ending:
+def _ending_of(entry: Settled) -> Ending:
     match entry.outcome:
         case "done":
             return Ending(status="done", result=entry.result, note=entry.note)
@@ -388,7 +390,7 @@ def _ending_of(entry: Ended) -> Ending:
             return Ending(status="cancelled")
 
 
-def _bytes_of(entry: Ended | Merged) -> int:
+def _bytes_of(entry: Settled | Merged) -> int:
     if isinstance(entry, Merged):
         return 500 if entry.call is None else 500 + len(entry.call.body or b"")
     return 500 + len(entry.result or b"") + len(entry.error or "") + sum(map(len, entry.log))

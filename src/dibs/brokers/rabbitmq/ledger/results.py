@@ -16,9 +16,9 @@ from collections.abc import Callable, Collection
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Ended, Enqueued, Merged, Replayed, is_earlier
+from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Enqueued, Merged, Replayed, Settled, is_earlier
 from dibs.brokers.rabbitmq.ledger.reader import Batch, IdleTimer, StreamReader, end_of, offset_at
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.model.message import now_ms
@@ -70,7 +70,7 @@ class ResultWatcher:
     def __init__(
         self,
         streams: Streams,
-        on_ended: Callable[[Ended | Merged], None],
+        on_ended: Callable[[Settled | Merged], None],
         on_refused: Callable[[Collection[str], BaseException], None],
     ) -> None:
         """`on_ended` gets outcomes and merges. `on_refused` gets the ids if the stream is missing or forbidden."""
@@ -82,14 +82,14 @@ class ResultWatcher:
         self._wanted: dict[str, tuple[int, int | None]] = {}
         #: The jobs for the next round.
         self._fresh: set[str] = set()
-        self._connection: Connection | None = None
+        self._connection: AmqpConnection | None = None
         self._live: StreamReader | None = None
         self._recent = _Recent(0)
         self._round: asyncio.Task[None] | None = None
         #: The outcomes found in this round. A later replay entry may still void them.
-        self._found: dict[str, list[Ended]] = {}
+        self._found: dict[str, list[Settled]] = {}
         #: The done jobs that the last round has passed, from the time of the first awaited id on.
-        self.passed: dict[str, Ended] = {}
+        self.passed: dict[str, Settled] = {}
         self._first_time = ""
         self._room = 0
         self._idle = IdleTimer()
@@ -107,7 +107,7 @@ class ResultWatcher:
         self._fresh.discard(id)
         self._rest()
 
-    def on_open(self, connection: Connection) -> None:
+    def on_open(self, connection: AmqpConnection) -> None:
         """Resume on this connection."""
         self._connection = connection
         self._fresh.update(self._wanted)
@@ -124,7 +124,7 @@ class ResultWatcher:
         if self._fresh and self._connection is not None and self._round is None:
             self._round = asyncio.get_running_loop().create_task(self._look(self._connection))
 
-    async def _look(self, connection: Connection) -> None:
+    async def _look(self, connection: AmqpConnection) -> None:
         """Run rounds until no new job is left."""
         pause = _GATHERED_WITHIN
         while self._fresh and connection.is_open:
@@ -145,7 +145,7 @@ class ResultWatcher:
         self._round = None
         self._rest()
 
-    async def _look_through(self, connection: Connection, looked: set[str]) -> None:
+    async def _look_through(self, connection: AmqpConnection, looked: set[str]) -> None:
         wanted = [self._wanted[job_id] for job_id in looked if job_id in self._wanted]
         if not wanted:
             return
@@ -200,7 +200,7 @@ class ResultWatcher:
     def _take_old(self, batch: Batch) -> None:
         for _, body in batch:
             for entry in entries.decode(body):
-                if isinstance(entry, Ended):
+                if isinstance(entry, Settled):
                     if entry.id in self._wanted and entry.is_final:
                         self._found.setdefault(entry.id, []).append(entry)
                     elif self._room > 0 and entry.outcome == "done" and entry.id > self._first_time:
@@ -221,7 +221,7 @@ class ResultWatcher:
                             if end.at >= entry.at or is_earlier(entry.enqueued, end.enqueued)
                         ]
 
-    def _pass(self, entry: Ended) -> None:
+    def _pass(self, entry: Settled) -> None:
         self._room -= _ENTRY_BYTES + len(entry.result or b"") + sum(map(len, entry.log))
         self.passed.setdefault(entry.id, entry)
 
@@ -230,12 +230,12 @@ class ResultWatcher:
         wanted = self._wanted
         for _, body in batch if wanted else ():
             for entry in entries.decode(body):
-                if isinstance(entry, Ended) and entry.id in wanted and entry.is_final:
+                if isinstance(entry, Settled) and entry.id in wanted and entry.is_final:
                     self._report(entry)
                 elif isinstance(entry, Merged) and entry.id in wanted:
                     self._on_ended(entry)
 
-    def _report(self, entry: Ended) -> None:
+    def _report(self, entry: Settled) -> None:
         if entry.id in self._wanted:
             self._on_ended(entry)
 

@@ -17,7 +17,7 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel, request
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.url_options import Retention
 from dibs.errors import LedgerUnavailable
 from dibs.model.backoff import Backoff
@@ -87,7 +87,7 @@ class Streams:
             if is_held:
                 lock.release()
 
-    async def declare(self, connection: Connection) -> None:
+    async def declare(self, connection: AmqpConnection) -> None:
         """Make both streams, where they don't exist. Existing ones are used as they are.
 
         Raises:
@@ -120,7 +120,7 @@ class Streams:
             _log.log(level, "%s. Jobs still run. %s error=%s", missing, advice, reason)
 
 
-async def _declare(connection: Connection, name: str, arguments: Mapping[str, object]) -> None:
+async def _declare(connection: AmqpConnection, name: str, arguments: Mapping[str, object]) -> None:
     """Make a stream and the exchange that leads to it."""
     channel = await Channel.open(connection)
     await channel.call(channel.raw.exchange_declare, exchange=name, exchange_type="fanout", durable=True)
@@ -136,7 +136,7 @@ async def _declare(connection: Connection, name: str, arguments: Mapping[str, ob
     await channel.close()
 
 
-async def _refuse_other_type(connection: Connection, name: str) -> None:
+async def _refuse_other_type(connection: AmqpConnection, name: str) -> None:
     """Raise the server's error if the queue is not a stream. The server names only one difference at a time.
 
     Raises:

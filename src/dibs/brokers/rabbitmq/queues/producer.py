@@ -20,8 +20,8 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import Envelope
-from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
+from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.brokers.rabbitmq.amqp.publisher import ConfirmWatchdog, Publisher, PublishState
 from dibs.brokers.rabbitmq.amqp.storage_check import try_publish, try_size
 from dibs.brokers.rabbitmq.ledger import control, entries
@@ -60,7 +60,7 @@ _DELETED = (
 )
 
 
-class Producer:
+class RabbitProducer:
     """The publishing side of a broker: one link and one confirm channel, shared by all threads."""
 
     def __init__(self, address: Address, topology: Topology, streams: Streams) -> None:
@@ -83,14 +83,14 @@ class Producer:
         self._window_bytes = 0
         self._splits_levels = False
         self._background = BackgroundTasks()
-        self._connection: Connection | None = None
+        self._connection: AmqpConnection | None = None
         #: Ends when the server has read a publish, or when it has blocked the connection.
         self._trial: asyncio.Task[None] | None = None
         self._trial_news = asyncio.Event()
-        self.link = Link(
+        self.link = AmqpLink(
             address, "publisher", on_open=self.on_open, on_lost=self._on_channel_closed, on_refused=self.on_refused
         )
-        self._inbox = Inbox(self.link.waker(self._take_in))
+        self._inbox = BatchInbox(self.link.waker(self._take_in))
         close_at_exit(self)  # before the link's own, which would not wait for the ledger
 
     @property
@@ -204,7 +204,7 @@ class Producer:
 
     # The methods below run on the I/O thread.
 
-    async def _try_publish(self, connection: Connection) -> None:
+    async def _try_publish(self, connection: AmqpConnection) -> None:
         """Publish, because the server reports an alarm only to connections that do."""
         if self._trial is None or self._trial.done():
             self._trial_news.clear()
@@ -213,7 +213,7 @@ class Producer:
         if self.link.trouble is not None:
             raise self.link.trouble
 
-    async def _run_trial(self, connection: Connection) -> None:
+    async def _run_trial(self, connection: AmqpConnection) -> None:
         with contextlib.suppress(exceptions.AMQPError):  # a refusal shows that the server reads
             await try_publish(connection, self.topology.names.exchange)
         self._trial_news.set()
@@ -241,7 +241,7 @@ class Producer:
             for token in self._publisher.abandon(lambda token: token[0] is batch):
                 self._answer(token, PublishState.SENT)
 
-    def on_open(self, connection: Connection) -> None:
+    def on_open(self, connection: AmqpConnection) -> None:
         """Open the confirm channel of a new connection, and send the waiting batches."""
         self.topology.forget()
         self._splits_levels = splits_levels(connection)
@@ -257,7 +257,7 @@ class Producer:
         for batch in tuple(self._batches.values()):
             self._fail(batch, error)
 
-    async def _open_channel(self, connection: Connection, pause: float) -> None:
+    async def _open_channel(self, connection: AmqpConnection, pause: float) -> None:
         await asyncio.sleep(pause)
         try:
             publisher = await Publisher.open(connection, self._answer, self._pump)
@@ -480,7 +480,7 @@ def _next_pause(batch: PublishBatch) -> float:
     return _BACKOFF.delay_after(batch.failures)
 
 
-class Inbox:
+class BatchInbox:
     """The batches that the I/O thread has not taken yet. Concurrent callers share one wake-up and one write."""
 
     def __init__(self, tell: Callable[[], None]) -> None:

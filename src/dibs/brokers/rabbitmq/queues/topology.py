@@ -19,7 +19,7 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel, request
 from dibs.brokers.rabbitmq.amqp.codec import SHORT_STRING_BYTES
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.election import SINGLE_CONSUMER
 from dibs.brokers.rabbitmq.amqp.probe import TIMEOUT, Probe
 from dibs.brokers.rabbitmq.ledger import control
@@ -150,12 +150,12 @@ def steps_until(due: int) -> int:
     return max(0, -((now_ms() - due) // _STEP_MS))
 
 
-def counts_requeues(connection: Connection) -> bool:
+def counts_requeues(connection: AmqpConnection) -> bool:
     """Tell whether a `basic.nack` counts towards the delivery limit. Closing a channel counts on every release."""
     return connection.release < (4, 3)
 
 
-def splits_levels(connection: Connection) -> bool:
+def splits_levels(connection: AmqpConnection) -> bool:
     """Tell whether high priorities need delay queues of their own.
 
     RabbitMQ 4.0 to 4.2 expire only the message that they would deliver next, so a message of high priority that is
@@ -221,7 +221,7 @@ class Topology:
         """Tell whether these queues and so many delay levels are known to exist."""
         return not self.may_declare or (queues <= self._queues and levels <= self._levels)
 
-    async def ensure(self, connection: Connection, queues: Iterable[str], levels: int = 0) -> None:
+    async def ensure(self, connection: AmqpConnection, queues: Iterable[str], levels: int = 0) -> None:
         """Declare missing queues with their dead-letter queues, and the first `levels` delay levels.
 
         Raises:
@@ -242,13 +242,13 @@ class Topology:
                 if levels > self._levels:
                     await self._declare_levels(connection, levels)
 
-    async def announce_gate(self, connection: Connection) -> None:
+    async def announce_gate(self, connection: AmqpConnection) -> None:
         """Tell all workers and operators that the namespace has unique or limited jobs."""
         if self.may_declare:
             with contextlib.suppress(LedgerUnavailable):  # workers with such tasks join the gate without it
                 await self.write_control(connection, [InUse(GATE)])
 
-    async def write_control(self, connection: Connection, wanted: Collection[Entry]) -> None:
+    async def write_control(self, connection: AmqpConnection, wanted: Collection[Entry]) -> None:
         """Store entries in the control stream, unless the ledger is off. Raises as `control.order` does."""
         if self._streams is not None:
             await control.order(connection, self._streams, wanted)
@@ -262,13 +262,13 @@ class Topology:
                 for known in (self._queues, self.foreign, self.classic):
                     known.discard(queue)
 
-    async def _ensure_exchanges(self, connection: Connection) -> None:
+    async def _ensure_exchanges(self, connection: AmqpConnection) -> None:
         """Declare the exchanges for new jobs and for due jobs. Every work queue is bound to both."""
         async with self._declaring_exchanges:
             if not self._has_exchanges:
                 await self._declare_exchanges(connection)
 
-    async def _declare_exchanges(self, connection: Connection) -> None:
+    async def _declare_exchanges(self, connection: AmqpConnection) -> None:
         channel, names = await Channel.open(connection), self.names
         raw = channel.raw
         await channel.call(raw.exchange_declare, exchange=names.exchange, durable=True)
@@ -293,7 +293,7 @@ class Topology:
         await channel.close()
         self._has_exchanges = True
 
-    async def _ensure_queue(self, connection: Connection, queue: str) -> None:
+    async def _ensure_queue(self, connection: AmqpConnection, queue: str) -> None:
         async with self._declaring_queue[queue]:
             if queue in self._queues:
                 return
@@ -304,7 +304,7 @@ class Topology:
             else:
                 await self._declare_queue(connection, queue)
 
-    async def _declare_flow_log(self, connection: Connection) -> None:
+    async def _declare_flow_log(self, connection: AmqpConnection) -> None:
         """Declare the log before the gate. See `_declare_queue` for the order."""
         log = self.names.flow_log
         await self.probe.declare(connection, log, QUORUM | SINGLE_CONSUMER)
@@ -313,7 +313,7 @@ class Topology:
         await request(connection, "queue_bind", queue=log, exchange=self.names.exchange, routing_key=log)
         self._queues.add(FLOWS)
 
-    async def _declare_gate(self, connection: Connection) -> None:
+    async def _declare_gate(self, connection: AmqpConnection) -> None:
         """Announce the gate first, so that no crash leaves jobs in a gate of which the workers do not know."""
         names = self.names
         if self._streams is not None and await self.probe.depth(connection, names.gate_reports) is None:
@@ -328,7 +328,7 @@ class Topology:
         await channel.close()
         self._queues.add(GATE)
 
-    async def _declare_queue(self, connection: Connection, queue: str) -> None:
+    async def _declare_queue(self, connection: AmqpConnection, queue: str) -> None:
         """Declare and bind a queue, then its dead letters.
 
         In this order: killed within two seconds, RabbitMQ forgets the log of the quorum queue that it made last.
@@ -354,7 +354,7 @@ class Topology:
         if not is_dead:
             await self._declare_dead(connection, queue + DEAD_SUFFIX)
 
-    async def _declare_dead(self, connection: Connection, queue: str) -> None:
+    async def _declare_dead(self, connection: AmqpConnection, queue: str) -> None:
         """Declare a dead-letter queue. A failure is only logged, because jobs can run without it."""
         try:
             await self._ensure_queue(connection, queue)
@@ -365,7 +365,7 @@ class Topology:
                 raise
             _log.warning("This user may not declare the dead-letter queue. error=%s", error.reply_text)
 
-    async def _declare_or_adopt(self, connection: Connection, name: str, arguments: dict[str, Any]) -> bool:
+    async def _declare_or_adopt(self, connection: AmqpConnection, name: str, arguments: dict[str, Any]) -> bool:
         """Declare a queue. If it exists with other arguments, leave it unchanged and return False."""
         try:
             await self.probe.declare(connection, name, arguments)
@@ -388,7 +388,7 @@ class Topology:
             return False
         return True
 
-    async def _declare_levels(self, connection: Connection, levels: int) -> None:
+    async def _declare_levels(self, connection: AmqpConnection, levels: int) -> None:
         """Declare the delay levels below `levels`, the shortest first: each one leads to the one below.
 
         And one more, as the queue that was made last must be an empty one: see `_declare_queue`.

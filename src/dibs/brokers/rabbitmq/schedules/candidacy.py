@@ -13,8 +13,8 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel
-from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.election import Candidate, subscribe
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
+from dibs.brokers.rabbitmq.amqp.election import CandidateLink, subscribe
 from dibs.brokers.rabbitmq.ledger import control
 from dibs.brokers.rabbitmq.ledger.entries import InUse
 from dibs.brokers.rabbitmq.ledger.health import Standstill
@@ -24,7 +24,7 @@ from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.rabbitmq.schedules import topology
 from dibs.brokers.rabbitmq.schedules.leader import ScheduleLeader
 from dibs.brokers.rabbitmq.schedules.log import ScheduleLog, announce, envelope_to, publish
-from dibs.brokers.rabbitmq.schedules.outbox import Outbox
+from dibs.brokers.rabbitmq.schedules.outbox import TickOutbox
 from dibs.brokers.rabbitmq.schedules.state import Joined, Left
 from dibs.brokers.rabbitmq.schedules.tracker import Tracker
 from dibs.errors import DibsError, LedgerUnavailable
@@ -59,7 +59,7 @@ class Candidacy:
         self._standstill = Standstill("schedules", _CANNOT_START, shown, lambda: receiver.link.trouble is None)
         self._oversize = Standstill("declared schedules", _NOT_DECLARED, shown, lambda: True)
         self._has_joined = False
-        self._link = Candidate(receiver.address, "schedules", self._serve)
+        self._link = CandidateLink(receiver.address, "schedules", self._serve)
         self._link.report_fault = receiver.mailbox.report
         self._link.post(self._watch)
 
@@ -75,7 +75,7 @@ class Candidacy:
         if not (self._has_joined or self.is_over):
             self._standstill.watch(self._link)
 
-    async def _serve(self, connection: Connection) -> None:
+    async def _serve(self, connection: AmqpConnection) -> None:
         if not self.is_over:
             try:
                 await self._take_part(connection)
@@ -91,13 +91,13 @@ class Candidacy:
         if self.is_over:  # returning would reconnect
             await connection.ended.wait()
 
-    async def _take_part(self, connection: Connection) -> None:
+    async def _take_part(self, connection: AmqpConnection) -> None:
         """Return when this worker is no longer a member."""
         receiver, token = self._receiver, new_token()
         self._token = token
         async with asyncio.timeout(_STEP_TIMEOUT):
             await self._prepare(connection)
-            outbox = await Outbox.open(
+            outbox = await TickOutbox.open(
                 connection,
                 receiver.topology.copy(),
                 has_ledger=receiver.has_ledger,
@@ -123,7 +123,7 @@ class Candidacy:
             with closing(Tracker(log, receiver, outbox.topology)) as tracker:
                 await _first_of(ScheduleLeader(token, log, outbox, tracker).run(), tracker.search(), ballots.renew())
 
-    async def _join(self, connection: Connection, token: str) -> None:
+    async def _join(self, connection: AmqpConnection, token: str) -> None:
         """Join without declarations if the server refuses their size, so that the other schedules still tick."""
         try:
             await announce(connection, self._names, Joined(token, self._member))
@@ -140,7 +140,7 @@ class Candidacy:
         else:
             self._oversize.end()
 
-    async def _prepare(self, connection: Connection) -> None:
+    async def _prepare(self, connection: AmqpConnection) -> None:
         """Declare the queues, and tell the workers that declare no schedule."""
         receiver = self._receiver
         if receiver.topology.may_declare:

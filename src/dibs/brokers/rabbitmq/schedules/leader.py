@@ -11,7 +11,7 @@ from contextlib import suppress
 from dibs.brokers.rabbitmq.amqp.background import wait_at_most
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.schedules.log import ScheduleLog, envelope_to
-from dibs.brokers.rabbitmq.schedules.outbox import Outbox
+from dibs.brokers.rabbitmq.schedules.outbox import TickOutbox
 from dibs.brokers.rabbitmq.schedules.state import Elected, Event, Left
 from dibs.brokers.rabbitmq.schedules.topology import member_name
 from dibs.brokers.rabbitmq.schedules.tracker import Tracker
@@ -37,7 +37,7 @@ _BATCH = 1000
 class ScheduleLeader:
     """One term of one worker."""
 
-    def __init__(self, token: str, log: ScheduleLog, outbox: Outbox, tracker: Tracker) -> None:
+    def __init__(self, token: str, log: ScheduleLog, outbox: TickOutbox, tracker: Tracker) -> None:
         self._token = token
         self._log = log
         self._state = log.state

@@ -18,7 +18,7 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
-from dibs.brokers.rabbitmq.amqp.connection import Connection, resolve
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection, resolve
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.ledger.reader import Batch, Start, StreamAssembler, StreamReader, end_of
 from dibs.brokers.rabbitmq.queues.gate_stamp import new_token
@@ -58,7 +58,7 @@ _DECODER = msgspec.json.Decoder(Entry | _Checkpoint)
 class ScheduleLog:
     """The state of the schedules, kept current while the connection lasts."""
 
-    def __init__(self, connection: Connection, names: Names) -> None:
+    def __init__(self, connection: AmqpConnection, names: Names) -> None:
         self.connection = connection
         self.state = State()
         #: Set after each change, and when the log is lost.
@@ -75,7 +75,7 @@ class ScheduleLog:
         self._awaited: dict[str, asyncio.Future[list[UsageError] | BaseException]] = {}
 
     @classmethod
-    async def open(cls, connection: Connection, names: Names) -> ScheduleLog:
+    async def open(cls, connection: AmqpConnection, names: Names) -> ScheduleLog:
         """Read the log from its last checkpoint. Raises AMQPError if it is missing or may not be read."""
         log, window = cls(connection, names), _FIRST_WINDOW
         end = await end_of(connection, log_name(names))
@@ -234,13 +234,13 @@ def envelope_to(names: Names, queue: str, body: bytes = b"") -> Envelope:
     return Envelope(names.exchange, queue, codec.encode({"message_id": new_token(), "delivery_mode": 2}), body)
 
 
-async def publish(connection: Connection, envelopes: Sequence[Envelope]) -> None:
+async def publish(connection: AmqpConnection, envelopes: Sequence[Envelope]) -> None:
     """Publish to one queue. Raises `BrokerUnavailable` unless the server confirms every message."""
     if any(state != PublishState.STORED for state in await publish_confirmed(connection, envelopes)):
         raise _not_stored(envelopes[0].routing_key)
 
 
-async def announce(connection: Connection, names: Names, event: Event) -> None:
+async def announce(connection: AmqpConnection, names: Names, event: Event) -> None:
     """Append an event without reading the log."""
     await publish(connection, [_envelope(names, Entry([event]))])
 

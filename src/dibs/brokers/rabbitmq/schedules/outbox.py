@@ -11,7 +11,7 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.probe import ask_each
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
 from dibs.brokers.rabbitmq.queues.batch import batch_of, enqueued_by
@@ -34,7 +34,7 @@ _STUCK = 30.0
 _SEARCH_TIMEOUT = 600.0
 
 
-class Outbox:
+class TickOutbox:
     """The channel that consumes the election's queue. A former owner cannot publish on it."""
 
     _publisher: Publisher[Message | None]
@@ -56,7 +56,9 @@ class Outbox:
         self._inherited: dict[str, float] = {}
 
     @classmethod
-    async def open(cls, connection: Connection, topology: Topology, *, has_ledger: bool, is_cluster: bool) -> Outbox:
+    async def open(
+        cls, connection: AmqpConnection, topology: Topology, *, has_ledger: bool, is_cluster: bool
+    ) -> TickOutbox:
         """Open the channel."""
         outbox = cls(topology, has_ledger=has_ledger, is_cluster=is_cluster)
         outbox._publisher = await Publisher.open(connection, outbox._on_answer, lambda: outbox.on_answers())  # noqa: PLW0108

@@ -6,7 +6,7 @@ import math
 import threading
 from typing import TYPE_CHECKING
 
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.probe import exists
 from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
 from dibs.brokers.rabbitmq.schedules import topology
@@ -60,7 +60,7 @@ class RabbitScheduler:
         if candidacy is not None:
             candidacy.close()
 
-    async def _discover(self, connection: Connection) -> None:
+    async def _discover(self, connection: AmqpConnection) -> None:
         if await exists(connection, topology.log_name(self._receiver.topology.names)):
             self._start()
 

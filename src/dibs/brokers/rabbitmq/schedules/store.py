@@ -12,13 +12,13 @@ from typing import Any, TypeVar
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.probe import exists
 from dibs.brokers.rabbitmq.ledger import control
 from dibs.brokers.rabbitmq.ledger.entries import InUse
 from dibs.brokers.rabbitmq.ledger.reader import StreamEnd, end_of
 from dibs.brokers.rabbitmq.ledger.streams import Streams
-from dibs.brokers.rabbitmq.queues.producer import Producer
+from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.brokers.rabbitmq.schedules import topology
 from dibs.brokers.rabbitmq.schedules.log import ScheduleLog
 from dibs.brokers.rabbitmq.schedules.state import State
@@ -39,7 +39,7 @@ _SEARCH_EVERY = 600.0
 class RabbitSchedules:
     """See `ScheduleStore`. After its first use, it follows the log for as long as the connection lasts."""
 
-    def __init__(self, producer: Producer, streams: Streams | None, timeout: float) -> None:
+    def __init__(self, producer: RabbitProducer, streams: Streams | None, timeout: float) -> None:
         """Connect to nothing yet. `streams` is None with `ledger=off`."""
         self.producer = producer
         self._names = producer.topology.names
@@ -72,7 +72,7 @@ class RabbitSchedules:
         for change in changes:
             apply(dict[str, Record](), change)  # raises as for any unknown name
 
-    def _retry(self, read: Callable[[Connection], Coroutine[Any, Any, _T]]) -> _T:
+    def _retry(self, read: Callable[[AmqpConnection], Coroutine[Any, Any, _T]]) -> _T:
         deadline, left = time.monotonic() + self._timeout, self._timeout
         while True:
             try:
@@ -82,7 +82,7 @@ class RabbitSchedules:
                     raise
                 time.sleep(_PAUSE)
 
-    async def _open(self, connection: Connection, *, creates: bool) -> ScheduleLog | None:
+    async def _open(self, connection: AmqpConnection, *, creates: bool) -> ScheduleLog | None:
         async with self._opening:
             if self._log is not None and not self._log.is_open:
                 self._log, self._is_announced, self._has_existed = None, False, True
@@ -99,7 +99,7 @@ class RabbitSchedules:
             self._is_announced |= creates
             return self._log
 
-    async def _has_log(self, connection: Connection) -> bool:
+    async def _has_log(self, connection: AmqpConnection) -> bool:
         """The server logs each failed search, so repeat one only if the control stream may have announced the log."""
         end = -1
         if self._streams is not None and time.monotonic() < self._missing_until and not self._has_existed:
@@ -119,14 +119,14 @@ class RabbitSchedules:
         if refusals := await log.append(changes, ledger_offset=offset):
             raise refusals[0]
 
-    async def _read(self, name: str | None, connection: Connection) -> list[Record]:
+    async def _read(self, name: str | None, connection: AmqpConnection) -> list[Record]:
         records = (await self._read_state(connection)).records
         return list(records.values()) if name is None else list(filter(None, [records.get(name)]))
 
-    async def _read_members(self, connection: Connection) -> list[Registration]:
+    async def _read_members(self, connection: AmqpConnection) -> list[Registration]:
         return list((await self._read_state(connection)).members.values())
 
-    async def _read_state(self, connection: Connection) -> State:
+    async def _read_state(self, connection: AmqpConnection) -> State:
         try:
             if (log := await self._open(connection, creates=False)) is None:
                 return State()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, Channel
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.election import SINGLE_CONSUMER
 from dibs.brokers.rabbitmq.ledger.streams import STREAM
 from dibs.brokers.rabbitmq.queues.topology import QUORUM, Names
@@ -29,7 +29,7 @@ def member_name(names: Names, token: str) -> str:
     return f"{log_name(names)}.worker.{token}"
 
 
-async def declare(connection: Connection, names: Names) -> None:
+async def declare(connection: AmqpConnection, names: Names) -> None:
     """Declare the election's queue and then the log, whose existence tells other processes that both are there."""
     channel = await Channel.open(connection)
     await channel.call(channel.raw.exchange_declare, exchange=names.exchange, durable=True)

@@ -173,7 +173,7 @@ class Tracker:
         jobs = self._state.jobs
         for _, body in batch if jobs else ():
             for entry in entries.decode(body):
-                if type(entry) is entries.Ended:
+                if type(entry) is entries.Settled:
                     if entry.id in jobs or entry.id.endswith("Z"):
                         self._end(entry)
                 elif type(entry) is entries.Dropped:
@@ -189,7 +189,7 @@ class Tracker:
         if self._events or self._has_backlog:
             self._log.news.set()
 
-    def _end(self, entry: entries.Ended) -> None:
+    def _end(self, entry: entries.Settled) -> None:
         if job := self._state.jobs.get(entry.id):
             name = job.name
         else:  # replayed, or too old for the history

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 from pika import exceptions
 
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.probe import exists
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.gate.consumer.health import GateHealth
@@ -23,7 +23,7 @@ from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.protocol import TICK, Marker, to_jobs
 from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.consumer.held import GatedReceipt, HeldMessage, Replacement
-from dibs.brokers.rabbitmq.queues.consumer.queue_order import PICKUP_TIMEOUT, Precedence
+from dibs.brokers.rabbitmq.queues.consumer.queue_order import PICKUP_TIMEOUT, StrictOrder
 from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.gate_stamp import enqueue_position
 from dibs.brokers.rabbitmq.queues.topology import GATE
@@ -147,7 +147,7 @@ class GatedConsumer(RabbitConsumer):
             mailbox.wake()  # one of the backlogs may have ended
         return gated + plain
 
-    def _receive_in_order(self, precedence: Precedence, limit: int) -> list[Delivery]:
+    def _receive_in_order(self, precedence: StrictOrder, limit: int) -> list[Delivery]:
         """Give the room to the kind of jobs that has the more urgent queue. Within a queue, the kinds share it."""
         participant, queues = self._join(), self._receiver.queues
         plain_rank, gated_rank = ranks = self._first_ranks(precedence)
@@ -164,7 +164,7 @@ class GatedConsumer(RabbitConsumer):
             self._mailbox.wake()  # `receive` has consumed the wake-up of that change
         return gated + plain
 
-    def _first_ranks(self, precedence: Precedence) -> tuple[int, int]:
+    def _first_ranks(self, precedence: StrictOrder) -> tuple[int, int]:
         """Return the rank of the first queue that may have plain jobs, and the same for gated jobs."""
         plain = min([precedence.first_unchecked(), *self._mailbox.arrived_ranks()])
         return plain, self._join().first_rank(precedence.ranks)
@@ -241,7 +241,7 @@ class GatedConsumer(RabbitConsumer):
         elif GATE in self._context.control.features:
             self.use_gate()
 
-    async def _search_gate(self, _: Connection) -> None:
+    async def _search_gate(self, _: AmqpConnection) -> None:
         """Join the gate once it exists. Any producer can start a flow, which no task of this worker foretells."""
         names, refusals = self._context.names, 0
         with contextlib.suppress(exceptions.AMQPError, AccessRefused):  # the receiver reports both

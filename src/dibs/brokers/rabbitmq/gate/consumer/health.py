@@ -9,11 +9,11 @@ import logging
 import math
 import time
 
-from dibs.brokers.rabbitmq.amqp.election import Candidate
-from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.election import CandidateLink
+from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.brokers.rabbitmq.gate.protocol import TICK
 from dibs.brokers.rabbitmq.ledger.health import Standstill
-from dibs.brokers.rabbitmq.queues.consumer.mailbox import Mailbox
+from dibs.brokers.rabbitmq.queues.consumer.mailbox import DeliveryMailbox
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -26,12 +26,12 @@ _SILENCE = 3 * TICK
 class GateHealth:
     """Runs on the I/O thread of the worker's `Participant`."""
 
-    def __init__(self, shown: dict[str, str], worker: Link, mailbox: Mailbox) -> None:
+    def __init__(self, shown: dict[str, str], worker: AmqpLink, mailbox: DeliveryMailbox) -> None:
         """`shown` is as in `Standstill`. `worker` is the connection for plain jobs."""
         self._shown = shown
         self._worker = worker
         self._mailbox = mailbox
-        self._watched: list[tuple[Standstill, Candidate]] = []
+        self._watched: list[tuple[Standstill, CandidateLink]] = []
         self._heard = -math.inf
         self._was_full = False
 
@@ -40,7 +40,7 @@ class GateHealth:
         """Whether the gate has stopped with an error. Thread-safe."""
         return _PART in self._shown
 
-    def watch(self, link: Candidate) -> None:
+    def watch(self, link: CandidateLink) -> None:
         """Report this connection's failures while no order arrives."""
         link.report_fault = self._mailbox.report
         standstill = Standstill(_PART, _CANNOT_START, self._shown, self._is_silent)

@@ -16,36 +16,36 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.election import Candidate
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
+from dibs.brokers.rabbitmq.amqp.election import CandidateLink
 from dibs.brokers.rabbitmq.gate.consumer.health import GateHealth
 from dibs.brokers.rabbitmq.gate.consumer.reporter import Reporter
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.leader.leader import GateLeader
-from dibs.brokers.rabbitmq.gate.protocol import TICK, Assignment, Offer, Order
+from dibs.brokers.rabbitmq.gate.protocol import TICK, Assignment, Offer, WorkOrder
 from dibs.brokers.rabbitmq.queues.consumer.held import GatedReceipt, HeldMessage, Replacement, key_of
-from dibs.brokers.rabbitmq.queues.consumer.mailbox import Mailbox
-from dibs.brokers.rabbitmq.queues.consumer.outcomes import OutcomeWriter
+from dibs.brokers.rabbitmq.queues.consumer.mailbox import DeliveryMailbox
+from dibs.brokers.rabbitmq.queues.consumer.outcomes import OutcomeBatcher
 from dibs.brokers.rabbitmq.queues.consumer.queue_order import PICKUP_TIMEOUT
 from dibs.brokers.rabbitmq.queues.consumer.retry_publisher import Republisher
 from dibs.errors import DibsError
 from dibs.model.keys import Declared, Terms, running_of
 from dibs.model.message import Delivery, now_ms
 
-#: Seconds for which `Order.has_more` stays valid. A live owner repeats it at every tick.
+#: Seconds for which `WorkOrder.has_more` stays valid. A live owner repeats it at every tick.
 _HINT_LIFETIME = 2 * TICK
 #: Seconds after which an outcome is stored although no owner has confirmed that its run is over.
 _OVER_TIMEOUT = 5.0
 
 
-class Reconciling(Protocol):
+class ReconcilerHooks(Protocol):
     """The part of a `RabbitReconciler` that runs on this I/O thread."""
 
     def complete(self, offer: Offer) -> Offer:
         """Return an offer with the fields for reconciling."""
         ...
 
-    def on_order(self, order: Order, participant: Participant) -> None:
+    def on_order(self, order: WorkOrder, participant: Participant) -> None:
         """Take what an order says about reconciling, before the worker can take its jobs."""
         ...
 
@@ -53,7 +53,9 @@ class Reconciling(Protocol):
 class Participant:
     """Owns the worker's two connections for the gate."""
 
-    def __init__(self, context: GateContext, queues: Sequence[str], mailbox: Mailbox, health: GateHealth) -> None:
+    def __init__(
+        self, context: GateContext, queues: Sequence[str], mailbox: DeliveryMailbox, health: GateHealth
+    ) -> None:
         """Connect in the background. `mailbox` wakes the worker and tracks the deliveries that it has taken."""
         self._context = context
         self._queues = queues
@@ -66,24 +68,25 @@ class Participant:
         self._room = self._reported_room = 0
         self._declared = Offer()
         self._has_more_until = time.monotonic() + TICK  # gated jobs have the first turn
-        #: See `Order.first` and `Offer.strict`, and the latter in the last report.
+        #: See `WorkOrder.first` and `Offer.strict`, and the latter in the last report.
         self._first = ""
         self._strict: tuple[str, ...] = ()
         self._reported_strict: tuple[str, ...] = ()
         self._receipts: dict[str, GatedReceipt] = {}
-        #: The outcomes that wait for `Order.over`, by token. Otherwise a call made after `result()` could be skipped.
+        #: The outcomes that wait for `WorkOrder.over`, by token. Otherwise a call made after `result()` could be
+        #: skipped.
         self._withheld: dict[str, asyncio.TimerHandle] = {}
         #: The receipts whose ends share one message to the log of flows, by the stand-in that publishes it.
         self._joined: dict[HeldMessage, list[HeldMessage]] = {}
         self._republisher = Republisher(context.names, context.producer, self._advance, self._advance, mailbox.report)
-        self._outcomes = OutcomeWriter(context.producer, self._advance_all, lambda: len(self._receipts))
+        self._outcomes = OutcomeBatcher(context.producer, self._advance_all, lambda: len(self._receipts))
         self._leader: GateLeader | None = None
-        self.reconciler: Reconciling | None = None
+        self.reconciler: ReconcilerHooks | None = None
         #: Whether the owner keeps the jobs of paused tasks, which one of 0.3.0 does not.
         self.owner_knows_pauses = False
         self.reporter = Reporter(context, self)
         self._worker_state = self.reporter.worker_state
-        self.link = Candidate(context.address, "gate-worker", self.reporter.serve)
+        self.link = CandidateLink(context.address, "gate-worker", self.reporter.serve)
         self.link.post(health.watch, self.link)
 
     def declare_limits(self, limits: Mapping[str, Declared]) -> None:
@@ -168,7 +171,7 @@ class Participant:
             self._leader = GateLeader(self._context)
             self._health.watch(self._leader.link)
 
-    def on_order(self, order: Order, jobs: Sequence[Assignment]) -> None:
+    def on_order(self, order: WorkOrder, jobs: Sequence[Assignment]) -> None:
         now, had_backlog, first = time.monotonic(), self.has_backlog, self._first
         self.owner_knows_pauses = order.member_serial is not None
         if self.reconciler is not None:
@@ -229,7 +232,7 @@ class Participant:
             else:
                 self._worker_state.give_back(self._forget(receipt))
 
-    async def leave(self, connection: Connection) -> None:
+    async def leave(self, connection: AmqpConnection) -> None:
         """Release the unsettled jobs, store the pending outcomes, and send the last report."""
         self._queues = ()
         self._decline_arrived(lambda *_: True)

@@ -15,8 +15,8 @@ import msgspec
 from msgspec.structs import replace
 from pika import exceptions
 
-from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.gate.protocol import Offer, Order, PlainAnswer, PlainQuestion, Revised, Revision
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
+from dibs.brokers.rabbitmq.gate.protocol import Offer, PlainAnswer, PlainQuestion, RevisedJobs, Revision, WorkOrder
 from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
 from dibs.brokers.reconciling import Standing, find_standing
 from dibs.errors import DibsError
@@ -43,7 +43,7 @@ class RabbitReconciler:
         self._declared = replace(member, declared=b""), 1
         self.standing = find_standing(member, ())
         self._is_closed = False
-        #: `Order.member_serial` and `Order.has_pass` of the last order.
+        #: `WorkOrder.member_serial` and `WorkOrder.has_pass` of the last order.
         self._heard: tuple[int | None, bool] = 0, True
         #: The newest batch, and the one that the worker has taken.
         self._arrived: deque[dict[str, Message]] = deque(maxlen=1)
@@ -77,7 +77,7 @@ class RabbitReconciler:
         if batch and (participant := self._join()) is not None:
             task = next(iter(batch.values())).task or ""
             for jobs in _split(batch, revised):
-                participant.link.post(participant.reporter.send, Revised("", task, jobs))
+                participant.link.post(participant.reporter.send, RevisedJobs("", task, jobs))
 
     def close(self) -> None:
         if not self._is_closed:
@@ -96,7 +96,7 @@ class RabbitReconciler:
         member, serial = (None, 0) if self._is_known else self._declared
         return replace(offer, reconciles=not self._is_closed, member=member, member_serial=serial)
 
-    def on_order(self, order: Order, participant: Participant) -> None:
+    def on_order(self, order: WorkOrder, participant: Participant) -> None:
         heard = order.member_serial, order.has_pass
         if order.standing is not None and (standing := self._by_queue(order.standing)) != self.standing:
             self.standing = standing
@@ -118,7 +118,7 @@ class RabbitReconciler:
         tasks, queues = standing.overruled_tasks, self._declared[0].queues
         return replace(standing, overruled={(task, queue): tasks[task] for task in tasks for queue in queues})
 
-    async def _answer(self, question: PlainQuestion, participant: Participant, connection: Connection) -> None:
+    async def _answer(self, question: PlainQuestion, participant: Participant, connection: AmqpConnection) -> None:
         receiver, empty = self._receiver, set()
         with contextlib.suppress(exceptions.AMQPError, DibsError):  # the owner asks again
             for queue in set(question.queues.values()).intersection(receiver.queues):

@@ -9,7 +9,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.gate.consumer.worker_state import WorkerState
 from dibs.brokers.rabbitmq.gate.context import GateContext
@@ -19,11 +19,11 @@ from dibs.brokers.rabbitmq.gate.protocol import (
     Assignment,
     Gone,
     Offer,
-    Order,
     PlainAnswer,
     Report,
-    Revised,
+    RevisedJobs,
     Signal,
+    WorkOrder,
     to_reports,
 )
 
@@ -40,7 +40,7 @@ class Recipient(Protocol):
         """Return the jobs that it wants now."""
         ...
 
-    def on_order(self, order: Order, jobs: Sequence[Assignment]) -> None:
+    def on_order(self, order: WorkOrder, jobs: Sequence[Assignment]) -> None:
         """Handle the new jobs of an accepted order."""
         ...
 
@@ -50,7 +50,7 @@ class Recipient(Protocol):
 
 
 class Reporter:
-    """Pass `serve` to a `Candidate`. All methods run on its I/O thread."""
+    """Pass `serve` to a `CandidateLink`. All methods run on its I/O thread."""
 
     def __init__(self, context: GateContext, recipient: Recipient) -> None:
         self._context = context
@@ -67,7 +67,7 @@ class Reporter:
         """Whether reports can be sent. Thread-safe."""
         return self._publisher is not None
 
-    async def serve(self, connection: Connection) -> None:
+    async def serve(self, connection: AmqpConnection) -> None:
         """Open an inbox, and report until the connection is lost."""
         self._block(is_blocked=False)
         connection.watch_alarms(lambda _: self._block(is_blocked=True), lambda: self._block(is_blocked=False))
@@ -96,7 +96,7 @@ class Reporter:
             report = self.worker_state.report(self._recipient.offer())
             publisher.publish([(to_reports(report, self._context.names), (report, time.monotonic()))])
 
-    def send(self, answer: Revised | PlainAnswer) -> None:
+    def send(self, answer: RevisedJobs | PlainAnswer) -> None:
         """Send an answer in the name of this inbox. If it is lost, the owner asks again."""
         if self._publisher is not None and self._publisher.channel.is_open:
             envelope = to_reports(replace(answer, inbox=self.worker_state.inbox), self._context.names)
@@ -109,7 +109,7 @@ class Reporter:
             self._answered.clear()
             await self._answered.wait()
 
-    async def leave(self, connection: Connection) -> None:
+    async def leave(self, connection: AmqpConnection) -> None:
         """Send the last report. A job that it still holds counts as lost with its worker."""
         if self._is_blocked and not self.worker_state.ended:
             return  # no job has ended, so do not wait for the alarm to clear
@@ -117,7 +117,7 @@ class Reporter:
         self._publisher = None
         await publish_confirmed(connection, [to_reports(Gone(self.worker_state.inbox), self._context.names)])
 
-    async def _report_until_rejected(self, connection: Connection) -> None:
+    async def _report_until_rejected(self, connection: AmqpConnection) -> None:
         publisher = self._publisher = await Publisher.open(connection, self._on_answer, self._report_changes)
         self._is_rejected = False
         self.report_now()
@@ -146,7 +146,7 @@ class Reporter:
 
     def _on_signal(self, signal: Signal) -> None:
         term = self.worker_state.seen[0]
-        if isinstance(signal, Order) and (jobs := self.worker_state.accept(signal)) is not None:
+        if isinstance(signal, WorkOrder) and (jobs := self.worker_state.accept(signal)) is not None:
             if signal.number[0] != term or signal.jobs:
                 self.report_soon()
             self._recipient.on_order(signal, jobs)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import msgspec
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, KeyPause, Number, Offer, Order, Report
+from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, KeyPause, Number, Offer, Report, WorkOrder
 
 #: The largest report. Amazon MQ allows messages of 512 KiB by default.
 _REPORT_BYTES = 500 * 1024
@@ -41,7 +41,7 @@ class WorkerState:
         self.inbox, self.seen, self._lost = inbox, (0, 0), set(self.holds)
         self._on_confirmed.clear()  # other workers may have these jobs by now
 
-    def accept(self, order: Order) -> list[Assignment] | None:
+    def accept(self, order: WorkOrder) -> list[Assignment] | None:
         """Return the jobs of an order that are new here, or None if it is a late order of a former owner."""
         if order.number <= self.seen:
             return None

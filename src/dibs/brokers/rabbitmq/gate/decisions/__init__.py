@@ -1,4 +1,4 @@
-"""The parts of `LeaderState`. Each owns its state, and adds its effects to the one `Step` that they share.
+"""The parts of `LeaderState`. Each owns its state, and adds its effects to the one `LeaderStep` that they share.
 
 Which jobs wait:  lineup (waiting, publishing again, ending), covering (pending holders)
 What is known:    takeover, markers (work that waits until earlier messages are read), reports (of the workers)

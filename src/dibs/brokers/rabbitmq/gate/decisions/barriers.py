@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
-from dibs.brokers.rabbitmq.gate.decisions.step import Step
+from dibs.brokers.rabbitmq.gate.decisions.step import LeaderStep
 from dibs.brokers.rabbitmq.gate.flows.state import FlowState
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer
 from dibs.brokers.rabbitmq.gate.protocol import Marker, Question
@@ -24,7 +24,7 @@ class Asked(msgspec.Struct, frozen=True):
     receipt: object
 
 
-class Selection(msgspec.Struct, frozen=True):
+class Draining(msgspec.Struct, frozen=True):
     """A move or a purge whose jobs must be selected."""
 
     peer: Peer
@@ -42,7 +42,7 @@ class Change(msgspec.Struct, frozen=True):
     apply: Callable[[], None]
 
 
-Work = Asked | Selection | Orphans | Change
+Work = Asked | Draining | Orphans | Change
 
 
 class _Deferred(msgspec.Struct, frozen=True):
@@ -56,7 +56,7 @@ class _Deferred(msgspec.Struct, frozen=True):
 class Markers:
     """The markers in the queue of jobs. `name` is the term's name."""
 
-    def __init__(self, name: str, flows: FlowState, step: Step) -> None:
+    def __init__(self, name: str, flows: FlowState, step: LeaderStep) -> None:
         self._name = name
         self._flows = flows
         self._step = step

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
 from dibs.brokers.rabbitmq.gate.flows.state import FlowState
-from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJob
+from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.model.message import Message
 from dibs.outcome import Cancelled
 
 
-class Canceller:
+class GateCanceller:
     """Applies cancel notices, and the requests in the control stream. `worker` names this process in the ledger."""
 
     def __init__(self, lineup: Lineup, flows: FlowState, *, worker: str) -> None:
@@ -39,16 +39,16 @@ class Canceller:
                 if job.is_cancelled or self._control.means(job.message):
                     self.cancel(job, now)
 
-    def was_cancelled(self, job: GatedJob, *, before: GatedJob) -> bool:
+    def was_cancelled(self, job: BacklogJob, *, before: BacklogJob) -> bool:
         """Return whether a job was cancelled before a call was made, which must then not be merged into it."""
         return job.is_cancelled or self.was_requested(job.message, before=before)
 
-    def was_requested(self, job: Message, *, before: GatedJob) -> bool:
+    def was_requested(self, job: Message, *, before: BacklogJob) -> bool:
         """Return whether the control stream has a cancel request for a job from before a call."""
         at = self._control.cancels.get(job.id)
         return at is not None and at < before.place // 1_000_000 and self._control.means(job)
 
-    def cancel(self, job: GatedJob, now: int) -> None:
+    def cancel(self, job: BacklogJob, now: int) -> None:
         """End a waiting job, or tell the workers of a running one."""
         if holders := self._registry.holders.get(job.token):
             job.is_cancelled = True

@@ -13,7 +13,7 @@ from functools import partial
 from dibs.brokers.rabbitmq.gate.decisions.barriers import Change, Markers
 from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
 from dibs.brokers.rabbitmq.gate.decisions.takeover import Takeover
-from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJob
+from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Merged
@@ -35,7 +35,7 @@ class Debouncer:
         #: The keys that await a marker.
         self._closed: Counter[str] = Counter()
 
-    def inherit(self, call: GatedJob) -> None:
+    def inherit(self, call: BacklogJob) -> None:
         """Record that a debounced call was read during the takeover."""
         self.inherited.add(call.token)
 
@@ -43,7 +43,7 @@ class Debouncer:
         """Forget the calls of the takeover, which have all been admitted or merged."""
         self.inherited.clear()
 
-    def date_call(self, call: GatedJob) -> None:
+    def date_call(self, call: BacklogJob) -> None:
         """Make a debounced call newer than the jobs of its key, whatever the clocks of their producers say."""
         earlier = () if call.token in self.inherited else self._backlog.find_sharing(call.keys.unique)
         call.called = max([call.place, *(job.called + 1 for job in earlier)])

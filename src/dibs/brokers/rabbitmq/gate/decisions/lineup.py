@@ -8,8 +8,8 @@ from functools import partial
 from typing import Any
 
 from dibs.brokers.rabbitmq.gate.decisions.barriers import Change, Markers, Orphans
-from dibs.brokers.rabbitmq.gate.decisions.step import Step
-from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJob, GatedJobs
+from dibs.brokers.rabbitmq.gate.decisions.step import LeaderStep
+from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob, GateBacklog
 from dibs.brokers.rabbitmq.gate.leader.waitlist import Waitlist
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry
 from dibs.brokers.rabbitmq.ledger.control import ControlState
@@ -27,12 +27,12 @@ class Lineup:
 
     def __init__(
         self,
-        backlog: GatedJobs,
+        backlog: GateBacklog,
         waitlist: Waitlist,
         registry: WorkerRegistry,
         control: ControlState,
         markers: Markers,
-        step: Step,
+        step: LeaderStep,
     ) -> None:
         self.backlog = backlog
         self.waitlist = waitlist
@@ -70,7 +70,7 @@ class Lineup:
             if job.is_cancelled or job.message.id in self.control.cancels:
                 self._unchecked.add(job.message.id)
 
-    def is_waiting(self, job: GatedJob) -> bool:
+    def is_waiting(self, job: BacklogJob) -> bool:
         """Return whether a job is still here, and no worker may have it."""
         is_here = self.backlog.jobs.get(job.token) is job and job.is_admitted and not job.is_cancelled
         return is_here and job.token not in self.registry.holders and job.token not in self.orphans
@@ -105,7 +105,7 @@ class Lineup:
         ids, self._unchecked = self._unchecked, set()
         return ids
 
-    def replace(self, job: GatedJob, calls: list[str]) -> None:
+    def replace(self, job: BacklogJob, calls: list[str]) -> None:
         """Publish a changed job under a new token, so that no run that began before the change can end it."""
         token = job.token
         self.backlog.rename(job, new_token())
@@ -114,7 +114,7 @@ class Lineup:
         self.line_up(job.token)
         self.publish(job, [token, *calls][:MAX_REPLACES])
 
-    def publish(self, job: GatedJob, replaces: list[str]) -> None:
+    def publish(self, job: BacklogJob, replaces: list[str]) -> None:
         """Publish a copy of a job, which ends the tokens `replaces`, and acknowledge its delivery."""
         stamp = Stamp(
             job.token, job.message.queue, job.place, replaces=replaces, position=job.position, called=job.called
@@ -137,7 +137,7 @@ class Lineup:
             self.acknowledge(job)
             self.backlog.remove(job)
 
-    def acknowledge(self, job: GatedJob) -> None:
+    def acknowledge(self, job: BacklogJob) -> None:
         """Acknowledge a job's delivery, if it has one."""
         if job.receipt is not None:
             self.step.acknowledged.append(job.receipt)
@@ -145,7 +145,7 @@ class Lineup:
 
 
 class Ordering:
-    """Decides when the jobs of ordered keys enter their `Orders`, and when they may start.
+    """Decides when the jobs of ordered keys enter their `KeyOrders`, and when they may start.
 
     Jobs, members and reports come through three queues, which overtake each other. So an ordered job starts only
     after markers have shown that its predecessors are read. A key stays closed until they have shown the same of its
@@ -160,7 +160,7 @@ class Ordering:
         #: The ordered jobs whose markers are not requested yet.
         self.entered: list[str] = []
 
-    def keep(self, job: GatedJob) -> None:
+    def keep(self, job: BacklogJob) -> None:
         """Put a job into the order of its key, or take it out if its limit is no longer ordered."""
         if job.keys.limit and self._waitlist.terms(job.keys).is_ordered:
             if job.token not in self._orders:

@@ -7,11 +7,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate.decisions.cancelling import Canceller
+from dibs.brokers.rabbitmq.gate.decisions.cancelling import GateCanceller
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.debouncing import Debouncer
 from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup, remember
-from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJob
+from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob
 from dibs.brokers.rabbitmq.gate.leader.dispatch import STEP_BYTES
 from dibs.brokers.rabbitmq.gate.protocol import CancelNotice
 from dibs.brokers.rabbitmq.ledger import entries
@@ -31,7 +31,7 @@ _STEP_ARRIVALS = 5000
 class Merger:
     """The jobs that were read and not yet admitted. `dibs.model.merging` has the rules of a merge."""
 
-    def __init__(self, lineup: Lineup, debouncer: Debouncer, canceller: Canceller, covers: Covers) -> None:
+    def __init__(self, lineup: Lineup, debouncer: Debouncer, canceller: GateCanceller, covers: Covers) -> None:
         self._lineup = lineup
         self._backlog, self._waitlist, self._registry = lineup.backlog, lineup.waitlist, lineup.registry
         self._ordering, self._step = lineup.ordering, lineup.step
@@ -39,7 +39,7 @@ class Merger:
         self._canceller = canceller
         self._covers = covers
         #: The caller appends to it. A cancel notice waits here too, because it covers only the jobs before it.
-        self.arrivals: deque[GatedJob | CancelNotice] = deque()
+        self.arrivals: deque[BacklogJob | CancelNotice] = deque()
         #: The job of each recently merged call, by id. The ledger has the older ones.
         self._aliases: OrderedDict[str, str] = OrderedDict()
         #: The headers of the targets of this step's merges, by token. A large job is loaded only once.
@@ -84,7 +84,7 @@ class Merger:
             self._canceller.on_notice(self._aliases.get(job_id, job_id), now)
         self._covers.on_cancel({self._aliases.get(job_id, job_id) for job_id in notice.ids})
 
-    def _find_target(self, call: GatedJob, now: int) -> GatedJob | None:
+    def _find_target(self, call: BacklogJob, now: int) -> BacklogJob | None:
         if not (call.is_call and call.keys.unique) or call.token in self._registry.holders:
             return None
         while (ticket := self._waitlist.find_waiting(call.keys.unique, now)) is not None:
@@ -100,7 +100,7 @@ class Merger:
                 return running
         return None
 
-    def _skip_if_covered(self, call: GatedJob, now: int) -> bool:
+    def _skip_if_covered(self, call: BacklogJob, now: int) -> bool:
         """Drop a call that skips while a pending job holds its key. Return whether it was dropped."""
         if not (call.is_call and call.keys.skips) or call.token in self._registry.holders:
             return False
@@ -112,7 +112,7 @@ class Merger:
         self._end_call(call, message, pending, None, now, is_waiting=False)
         return True
 
-    def _merge(self, call: GatedJob, target: GatedJob, now: int) -> bool:
+    def _merge(self, call: BacklogJob, target: BacklogJob, now: int) -> bool:
         """End a call, and bring its target forward. Return False if the target is running, and so is unchanged."""
         message, is_waiting = self._backlog.load(call), target.token not in self._registry.holders
         if target.token not in self._kept:
@@ -134,8 +134,8 @@ class Merger:
         self._end_call(call, message, target.message, content, now, is_waiting=is_waiting)
         return is_waiting
 
-    def _restart(self, target: GatedJob, call: Message, now: int) -> None:
-        """Reset a job's checkpoints, once per step. `GatedJob.message` has no headers, so `bring_forward` cannot."""
+    def _restart(self, target: BacklogJob, call: Message, now: int) -> None:
+        """Reset the checkpoints, once per step. `bring_forward` cannot: `BacklogJob.message` has no headers."""
         kept = self._kept[target.token]
         if restarts(kept, call):
             del kept[CHECKPOINT]
@@ -143,7 +143,14 @@ class Merger:
             self._step.records.append((Noted(target.message.id, now, None, None, UNSAVED), None))
 
     def _end_call(
-        self, call: GatedJob, message: Message, job: Message, content: Enqueued | None, now: int, *, is_waiting: bool
+        self,
+        call: BacklogJob,
+        message: Message,
+        job: Message,
+        content: Enqueued | None,
+        now: int,
+        *,
+        is_waiting: bool,
     ) -> None:
         """Record that a call with this whole message was merged into `job`."""
         called = max(call.place // 1_000_000, message.enqueued or 0)
@@ -154,7 +161,7 @@ class Merger:
             remember(self._aliases, message.id, job.id, _MAX_ALIASES)
         self._lineup.end(call.token)
 
-    def merge_duplicate(self, job: GatedJob, now: int) -> None:
+    def merge_duplicate(self, job: BacklogJob, now: int) -> None:
         """Merge a waiting job that has got a new unique key with another one of that key.
 
         A retry or a half-done job that must continue always stays. Otherwise the older one does.
@@ -167,13 +174,13 @@ class Merger:
             self._kept.clear()
             self._lineup.replace(target, [call.token])
 
-    def _must_stay(self, job: GatedJob) -> bool:
+    def _must_stay(self, job: BacklogJob) -> bool:
         return job.is_retry or (job.keys.skips and must_continue(self._backlog.load(job)))
 
-    def _may_merge(self, job: GatedJob) -> bool:
+    def _may_merge(self, job: BacklogJob) -> bool:
         return not (job.is_member or is_debounced_late(job.keys)) and self._lineup.is_waiting(job)
 
-    def _find_duplicate(self, job: GatedJob, now: int) -> GatedJob | None:
+    def _find_duplicate(self, job: BacklogJob, now: int) -> BacklogJob | None:
         if job.keys.debounce:  # the waitlist would search all its late jobs
             alike = (each for each in self._backlog.find_sharing(job.keys.unique) if not each.ticket.is_expired(now))
             return next((each for each in alike if each is not job and self._may_merge(each)), None)

@@ -23,9 +23,9 @@ from dibs.brokers.rabbitmq.gate.decisions.plain_backlog import PlainBacklog
 from dibs.brokers.rabbitmq.gate.decisions.rewriting import Rewriter
 from dibs.brokers.rabbitmq.gate.flows.names import id_of
 from dibs.brokers.rabbitmq.gate.flows.reader import PART_BYTES
-from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJob, flow_lane
+from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob, flow_lane
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer
-from dibs.brokers.rabbitmq.gate.protocol import PlainAnswer, Revised, Revision
+from dibs.brokers.rabbitmq.gate.protocol import PlainAnswer, RevisedJobs, Revision
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Reconciled
 from dibs.brokers.reconciling import BATCH_BYTES, BATCH_JOBS
@@ -39,7 +39,7 @@ from dibs.schedules.task_catalog import PLAIN, TaskEntry
 #: Ticks after which an unanswered batch is sent again. The order or the answer may have been lost.
 RESEND_AFTER = 30
 #: A job of the gate, or the name of one of the `UnreleasedMembers`.
-_Job = GatedJob | str
+_Job = BacklogJob | str
 _NULL = msgspec.Raw(b"null")
 
 
@@ -54,9 +54,9 @@ class _Pass:
     began: int
     #: The jobs to send. A new pass leaves those that arrived after its start for later, so that it ends.
     unsent: deque[_Job] = field(default_factory=deque)
-    later: list[GatedJob] = field(default_factory=list)
+    later: list[BacklogJob] = field(default_factory=list)
     #: The members of flows that may still lack their place in an order. Each owner reads them with their first keys.
-    unplaced: list[GatedJob] = field(default_factory=list)
+    unplaced: list[BacklogJob] = field(default_factory=list)
     #: The batch that is under way: its jobs by token or name, its worker and its tick.
     sent: dict[str, _Job] = field(default_factory=dict)
     peer: Peer | None = None
@@ -89,15 +89,15 @@ class Passes:
         self._active: dict[Pair, _Pass] = {}
         #: This term's entries for the control stream, which may refuse them.
         self._recorded: dict[Pair, Reconciled] = {}
-        self._answers: list[Revised] = []
+        self._answers: list[RevisedJobs] = []
         self._has_ticked = False
         #: The tasks with a pass under way, and the lanes in which each task's jobs must not start meanwhile.
         self.unreconciled: list[Unreconciled] = []
         self.held: dict[str, set[str]] = {}
 
-    def on_answer(self, answer: Revised | PlainAnswer) -> None:
+    def on_answer(self, answer: RevisedJobs | PlainAnswer) -> None:
         """Keep a worker's answer for the next step."""
-        if isinstance(answer, Revised):
+        if isinstance(answer, RevisedJobs):
             self._answers.append(answer)
         else:
             self._plain.on_answer(answer)
@@ -207,7 +207,7 @@ class Passes:
             return None
         return self._backlog.load(job) if each.checks_all or not each.entry.fits(job.keys) else None
 
-    def _store(self, revised: Revised, now: int) -> None:
+    def _store(self, revised: RevisedJobs, now: int) -> None:
         asked = (each for (task, _), each in self._active.items() if task == revised.task and each.sent)
         each = next((each for each in asked if each.peer is not None and each.peer.inbox == revised.inbox), None)
         if each is None:
@@ -248,7 +248,7 @@ class Passes:
             peer.needs_order |= has_pass != peer.code.has_pass
             peer.code.has_pass = has_pass
 
-    def _waiting(self, jobs: Iterable[GatedJob]) -> list[GatedJob]:
+    def _waiting(self, jobs: Iterable[BacklogJob]) -> list[BacklogJob]:
         waiting = (job for job in jobs if job.message.task and self._lineup.is_waiting(job))
         return sorted(waiting, key=attrgetter("place"))
 
@@ -281,7 +281,7 @@ class UnreleasedMembers:
         call = _without_placeholders(call)
         return call if len(call.body) <= PART_BYTES else None
 
-    def find_released(self, name: str) -> list[GatedJob]:
+    def find_released(self, name: str) -> list[BacklogJob]:
         """Return the gate's job of a member that was released during the pass."""
         return [job for job in self._lineup.backlog.find(id_of(name)) if job.is_member]
 
@@ -312,7 +312,7 @@ def _without_placeholders(call: Message) -> Message:
     return without_headers(replace(call, body=known.encode()), KEYWORDS)
 
 
-def _pair_of(job: GatedJob) -> Pair:
+def _pair_of(job: BacklogJob) -> Pair:
     return job.message.task or "", job.message.queue
 
 

@@ -10,7 +10,7 @@ from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
 from dibs.brokers.rabbitmq.gate.decisions.takeover import Takeover
 from dibs.brokers.rabbitmq.gate.flows.releases import is_member_token
 from dibs.brokers.rabbitmq.gate.flows.state import FlowState
-from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJob
+from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob
 from dibs.brokers.rabbitmq.gate.leader.dispatch import STEP_BYTES
 
 #: Ticks after which a job is republished, to avoid the consumer timeout and to limit the growth of the queue's log.
@@ -34,7 +34,7 @@ class Renewals:
         #: The tokens to renew early.
         self._stale: set[str] = set()
 
-    def on_delivery(self, job: GatedJob, receipt: object, returns: int, redeliveries: int) -> None:
+    def on_delivery(self, job: BacklogJob, receipt: object, returns: int, redeliveries: int) -> None:
         """Give a job its newest delivery, and restart its timer. `returns` is the count in that message."""
         job.receipt, job.is_spared = receipt, False
         self._backlog.touch(job, self._lineup.ticks)

@@ -22,7 +22,7 @@ from dibs.brokers.rabbitmq.gate.protocol import Gone, Report
 _LINGER = 2
 
 
-class Reports:
+class ReportHandler:
     """Tells the other parts which runs have ended, and which jobs have come back."""
 
     def __init__(

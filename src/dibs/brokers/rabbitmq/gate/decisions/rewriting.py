@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
 from dibs.brokers.rabbitmq.gate.decisions.merging import Merger
-from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJob
+from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob
 from dibs.brokers.rabbitmq.gate.protocol import Revision
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Enqueued, Merged
@@ -30,7 +30,7 @@ class Rewriter:
         self._merger = merger
         self._covers = covers
 
-    def revise(self, job: GatedJob, revision: Revision, now: int) -> None:
+    def revise(self, job: BacklogJob, revision: Revision, now: int) -> None:
         """Give a waiting job other keys and tags. Without any key it stays here, and waits only for a worker."""
         before = job.keys
         due = revision.due if (revision.due or 0) < (job.message.due or 0) else job.message.due
@@ -61,7 +61,7 @@ class Rewriter:
                     changed.append(job_id)
         return list(dict.fromkeys(changed))
 
-    def _store(self, job: GatedJob, content: Enqueued | None, now: int) -> None:
+    def _store(self, job: BacklogJob, content: Enqueued | None, now: int) -> None:
         lineup, message = self._lineup, job.message
         entry = Merged(message.id, message.id, now, message.due, message.priority, message.expires, content)
         lineup.step.records.append((entry, None))

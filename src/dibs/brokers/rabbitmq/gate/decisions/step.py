@@ -7,14 +7,14 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate.protocol import Answer, Gone, Marker, Order
+from dibs.brokers.rabbitmq.gate.protocol import Answer, Gone, Marker, WorkOrder
 from dibs.brokers.rabbitmq.ledger.entries import Entry
 from dibs.brokers.rabbitmq.queues.gate_stamp import Stamp
 from dibs.model.merging import DroppedHeader
 from dibs.model.message import Message
 
 
-class Step(msgspec.Struct):
+class LeaderStep(msgspec.Struct):
     """The effects of decisions, in the order in which they must take place. A crash between any two loses nothing."""
 
     #: Ledger entries, each with the `reply_to` of its job. Wait for their confirm.
@@ -23,7 +23,7 @@ class Step(msgspec.Struct):
     copies: list[tuple[Message, Stamp]] = []
     #: The receipts to acknowledge.
     acknowledged: list[Any] = []
-    to_inboxes: list[tuple[str, Order | Answer]] = []
+    to_inboxes: list[tuple[str, WorkOrder | Answer]] = []
     to_reports: list[Marker | Gone] = []
     to_jobs: list[Marker] = []
     #: The passes that are complete.
@@ -36,9 +36,9 @@ class Step(msgspec.Struct):
     #: Whether `acknowledged` has copies of jobs that have ended.
     drops_copies: bool = False
 
-    def take(self) -> Step:
+    def take(self) -> LeaderStep:
         """Return the effects so far, and begin the next step in this object."""
-        taken, empty = replace(self), Step()
+        taken, empty = replace(self), LeaderStep()
         for field in self.__struct_fields__:
             setattr(self, field, getattr(empty, field))
         return taken

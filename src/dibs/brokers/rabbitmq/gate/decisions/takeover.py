@@ -11,7 +11,7 @@ A new owner starts and merges nothing until it has taken over:
 from __future__ import annotations
 
 from dibs.brokers.rabbitmq.gate.decisions.barriers import Markers
-from dibs.brokers.rabbitmq.gate.decisions.step import Step
+from dibs.brokers.rabbitmq.gate.decisions.step import LeaderStep
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry
 from dibs.brokers.rabbitmq.gate.protocol import Marker, Signal
 from dibs.errors import BrokerUnavailable
@@ -23,7 +23,7 @@ _PROBE_AFTER, RESIGN_AFTER = 5, 30
 class Takeover:
     """How far one term has come. `name` is its name in markers."""
 
-    def __init__(self, name: str, registry: WorkerRegistry, markers: Markers, step: Step) -> None:
+    def __init__(self, name: str, registry: WorkerRegistry, markers: Markers, step: LeaderStep) -> None:
         self._marker = Marker(name)
         self._registry = registry
         self._markers = markers

@@ -16,14 +16,14 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
-from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.election import Candidate, subscribe
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
+from dibs.brokers.rabbitmq.amqp.election import CandidateLink, subscribe
 from dibs.brokers.rabbitmq.amqp.storage_check import try_size
 from dibs.brokers.rabbitmq.gate import protocol
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.flows.entries import changes_outcomes
 from dibs.brokers.rabbitmq.gate.flows.state import FlowState, FlowStep, Snapshot
-from dibs.brokers.rabbitmq.gate.leader.recorder import Recorder
+from dibs.brokers.rabbitmq.gate.leader.recorder import LeaderRecorder
 from dibs.brokers.rabbitmq.gate.protocol import OWNER_KIND, Logged
 from dibs.brokers.rabbitmq.ledger.entries import Cancel
 from dibs.brokers.rabbitmq.queues.topology import FLOWS
@@ -45,7 +45,7 @@ class Term(Protocol):
     """The owner's term, which publishes on its connection. A refused message ends the term."""
 
     news: asyncio.Event
-    link: Candidate
+    link: CandidateLink
 
     def publish(self, envelopes: list[Envelope]) -> None:
         """Publish messages to the gate's queues."""
@@ -60,7 +60,12 @@ class FlowLink:
     """Runs on the owner's I/O thread."""
 
     def __init__(
-        self, context: GateContext, connection: Connection, state: FlowState, recorder: Recorder | None, term: Term
+        self,
+        context: GateContext,
+        connection: AmqpConnection,
+        state: FlowState,
+        recorder: LeaderRecorder | None,
+        term: Term,
     ) -> None:
         self._context = context
         self._names = context.names

@@ -12,7 +12,7 @@ from dibs.brokers.contract import PurgeState
 from dibs.brokers.flows.contract import Change, FlowSummary, Links, Member
 from dibs.brokers.rabbitmq.gate.flows.listing import unpack
 from dibs.brokers.rabbitmq.gate.operations import RabbitGate
-from dibs.brokers.rabbitmq.gate.protocol import Answer, FlowPage, FlowQuery, FlowRead
+from dibs.brokers.rabbitmq.gate.protocol import Answer, FlowPage, FlowRead, MemberQuery
 from dibs.errors import BrokerBusy, BrokerError
 from dibs.ledger.flow_info import FlowInfo, FlowStatus
 
@@ -35,17 +35,17 @@ class RabbitFlows:
 
     def awaited(self, job_id: str) -> list[tuple[str, str]]:
         """Ask the owner which jobs a pending job waits for now. See `Flows.awaited`."""
-        return self._ask(query=FlowQuery("awaited", [job_id])).awaited
+        return self._ask(query=MemberQuery("awaited", [job_id])).awaited
 
     def reach(self, change: Change, ids: Collection[str]) -> int:
         """See `Flows.reach`. If the ids need several questions, a job may count once in each."""
         listed = list(ids)
         most = _QUERY_BYTES // (2 + max((len(each.encode()) for each in listed), default=0))
-        return sum(self._reach(FlowQuery(change, listed[at : at + most])) for at in range(0, len(listed), most))
+        return sum(self._reach(MemberQuery(change, listed[at : at + most])) for at in range(0, len(listed), most))
 
     def reach_of_purge(self, queue: str, states: Collection[PurgeState]) -> int:
         """See `Flows.reach_of_purge`. Delayed jobs cannot be purged."""
-        return self._reach(FlowQuery("purge", [queue])) if "ready" in states else 0
+        return self._reach(MemberQuery("purge", [queue])) if "ready" in states else 0
 
     def summary(self, *, is_thorough: bool = False) -> FlowSummary:
         """Ask the owner for its counts. Without an owner, only `unread` is known. See `Flows.summary`."""
@@ -88,12 +88,12 @@ class RabbitFlows:
                 raise BrokerBusy("A worker has taken over the flows, and is still reading them. Try again.")
             time.sleep(_CHECK_INTERVAL)
 
-    def _reach(self, query: FlowQuery) -> int:
+    def _reach(self, query: MemberQuery) -> int:
         if (reach := self._ask(query=query).reach) is None:
             raise BrokerError("A worker of dibs 0.3.0 coordinates the flows, and cannot count the affected jobs.")
         return reach
 
-    def _ask(self, job_id: str = "", *, query: FlowQuery | None = None, read: FlowRead | None = None) -> Answer:
+    def _ask(self, job_id: str = "", *, query: MemberQuery | None = None, read: FlowRead | None = None) -> Answer:
         unread, readers = self._look_at_log()
         if not (unread or readers):
             return Answer("", reach=0, page=FlowPage())

@@ -68,7 +68,7 @@ class Snapshot(NamedTuple):
 
 
 class FlowStep(msgspec.Struct):
-    """The effects of decisions, in the order in which they must take place, and before those of the gate's `Step`."""
+    """The effects of decisions, in the order in which they must take place. They precede those of `LeaderStep`."""
 
     #: The ids of running members, for a request in the control stream. Their retries then stop too.
     cancels: list[str] = []

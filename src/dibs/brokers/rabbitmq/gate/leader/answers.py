@@ -15,10 +15,10 @@ from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.reconciling import Passes
 from dibs.brokers.rabbitmq.gate.flows.names import plain_links
 from dibs.brokers.rabbitmq.gate.flows.state import FlowState
-from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJob, GatedJobs
+from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob, GateBacklog
 from dibs.brokers.rabbitmq.gate.leader.waitlist import Waitlist
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry
-from dibs.brokers.rabbitmq.gate.protocol import Answer, FlowQuery, Question
+from dibs.brokers.rabbitmq.gate.protocol import Answer, MemberQuery, Question
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rates import RateState
 from dibs.model.pauses import in_force
@@ -32,7 +32,7 @@ class Answers:
 
     def __init__(
         self,
-        backlog: GatedJobs,
+        backlog: GateBacklog,
         registry: WorkerRegistry,
         waitlist: Waitlist,
         flows: FlowState,
@@ -84,7 +84,7 @@ class Answers:
         links = self._flows.table.links(names[-1]) if names else None
         return Answer(question.id, links=links and plain_links(links))
 
-    def _answer_query(self, question_id: str, query: FlowQuery, now: int) -> Answer:
+    def _answer_query(self, question_id: str, query: MemberQuery, now: int) -> Answer:
         flows, table = self._flows, self._flows.table
         if query.kind == "purge":
             due = (job for job in self._backlog.jobs.values() if job.message.queue in query.names and job.is_due(now))
@@ -114,7 +114,7 @@ class Answers:
             unreconciled=self._passes.unreconciled,
         )
 
-    def _is_behind_pause(self, job: GatedJob, paused: Collection[str], now: int) -> bool:
+    def _is_behind_pause(self, job: BacklogJob, paused: Collection[str], now: int) -> bool:
         """Tell whether a pause stops this job, or the first of its ordered key. `--burst` must not wait for it."""
         first = self._backlog.jobs[self._waitlist.orders.find_first(job.token) or job.token]
         return any(each.message.task in paused and not each.ticket.is_expired(now) for each in (job, first))
@@ -147,12 +147,12 @@ class Answers:
         holders = (cover for cover in self._covers.held.values() if cover.keys.is_gated)
         return (Group(keys, job.task or "", job.queue, "running", job.id) for job, keys in holders)
 
-    def _find_paces(self, jobs: Iterable[GatedJob]) -> dict[str, RateState]:
+    def _find_paces(self, jobs: Iterable[BacklogJob]) -> dict[str, RateState]:
         limited = {job.keys.limit_key: job.keys for job in jobs if job.keys.limit}
         found = ((key, self._flows.paces.find(keys, self._waitlist.terms(keys))) for key, keys in limited.items())
         return {key: pace for key, pace in found if pace is not None}
 
-    def _count_ahead(self, job: GatedJob, now: int) -> int:
+    def _count_ahead(self, job: BacklogJob, now: int) -> int:
         """Count the due jobs that start before a fair job if all values take turns, beginning with the oldest."""
         if not (job.keys.fair and job.is_due(now)):
             return 0
@@ -168,7 +168,7 @@ class Answers:
             for each in places.values()
         )
 
-    def _group(self, job: GatedJob, now: int) -> Group:
+    def _group(self, job: BacklogJob, now: int) -> Group:
         message, holders = job.message, self._registry.holders.get(job.token)
         if holders and any(peer.holds[job.token].keys for peer in holders):
             return Group(job.keys, message.task or "", message.queue, "running", message.id)

@@ -42,7 +42,7 @@ def flow_lane(queue: str) -> str:
     return f"{queue}{LANE}flows"
 
 
-class GatedJob(msgspec.Struct, kw_only=True, gc=False):
+class BacklogJob(msgspec.Struct, kw_only=True, gc=False):
     """The part of a job that stays in memory."""
 
     token: str
@@ -52,7 +52,7 @@ class GatedJob(msgspec.Struct, kw_only=True, gc=False):
     called: int
     is_call: bool
     keys: Keys
-    #: Without its body, properties, error and most headers. `GatedJobs.load` adds them.
+    #: Without its body, properties, error and most headers. `GateBacklog.load` adds them.
     message: Message
     row: int | None
     size_bytes: int
@@ -99,16 +99,16 @@ class GatedJob(msgspec.Struct, kw_only=True, gc=False):
         return (self.message.due or 0) <= now
 
 
-class GatedJobs:
+class GateBacklog:
     """Used by one thread. Its methods raise `sqlite3.Error` if the temporary file cannot be written."""
 
     def __init__(self) -> None:
         #: By token, in the order of `since`.
-        self.jobs: OrderedDict[str, GatedJob] = OrderedDict()
+        self.jobs: OrderedDict[str, BacklogJob] = OrderedDict()
         #: The tokens of each job id. RabbitMQ does not refuse a duplicate id.
         self.tokens: dict[str, list[str]] = {}
         #: By unique key, the waiting and running jobs that `add_sharing` has named, by `id()`.
-        self.sharing: dict[str, dict[int, GatedJob]] = {}
+        self.sharing: dict[str, dict[int, BacklogJob]] = {}
         self.size_bytes = 0
         #: It is never committed, so SQLite writes only what exceeds the cache. The tables of flows are in it too.
         self.database = sqlite3.connect("")
@@ -119,10 +119,10 @@ class GatedJobs:
         """Whether it has reached `MAX_JOBS` or `MAX_BYTES`."""
         return len(self.jobs) >= MAX_JOBS or self.size_bytes >= MAX_BYTES
 
-    def add(self, message: Message, stamp: Stamp) -> GatedJob:
+    def add(self, message: Message, stamp: Stamp) -> BacklogJob:
         """Add a job whose token is new."""
         row, size_bytes = self._store(message)
-        job = self.jobs[stamp.token] = GatedJob(
+        job = self.jobs[stamp.token] = BacklogJob(
             token=stamp.token,
             place=stamp.place,
             position=stamp.position,
@@ -136,53 +136,53 @@ class GatedJobs:
         self.tokens.setdefault(message.id, []).append(job.token)
         return job
 
-    def add_sharing(self, job: GatedJob) -> None:
+    def add_sharing(self, job: BacklogJob) -> None:
         """List an admitted job that shares its content with the others of its key."""
         alike = self.sharing.setdefault(job.keys.unique, {})
         alike[id(job)] = alike.pop(id(job), job)
 
-    def find_sharing(self, key: str) -> Iterator[GatedJob]:
+    def find_sharing(self, key: str) -> Iterator[BacklogJob]:
         """Return the listed jobs of a key, beginning with the one that was listed last."""
         return reversed(self.sharing.get(key, {}).values())
 
-    def remove_sharing(self, job: GatedJob) -> None:
+    def remove_sharing(self, job: BacklogJob) -> None:
         """Undo `add_sharing`, if it was called."""
         if self.sharing and id(job) in (alike := self.sharing.get(job.keys.unique, {})):
             del alike[id(job)]
             if not alike:
                 del self.sharing[job.keys.unique]
 
-    def rewrite(self, job: GatedJob, message: Message) -> None:
+    def rewrite(self, job: BacklogJob, message: Message) -> None:
         """Give a job another message with the same id."""
         self._discard(job)
         job.is_checked = False
         job.row, job.size_bytes = self._store(message)
         job.keys, job.message = read_keys(message.headers) or Keys(), _strip(message, message.queue)
 
-    def load(self, job: GatedJob) -> Message:
+    def load(self, job: BacklogJob) -> Message:
         """Return a job's whole message."""
         (payload,) = self.database.execute(_SELECT, (job.row,)).fetchone()
         body, headers, properties, error = msgspec.msgpack.decode(payload)
         message = replace(job.message, body=body, headers=headers, properties=properties, error=error)
         return with_keys(message, job.keys) if job.keys.queues else message
 
-    def find(self, job_id: str) -> list[GatedJob]:
+    def find(self, job_id: str) -> list[BacklogJob]:
         """Return the jobs with this id."""
         return [self.jobs[token] for token in self.tokens.get(job_id, ())]
 
-    def touch(self, job: GatedJob, tick: int) -> None:
+    def touch(self, job: BacklogJob, tick: int) -> None:
         """Restart a job's renewal timer."""
         job.since = tick
         self.jobs.move_to_end(job.token)
 
-    def rename(self, job: GatedJob, token: str) -> None:
+    def rename(self, job: BacklogJob, token: str) -> None:
         """Give a job another token."""
         tokens = self.tokens[job.message.id]
         tokens[tokens.index(job.token)] = token
         self.jobs[token] = self.jobs.pop(job.token)
         job.token = token
 
-    def remove(self, job: GatedJob) -> None:
+    def remove(self, job: BacklogJob) -> None:
         """Remove a job."""
         del self.jobs[job.token]
         tokens = self.tokens[job.message.id]
@@ -202,7 +202,7 @@ class GatedJobs:
         self.size_bytes += len(payload)
         return row, len(payload)
 
-    def _discard(self, job: GatedJob) -> None:
+    def _discard(self, job: BacklogJob) -> None:
         self.size_bytes -= job.size_bytes
         self.database.execute(_DELETE, (job.row,))
 

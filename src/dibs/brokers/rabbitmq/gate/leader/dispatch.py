@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJob, GatedJobs
+from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob, GateBacklog
 from dibs.brokers.rabbitmq.gate.leader.rate_state import PaceBook
 from dibs.brokers.rabbitmq.gate.leader.wait_queues import Ticket, queue_of
 from dibs.brokers.rabbitmq.gate.leader.waitlist import Waitlist
@@ -23,7 +23,7 @@ STEP_BYTES = 8 * 1024 * 1024
 class Dispatcher:
     """The part of the owner that starts jobs."""
 
-    def __init__(self, backlog: GatedJobs, registry: WorkerRegistry, waitlist: Waitlist, paces: PaceBook) -> None:
+    def __init__(self, backlog: GateBacklog, registry: WorkerRegistry, waitlist: Waitlist, paces: PaceBook) -> None:
         self._backlog = backlog
         self._registry = registry
         self._waitlist = waitlist
@@ -107,7 +107,7 @@ class Dispatcher:
                 return lanes
         return set()
 
-    def _assign(self, peer: Peer, job: GatedJob, *, needs_keys: bool) -> None:
+    def _assign(self, peer: Peer, job: BacklogJob, *, needs_keys: bool) -> None:
         keys, message = None, self._backlog.load(job)
         if needs_keys:
             keys, declared = _in_use(job.keys), self._registry.declared_limits

@@ -11,11 +11,11 @@ from collections.abc import Callable
 from functools import partial
 
 from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, Channel
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.election import subscribe
 from dibs.brokers.rabbitmq.gate import protocol
 from dibs.brokers.rabbitmq.gate.leader import backlog
-from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJobs
+from dibs.brokers.rabbitmq.gate.leader.backlog import GateBacklog
 from dibs.brokers.rabbitmq.gate.leader.state import LeaderState
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.gate_stamp import read_stamp
@@ -32,7 +32,7 @@ _SPARE_CHANNELS = 5
 class Intake:
     """Runs on the owner's I/O thread."""
 
-    def __init__(self, queue: str, owner: LeaderState, jobs: GatedJobs, on_news: Callable[[], None]) -> None:
+    def __init__(self, queue: str, owner: LeaderState, jobs: GateBacklog, on_news: Callable[[], None]) -> None:
         self._queue = queue
         self._owner = owner
         self._backlog = jobs
@@ -43,7 +43,7 @@ class Intake:
         self._prefetch = 0
         self._error: sqlite3.Error | None = None
 
-    async def grow(self, connection: Connection) -> bool:
+    async def grow(self, connection: AmqpConnection) -> bool:
         """Add consumers as needed. Return False if the prefetch is used up and the owner can hold no more.
 
         Raises:

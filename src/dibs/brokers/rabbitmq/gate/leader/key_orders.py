@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 _Entry = tuple[int, int, str]
 
 
-class Orders:
+class KeyOrders:
     """Not thread-safe. A job stays from `enter` to `leave`, also while a worker holds it."""
 
     def __init__(self, on_free: Callable[[str], None]) -> None:

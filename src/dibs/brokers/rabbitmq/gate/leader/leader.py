@@ -17,20 +17,20 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope, reach_queue
-from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.election import Candidate, subscribe
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
+from dibs.brokers.rabbitmq.amqp.election import CandidateLink, subscribe
 from dibs.brokers.rabbitmq.amqp.login import heartbeat
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
 from dibs.brokers.rabbitmq.gate import protocol
 from dibs.brokers.rabbitmq.gate.context import GateContext
-from dibs.brokers.rabbitmq.gate.decisions.step import Step
+from dibs.brokers.rabbitmq.gate.decisions.step import LeaderStep
 from dibs.brokers.rabbitmq.gate.decisions.takeover import RESIGN_AFTER
 from dibs.brokers.rabbitmq.gate.flows.link import FlowLink
 from dibs.brokers.rabbitmq.gate.inbox import to_inbox
-from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJobs
+from dibs.brokers.rabbitmq.gate.leader.backlog import GateBacklog
 from dibs.brokers.rabbitmq.gate.leader.dispatch import STEP_BYTES
 from dibs.brokers.rabbitmq.gate.leader.intake import Intake
-from dibs.brokers.rabbitmq.gate.leader.recorder import Recorder
+from dibs.brokers.rabbitmq.gate.leader.recorder import LeaderRecorder
 from dibs.brokers.rabbitmq.gate.leader.state import LeaderState
 from dibs.brokers.rabbitmq.gate.protocol import TICK, Gone
 from dibs.brokers.rabbitmq.ledger.entries import Entry
@@ -68,7 +68,7 @@ class GateLeader:
         #: The link's thread may call `_serve` before `link` is assigned.
         self._linking = threading.Lock()
         with self._linking:
-            self.link = Candidate(context.address, "gate-owner", self._serve)
+            self.link = CandidateLink(context.address, "gate-owner", self._serve)
 
     def wake(self) -> None:
         """Apply a change of the control stream. Thread-safe."""
@@ -84,7 +84,7 @@ class GateLeader:
                 self.link.run(lambda _: term.finish(), _CLOSE_TIMEOUT, "resigning")
         self.link.close()
 
-    async def _serve(self, connection: Connection) -> None:
+    async def _serve(self, connection: AmqpConnection) -> None:
         with self._linking:
             link = self.link
         if self._has_connected:
@@ -94,7 +94,7 @@ class GateLeader:
         if GATE not in self._context.control.features:  # the control stream is newer than the gate
             self._announcing = asyncio.create_task(self._announce(connection))
             await asyncio.wait([self._announcing], timeout=TICK)  # jobs must run while that stream is down
-        with contextlib.closing(GatedJobs()) as backlog:
+        with contextlib.closing(GateBacklog()) as backlog:
             self._term = _Term(self._context, connection, backlog, self._warnings, link)
             try:
                 await self._term.run()
@@ -102,7 +102,7 @@ class GateLeader:
                 self._term.flows.close()
                 self._term = None
 
-    async def _announce(self, connection: Connection) -> None:
+    async def _announce(self, connection: AmqpConnection) -> None:
         with contextlib.suppress(exceptions.AMQPError, BrokerError):  # the next connection of any worker tries again
             await self._context.topology().announce_gate(connection)
 
@@ -116,16 +116,16 @@ class _Term:
     def __init__(
         self,
         context: GateContext,
-        connection: Connection,
-        backlog: GatedJobs,
+        connection: AmqpConnection,
+        backlog: GateBacklog,
         warnings: HeaderWarnings,
-        link: Candidate,
+        link: CandidateLink,
     ) -> None:
         self._names = context.names
         self._warnings = warnings
         self.link = link
         self._connection = connection
-        self._recorder = Recorder(context.producer) if context.has_ledger else None
+        self._recorder = LeaderRecorder(context.producer) if context.has_ledger else None
         silence = max(RESIGN_AFTER, _SILENT_BEATS * heartbeat(context.address))
         worker = f"{socket.gethostname()}:{os.getpid()}"
         self.owner = LeaderState(
@@ -195,7 +195,7 @@ class _Term:
         self.owner.on_report(signal, (channel, tag))
         self.news.set()
 
-    async def _carry_out(self, step: Step) -> None:
+    async def _carry_out(self, step: LeaderStep) -> None:
         names = self._names
         with contextlib.suppress(DibsError):  # a logging handler that enqueues must not end the term
             self._warnings.log(step.dropped_headers)
@@ -261,7 +261,7 @@ class _Term:
 class PassLog:
     """Tells the operator and later owners how far reconciling has come: in the log, and in the control stream."""
 
-    def __init__(self, context: GateContext, connection: Connection) -> None:
+    def __init__(self, context: GateContext, connection: AmqpConnection) -> None:
         self._context = context
         self._connection = connection
         self._background = BackgroundTasks()
@@ -270,7 +270,7 @@ class PassLog:
         #: When each hold must be logged.
         self._holds: dict[Unreconciled, float] = {}
 
-    def write(self, step: Step, unreconciled: list[Unreconciled]) -> None:
+    def write(self, step: LeaderStep, unreconciled: list[Unreconciled]) -> None:
         """Record a step whose copies are confirmed, without waiting."""
         if step.to_control:
             self._background.begin(self._store(step.to_control))

@@ -13,23 +13,23 @@ from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Entry, Merged
 from dibs.brokers.rabbitmq.ledger.journal import JournalMessage
 from dibs.brokers.rabbitmq.ledger.notifications import Notification
-from dibs.brokers.rabbitmq.queues.producer import Producer
+from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 
 _RECORD_ENTRIES = 500
 #: Seconds after which the owner continues without the confirm. The journal keeps retrying.
 _TIMEOUT = 5.0
 
 
-class Recorder:
+class LeaderRecorder:
     """Runs on the owner's I/O thread."""
 
-    def __init__(self, producer: Callable[[], Producer]) -> None:
+    def __init__(self, producer: Callable[[], RabbitProducer]) -> None:
         self._producer = producer
         #: While one of these is unconfirmed, the ledger is down, and no further confirm is awaited.
         self._overdue: set[asyncio.Future[None]] = set()
 
     async def write(self, records: Sequence[tuple[Entry, object]]) -> None:
-        """Store the records of a `Step`."""
+        """Store the records of a `LeaderStep`."""
         starts = range(0, len(records), _RECORD_ENTRIES)
         confirms = [self._send(records[start : start + _RECORD_ENTRIES]) for start in starts]
         if confirms and all(confirm.done() for confirm in self._overdue):

@@ -1,4 +1,4 @@
-"""The owner's decisions. The caller feeds it messages and ticks, and carries out each `Step` before the next.
+"""The owner's decisions. The caller feeds it messages and ticks, and carries out each `LeaderStep` before the next.
 
 This file routes the messages to the parts in `decisions/`, and fixes the order in which they act in a step. It starts
 and merges nothing until `decisions/takeover.py` is complete.
@@ -8,21 +8,21 @@ from __future__ import annotations
 
 from typing import assert_never
 
-from dibs.brokers.rabbitmq.gate.decisions.barriers import Asked, Change, Markers, Orphans, Selection
-from dibs.brokers.rabbitmq.gate.decisions.cancelling import Canceller
+from dibs.brokers.rabbitmq.gate.decisions.barriers import Asked, Change, Draining, Markers, Orphans
+from dibs.brokers.rabbitmq.gate.decisions.cancelling import GateCanceller
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.debouncing import Debouncer
 from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
 from dibs.brokers.rabbitmq.gate.decisions.merging import Merger
 from dibs.brokers.rabbitmq.gate.decisions.reconciling import Passes, UnreleasedMembers
 from dibs.brokers.rabbitmq.gate.decisions.renewals import Renewals
-from dibs.brokers.rabbitmq.gate.decisions.reports import Reports
+from dibs.brokers.rabbitmq.gate.decisions.reports import ReportHandler
 from dibs.brokers.rabbitmq.gate.decisions.rewriting import Rewriter
-from dibs.brokers.rabbitmq.gate.decisions.step import Step
+from dibs.brokers.rabbitmq.gate.decisions.step import LeaderStep
 from dibs.brokers.rabbitmq.gate.decisions.takeover import Takeover
 from dibs.brokers.rabbitmq.gate.flows.state import FlowState
 from dibs.brokers.rabbitmq.gate.leader.answers import Answers
-from dibs.brokers.rabbitmq.gate.leader.backlog import GatedJobs
+from dibs.brokers.rabbitmq.gate.leader.backlog import GateBacklog
 from dibs.brokers.rabbitmq.gate.leader.dispatch import Dispatcher
 from dibs.brokers.rabbitmq.gate.leader.waitlist import Limits, Waitlist
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry
@@ -34,7 +34,7 @@ from dibs.brokers.rabbitmq.gate.protocol import (
     PlainAnswer,
     Question,
     Report,
-    Revised,
+    RevisedJobs,
     Signal,
 )
 from dibs.brokers.rabbitmq.ledger.control import ControlState
@@ -48,11 +48,11 @@ class LeaderState:
     """One term. A receipt is any value but None by which the caller acknowledges a delivery."""
 
     def __init__(
-        self, backlog: GatedJobs, control: ControlState, *, worker: str, max_silence: int, has_ledger: bool = True
+        self, backlog: GateBacklog, control: ControlState, *, worker: str, max_silence: int, has_ledger: bool = True
     ) -> None:
         """`worker` names this process in the ledger. See `WorkerRegistry` for `max_silence`."""
         name = new_token()
-        self._step = Step()
+        self._step = LeaderStep()
         self.flows = FlowState(name, backlog.database, control, self, worker=worker)
         paces = self.flows.paces
         waitlist = Waitlist(paces.opens_at)
@@ -63,14 +63,14 @@ class LeaderState:
         self._lineup = Lineup(backlog, waitlist, self.registry, control, self._markers, self._step)
         self._covers = Covers(self._lineup, self._markers, self.flows)
         self._debouncer = Debouncer(self._lineup, self._markers, self.takeover)
-        self._canceller = Canceller(self._lineup, self.flows, worker=worker)
+        self._canceller = GateCanceller(self._lineup, self.flows, worker=worker)
         self._merger = Merger(self._lineup, self._debouncer, self._canceller, self._covers)
         self._rewriter = Rewriter(self._lineup, self._merger, self._covers)
         unreleased = UnreleasedMembers(self._lineup, self.flows.table)
         self.passes = Passes(self._lineup, self._markers, self._rewriter, unreleased, has_ledger=has_ledger)
         self._answers = Answers(backlog, self.registry, waitlist, self.flows, self._covers, control, self.passes)
         self._renewals = Renewals(self._lineup, self.flows, self.takeover)
-        self._reports = Reports(
+        self._reports = ReportHandler(
             self._lineup, paces, self.takeover, self._merger, self._debouncer, self._renewals, self._covers
         )
         #: Ticks since the last message from the queue of reports.
@@ -84,7 +84,7 @@ class LeaderState:
                 self._reports.on_report(signal, receipt)
             case Gone():
                 self._reports.on_gone(signal, receipt)
-            case Revised() | PlainAnswer():
+            case RevisedJobs() | PlainAnswer():
                 self._step.acknowledged.append(receipt)
                 self.passes.on_answer(signal)
             case Question():
@@ -157,7 +157,7 @@ class LeaderState:
         self._reports.tick()
         self.passes.tick()
 
-    def step(self, now: int, *, is_full: bool = False) -> Step:
+    def step(self, now: int, *, is_full: bool = False) -> LeaderStep:
         """Make all pending decisions. `is_full` means that the caller cannot read more jobs for now.
 
         Raises:
@@ -219,7 +219,7 @@ class LeaderState:
         for peer in self.registry.peers.values():
             if peer.report.offer.takes and peer.needs_selection and peer.selection is None:
                 peer.needs_selection, self._step.next_at = False, now
-                self._markers.defer(Selection(peer))
+                self._markers.defer(Draining(peer))
         if self._renewals.renew():
             self._step.next_at = now
 
@@ -235,7 +235,7 @@ class LeaderState:
                 case Orphans():
                     self._lineup.release_orphans(work.tokens)
                     self._canceller.apply_requests(now)
-                case Selection():
+                case Draining():
                     offer = work.peer.report.offer
                     if offer.flows and not self.flows.start_more(offer.queues, now):
                         self._defer_again(work, now)
@@ -261,6 +261,6 @@ class LeaderState:
         self._lineup.waitlist.reconsider(*keys)
         return Answer(command.id, resumed=len(keys))
 
-    def _defer_again(self, work: Change | Selection, now: int) -> None:
+    def _defer_again(self, work: Change | Draining, now: int) -> None:
         self._step.next_at = now
         self._markers.defer(work)

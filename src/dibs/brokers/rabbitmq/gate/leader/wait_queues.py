@@ -88,7 +88,7 @@ class Rotation:
         self._turns = {seat: turn for seat, turn in self._turns.items() if seat[2] in values}
 
 
-class Line:
+class WaitQueue:
     """Due tickets of one lane. A ticket leaves by `pop`, or by its removal from `tickets`."""
 
     __slots__ = ("_by_value", "_lane", "_ranked", "_ranks", "_rotation", "_shared", "_tickets")

@@ -13,8 +13,8 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from dibs.brokers.rabbitmq.gate.leader.key_orders import Orders
-from dibs.brokers.rabbitmq.gate.leader.wait_queues import Item, Line, Rotation, Ticket, first_of, queue_of
+from dibs.brokers.rabbitmq.gate.leader.key_orders import KeyOrders
+from dibs.brokers.rabbitmq.gate.leader.wait_queues import Item, Rotation, Ticket, WaitQueue, first_of, queue_of
 from dibs.model.keys import Declared, Keys, RateOverride, Terms, override
 
 #: Removed tickets stay in the heaps until there are this many more of them than waiting ones.
@@ -36,7 +36,7 @@ class Waitlist:
         """`opens_at` returns when a limit's key may start a job. If that becomes earlier, call `reconsider`."""
         self._opens_at = opens_at
         self.limits = Limits({}, {}, {})
-        self.orders = Orders(self._call_up)
+        self.orders = KeyOrders(self._call_up)
         self.rotation = Rotation()
         self._terms: dict[str, Terms] = {}
         self._used: Counter[str] = Counter()
@@ -47,8 +47,8 @@ class Waitlist:
         # By queue; the lines by key and queue.
         self._delayed: defaultdict[str, list[Item]] = defaultdict(list)
         self._expiring: defaultdict[str, list[Item]] = defaultdict(list)
-        self._candidates: dict[str, Line] = {}
-        self._lines: dict[str, dict[str, Line]] = {}
+        self._candidates: dict[str, WaitQueue] = {}
+        self._lines: dict[str, dict[str, WaitQueue]] = {}
         #: The tokens that wait for their order.
         self._behind: set[str] = set()
         #: The tasks whose jobs must not start, each with the tokens that have come to their turn.
@@ -237,9 +237,9 @@ class Waitlist:
         if token in self._behind:
             self.add(self._tickets[self._serials[token]])
 
-    def _line_in(self, lines: dict[str, Line], queue: str) -> Line:
+    def _line_in(self, lines: dict[str, WaitQueue], queue: str) -> WaitQueue:
         if (line := lines.get(queue)) is None:
-            line = lines[queue] = Line(queue, self._tickets, self.rotation)
+            line = lines[queue] = WaitQueue(queue, self._tickets, self.rotation)
         return line
 
     def _compact(self) -> None:

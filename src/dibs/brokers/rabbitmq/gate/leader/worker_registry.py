@@ -12,7 +12,15 @@ from msgspec.structs import replace
 
 from dibs.brokers.rabbitmq.gate.leader.backlog import flow_lane
 from dibs.brokers.rabbitmq.gate.leader.waitlist import Waitlist
-from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, Number, Order, PlainAnswer, PlainQuestion, Report
+from dibs.brokers.rabbitmq.gate.protocol import (
+    Assignment,
+    Hold,
+    Number,
+    PlainAnswer,
+    PlainQuestion,
+    Report,
+    WorkOrder,
+)
 from dibs.brokers.reconciling import Standing
 from dibs.model.keys import Declared
 from dibs.model.message import Message
@@ -26,7 +34,7 @@ _UNREACHABLE = 5
 
 @dataclass(slots=True)
 class PeerCode:
-    """A worker's part in reconciling. The fields are those of `Offer` and `Order`."""
+    """A worker's part in reconciling. The fields are those of `Offer` and `WorkOrder`."""
 
     member: Registration | None = None
     member_serial: int = 0
@@ -37,7 +45,7 @@ class PeerCode:
     plain_question: PlainQuestion | None = None
     plain_answer: PlainAnswer | None = None
 
-    def complete(self, order: Order) -> Order:
+    def complete(self, order: WorkOrder) -> WorkOrder:
         """Return an order with the news for this worker."""
         order = replace(
             order,
@@ -66,9 +74,9 @@ class Peer:
         self.silence = 0
         self.is_gone = False
         self.code = PeerCode()
-        #: The last value of `Order.has_more`.
+        #: The last value of `WorkOrder.has_more`.
         self.has_more: bool | None = None
-        #: The last value of `Order.first`.
+        #: The last value of `WorkOrder.first`.
         self.first = ""
         # The content of its next order.
         self.needs_order = True
@@ -188,13 +196,15 @@ class WorkerRegistry:
         if peer is not None and not peer.is_gone and (is_returned or peer.silence >= _UNREACHABLE):
             peer.is_gone = peer.needs_order = True
 
-    def take_orders(self) -> list[tuple[Peer, Order]]:
+    def take_orders(self) -> list[tuple[Peer, WorkOrder]]:
         """Return the orders that must be sent now."""
         orders, number = [], (self.term, self._count)
         for peer in self.peers.values():
             if self.term and (peer.needs_order or peer.assigned or peer.cancelled):
                 regained = [token for token in peer.report.lost if self.holders.get(token) == [peer]]
-                order = Order(number, peer.assigned, peer.has_more, peer.cancelled, regained, peer.over, peer.first)
+                order = WorkOrder(
+                    number, peer.assigned, peer.has_more, peer.cancelled, regained, peer.over, peer.first
+                )
                 orders.append((peer, peer.code.complete(order)))
                 peer.needs_order, peer.assigned, peer.cancelled = False, [], []
         self._count += 1

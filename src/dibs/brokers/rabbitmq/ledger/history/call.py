@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from dibs.brokers.rabbitmq.ledger.entries import GATED, Ended, Enqueued, Merged
+from dibs.brokers.rabbitmq.ledger.entries import GATED, Enqueued, Merged, Settled
 from dibs.brokers.tables.tags import read_headers
 from dibs.model.headers import FLOW, TAGS, read_tags
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY
@@ -64,7 +64,7 @@ class RecordedCall(msgspec.Struct, gc=False):
         kept = {name: value for name, value in headers.items() if value is not None or name not in changes}
         self.headers = msgspec.json.encode(kept).decode() if kept else None
 
-    def add_ended(self, entry: Ended, *, has_ended: bool) -> None:
+    def add_ended(self, entry: Settled, *, has_ended: bool) -> None:
         """Take the values that an outcome repeats."""
         self.name(entry.queue, entry.task)
         if not has_ended and self.is_gated:  # a unique job may run in the queue of a merged call

@@ -7,17 +7,17 @@ import msgspec
 from dibs.brokers.rabbitmq.ledger.entries import (
     Awaiting,
     Began,
-    Ended,
     Enqueued,
     FanOut,
     Interrupted,
     Merged,
     Noted,
+    Settled,
     is_earlier,
 )
 from dibs.brokers.rabbitmq.ledger.history.call import RecordedCall
-from dibs.brokers.rabbitmq.ledger.history.outcomes import ENDS, Outcomes
-from dibs.brokers.rabbitmq.ledger.history.runs import Notes, Runs
+from dibs.brokers.rabbitmq.ledger.history.outcomes import ENDS, RecordedOutcomes
+from dibs.brokers.rabbitmq.ledger.history.runs import RecordedNotes, RecordedRuns
 from dibs.brokers.tables.states import DEAD, DONE, READY
 from dibs.model.headers import SNOOZE_REASON, SNOOZES
 
@@ -30,9 +30,9 @@ class JobHistory(msgspec.Struct, gc=False):
 
     id: str
     call: RecordedCall = msgspec.field(default_factory=RecordedCall)
-    outcomes: Outcomes = msgspec.field(default_factory=Outcomes)
-    runs: Runs = msgspec.field(default_factory=Runs)
-    notes: Notes = msgspec.field(default_factory=Notes)
+    outcomes: RecordedOutcomes = msgspec.field(default_factory=RecordedOutcomes)
+    runs: RecordedRuns = msgspec.field(default_factory=RecordedRuns)
+    notes: RecordedNotes = msgspec.field(default_factory=RecordedNotes)
     #: The start of this life: to the ms, or rounded down to the second. None: not known.
     enqueued: int | None = None
     #: The times of the last replay and the last drop, or 0.
@@ -84,7 +84,7 @@ class JobHistory(msgspec.Struct, gc=False):
         if outcomes.retry is None and not self.replayed:
             outcomes.due = entry.due
 
-    def add_ended(self, entry: Ended) -> None:
+    def add_ended(self, entry: Settled) -> None:
         """Record an outcome."""
         if not self._is_of_a_run_of_this_life(entry):
             return
@@ -229,7 +229,7 @@ class JobHistory(msgspec.Struct, gc=False):
             self.enqueued = self.awaiting = self.outcomes.due = self.outcomes.note = None
         return not is_earlier(enqueued, self.enqueued)
 
-    def _is_of_a_run_of_this_life(self, entry: Ended | Began | Interrupted) -> bool:
+    def _is_of_a_run_of_this_life(self, entry: Settled | Began | Interrupted) -> bool:
         if entry.enqueued is None:
             return self.enqueued is None or entry.at >= _second(self.enqueued)
         if not self._is_of_this_life(entry.enqueued):

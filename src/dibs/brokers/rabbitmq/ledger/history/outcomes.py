@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from dibs.brokers.rabbitmq.ledger.entries import Ended
+from dibs.brokers.rabbitmq.ledger.entries import Settled
 from dibs.brokers.rabbitmq.ledger.history.runs import RunRow
 from dibs.brokers.tables.states import CANCELLED, DEAD, DONE, READY
 
@@ -15,7 +15,7 @@ _OUTCOMES = {state: outcome for outcome, state in ENDS.items()}
 _MOST_ENDS = 8
 
 
-class Outcomes(msgspec.Struct, gc=False):
+class RecordedOutcomes(msgspec.Struct, gc=False):
     """A job's state and the values that belong to it."""
 
     #: READY until it has ended, even if it is delayed or running.
@@ -24,7 +24,7 @@ class Outcomes(msgspec.Struct, gc=False):
     crashes: int = 0
     due: int | None = None
     #: The newest retry, and its error.
-    retry: Ended | None = None
+    retry: Settled | None = None
     error: str | None = None
     #: The values of the end. `started` is None if the job ended without a run.
     started: int | None = None
@@ -36,7 +36,7 @@ class Outcomes(msgspec.Struct, gc=False):
     #: Why the result is missing, or else the body.
     note: str | None = None
     #: The ends after the first, which count if a replay turns out to precede them.
-    further_ends: list[Ended] = []
+    further_ends: list[Settled] = []
 
     @property
     def last_run(self) -> RunRow | None:
@@ -45,7 +45,7 @@ class Outcomes(msgspec.Struct, gc=False):
             return None
         return self.attempt, self.started, self.ended, self.worker or "", _OUTCOMES[self.state], self.death_error
 
-    def add_retry(self, entry: Ended) -> None:
+    def add_retry(self, entry: Settled) -> None:
         """Record a retry."""
         if self.retry is None or (entry.at, entry.attempt) > (self.retry.at, self.retry.attempt):
             self.retry = entry
@@ -54,7 +54,7 @@ class Outcomes(msgspec.Struct, gc=False):
             else:
                 self.error, self.due = entry.error, entry.due
 
-    def add_end(self, entry: Ended) -> bool:
+    def add_end(self, entry: Settled) -> bool:
         """Record one of `ENDS`. Return False if the job has ended in another way before."""
         ended = entry.at if entry.ended is None else entry.ended
         if self.state == READY:

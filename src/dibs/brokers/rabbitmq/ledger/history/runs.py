@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from dibs.brokers.rabbitmq.ledger.entries import Began, Ended, Interrupted
+from dibs.brokers.rabbitmq.ledger.entries import Began, Interrupted, Settled
 from dibs.model.checkpoints import read_saved
 from dibs.model.headers import CHECKPOINT, SNOOZE_REASON, SNOOZES
 
@@ -29,8 +29,8 @@ _MOST_SNOOZED = 8
 _COUNTS = 2**63
 
 
-class Runs(msgspec.Struct, gc=False):
-    """The changes to a job's stored runs, and its unfinished runs. The run that ended the job is in `Outcomes`."""
+class RecordedRuns(msgspec.Struct, gc=False):
+    """The changes to a job's stored runs, and its unfinished runs. `RecordedOutcomes` has the job's last run."""
 
     #: Finished runs that are not stored yet.
     added: list[RunRow] = []
@@ -54,7 +54,7 @@ class Runs(msgspec.Struct, gc=False):
             self.begun.append(begun)
             self.had_begun = True
 
-    def add_ended(self, entry: Ended) -> None:
+    def add_ended(self, entry: Settled) -> None:
         """Record the run of an outcome, if it had one."""
         if entry.started is not None and entry.is_snooze:
             self.snoozed.append((entry.attempt, entry.started, entry.ended, entry.worker))
@@ -107,7 +107,7 @@ def _beginning_of(run: RunSpan, begun: Iterable[Beginning]) -> Beginning | None:
     return max((each for each in candidates if each[1] <= started or each[1] < (ended or 0)), default=None)
 
 
-class Notes(msgspec.Struct, gc=False):
+class RecordedNotes(msgspec.Struct, gc=False):
     """The newest of each note, with its time. At equal times the greater value counts, so order does not matter."""
 
     progress: tuple[int, bytes] | None = None
@@ -140,7 +140,7 @@ class Notes(msgspec.Struct, gc=False):
         self.checkpoint = max(new, self.checkpoint or new)
 
     def add_snoozes(self, at: int, count: int, reason: str | None) -> None:
-        """Record `Ended.snoozes`."""
+        """Record `Settled.snoozes`."""
         new = (at, count, reason is None, reason or "")
         self.snoozes = max(new, self.snoozes or new)
 

@@ -21,8 +21,8 @@ import msgspec
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors
-from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
+from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.brokers.rabbitmq.ledger.control import CancelRequests
 from dibs.brokers.rabbitmq.ledger.index.index import Index, Overtaken, digest_of
 from dibs.brokers.rabbitmq.ledger.index.index_file import VERSION, IndexLock, identity_of, path_of, remove
@@ -100,7 +100,7 @@ class Follower:
         self._damages = 0
         #: When the writing process last made progress, and its position.
         self._step = (0.0, -1)
-        self._link = Link(address, "ledger", on_lost=self._on_lost)
+        self._link = AmqpLink(address, "ledger", on_lost=self._on_lost)
 
     def refresh(self, on_progress: Callable[[int, int], None] | None = None) -> None:
         """Bring the index up to the current end of the ledger. See `Ledger.refresh`."""
@@ -158,7 +158,7 @@ class Follower:
     def _on_lost(self, _: BaseException) -> None:
         self._reader = None  # the next refresh resumes where the index ends
 
-    async def _begin(self, connection: Connection) -> tuple[int, int]:
+    async def _begin(self, connection: AmqpConnection) -> tuple[int, int]:
         """Return where the stream ends now, and how far the index is."""
         self._trouble = None
         end = await self._explained(self._find_end(connection))
@@ -178,7 +178,7 @@ class Follower:
         await self._follow(connection)  # even if there is nothing to read now, as other processes wait for our writes
         return end, self._place()
 
-    async def _replace(self, reason: str, connection: Connection) -> None:  # noqa: ARG002 -- what a link runs
+    async def _replace(self, reason: str, connection: AmqpConnection) -> None:  # noqa: ARG002 -- what a link runs
         """Discard an index that cannot be read."""
         if self._index is not None:
             self._rebuild(reason)
@@ -186,7 +186,7 @@ class Follower:
         with self._writing():  # its writer notices, and steps down
             remove(self.path)
 
-    async def _find_end(self, connection: Connection) -> int:
+    async def _find_end(self, connection: AmqpConnection) -> int:
         while True:
             try:
                 if self._reader is None or not self._reader.is_open:
@@ -200,7 +200,7 @@ class Follower:
                 else:
                     raise
 
-    async def _advance(self, end: int, connection: Connection) -> int:
+    async def _advance(self, end: int, connection: AmqpConnection) -> int:
         """Wait for a moment, or until the index reaches `end`. Return its position."""
         deadline = time.monotonic() + _SLICE
         while (place := self._place()) < end and time.monotonic() < deadline:
@@ -234,7 +234,7 @@ class Follower:
             if is_ours:
                 self._index = Index(self.path, identity_of(self._address, self._name))
 
-    async def _follow(self, connection: Connection) -> None:
+    async def _follow(self, connection: AmqpConnection) -> None:
         """Make sure that the stream is being read, if this process writes the index.
 
         Raises:
@@ -245,7 +245,7 @@ class Follower:
         if self._index is not None and (self._reader is None or not self._reader.is_open):
             await self._explained(self._read(connection))
 
-    async def _read(self, connection: Connection) -> None:
+    async def _read(self, connection: AmqpConnection) -> None:
         """Start reading at the last indexed message, which shows whether the stream is still the same."""
         index = self._index
         if index is None:

@@ -24,7 +24,6 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     Began,
     Cancel,
     Dropped,
-    Ended,
     Enqueued,
     Entry,
     FanOut,
@@ -34,12 +33,13 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     Merged,
     Moved,
     Noted,
-    Pause,
     Purged,
+    QueuePause,
     RateSet,
     Reconciled,
     ReleaseSeen,
     Replayed,
+    Settled,
     TaskPause,
     is_earlier,
 )
@@ -152,7 +152,7 @@ class Index:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         try:
             self._open()
-        except (sqlite3.DatabaseError, _Unusable) as error:
+        except (sqlite3.DatabaseError, _UnusableIndex) as error:
             if path.exists():
                 index_file.refuse_other(path)
                 _log.info("The ledger index is unusable; rebuilding it. path=%s error=%s", path, error)
@@ -203,12 +203,14 @@ class Index:
 
     def _open(self) -> None:
         if not self.path.exists():
-            raise _Unusable("there is none")
+            raise _UnusableIndex("there is none")
         self._connection = index_file.connect(self.path)
         row = self._connection.execute("SELECT version, stream, next, digest FROM dibs_index").fetchone()
         version = schema.read_version(self._connection)
         if row is None or row[:2] != (index_file.VERSION, self._stream) or version != schema.SCHEMA_VERSION:
-            raise _Unusable(f"it is {row and row[:2]} of tables {version}, not {(index_file.VERSION, self._stream)}")
+            raise _UnusableIndex(
+                f"it is {row and row[:2]} of tables {version}, not {(index_file.VERSION, self._stream)}"
+            )
         schema.extend(self._connection)
         self._prepare()
 
@@ -263,7 +265,7 @@ class Index:
         wide: dict[tuple[str, str], None] = {}
         for entry in decoded:
             match entry:
-                case Began() | Enqueued() | Ended() | Noted() | Interrupted() | Awaiting():
+                case Began() | Enqueued() | Settled() | Noted() | Interrupted() | Awaiting():
                     by_job.append((entry.id, entry))
                 case Merged():
                     merges.store(self._connection, entry)
@@ -280,7 +282,7 @@ class Index:
                 case Purged():
                     self._mark(entry.queue, purged=entry.at)
                     wide[entry.queue, "purged"] = None
-                case Cancel() | Pause() | LimitSet() | RateSet() | TaskPause() | InUse() | Reconciled():
+                case Cancel() | QueuePause() | LimitSet() | RateSet() | TaskPause() | InUse() | Reconciled():
                     pass  # belongs to the other stream
                 case Moved() | Acted():
                     pass  # each moved job has its own `Enqueued`, and an action changes no job
@@ -298,7 +300,7 @@ class Index:
         for job_id, entry in by_job:
             job = histories[job_id]
             kind = type(entry)
-            if kind is Ended:
+            if kind is Settled:
                 job.add_ended(entry)  # type: ignore[arg-type]  # `match` costs ten times as much
             elif kind is Enqueued:
                 job.add_enqueued(entry)  # type: ignore[arg-type]
@@ -306,7 +308,7 @@ class Index:
                 _add_rare(job, entry)
         for job in histories.values():
             job.apply_changes()
-        ends = [(entry, histories[job_id]) for job_id, entry in by_job if isinstance(entry, Ended)]
+        ends = [(entry, histories[job_id]) for job_id, entry in by_job if isinstance(entry, Settled)]
         statistics.count(self._connection, ends, [entry for _, entry in by_job if type(entry) is Interrupted], now)
         statistics.count_failures(self._connection, ends, now)
         self._store(histories.values(), now)
@@ -489,5 +491,5 @@ def digest_of(body: bytes) -> bytes:
     return hashlib.blake2b(body, digest_size=8).digest()
 
 
-class _Unusable(Exception):
+class _UnusableIndex(Exception):
     """The file is not an index, or belongs to another stream or version."""

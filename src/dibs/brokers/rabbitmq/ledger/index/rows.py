@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Ended, Merged
+from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Merged, Settled
 from dibs.brokers.rabbitmq.ledger.history.job import JobHistory
 from dibs.brokers.rabbitmq.ledger.history.runs import Beginning, RunSpan
 from dibs.brokers.tables.states import CANCELLED, DELAYED, DONE, PARKED, PENDING, READY
@@ -26,8 +26,8 @@ class ExtraFields(msgspec.Struct, frozen=True, array_like=True):
 
     replayed: int = 0
     dropped: int = 0
-    retry: Ended | None = None
-    ends: list[Ended] = []
+    retry: Settled | None = None
+    ends: list[Settled] = []
     progress: tuple[int, bytes] | None = None
     log: tuple[int, list[str]] | None = None
     #: Its columns, if it is gone from `dibs_jobs`.

@@ -9,7 +9,7 @@ import json
 import sqlite3
 from collections.abc import Collection, Iterable
 
-from dibs.brokers.rabbitmq.ledger.entries import Ended, Interrupted
+from dibs.brokers.rabbitmq.ledger.entries import Interrupted, Settled
 from dibs.brokers.rabbitmq.ledger.history.job import JobHistory
 from dibs.brokers.tables import pruning
 from dibs.brokers.tables.ledger import error_counts, history, letter_groups, task_sums
@@ -32,7 +32,7 @@ _SEQS = "SELECT id, seq FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(
 
 def count(
     connection: sqlite3.Connection,
-    ended: Iterable[tuple[Ended, JobHistory]],
+    ended: Iterable[tuple[Settled, JobHistory]],
     cut_off: Iterable[Interrupted],
     now: int,
 ) -> None:
@@ -66,7 +66,7 @@ def count(
             task_sums.fold(connection, now)
 
 
-def _since(entry: Ended, job: JobHistory) -> int | None:
+def _since(entry: Settled, job: JobHistory) -> int | None:
     """Return when a first run could have started, or None for a later run or an inexact time."""
     if entry.attempt > 1 or entry.crashes:
         return None
@@ -79,7 +79,7 @@ def _since(entry: Ended, job: JobHistory) -> int | None:
     return None if job.enqueued is None or job.enqueued % _SECOND == 0 else job.enqueued
 
 
-def count_failures(connection: sqlite3.Connection, ended: Iterable[tuple[Ended, JobHistory]], now: int) -> None:
+def count_failures(connection: sqlite3.Connection, ended: Iterable[tuple[Settled, JobHistory]], now: int) -> None:
     """Count the deaths and the failed runs among these outcomes, by group."""
     failures = []
     for entry, _ in ended:

@@ -22,8 +22,8 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.background import wait_at_most
 from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, Channel, Envelope
-from dibs.brokers.rabbitmq.amqp.connection import Connection, resolve
-from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection, resolve
+from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import BrokerError, BrokerUnavailable
@@ -121,7 +121,7 @@ class CheckpointQueues:
                 reason,
             )
 
-    async def read(self, link: Link, name: str) -> str | None:
+    async def read(self, link: AmqpLink, name: str) -> str | None:
         """Return a queue's value and leave it there. It is "" if the queue is empty or down, and None without one."""
         for _ in range(_TRIES):
             try:
@@ -140,7 +140,7 @@ class CheckpointQueues:
                     return None if errors.code_of(error) == errors.ACCESS_REFUSED else ""
         return ""
 
-    async def serve(self, link: Link, queue: CheckpointQueue) -> None:
+    async def serve(self, link: AmqpLink, queue: CheckpointQueue) -> None:
         """Write each newest value and renew the last one, until the delivery is settled."""
         found = self._found.pop(queue.name, None)
         queue.unwritten = queue.unwritten or found
@@ -168,7 +168,7 @@ class CheckpointQueues:
                         self.warn(errors.text_of(error))
                     await wait_at_most(queue.is_settled, _BACKOFF.delay_after(failures))
 
-    async def delete(self, link: Link, queue: CheckpointQueue) -> None:
+    async def delete(self, link: AmqpLink, queue: CheckpointQueue) -> None:
         """Delete a queue after `serve` has ended. If that fails, the queue expires."""
         for _ in range(_TRIES if queue.may_exist else 0):
             try:
@@ -185,7 +185,7 @@ class CheckpointQueues:
         if self._publisher is not None:
             await self._publisher.channel.close()
 
-    async def _write(self, link: Link, queue: CheckpointQueue) -> None:
+    async def _write(self, link: AmqpLink, queue: CheckpointQueue) -> None:
         if queue.is_declared and time.monotonic() >= queue.renewal_due:
             await self._renew(link, queue)
         is_new = not queue.is_declared
@@ -207,7 +207,7 @@ class CheckpointQueues:
             publisher.channel.check()
             raise BrokerUnavailable(f"Queue {queue.name!r} takes no message. Check that its node is running.")
 
-    async def _renew(self, link: Link, queue: CheckpointQueue) -> None:
+    async def _renew(self, link: AmqpLink, queue: CheckpointQueue) -> None:
         """Reset the queue's expiry, and check that it still has its value."""
         queue.renewal_due = time.monotonic() + RENEWAL_INTERVAL
         try:
@@ -236,7 +236,7 @@ class CheckpointQueues:
                 name,
             )
 
-    async def _declare(self, link: Link, queue: CheckpointQueue) -> None:
+    async def _declare(self, link: AmqpLink, queue: CheckpointQueue) -> None:
         """Declare a queue. Replace one of 0.4.0, whose arguments leave its values to the policies."""
         try:
             await self._declare_once(link, queue)
@@ -245,7 +245,7 @@ class CheckpointQueues:
                 raise
             await self._declare_once(link, queue, replaces=True)
 
-    async def _declare_once(self, link: Link, queue: CheckpointQueue, *, replaces: bool = False) -> None:
+    async def _declare_once(self, link: AmqpLink, queue: CheckpointQueue, *, replaces: bool = False) -> None:
         async with self._channel(link, self._changes) as channel:
             if queue.is_settled.is_set() or queue.is_lost():
                 return
@@ -264,7 +264,7 @@ class CheckpointQueues:
             )
             queue.is_declared, queue.renewal_due = True, time.monotonic() + _FIRST_RENEWAL
 
-    async def _open(self, connection: Connection) -> Publisher[asyncio.Future[PublishState]]:
+    async def _open(self, connection: AmqpConnection) -> Publisher[asyncio.Future[PublishState]]:
         """Return the channel for writes. A queue that is down must not hold up the channel of the jobs."""
         async with self._opening:
             if self._publisher is None or not self._publisher.channel.is_open:
@@ -280,7 +280,7 @@ class CheckpointQueues:
             return self._publisher
 
     @contextlib.asynccontextmanager
-    async def _channel(self, link: Link, room: asyncio.Semaphore) -> AsyncGenerator[Channel]:
+    async def _channel(self, link: AmqpLink, room: asyncio.Semaphore) -> AsyncGenerator[Channel]:
         """Open a temporary channel. Closing it requeues the value that it has read."""
         async with room:
             connection = await link.connected()

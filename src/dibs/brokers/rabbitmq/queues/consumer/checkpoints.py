@@ -16,7 +16,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.brokers.rabbitmq.ledger.entries import Noted
 from dibs.brokers.rabbitmq.queues.consumer.checkpoint_queues import CheckpointQueue, CheckpointQueues, queue_of
 from dibs.brokers.rabbitmq.queues.consumer.held import HeldMessage
@@ -60,7 +60,7 @@ class HeldCheckpoints:
         self._receiver = receiver
         self._names = receiver.topology.names
         self._queues = CheckpointQueues(self._names)
-        self._publisher: Link | None = None
+        self._publisher: AmqpLink | None = None
         self.jobs: dict[HeldMessage, _Job] = {}
         #: The deliveries that the worker has not got yet, each with the read of its queue.
         self.loading: dict[HeldMessage, concurrent.futures.Future[str | None]] = {}
@@ -165,7 +165,7 @@ class HeldCheckpoints:
             with contextlib.suppress(DibsError):  # the broker was closed first
                 self._publisher.spawn(self._queues.close())
 
-    def _link(self) -> Link:
+    def _link(self) -> AmqpLink:
         if self._publisher is None:
             self._publisher = self._receiver.producer().link
         return self._publisher
@@ -202,7 +202,7 @@ class HeldCheckpoints:
 
         asyncio.get_running_loop().call_later(delay, record)
 
-    def _delete(self, link: Link, job: _Job, queue: CheckpointQueue) -> None:
+    def _delete(self, link: AmqpLink, job: _Job, queue: CheckpointQueue) -> None:
         async def after_last_write() -> None:
             if job.writing is not None:
                 await asyncio.wrap_future(job.writing)

@@ -12,8 +12,8 @@ from typing import Any
 
 import msgspec
 
-from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
+from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Interrupted, Noted
 from dibs.brokers.rabbitmq.queues.consumer.checkpoints import HeldCheckpoints
@@ -306,7 +306,7 @@ class RabbitConsumer:
         self._mailbox.close()
 
     def _finish(
-        self, link: Link, storing: concurrent.futures.Future[None], timeout: Callable[[], float] | None
+        self, link: AmqpLink, storing: concurrent.futures.Future[None], timeout: Callable[[], float] | None
     ) -> None:
         """Wait until pending outcomes are stored. During an alarm the server accepts none."""
         began = time.monotonic()
@@ -321,7 +321,7 @@ class RabbitConsumer:
         with contextlib.suppress(BrokerError):  # see `_run`
             link.wait(storing, 0.0, "storing outcomes")
 
-    def _run(self, work: Callable[[Connection], Coroutine[Any, Any, None]], timeout: float, doing: str) -> None:
+    def _run(self, work: Callable[[AmqpConnection], Coroutine[Any, Any, None]], timeout: float, doing: str) -> None:
         try:
             self._receiver.link.run(work, timeout, doing)
         except BrokerError:

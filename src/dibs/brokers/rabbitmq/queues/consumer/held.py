@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from dibs.brokers.rabbitmq.amqp.channel import Channel
-from dibs.brokers.rabbitmq.ledger.entries import Ended
+from dibs.brokers.rabbitmq.ledger.entries import Settled
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of, dead_letter_batch, enqueued_by
 from dibs.brokers.rabbitmq.queues.topology import LONGEST_DELAY, Names
 from dibs.brokers.rabbitmq.queues.wire import Death
@@ -115,7 +115,7 @@ class HeldMessage:
         #: Must be confirmed before the acknowledgement.
         self.replacement: Replacement | None = None
         #: The ledger entry to write before the acknowledgement, and the reply queue to notify.
-        self.entry: Ended | None = None
+        self.entry: Settled | None = None
         self.reply_to: str | None = None
         #: The jobs of `on_dead`. They are published after the ledger's entry, so that they find the job dead.
         #: The end of a flow's member follows them.

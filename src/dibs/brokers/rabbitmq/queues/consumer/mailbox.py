@@ -18,7 +18,7 @@ from dibs.model.message import Delivery
 from dibs.system.polling import Waker
 
 
-class Mailbox:
+class DeliveryMailbox:
     """Owns the shared state and its lock. `read_end` is readable when the worker must call `take`."""
 
     def __init__(self, control: ControlState | None) -> None:

@@ -13,11 +13,11 @@ from collections.abc import Callable, Iterable, Sequence
 
 from dibs.brokers.rabbitmq.amqp.background import threadsafe_callback
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.entries import Ended
+from dibs.brokers.rabbitmq.ledger.entries import Settled
 from dibs.brokers.rabbitmq.ledger.journal import JournalMessage
 from dibs.brokers.rabbitmq.ledger.notifications import Notification
 from dibs.brokers.rabbitmq.queues.consumer.held import HeldMessage
-from dibs.brokers.rabbitmq.queues.producer import Producer
+from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.errors import DibsError
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -32,15 +32,15 @@ _TIMEOUT = 5.0
 _LOGIN_TIMEOUT = 60.0
 
 
-class OutcomeWriter:
+class OutcomeBatcher:
     """Batches the outcomes of one consumer."""
 
     #: The producer that has the records in flight.
-    _writer: Producer
+    _writer: RabbitProducer
 
     def __init__(
         self,
-        producer: Callable[[], Producer],
+        producer: Callable[[], RabbitProducer],
         on_recorded: Callable[[Sequence[HeldMessage]], None],
         count_held: Callable[[], int],
     ) -> None:
@@ -160,7 +160,7 @@ def _split(holds: list[HeldMessage]) -> Iterable[tuple[list[HeldMessage], bytes]
 
 def _answers_of(holds: Sequence[HeldMessage]) -> list[Notification]:
     """Return one notification per reply queue with the final outcomes that it waits for."""
-    waited: dict[str, list[Ended]] = {}
+    waited: dict[str, list[Settled]] = {}
     for hold in holds:
         if hold.reply_to is not None and hold.entry is not None and hold.entry.is_final:
             waited.setdefault(hold.reply_to, []).append(hold.entry)

@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 
-from dibs.brokers.rabbitmq.queues.consumer.mailbox import Mailbox
+from dibs.brokers.rabbitmq.queues.consumer.mailbox import DeliveryMailbox
 from dibs.brokers.rabbitmq.queues.consumer.subscription import Subscription
 
 #: Seconds that a delivery may wait for a slot here while another worker may be idle.
@@ -85,14 +85,16 @@ class RoundRobin:
         return busy > PICKUP_TIMEOUT  # a faster worker takes what all queues deliver before it must be requeued
 
 
-class Precedence:
+class StrictOrder:
     """Subscribes to queues in a strict order. A queue's rank is its index, and 0 is the most urgent.
 
     The server delivers from every subscribed queue, so a queue is subscribed to only while those before it are empty.
     An empty queue stays subscribed to, which announces its next job. A queue with a backlog is asked for each batch.
     """
 
-    def __init__(self, subscriptions: Sequence[Subscription], mailbox: Mailbox, room: Callable[[], int]) -> None:
+    def __init__(
+        self, subscriptions: Sequence[Subscription], mailbox: DeliveryMailbox, room: Callable[[], int]
+    ) -> None:
         """`room` returns the worker's free room."""
         self.ranks = {subscription.queue: rank for rank, subscription in enumerate(subscriptions)}
         #: The last rank to ask for jobs. The worker's thread lowers it while the gate has jobs.

@@ -19,9 +19,9 @@ from collections.abc import Callable, Sequence
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, MOST_CONSUMERS
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.deliveries import RawDelivery
-from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Entry, ReleaseSeen
 from dibs.brokers.rabbitmq.ledger.long_runs import LongRuns
@@ -29,13 +29,13 @@ from dibs.brokers.rabbitmq.ledger.presence import Presence
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.consumer.held import ChannelSession, HeldMessage, Replacement, key_of
-from dibs.brokers.rabbitmq.queues.consumer.mailbox import Mailbox
-from dibs.brokers.rabbitmq.queues.consumer.queue_order import PICKUP_TIMEOUT, Precedence, RoundRobin
+from dibs.brokers.rabbitmq.queues.consumer.mailbox import DeliveryMailbox
+from dibs.brokers.rabbitmq.queues.consumer.queue_order import PICKUP_TIMEOUT, RoundRobin, StrictOrder
 from dibs.brokers.rabbitmq.queues.consumer.recovery import add_earlier
 from dibs.brokers.rabbitmq.queues.consumer.renewal import Renewal
 from dibs.brokers.rabbitmq.queues.consumer.settlement import Acknowledger
 from dibs.brokers.rabbitmq.queues.consumer.subscription import Subscription, serve_apart
-from dibs.brokers.rabbitmq.queues.producer import Producer
+from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.brokers.rabbitmq.queues.topology import DELAY_STEP, Topology, counts_requeues
 from dibs.errors import AccessRefused, BrokerUnavailable, DibsError
 from dibs.ledger.snapshot import WorkerInfo
@@ -66,12 +66,12 @@ class Receiver:
         topology: Topology,
         queues: Sequence[str],
         limit: int,
-        producer: Callable[[], Producer],
+        producer: Callable[[], RabbitProducer],
         streams: Streams | None,
-        host: Link | None,
+        host: AmqpLink | None,
     ) -> None:
         """Connect in the background. The worker holds at most `limit` deliveries. Without `streams`, no ledger is
-        used. For `host`, see `Link`.
+        used. For `host`, see `AmqpLink`.
         """
         self.queues = tuple(queues)
         self.limit = min(limit, MAX_PREFETCH)
@@ -88,7 +88,7 @@ class Receiver:
             lambda: self.mailbox.unfilled_room(self.limit), lambda subscription: subscription.widen(self.capacity)
         )
         #: Replaces the turns and the standing prefetch in a strict order.
-        self.precedence: Precedence | None = None
+        self.precedence: StrictOrder | None = None
         self.trials = asyncio.Semaphore(_TRIALS)
         self.most_consumers = MOST_CONSUMERS
         self._extra_connections: list[asyncio.Task[None]] = []
@@ -100,7 +100,7 @@ class Receiver:
         self.control = None if streams is None else ControlState(streams, self._apply_control)
         #: Is called on the I/O thread after each change of `control`.
         self.on_control: Callable[[], object] = bool
-        self.mailbox: Mailbox = Mailbox(self.control)
+        self.mailbox: DeliveryMailbox = DeliveryMailbox(self.control)
         self.settlement = Acknowledger(topology.names, producer, self.mailbox, memory=self.limit * len(self.queues))
         self._renewal = Renewal(topology, self.settlement, producer, address.masked)
         self.roll = (
@@ -113,7 +113,7 @@ class Receiver:
         #: The prefetch of each queue. Only the I/O thread writes it, and wakes the worker after lowering it.
         self.capacity: int = 0
         self._is_established = threading.Event()
-        self.link = Link(
+        self.link = AmqpLink(
             address, "consumer", host=host, on_open=self.on_open, on_lost=self.on_lost, on_refused=self._tell
         )
 
@@ -128,7 +128,7 @@ class Receiver:
 
     def use_strict_order(self) -> None:
         subscriptions, mailbox = list(self._subscriptions.values()), self.mailbox
-        self.precedence = Precedence(subscriptions, mailbox, lambda: mailbox.unfilled_room(self.limit))
+        self.precedence = StrictOrder(subscriptions, mailbox, lambda: mailbox.unfilled_room(self.limit))
         mailbox.ranks = self.precedence.ranks
 
     def receive(self, limit: int) -> list[Delivery]:
@@ -171,7 +171,7 @@ class Receiver:
 
     # The methods below run on the I/O thread.
 
-    def on_open(self, connection: Connection) -> None:
+    def on_open(self, connection: AmqpConnection) -> None:
         """Start consuming on a new connection."""
         self.topology.forget()
         self._background.begin(self._establish(connection))
@@ -209,7 +209,7 @@ class Receiver:
             self._widen(1)
             self._turns.overtake()
 
-    async def stop(self, _: Connection) -> None:
+    async def stop(self, _: AmqpConnection) -> None:
         """Cancel the subscriptions and start requeueing the unsettled deliveries."""
         self._is_stopped = True
         unsubscribed = asyncio.Semaphore(0)
@@ -224,13 +224,13 @@ class Receiver:
         await self._renewal.stop()
         self.settlement.requeue((delivery.receipt, delivery.message) for delivery in self.mailbox.clear())
 
-    async def finish(self, _: Connection) -> None:
+    async def finish(self, _: AmqpConnection) -> None:
         """Wait until the outcomes that are on their way are stored."""
         await self.settlement.republisher.finish()
         await self.settlement.outcomes.finish()
         await self.settlement.republisher.finish()  # the follow-ups of dead letters
 
-    async def requeue(self, _: Connection) -> None:
+    async def requeue(self, _: AmqpConnection) -> None:
         """Requeue all unacknowledged messages, including those whose outcome could not be stored."""
         for subscription in self._subscriptions.values():
             subscription.close()
@@ -307,7 +307,7 @@ class Receiver:
         self.mailbox.set_error(error)
         self._is_established.set()
 
-    async def _establish(self, connection: Connection) -> None:
+    async def _establish(self, connection: AmqpConnection) -> None:
         """Read the pauses and start the subscriptions; the worker then says how much room it has."""
         if self.control is not None:
             await self.control.follow(connection)

@@ -24,13 +24,13 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.background import threadsafe_callback
 from dibs.brokers.rabbitmq.amqp.channel import MOST_CONSUMERS, Channel, Envelope
-from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection, Encoded
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch
 from dibs.brokers.rabbitmq.queues.consumer.held import ChannelSession, HeldMessage, key_of
 from dibs.brokers.rabbitmq.queues.consumer.recovery import copy_of
 from dibs.brokers.rabbitmq.queues.consumer.settlement import Acknowledger
-from dibs.brokers.rabbitmq.queues.producer import Producer
+from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.brokers.rabbitmq.queues.topology import LONG_RUN, QUORUM, Topology
 from dibs.model.message import Message
 
@@ -56,7 +56,7 @@ class Renewal:
     """Renews one consumer's deliveries. Runs on its I/O thread."""
 
     def __init__(
-        self, topology: Topology, settlement: Acknowledger, producer: Callable[[], Producer], location: str
+        self, topology: Topology, settlement: Acknowledger, producer: Callable[[], RabbitProducer], location: str
     ) -> None:
         self.interval = _INTERVAL
         self._topology = topology
@@ -64,7 +64,7 @@ class Renewal:
         self._producer = producer
         self._location = location
         self._name = os.urandom(6).hex()
-        self._connection: Connection | None = None
+        self._connection: AmqpConnection | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._round: asyncio.Task[None] | None = None
         #: Whether all deliveries need renewal, and whether lease copies do.
@@ -78,7 +78,7 @@ class Renewal:
         self._way_back = topology.names.exchange if topology.may_declare else ""
         self._astray: set[str] = set()
 
-    def begin(self, connection: Connection) -> None:
+    def begin(self, connection: AmqpConnection) -> None:
         """Watch the deliveries of this connection."""
         if self._connection is None and _is_old(connection):
             _log.info(
@@ -304,6 +304,6 @@ class Renewal:
         return self._topology.names.lease(self._name, queue)
 
 
-def _is_old(connection: Connection) -> bool:
+def _is_old(connection: AmqpConnection) -> bool:
     """Tell whether the server ignores the consumer timeout that a queue is declared with."""
     return connection.release < (3, 12)

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dibs.brokers.rabbitmq.amqp.background import threadsafe_callback
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch
 from dibs.brokers.rabbitmq.queues.consumer.held import HeldMessage
-from dibs.brokers.rabbitmq.queues.producer import Producer
+from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import BrokerBusy, DibsError, MessageTooLarge
 from dibs.model.backoff import Backoff
@@ -34,7 +34,7 @@ class Republisher:
     def __init__(
         self,
         names: Names,
-        producer: Callable[[], Producer],
+        producer: Callable[[], RabbitProducer],
         on_stored: Callable[[HeldMessage], None],
         on_skipped: Callable[[HeldMessage], None],
         report: Callable[[HeldMessage, DibsError | None], None],
@@ -44,14 +44,14 @@ class Republisher:
         self._on_stored = on_stored
         #: Is called for an optional record that cannot be published.
         self._on_skipped = on_skipped
-        #: See `Mailbox.report`.
+        #: See `DeliveryMailbox.report`.
         self._report_fault = report
         #: Messages whose replacement is not confirmed yet.
         self._waiting: set[HeldMessage] = set()
         #: How often each of them was refused.
         self._refused: dict[HeldMessage, int] = {}
         #: The batches submitted to the producer.
-        self._underway: dict[HeldMessage, tuple[Producer, PublishBatch]] = {}
+        self._underway: dict[HeldMessage, tuple[RabbitProducer, PublishBatch]] = {}
         self._report_timer: asyncio.TimerHandle | None = None
         #: When each cause of a stall may be logged again.
         self._next_log: dict[str, float] = {}
@@ -80,7 +80,7 @@ class Republisher:
         underway, loop = dict(self._underway), asyncio.get_running_loop()
         self._report_timer = loop.call_later(_FIRST_REPORT, self._report, underway) if underway else None
 
-    def _report(self, earlier: dict[HeldMessage, tuple[Producer, PublishBatch]]) -> None:
+    def _report(self, earlier: dict[HeldMessage, tuple[RabbitProducer, PublishBatch]]) -> None:
         """Say why these batches are still not stored. No caller waits for them, so none gets the error."""
         stalled = [hold for hold, (_, batch) in earlier.items() if not batch.is_over and hold in self._waiting]
         if stalled:

@@ -13,11 +13,11 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.queues.consumer.held import ChannelSession, HeldMessage, Key, Replacement
-from dibs.brokers.rabbitmq.queues.consumer.mailbox import Mailbox
-from dibs.brokers.rabbitmq.queues.consumer.outcomes import OutcomeWriter
+from dibs.brokers.rabbitmq.queues.consumer.mailbox import DeliveryMailbox
+from dibs.brokers.rabbitmq.queues.consumer.outcomes import OutcomeBatcher
 from dibs.brokers.rabbitmq.queues.consumer.recovery import RequeueCounter, copy_of
 from dibs.brokers.rabbitmq.queues.consumer.retry_publisher import Republisher
-from dibs.brokers.rabbitmq.queues.producer import Producer
+from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.model.message import Message
 
@@ -27,7 +27,9 @@ _log = logging.getLogger("dibs.rabbitmq")
 class Acknowledger:
     """Owns the unacknowledged messages of one consumer."""
 
-    def __init__(self, names: Names, producer: Callable[[], Producer], mailbox: Mailbox, *, memory: int) -> None:
+    def __init__(
+        self, names: Names, producer: Callable[[], RabbitProducer], mailbox: DeliveryMailbox, *, memory: int
+    ) -> None:
         """Remember `memory` finished messages (the total prefetch), in case they are redelivered."""
         self._mailbox = mailbox
         self._memory = memory
@@ -36,7 +38,7 @@ class Acknowledger:
         self.expected = Redeliveries(memory)
         self.returns = RequeueCounter()
         self.republisher = Republisher(names, producer, self._on_stored, self._on_skipped, mailbox.report)
-        self.outcomes = OutcomeWriter(
+        self.outcomes = OutcomeBatcher(
             producer, self._acknowledge, lambda: sum(len(session.open) for session in self.sessions)
         )
 

@@ -22,7 +22,7 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, Channel
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.queues.consumer.checkpoint_queues import EXPIRY_MS, RENEWAL_INTERVAL
 from dibs.brokers.rabbitmq.queues.consumer.held import HeldMessage
 from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
@@ -145,7 +145,7 @@ class StartMarks:
                 await channel.call(channel.raw.queue_delete, queue=queue)
 
     @contextlib.asynccontextmanager
-    async def _channel(self, connection: Connection) -> AsyncGenerator[Channel]:
+    async def _channel(self, connection: AmqpConnection) -> AsyncGenerator[Channel]:
         async with self._room:
             channel = await Channel.open(connection)
             try:

@@ -19,10 +19,10 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import Channel
-from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.deliveries import DeliveryReader, RawDelivery
 from dibs.brokers.rabbitmq.queues.consumer.held import ChannelSession
-from dibs.brokers.rabbitmq.queues.consumer.mailbox import Mailbox
+from dibs.brokers.rabbitmq.queues.consumer.mailbox import DeliveryMailbox
 from dibs.brokers.rabbitmq.queues.consumer.settlement import Acknowledger
 from dibs.brokers.rabbitmq.queues.topology import LONG_RUN, Topology
 from dibs.errors import BrokerUnavailable, DibsError
@@ -45,7 +45,7 @@ class Subscriber(Protocol):
     """The object that all subscriptions of a consumer deliver to."""
 
     settlement: Acknowledger
-    mailbox: Mailbox
+    mailbox: DeliveryMailbox
     #: Limits the number of test connections.
     trials: asyncio.Semaphore
     #: The most consumers on one channel.
@@ -104,7 +104,7 @@ class Subscription:
         #: The connection was lost during a request of this subscription, which may have been the cause.
         self._needs_trial = False
 
-    def start(self, connection: Connection) -> None:
+    def start(self, connection: AmqpConnection) -> None:
         """Declare the queue and serve it for as long as this connection lasts."""
         self.close()
         self._task = asyncio.get_running_loop().create_task(self._run(connection))
@@ -163,7 +163,7 @@ class Subscription:
         if self._task is not None:
             self._task.cancel()
 
-    async def _run(self, connection: Connection) -> None:
+    async def _run(self, connection: AmqpConnection) -> None:
         while connection.is_open:
             try:
                 if self._needs_trial:
@@ -187,7 +187,7 @@ class Subscription:
             self._is_timed_out = False
             self._topology.forget([self.queue])
 
-    async def _try_apart(self, shared: Connection) -> None:
+    async def _try_apart(self, shared: AmqpConnection) -> None:
         """Consume briefly on a test connection: a quorum queue without a leader closes its consumer's connection."""
         async with self._receiver.trials:
             try:
@@ -214,7 +214,7 @@ class Subscription:
                 connection.abort()
         self._needs_trial = False
 
-    async def _open(self, connection: Connection) -> tuple[ChannelSession, DeliveryReader]:
+    async def _open(self, connection: AmqpConnection) -> tuple[ChannelSession, DeliveryReader]:
         channel = await Channel.open(connection)
         if channel.reason is not None:
             raise channel.reason
@@ -279,7 +279,7 @@ class Subscription:
             self.error = None
             self._receiver.on_health(self)
 
-    async def _watch_consume(self, connection: Connection) -> None:
+    async def _watch_consume(self, connection: AmqpConnection) -> None:
         """Report a consume that gets no answer, and reconnect if the whole connection is silent.
 
         Before the server closes a connection, it waits for all its channels, also for those that a dead node blocks.
@@ -346,7 +346,7 @@ class Subscription:
         self._report_cancelled()
 
 
-async def serve_apart(shared: Connection, subscriptions: Sequence[Subscription]) -> None:
+async def serve_apart(shared: AmqpConnection, subscriptions: Sequence[Subscription]) -> None:
     """Serve subscriptions that `shared` has no channels for on another connection, until cancelled."""
     while True:
         try:
@@ -366,7 +366,7 @@ async def serve_apart(shared: Connection, subscriptions: Sequence[Subscription])
         await asyncio.sleep(_BACKOFF.first)
 
 
-async def _ping(connection: Connection, answered: asyncio.Event) -> None:
+async def _ping(connection: AmqpConnection, answered: asyncio.Event) -> None:
     with contextlib.suppress(exceptions.AMQPError):  # the link reports a lost connection
         channel = await Channel.open(connection)
         answered.set()
