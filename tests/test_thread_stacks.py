@@ -17,7 +17,7 @@ import gc, threading
 from types import SimpleNamespace
 import anyio
 from dibs.{module} import {name} as read
-from dibs.worker.executor.runs.watch import FunctionWatch
+from dibs.worker.executor.runs.run_wrapper import FunctionWatch
 
 def descend(depth):
     if depth:

@@ -1,4 +1,4 @@
-"""A value that a job keeps from one run to the next. `dibs.execution.saving` has the checkpoints of a running job."""
+"""A value that a job keeps from one run to the next. See `dibs.execution.checkpoints` for a running job."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import dibs
 from dibs.cli.main import main
 from dibs.worker.supervisor import prefetch
-from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.executors.handle import Child
 
 JOBS = 60
 _PACKAGE = f"{Path(dibs.__file__).parent}{os.sep}"

@@ -8,7 +8,7 @@ import time
 
 from dibs import Backoff, DeadJob, Dibs, Limit, Snooze, current_job
 from dibs.execution import runner
-from dibs.worker.executor.runs.start_wait import StartWait
+from dibs.worker.executor.runs.start_marks import StartWait
 from tests.support.evidence import events, record
 
 app = Dibs(namespace=os.environ.get("DIBS_TEST_NAMESPACE", ""), defaults={"on_crash": "bury"})

@@ -163,7 +163,7 @@ def test_a_job_that_could_not_start_again_is_not_handed_over(app, monkeypatch):
     def walk(*, last: Checkpoint[int] = Checkpoint(0)) -> None:
         last.save(1)
 
-    monkeypatch.setattr("dibs.execution.saving.now_ms", lambda: now_ms() + 7_200_000)
+    monkeypatch.setattr("dibs.execution.checkpoints.now_ms", lambda: now_ms() + 7_200_000)
 
     assert isinstance(run(app, job_of(app, walk, expires=3600), Stopping()), Done)
 

@@ -23,7 +23,7 @@ from dibs import (
     Unique,
     current_job,
 )
-from dibs.execution.blocking import as_plain
+from dibs.execution.async_as_sync import as_plain
 from dibs.execution.run import Unwatched
 from dibs.model import covering, flows
 from dibs.model.headers import RETRIES, user_headers

@@ -10,14 +10,14 @@ import sys
 from dibs.cli.main import main
 from dibs.worker.executor import outbox
 from dibs.worker.supervisor import prefetch
-from dibs.worker.supervisor.executors import child
+from dibs.worker.supervisor.executors import handle
 
 
 def fix_window():
     """Call this in the supervisor."""
     prefetch.AHEAD = prefetch.RECALL_AFTER = 60.0
     if "DIBS_TEST_READS_MIRROR" not in os.environ:
-        child._FIRST_LOOK = 60.0
+        handle._FIRST_LOOK = 60.0
 
 
 def hold_outcomes():

@@ -13,8 +13,8 @@ from dibs import Checkpoint, Dibs, UsageError
 from dibs.model.checkpoints import read_saved
 from dibs.model.headers import CHECKPOINT
 from dibs.worker.executor.runs.alarms import Alarms
-from dibs.worker.executor.runs.notes import ProgressSender
-from dibs.worker.executor.runs.watch import ExecutorWatch
+from dibs.worker.executor.runs.progress import ProgressSender
+from dibs.worker.executor.runs.run_wrapper import ExecutorWatch
 from tests.support.waiting import TIMEOUT, until
 from tests.sweeps.calls import points_of, run_until
 from tests.sweeps.drawing import Draw

@@ -12,10 +12,10 @@ import pytest
 
 from dibs import Dibs
 from dibs.brokers.sql.job_table import JobTable
-from dibs.worker.executor.runs import saves
+from dibs.worker.executor.runs import checkpoints as saves
 from dibs.worker.executor.runs.alarms import Alarms
-from dibs.worker.executor.runs.notes import ProgressSender
-from dibs.worker.executor.runs.watch import ExecutorWatch
+from dibs.worker.executor.runs.progress import ProgressSender
+from dibs.worker.executor.runs.run_wrapper import ExecutorWatch
 from tests.support.waiting import TIMEOUT, job, until
 from tests.support.workers import ROOT
 from tests.sweeps import in_transaction

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Done
 from dibs.system import permits, shared_memory
-from dibs.worker import mirror
+from dibs.worker import report_mirror
 from dibs.worker.executor import outbox
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.frames import Finished, FrameReader, RecycleRequest, Start, TimerStarted, pack
@@ -29,8 +29,11 @@ class Pair:
         self.channels = Channels()
         self.link = Link(self.channels)
         self.line = SupervisorLine(os.dup(self.channels.theirs.fileno()), os.dup(self.channels.permits))
-        self.memory = shared_memory.create(mirror.BYTES)
-        self.link.mirror, self.line._outbox.mirror = mirror.Mirror(self.memory), mirror.Mirror(self.memory)
+        self.memory = shared_memory.create(report_mirror.BYTES)
+        self.link.mirror, self.line._outbox.mirror = (
+            report_mirror.Mirror(self.memory),
+            report_mirror.Mirror(self.memory),
+        )
 
     def assign(self, count, *, may_hold=True):
         self.link.post_starts(0, [Delivery(message=JOB, receipt=None)] * count, body_bytes=0, may_hold=may_hold)
@@ -125,7 +128,7 @@ def test_a_mirror_that_is_half_written_gives_nothing_and_loses_nothing(pair):
 
 @given(st.lists(st.sampled_from(["short", "large", "huge", "frame", "read", "look"]), max_size=25))
 def test_each_frame_arrives_once_and_in_order_whenever_the_mirror_is_read(steps):
-    results = {"short": b"1", "large": bytes(mirror.BYTES // 3), "huge": bytes(mirror.BYTES)}
+    results = {"short": b"1", "large": bytes(report_mirror.BYTES // 3), "huge": bytes(report_mirror.BYTES)}
     sent, got = [], []
     with closing(Pair()) as pair:
         pair.assign(len(steps) + 1)

@@ -13,7 +13,7 @@ import pytest
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Dead, RetryIn, Run
 from dibs.worker.jsonlog import JsonFormatter
-from dibs.worker.supervisor.monitoring.report import report
+from dibs.worker.supervisor.monitoring.worker_log import report
 
 pytestmark = pytest.mark.core
 

@@ -15,8 +15,8 @@ from tests.support.workers import is_alive
 pytestmark = pytest.mark.core
 
 #: Shortens the five seconds after which an executor reports a run that is still going on.
-IMPATIENT = "import dibs.worker.options, dibs.worker.executor.runs.watch\n"
-IMPATIENT += "dibs.worker.options.INTERRUPT_TIMEOUT = dibs.worker.executor.runs.watch.INTERRUPT_TIMEOUT = 0.3\n"
+IMPATIENT = "import dibs.worker.options, dibs.worker.executor.runs.run_wrapper\n"
+IMPATIENT += "dibs.worker.options.INTERRUPT_TIMEOUT = dibs.worker.executor.runs.run_wrapper.INTERRUPT_TIMEOUT = 0.3\n"
 PROGRAMS = """
 PIPELINE = "sleep 100 & echo $! > pid.new; mv pid.new pid; wait"
 

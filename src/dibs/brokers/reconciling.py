@@ -1,6 +1,6 @@
 """The contract for applying a task's changed declaration to its waiting jobs.
 
-    broker ── take ──► supervisor ──► executor: `dibs.execution.revising`
+    broker ── take ──► supervisor ──► executor: `dibs.execution.reconciling`
            ◄─ store ──            ◄──
 
 - A declaration is a digest of what a task derives for its jobs: keys, limit, order, debouncing and tags.

@@ -11,7 +11,7 @@ from dibs.cli.parser import Parser
 from dibs.system.parent_watch import follow_parent
 from dibs.worker.django_advice import USE_MANAGE, lacks_manage
 from dibs.worker.options import WorkerOptions
-from dibs.worker.supervisor.monitoring.report import configure_logging
+from dibs.worker.supervisor.monitoring.worker_log import configure_logging
 from dibs.worker.supervisor.reload import run_reloading
 from dibs.worker.supervisor.supervisor import Supervisor
 from dibs.worker.supervisor.terminal import unstoppable

@@ -50,7 +50,7 @@ from dibs.text.logformat import FORMAT, one_line
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-    from dibs.execution.saving import Saver
+    from dibs.execution.checkpoints import Saver
     from dibs.functions.keys import KeyRule
     from dibs.functions.signature import Signature
 

@@ -14,10 +14,10 @@ import msgspec
 
 from dibs.errors import BadArguments, BadTask
 from dibs.execution.around import check_arounds
+from dibs.execution.checkpoints import Saver
 from dibs.execution.hooks import Hooks, blame, name_of
-from dibs.execution.revising import revise, revise_delivered, revise_pending
+from dibs.execution.reconciling import revise, revise_delivered, revise_pending
 from dibs.execution.run import Call
-from dibs.execution.saving import Saver
 from dibs.execution.unfinished_work import DecoratedBody
 from dibs.flows.deadlocks import FindRule, find_deadlock
 from dibs.functions.listener import Listener

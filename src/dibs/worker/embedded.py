@@ -26,7 +26,7 @@ from dibs.system.parent import claim_socket
 from dibs.system.signals import HANG_UP, reset_inherited, signal_self
 from dibs.worker.frames import Ready
 from dibs.worker.options import WorkerOptions
-from dibs.worker.supervisor.monitoring.report import configure_logging
+from dibs.worker.supervisor.monitoring.worker_log import configure_logging
 from dibs.worker.supervisor.supervisor import Supervisor
 
 log = logging.getLogger("dibs.worker")

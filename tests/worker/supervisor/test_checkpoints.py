@@ -8,22 +8,23 @@ import pytest
 from msgspec.structs import replace
 
 from dibs import Cancelled, Checkpoint, Dead, Message, Released, RetryIn
-from dibs.execution import saving
-from dibs.execution.saving import Saver
+from dibs.execution import checkpoints as saving
+from dibs.execution.checkpoints import Saver
 from dibs.functions.decorated import make_signature
 from dibs.ledger.job_info import Note, Progress
 from dibs.model.checkpoints import UNSAVED, Saved, follows_death, mark_resumed, read_saved, with_checkpoint
 from dibs.model.message import Delivery
-from dibs.worker.executor.runs import save_wait, saves
-from dibs.worker.executor.runs import watch as watch_module
-from dibs.worker.executor.runs.notes import ProgressSender
-from dibs.worker.executor.runs.watch import ExecutorWatch
+from dibs.worker.executor.runs import checkpoints as saves
+from dibs.worker.executor.runs import run_wrapper as watch_module
+from dibs.worker.executor.runs import save_wait
+from dibs.worker.executor.runs.progress import ProgressSender
+from dibs.worker.executor.runs.run_wrapper import ExecutorWatch
 from dibs.worker.frames import SaveRequest
 from dibs.worker.supervisor.cancelling import final
 from dibs.worker.supervisor.crashes import OF_ANY_CAUSE, OF_DEATHS, judge_return, prepare_rerun
-from dibs.worker.supervisor.executors.child import Child
-from dibs.worker.supervisor.features import note_collector
-from dibs.worker.supervisor.monitoring.report import report
+from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.features import progress
+from dibs.worker.supervisor.monitoring.worker_log import report
 
 pytestmark = pytest.mark.core
 
@@ -33,7 +34,7 @@ JOB = with_checkpoint(Message(body=b"", queue="q", id="1", task="walk"), UNSAVED
 @pytest.fixture
 def clock(monkeypatch):
     made = SimpleNamespace(now=1000.0)
-    for module in (saves, note_collector):
+    for module in (saves, progress):
         monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: made.now))
     return made
 
@@ -185,7 +186,7 @@ class Supervisor:
 
     def __init__(self, clock):
         self.running, self.stored, self._clock = {1: Delivery(message=JOB, receipt=1)}, [], clock
-        self.collector = note_collector.NoteCollector(self)
+        self.collector = progress.NoteCollector(self)
 
     def note(self, notes):
         self.stored += [] if self.is_down else notes

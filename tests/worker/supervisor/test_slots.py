@@ -15,8 +15,8 @@ from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Dead, Outcome, Released, RetryIn, Run
 from dibs.worker.supervisor.crashes import CRASH_LIMIT, OF_ANY_CAUSE, OF_DEATHS, RedeliveryLimits
-from dibs.worker.supervisor.executors.child import Child
 from dibs.worker.supervisor.executors.executor_process import ExecutorExit
+from dibs.worker.supervisor.executors.handle import Child
 from dibs.worker.supervisor.executors.lifecycle import Lifecycle
 from dibs.worker.supervisor.prefetch import PrefetchWindow
 from dibs.worker.supervisor.slots import Slots

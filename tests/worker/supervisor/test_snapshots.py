@@ -15,9 +15,9 @@ from dibs.model.privacy import PrivateTasks
 from dibs.outcome import Done, Outcome, RetryIn
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.broker_client import BrokerClient
-from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.executors.handle import Child
 from dibs.worker.supervisor.executors.lifecycle import Lifecycle
-from dibs.worker.supervisor.features.note_collector import NoteCollector
+from dibs.worker.supervisor.features.progress import NoteCollector
 from dibs.worker.supervisor.monitoring.snapshots import SnapshotPublisher
 from dibs.worker.supervisor.slots import Slots
 

@@ -8,7 +8,7 @@ import pytest
 from dibs.model.message import Delivery, Message
 from dibs.worker.frames import Setup, TimerStarted
 from dibs.worker.options import WorkerOptions
-from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.executors.handle import Child
 from dibs.worker.supervisor.supervisor import Supervisor
 from tests.support.tracing import tracing
 

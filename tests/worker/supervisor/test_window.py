@@ -6,7 +6,7 @@ import pytest
 
 from dibs.model.message import Delivery, Message
 from dibs.worker.frames import Setup
-from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.executors.handle import Child
 from dibs.worker.supervisor.prefetch import MOST, RECALL_AFTER, PrefetchWindow, most_held
 
 pytestmark = pytest.mark.core

@@ -13,9 +13,9 @@ from dibs.worker.frames import TimerStarted
 from dibs.worker.options import INTERRUPT_TIMEOUT
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.cancelling import Canceller, final
-from dibs.worker.supervisor.executors.child import Child
 from dibs.worker.supervisor.executors.deadlines import Cancels, TimeLimits
 from dibs.worker.supervisor.executors.executor_process import ExecutorExit
+from dibs.worker.supervisor.executors.handle import Child
 from dibs.worker.supervisor.executors.lifecycle import Lifecycle
 from dibs.worker.supervisor.slots import Slots
 from dibs.worker.supervisor.watchdog import Watchdog

@@ -37,9 +37,9 @@ from dibs.worker.executor.runs.alarms import Alarms
 from dibs.worker.executor.runs.explanations import explain_loop
 from dibs.worker.executor.runs.isolation import Isolation
 from dibs.worker.executor.runs.leftovers import Leftovers
-from dibs.worker.executor.runs.notes import ProgressSender
-from dibs.worker.executor.runs.start_wait import StartWait
-from dibs.worker.executor.runs.watch import FunctionWatch, Interrupter
+from dibs.worker.executor.runs.progress import ProgressSender
+from dibs.worker.executor.runs.run_wrapper import FunctionWatch, Interrupter
+from dibs.worker.executor.runs.start_marks import StartWait
 from dibs.worker.frames import Overruled, Ready, Revise, Revised, Setup, Start, StartFailed, TasksLoaded, TimerStarted
 from dibs.worker.other_apps import advise_unknown, find_other_apps
 
@@ -210,7 +210,7 @@ class Executor:
                 self.line.look()
             begun = wait.instead or begun
         if isinstance(begun, Call) and begun.is_async:  # `find_task` has loaded the app's first coroutine function
-            from dibs.execution.blocking import as_plain  # noqa: PLC0415 -- asyncio costs 10 MB
+            from dibs.execution.async_as_sync import as_plain  # noqa: PLC0415 -- asyncio costs 10 MB
 
             return as_plain(begun)
         return begun

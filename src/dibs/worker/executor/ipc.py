@@ -56,7 +56,7 @@ from dibs.worker.frames import (
     Warned,
     pack,
 )
-from dibs.worker.mirror import Mirror
+from dibs.worker.report_mirror import Mirror
 
 #: The maximum bytes per read from the socket.
 _READ_BYTES = 64 * 1024

@@ -11,7 +11,7 @@ import threading
 from time import monotonic
 
 from dibs.worker.frames import Frame, Report, pack
-from dibs.worker.mirror import Mirror
+from dibs.worker.report_mirror import Mirror
 
 #: Seconds after a batch for which the following reports wait for the next one: a third of the prefetched work.
 #: Each batch costs the supervisor and the server as much as a hundred short jobs.

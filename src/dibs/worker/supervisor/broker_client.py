@@ -32,12 +32,12 @@ from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.backoff import RetryPause
 from dibs.worker.supervisor.consuming import consume
 from dibs.worker.supervisor.crashes import OF_ANY_CAUSE, OF_DEATHS
-from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.executors.handle import Child
 from dibs.worker.supervisor.features.reconciling import Reconciling
+from dibs.worker.supervisor.features.rerouting import Passing
 from dibs.worker.supervisor.features.scheduling import Scheduling
 from dibs.worker.supervisor.monitoring.outcome_sender import OutcomeSender
-from dibs.worker.supervisor.monitoring.report import ids, report
-from dibs.worker.supervisor.rerouting import Passing
+from dibs.worker.supervisor.monitoring.worker_log import ids, report
 
 if TYPE_CHECKING:
     from dibs.metrics.tally import OutcomeCounters

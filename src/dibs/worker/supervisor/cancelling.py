@@ -14,7 +14,7 @@ from dibs.model.message import Delivery
 from dibs.outcome import Cancelled, FannedOut, Outcome, Released, RetryIn
 from dibs.worker.options import INTERRUPT_TIMEOUT
 from dibs.worker.supervisor.broker_client import BrokerClient
-from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.executors.handle import Child
 from dibs.worker.supervisor.slots import Slots
 
 

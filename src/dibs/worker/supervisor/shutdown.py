@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import time
 
-from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.executors.handle import Child
 from dibs.worker.supervisor.signals import Signals
 
 log = logging.getLogger("dibs.worker")

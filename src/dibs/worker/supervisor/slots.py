@@ -23,8 +23,8 @@ from dibs.worker.supervisor.crashes import (
     put_off,
     rate_interval,
 )
-from dibs.worker.supervisor.executors.child import Child
 from dibs.worker.supervisor.executors.executor_process import ExecutorExit
+from dibs.worker.supervisor.executors.handle import Child
 
 #: A backlog is cut into about this many pieces for each executor, so that its groups stay large. A batch is a backlog
 #: if it has over `_FEW` jobs more than the worker has slots.

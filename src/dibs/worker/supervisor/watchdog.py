@@ -9,7 +9,7 @@ from dibs.outcome import Cancelled
 from dibs.worker.frames import TimerStarted
 from dibs.worker.options import INTERRUPT_TIMEOUT
 from dibs.worker.supervisor.crashes import judge_overtime
-from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.executors.handle import Child
 
 log = logging.getLogger("dibs.worker")
 

@@ -28,8 +28,8 @@ from dibs.worker.executor.greenlets import SimpleQueue, find_gevent, start_new_t
 from dibs.worker.executor.pools.loop_work import LoopWork
 from dibs.worker.executor.pools.main_thread import MainThread
 from dibs.worker.executor.runs.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
-from dibs.worker.executor.runs.start_wait import StartWait
-from dibs.worker.executor.runs.watch import ExecutorWatch, Interrupter
+from dibs.worker.executor.runs.run_wrapper import ExecutorWatch, Interrupter
+from dibs.worker.executor.runs.start_marks import StartWait
 from dibs.worker.executor.stacks import awaits
 from dibs.worker.frames import Overdue, Start
 from dibs.worker.options import INTERRUPT_TIMEOUT

@@ -14,7 +14,7 @@ from dibs.system.signals import WAKING, wake_thread
 from dibs.worker.executor.greenlets import find_gevent
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.runs.alarms import Alarms
-from dibs.worker.executor.runs.watch import FunctionWatch
+from dibs.worker.executor.runs.run_wrapper import FunctionWatch
 
 
 class MainThreadInterrupter:

@@ -15,7 +15,7 @@ from dibs.system.children import OUTLIVING_OPTION, ProcessGroup, allow_descripto
 from dibs.system.forking import adopt
 from dibs.system.processes import find_group, resident_bytes
 from dibs.text.logformat import one_line
-from dibs.worker import mirror
+from dibs.worker import report_mirror
 from dibs.worker.frames import Keep, pack
 from dibs.worker.supervisor.executors.link import Channels
 
@@ -92,12 +92,12 @@ class ExecutorProcess:
             finally:
                 os.close(theirs)
 
-    def send_mirror(self) -> mirror.Mirror | None:
+    def send_mirror(self) -> report_mirror.Mirror | None:
         """Pass it the memory for its unsent reports, and return this side's view. None: it must do without."""
-        if (descriptor := shared_memory.create(mirror.BYTES)) is None:
+        if (descriptor := shared_memory.create(report_mirror.BYTES)) is None:
             return None
         try:
-            view = mirror.Mirror(descriptor)
+            view = report_mirror.Mirror(descriptor)
             self._group.send_descriptors(self._socket, pack((Keep(),)), [descriptor])
         except OSError:
             return None

@@ -14,7 +14,7 @@ from dibs.system import permits
 from dibs.system.parent import receive_descriptors
 from dibs.system.sockets import connected_pair, open_sent
 from dibs.worker.frames import Frame, FrameReader, Reports, Starts, pack
-from dibs.worker.mirror import Mirror
+from dibs.worker.report_mirror import Mirror
 from dibs.worker.supervisor.logins import LoginLine
 
 #: The maximum bytes per read from the socket.

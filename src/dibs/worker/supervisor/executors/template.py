@@ -15,8 +15,8 @@ import msgspec
 
 from dibs.system.forking import NO_FORK, PID, adopt_orphans
 from dibs.worker.frames import Frame, Setup
-from dibs.worker.supervisor.executors.child import Child
 from dibs.worker.supervisor.executors.executor_process import ExecutorExit
+from dibs.worker.supervisor.executors.handle import Child
 from dibs.worker.supervisor.executors.link import Channels
 from dibs.worker.supervisor.executors.slow_starts import SlowStarts
 

@@ -6,7 +6,7 @@ from concurrent.futures import Future
 
 from dibs.worker.frames import SaveAnswer
 from dibs.worker.supervisor.broker_client import BrokerClient
-from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.executors.handle import Child
 
 
 class AwaitedSaves:

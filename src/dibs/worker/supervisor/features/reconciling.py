@@ -18,8 +18,8 @@ from dibs.outcome import Outcome, RetryIn
 from dibs.schedules.registrations import Registration
 from dibs.text.logformat import one_line
 from dibs.worker.frames import Overruled, Ready, Revise, Revised, TasksLoaded
-from dibs.worker.supervisor.executors.child import Child
-from dibs.worker.supervisor.rerouting import Passing
+from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.features.rerouting import Passing
 
 log = logging.getLogger("dibs.worker")
 

@@ -17,7 +17,7 @@ from dibs.model.start_marks import MarkAnswer, bury_lost_run, with_start_mark, w
 from dibs.outcome import Dead, Outcome, Released, RetryIn, clip_error
 from dibs.worker.frames import StartAnswer
 from dibs.worker.supervisor.broker_client import BrokerClient
-from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.executors.handle import Child
 
 #: Seconds for which a job is delayed if the broker refuses its mark.
 _DELAY = 5.0

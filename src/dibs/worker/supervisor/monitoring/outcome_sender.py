@@ -16,7 +16,7 @@ from dibs.execution.outcome_log import describe_failure
 from dibs.model.message import Message, now_ms
 from dibs.outcome import Outcome
 from dibs.worker.frames import LogOutcome
-from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.executors.handle import Child
 
 log = logging.getLogger("dibs.worker")
 

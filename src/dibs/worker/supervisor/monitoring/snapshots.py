@@ -16,8 +16,8 @@ from dibs.system.processes import resident_bytes
 from dibs.version import VERSION
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.broker_client import BrokerClient
-from dibs.worker.supervisor.executors.child import Child
-from dibs.worker.supervisor.features.note_collector import NoteCollector
+from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.features.progress import NoteCollector
 from dibs.worker.supervisor.slots import Slots
 
 #: Seconds between two snapshots, and between a change and its snapshot. Without the second delay, a slot would look

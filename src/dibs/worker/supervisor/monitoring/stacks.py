@@ -15,7 +15,7 @@ from dibs.model.message import now_ms
 from dibs.worker.frames import TimerStarted
 from dibs.worker.options import INTERRUPT_TIMEOUT
 from dibs.worker.supervisor.broker_client import BrokerClient
-from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.executors.handle import Child
 from dibs.worker.supervisor.monitoring.snapshots import SnapshotPublisher
 from dibs.worker.supervisor.monitoring.stack_frames import find_in_dump, task_frames, with_code
 from dibs.worker.supervisor.slots import Slots

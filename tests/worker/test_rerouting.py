@@ -10,7 +10,7 @@ from dibs.model.keys import KEYS, Keys, to_header
 from dibs.model.message import new_id, now_ms
 from dibs.schedules.registrations import Registration
 from dibs.schedules.task_catalog import Catalog, TaskEntry, pack_catalog
-from dibs.worker.supervisor.rerouting import Passing
+from dibs.worker.supervisor.features.rerouting import Passing
 from tests.support.waiting import until
 
 SOURCE = """

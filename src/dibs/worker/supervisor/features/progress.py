@@ -7,7 +7,7 @@ import time
 from dibs.ledger.job_info import Note, Progress
 from dibs.model.message import Delivery
 from dibs.worker.supervisor.broker_client import BrokerClient
-from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.executors.handle import Child
 
 #: Seconds between two writes for running jobs, and likewise for jobs that have ended.
 _INTERVAL = 1.0

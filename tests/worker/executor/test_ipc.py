@@ -16,7 +16,7 @@ import pytest
 from dibs.model.message import Delivery, Message
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.frames import CancelRuns, Frame, Setup, Start, Stop, pack
-from dibs.worker.supervisor.executors.child import Child
+from dibs.worker.supervisor.executors.handle import Child
 
 pytestmark = pytest.mark.core
 

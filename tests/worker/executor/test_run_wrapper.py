@@ -20,8 +20,8 @@ from dibs.outcome import JobCancelled, JobTimeout
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.runs.alarms import Alarms
 from dibs.worker.executor.runs.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
-from dibs.worker.executor.runs.notes import ProgressSender
-from dibs.worker.executor.runs.watch import FunctionWatch, Interrupter
+from dibs.worker.executor.runs.progress import ProgressSender
+from dibs.worker.executor.runs.run_wrapper import FunctionWatch, Interrupter
 from dibs.worker.frames import Frame, RecycleRequest
 from tests.support.threadless import no_threads
 

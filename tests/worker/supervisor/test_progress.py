@@ -16,12 +16,12 @@ from dibs.model.message import Delivery, Message
 from dibs.outcome import LOG_LINES
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.runs.alarms import Alarms
-from dibs.worker.executor.runs.notes import ProgressSender
-from dibs.worker.executor.runs.watch import ExecutorWatch
+from dibs.worker.executor.runs.progress import ProgressSender
+from dibs.worker.executor.runs.run_wrapper import ExecutorWatch
 from dibs.worker.frames import Frame, ProgressFrame
 from dibs.worker.supervisor.broker_client import BrokerClient
-from dibs.worker.supervisor.executors.child import Child
-from dibs.worker.supervisor.features.note_collector import NoteCollector
+from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.features.progress import NoteCollector
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.core

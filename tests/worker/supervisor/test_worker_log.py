@@ -9,7 +9,7 @@ import pytest
 
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Cancelled, Dead, Done, RetryIn, clip_error
-from dibs.worker.supervisor.monitoring.report import report
+from dibs.worker.supervisor.monitoring.worker_log import report
 
 pytestmark = pytest.mark.core
 
