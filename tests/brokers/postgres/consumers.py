@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from dibs.brokers.postgres import wakeups
-from dibs.brokers.postgres.consumer import depths, fast_path, liveness
+from dibs.brokers.postgres.consumer import depths, fast_path, lease, recovery
 from dibs.brokers.postgres.consumer import thread as consumer_thread
 from dibs.brokers.sql.consumer import pruner
 from dibs.brokers.sql.ledger import recorder
@@ -18,7 +18,7 @@ HOUR = 3600.0
 @pytest.fixture(name="long_lease")
 def long_lease_fixture(monkeypatch):
     """No lease runs out and no heartbeat is due during the test, however busy the machine is."""
-    monkeypatch.setattr(liveness, "LEASE", HOUR)
+    monkeypatch.setattr(lease, "LEASE", HOUR)
 
 
 @pytest.fixture(name="no_polling")
@@ -32,7 +32,7 @@ def no_upkeep_fixture(monkeypatch, long_lease):
     monkeypatch.setattr(pruner, "_EVERY", math.inf)
     monkeypatch.setattr(recorder, "_WRITE_AFTER", math.inf)
     monkeypatch.setattr(fast_path, "_LOOK_LASTS", HOUR)
-    monkeypatch.setattr(liveness, "_LOOK_EVERY", HOUR)
+    monkeypatch.setattr(recovery, "_CHECK_EVERY", HOUR)
     monkeypatch.setattr(consumer_thread, "_CLOCK_EVERY", HOUR)
     monkeypatch.setattr(depths.Depths, "step", lambda _: None)
 
@@ -41,11 +41,11 @@ def no_upkeep_fixture(monkeypatch, long_lease):
 def let_judge_fixture(monkeypatch):
     """Return a function that waits until the newest worker has looked for dead workers often enough to act."""
     looks = Counter()
-    look = liveness.Membership._look
+    look = recovery.Recovery.check
 
-    def count(membership):
-        has_recovered = look(membership)
-        looks[membership.identity.id] += 1
+    def count(checker):
+        has_recovered = look(checker)
+        looks[checker._lease.identity.id] += 1
         return has_recovered
 
     def let_judge(world):
@@ -53,8 +53,8 @@ def let_judge_fixture(monkeypatch):
         before = looks[judge]
         until(lambda: looks[judge] >= before + 3)
 
-    monkeypatch.setattr(liveness.Membership, "_look", count)
-    monkeypatch.setattr(liveness, "_LOOK_EVERY", 0.02)
+    monkeypatch.setattr(recovery.Recovery, "check", count)
+    monkeypatch.setattr(recovery, "_CHECK_EVERY", 0.02)
     return let_judge
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from dibs import Dibs
 from dibs.brokers.postgres import database
-from dibs.brokers.postgres.consumer import liveness
+from dibs.brokers.postgres.consumer import lease
 from dibs.brokers.postgres.tables.gate_table import PostgresGateTable
 from tests.conformance.gated import Shop
 from tests.support.waiting import TIMEOUT, until
@@ -53,7 +53,7 @@ class Race:
 @pytest.fixture(name="race")
 def race_fixture(postgres_world, monkeypatch):
     monkeypatch.setattr(database, "_FROZEN", HOUR)
-    monkeypatch.setattr(liveness, "LEASE", HOUR)
+    monkeypatch.setattr(lease, "LEASE", HOUR)
     race = Race(postgres_world, monkeypatch)
     with race.threads:
         yield race

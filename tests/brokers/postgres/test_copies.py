@@ -103,4 +103,4 @@ def test_a_heartbeat_fails_if_another_worker_got_the_id_after_the_tables_were_em
             assert first.id == second.id
 
             with pytest.raises(BrokerUnavailable, match="took this worker for dead"):
-                first.membership._beat(0)
+                first.lease.renew(0)

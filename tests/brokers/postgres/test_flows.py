@@ -178,7 +178,7 @@ def test_a_worker_whose_transaction_on_a_flow_outlasts_its_lease_may_complete_it
             changing.settle(outcomes, "h:1")
             postgres_world.sql("UPDATE dibs.dibs_sessions SET lease = '1 ms' WHERE worker = 1")
             let_judge(postgres_world)
-            session.membership.lease_end = 0
+            session.lease.end = 0
             [(began,)] = postgres_world.sql("SELECT clock_timestamp()")
             postgres_world.sql("UPDATE dibs.dibs_sessions SET lease = '1 hour' WHERE worker = 1")
 

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from dibs.brokers.postgres.consumer import liveness
+from dibs.brokers.postgres.consumer import lease
 from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
 from dibs.brokers.sql.workers import CLAIM_BITS
 from dibs.errors import ReceiptLost
@@ -78,7 +78,7 @@ def test_a_job_that_has_run_for_days_stays_with_its_worker(postgres_world, let_j
 
 
 def test_heartbeats_go_on_while_the_owner_does_not_call(postgres_world, monkeypatch):
-    monkeypatch.setattr(liveness, "LEASE", 0.3)
+    monkeypatch.setattr(lease, "LEASE", 0.3)
     _, delivery = hold(postgres_world)
     ((lease_end,),) = postgres_world.sql("SELECT beat + lease FROM dibs.dibs_sessions")
 

@@ -4,7 +4,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from dibs.brokers.postgres.consumer import liveness
+from dibs.brokers.postgres.consumer import recovery
 from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
 from dibs.brokers.sql.schedules.scheduler import SqlScheduler
 from dibs.schedules.registrations import Registration
@@ -60,7 +60,7 @@ def kill(world, sessions):
 
 def left_after_two_looks(world, judges):
     for judge in judges * 2:
-        judge.membership._look()
+        judge.recovery.check()
     return [worker for (worker,) in world.sql("SELECT id FROM dibs.dibs_workers ORDER BY id")]
 
 
@@ -74,7 +74,7 @@ def test_a_look_for_dead_workers_costs_the_same_among_4_and_16(postgres_world, j
             make_steady(postgres_world)
         if kind == "pooled":
             postgres_world.sql("UPDATE dibs.dibs_sessions SET lock = NULL")
-        looks = [cost(each, each.membership._look) for each in sessions]
+        looks = [cost(each, each.recovery.check) for each in sessions]
         costs.append([sum(column) / len(sessions) for column in zip(*looks, strict=True)])
 
     (few_statements, few_rows), (statements, rows) = costs
@@ -128,7 +128,7 @@ def test_a_worker_looks_beyond_watchers_that_it_cannot_rely_on(postgres_world, j
 
 
 def test_a_new_worker_checks_all_others_once(postgres_world, join, monkeypatch):
-    monkeypatch.setattr(liveness, "_LOOK_EVERY", 0.0)
+    monkeypatch.setattr(recovery, "_CHECK_EVERY", 0.0)
     doomed = join(7)[3]
     kill(postgres_world, [doomed])
 

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from dibs.brokers.postgres import errors
-from dibs.brokers.postgres.consumer import liveness, worker_session
+from dibs.brokers.postgres.consumer import lease, worker_session
 from dibs.brokers.postgres.consumer.fast_path import PipeliningConsumer
 from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.consumer.held import Held
@@ -128,7 +128,7 @@ def test_in_the_background_no_call_waits_for_a_silent_network(postgres_world):
 
 
 def test_a_worker_that_is_cut_off_for_a_lease_counts_its_jobs_as_lost_until_it_is_back(postgres_world, monkeypatch):
-    monkeypatch.setattr(liveness, "LEASE", 0.5)
+    monkeypatch.setattr(lease, "LEASE", 0.5)
     with Proxy(postgres_world.node.port) as proxy:
         consumer, delivery = hold(postgres_world, port=proxy.port)
         with closing(consumer):
@@ -184,7 +184,7 @@ def test_a_refused_outcome_is_reported_and_kept(postgres_world):
 
 
 def test_heartbeats_go_on_while_an_outcome_waits_for_a_lock(postgres_world, monkeypatch):
-    monkeypatch.setattr(liveness, "LEASE", 1.0)
+    monkeypatch.setattr(lease, "LEASE", 1.0)
     monkeypatch.setattr(worker_session, "_LOCK_TIMEOUT", 0.05)
     consumer, delivery = hold(postgres_world)
     consumer.run_in_background()

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from dibs import Dibs
-from dibs.brokers.postgres.consumer import liveness
+from dibs.brokers.postgres.consumer import recovery
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.libpq import login
 from dibs.outcome import Done
@@ -82,7 +82,7 @@ def test_a_worker_that_does_not_return_in_its_time_loses_its_job(postgres_world,
             let_judge(postgres_world)
 
             later = type("Clock", (), {"monotonic": lambda: time.monotonic() + HOUR / 2})
-            monkeypatch.setattr(liveness, "time", later)
+            monkeypatch.setattr(recovery, "time", later)
 
             assert [each.message.id for each in receive(judge, 1)] == [delivery.message.id]
 

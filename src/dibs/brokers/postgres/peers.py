@@ -1,4 +1,4 @@
-"""Reads from the server whether a worker is alive, and its status. `consumer/liveness.py` writes both."""
+"""Reads from the server whether a worker is alive, and its status. `consumer/lease.py` writes both."""
 
 from __future__ import annotations
 

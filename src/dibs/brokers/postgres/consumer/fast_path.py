@@ -152,7 +152,7 @@ class PipeliningConsumer(SqlConsumer):
                 timeouts.extend(self._connection, sum(len(each.children) for each in fan_outs))
             yield changing
             if has_flows:
-                self._session.membership.renew_if_late()
+                self._session.lease.renew_if_late()
 
     def _without_transaction(self) -> AbstractContextManager[Transaction]:
         return Reading(self._connection, Transaction(self._connection, self._jobs, self._prefix))

@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from operator import attrgetter
 
 from dibs.brokers.faults import Rejected
-from dibs.brokers.postgres.consumer import liveness
+from dibs.brokers.postgres.consumer import lease
 from dibs.brokers.postgres.consumer.fast_path import PipeliningConsumer
 from dibs.brokers.postgres.consumer.mailbox import Mailbox, Requests
 from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
@@ -88,8 +88,8 @@ class ConsumerThread:
     def is_connected(self) -> bool:
         """Whether the connection is open, and a heartbeat was answered within the last third of a lease."""
         session = self._session
-        left = session.membership.lease_end - time.monotonic()
-        return not session.connection.is_closed and left > liveness.LEASE * 2 / 3
+        left = session.lease.end - time.monotonic()
+        return not session.connection.is_closed and left > lease.LEASE * 2 / 3
 
     def join(self, timeout: float) -> bool:
         """Wait for the thread's end, and tell whether it came."""
@@ -115,7 +115,7 @@ class ConsumerThread:
                 "This worker is connected through a pooler, so it polls for jobs, and if it dies, its jobs wait for "
                 "%g s. Give workers the server's direct URL. If each client has a session of its own, add pooler=off "
                 "to the URL. broker=%s",
-                liveness.LEASE,
+                lease.LEASE,
                 self._database.location,
             )
         return session
@@ -306,11 +306,10 @@ class ConsumerThread:
             self._polling.plan(self._consumer.timeout())
 
     def _keep_lease(self) -> None:
-        membership = self._session.membership
-        if membership.tend():
+        if self._session.heartbeat():
             self._polling.hurry()
-        if membership.lease_end != self._mailbox.lease_end:
-            self._mailbox.renew(membership.lease_end)
+        if self._session.lease.end != self._mailbox.lease_end:
+            self._mailbox.renew(self._session.lease.end)
         if time.monotonic() >= self._next_clock_reading:
             self._database.read_clock(self._session.connection)
             self._next_clock_reading = time.monotonic() + _CLOCK_EVERY
@@ -320,7 +319,7 @@ class ConsumerThread:
 
     def _wait(self, *, polls: bool) -> None:
         mailbox, session, now = self._mailbox, self._session, time.monotonic()
-        timeout = 0.0 if session.membership.has_cancels else session.membership.timeout()
+        timeout = 0.0 if session.lease.has_cancels else session.heartbeat_timeout()
         if polls:
             timeout = min(timeout, self._polling.due - now)
         if mailbox.is_in_background and self._scheduler is not None:
@@ -340,11 +339,11 @@ class ConsumerThread:
             self._polling.hurry()
 
     def _reconnect(self) -> None:
-        earlier = self._session.membership.identity
+        earlier = self._session.lease.identity
         self._session = session = PostgresWorkerSession(self._database, self._queues, earlier)
         session.connection.before_waiting = self._mailbox.announce
         self._events = poll_for(self._waker, session)
-        is_same = session.membership.identity == earlier
+        is_same = session.lease.identity == earlier
         try:
             held = session.requeue_strays(self._consumer.held)
         except BrokerError:
@@ -359,7 +358,7 @@ class ConsumerThread:
         self._consumer = consumer
         self._limits = self._status = self._scheduler = None
         # The last connection may still deliver a claim to the server.
-        self._next_comparison = time.monotonic() + liveness.LEASE
+        self._next_comparison = time.monotonic() + lease.LEASE
         self._polling.hurry()
         self._mailbox.keep_only(held)
         self._mailbox.outage = None
@@ -395,7 +394,7 @@ class ConsumerThread:
                 mailbox.fail(error)
             self._keep_lease_despite_errors()
         if self._failures > 1:
-            mailbox.sleep(min(_BACKOFF.delay_after(self._failures - 1), liveness.LEASE / 8))
+            mailbox.sleep(min(_BACKOFF.delay_after(self._failures - 1), lease.LEASE / 8))
 
     def _keep_lease_despite_errors(self) -> None:
         """A worker whose outcomes are refused, as on a full disk, is alive all the same."""

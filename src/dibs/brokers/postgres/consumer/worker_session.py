@@ -8,9 +8,8 @@ import time
 from collections.abc import Collection, Sequence
 
 from dibs.brokers.postgres import peers, wakeups
-from dibs.brokers.postgres.consumer import liveness, restoring
+from dibs.brokers.postgres.consumer import lease, recovery, restoring
 from dibs.brokers.postgres.consumer.depths import Depths
-from dibs.brokers.postgres.consumer.liveness import Identity, Membership
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.postgres.tables import job_table
@@ -38,21 +37,22 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
 
     Args:
         queues: the names, with the namespace.
-        earlier: see `Membership`.
+        earlier: see `Lease`.
     """
 
-    def __init__(self, database: Database, queues: Sequence[str], earlier: Identity | None) -> None:
-        connection, lock = liveness.connect(database, earlier, lock_timeout=_LOCK_TIMEOUT)
+    def __init__(self, database: Database, queues: Sequence[str], earlier: lease.Identity | None) -> None:
+        connection, lock = lease.connect(database, earlier, lock_timeout=_LOCK_TIMEOUT)
         # Giving up on a slow server frees the worker's lock, which is pointless while the lease lasts.
-        connection.timeout = max(connection.timeout, liveness.LEASE)
+        connection.timeout = max(connection.timeout, lease.LEASE)
         try:
             super().__init__(database, connection)
-            connection.prepare([*job_table.FREQUENT, *liveness.FREQUENT, wakeups.WAKE_WAITERS])
-            self.membership = Membership(database, self, queues, earlier, lock)
+            connection.prepare([*job_table.FREQUENT, lease.HEARTBEAT, recovery.SUSPECTS, wakeups.WAKE_WAITERS])
+            self.lease = lease.Lease(database, self, queues, earlier, lock)
+            self.recovery = recovery.Recovery(self, self.lease, has_reconnected=earlier is not None)
             if earlier is None:
-                self.membership.recover_earlier_deaths()
+                self.recovery.recover_earlier_deaths()
             for _ in restoring.correct(connection, queues):
-                self.membership.tend()
+                self.heartbeat()
         except BaseException:
             connection.close()
             raise
@@ -60,7 +60,7 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         self._next_announcement = self._next_survey = 0.0
         self._served_with_room: set[str] = set()
         self._depths = Depths(self)
-        self.id = self.membership.identity.id
+        self.id = self.lease.identity.id
         self.is_open = True
 
     def fileno(self) -> int:
@@ -68,8 +68,19 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         return self._connection.fileno()
 
     def timeout(self) -> float:
-        """Return infinity: the consumer's thread follows `Membership.timeout`."""
+        """Return infinity: the consumer's thread follows `heartbeat_timeout`."""
         return math.inf
+
+    def heartbeat_timeout(self) -> float:
+        """Return the seconds until `heartbeat` has work."""
+        return max(0.0, min(self.lease.next_heartbeat, self.recovery.next_check) - time.monotonic())
+
+    def heartbeat(self) -> bool:
+        """Renew the lease and check for dead workers, each if it is due. True: a dead worker was removed."""
+        now = time.monotonic()
+        if now >= self.lease.next_heartbeat:
+            self.lease.renew(now)
+        return now >= self.recovery.next_check and self.recovery.check()
 
     def read_news(self, *, is_readable: bool) -> list[str]:
         """Consume the notifications, and return those of the worker's queues that have work.
@@ -81,13 +92,13 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
             return []
         payloads = {payload for _, payload in notifications}
         if wakeups.JOINED in payloads:
-            self.membership.expect_peer()
-        self.membership.has_cancels |= wakeups.CANCEL in payloads
+            self.recovery.expect_peer()
+        self.lease.has_cancels |= wakeups.CANCEL in payloads
         return [self._queues[payload] for payload in payloads if payload in self._queues]
 
     def tend(self) -> bool:
-        """Tell whether to look for cancel requests. The consumer's thread calls `Membership.tend`."""
-        has_cancels, self.membership.has_cancels = self.membership.has_cancels, False
+        """Tell whether to look for cancel requests. The consumer's thread calls `heartbeat`."""
+        has_cancels, self.lease.has_cancels = self.lease.has_cancels, False
         return has_cancels
 
     def set_idle(self, *, is_idle: bool) -> None:
@@ -132,11 +143,11 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         self._depths.step()
 
     def publish_status(self, status: WorkerInfo) -> None:
-        self.membership.publish(status)
+        self.lease.publish(status)
 
     def close(self) -> None:
         self.is_open = False
         try:
-            self.membership.leave()
+            self.lease.leave()
         finally:
             self._connection.close()

@@ -1,0 +1,124 @@
+"""Finds dead workers, and requeues their jobs with `Transaction.recover`. `lease.py` has the signs of life.
+
+1. A worker is dead if its lock is free twice in a row, and for as long as the worker needs to reconnect.
+2. A worker is dead if it has sent no heartbeat for a lease.
+3. After a restart of the server, a free lock proves nothing until its worker has connected again.
+4. Only a steady worker judges. After reconnecting, it first waits for a lease. After a stall or its start, it waits
+   as long before it judges leases. An outage therefore moves no job.
+5. A recovery and the claims of its worker exclude each other, and a worker without a row cannot claim.
+6. A worker watches only the next few in a ring. It skips any that it cannot rely on to watch the rest.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+
+from dibs.brokers.postgres.consumer import lease
+from dibs.brokers.postgres.session import PostgresSession
+from dibs.brokers.postgres.tables.job_table import ALL_FLOWS
+from dibs.brokers.sql.transitions import transaction
+from dibs.brokers.sql.workers import COLUMNS, Worker
+
+_LOG = logging.getLogger("dibs.postgres")
+
+#: Seconds between two checks for dead workers.
+_CHECK_EVERY = 0.2
+#: How many reliable workers watch each one.
+_WATCHERS = 2
+
+# The function is served by the primary keys.
+SUSPECTS = "SELECT suspect, last_beat, grace FROM dibs_suspects_2(?, ?, ?, ?)"
+_SEIZE = f"SELECT {COLUMNS} FROM dibs_workers WHERE id = ? FOR UPDATE SKIP LOCKED"  # noqa: S608 -- of constants
+# A server that cannot send a frozen worker its jobs keeps that worker's row locked for ever. But one transaction on a
+# large flow can outlast a lease. It may go on unless it is stuck in that way, or no worker could ever complete it.
+_DISCONNECT = f"""
+SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = current_user AND pid = ANY (ARRAY(
+    SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1 AND mode = 'ExclusiveLock'
+        AND CAST(classid AS bigint) << 32 | CAST(objid AS bigint) = (SELECT lock FROM dibs_session_1(?))))
+AND (state = 'active' AND wait_event_type = 'Client' AND query_start < clock_timestamp() - make_interval(secs => ?)
+     OR pid <> ALL (ARRAY(
+        SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 2 AND objid = {ALL_FLOWS} AND granted
+            AND classid = CAST('dibs_meta'::regclass AS oid))))
+"""  # noqa: S608 -- of constants
+
+#: A worker that seems dead, and its last heartbeat.
+_Suspect = tuple[int, str | None]
+
+
+class Recovery:
+    """A worker's watch over the others, for as long as one connection lasts."""
+
+    def __init__(self, session: PostgresSession, own: lease.Lease, *, has_reconnected: bool) -> None:
+        self._session = session
+        self._connection = session.connection
+        self._lease = own
+        self._has_reconnected = has_reconnected
+        #: The monotonic time at which `check` is due.
+        self.next_check = 0.0
+        #: The monotonic time from which each suspect counts as dead.
+        self._suspects: dict[_Suspect, float] = {}
+        #: None checks all workers.
+        self._watchers: int | None = _WATCHERS
+        own.on_heartbeat = self._follow_peers
+
+    def check(self) -> bool:
+        """Recover the workers that have seemed dead for their whole grace. True: a worker was removed."""
+        asked = time.monotonic()
+        graces = self._find_suspects()
+        now = time.monotonic()
+        dead = [each for each in graces if self._suspects.get(each, math.inf) <= asked]
+        self._suspects = {each: self._suspects.get(each, now + grace) for each, grace in graces.items()}
+        self.next_check = now + _CHECK_EVERY
+        return sum(map(self._recover, dead)) > 0
+
+    def recover_earlier_deaths(self) -> None:
+        """Requeue the jobs of workers that died before this one began. A worker that only drains would miss them."""
+        self._watchers = None
+        self._lease.renew(time.monotonic())
+        self.check()
+        earlier, last = set(self._suspects), max(self._suspects.values(), default=0.0)
+        is_over = False
+        while not is_over and earlier & self._suspects.keys():
+            time.sleep(_CHECK_EVERY)
+            is_over = time.monotonic() >= last
+            self._lease.renew(time.monotonic())
+            self.check()
+        self._watchers = _WATCHERS
+
+    def expect_peer(self) -> None:
+        """Check for dead workers from now on, without waiting for a heartbeat to find another worker."""
+        self.next_check = min(self.next_check, time.monotonic() + _CHECK_EVERY)
+
+    def _follow_peers(self, now: float, has_peers: bool) -> None:
+        self.next_check = min(self.next_check, now + _CHECK_EVERY) if has_peers else math.inf
+
+    def _find_suspects(self) -> dict[_Suspect, float]:
+        """Return the workers that seem dead, each with the seconds that it may take to return."""
+        is_young = time.monotonic() < self._lease.began + lease.LEASE
+        judges_locks, is_new = not (is_young and self._has_reconnected), is_young and not self._has_reconnected
+        me = self._lease.identity.id
+        with self._session.read():
+            found = self._connection.execute(SUSPECTS, (me, judges_locks, is_new, self._watchers))
+            return {(worker, last_beat): float(grace or 0) for worker, last_beat, grace in found}
+
+    def _recover(self, suspect: _Suspect) -> bool:
+        with transaction(self._session) as changing:
+            row = self._connection.execute(_SEIZE, (suspect[0],))
+            if suspect not in self._find_suspects():
+                return False
+            if (found := row.fetchone()) is None:
+                self._connection.execute(_DISCONNECT, (suspect[0], lease.LEASE))
+                return False
+            worker = Worker(*found)
+            departure = changing.recover(worker)
+            self._connection.execute(lease.FORGET, (worker.id,))
+        _LOG.warning(
+            "A worker died; its jobs were requeued. worker=%d host=%s pid=%d jobs=%d",
+            worker.id,
+            worker.host,
+            worker.pid,
+            departure.requeued,
+        )
+        return True
