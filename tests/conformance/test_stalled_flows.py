@@ -2,8 +2,7 @@
 
 import pytest
 
-from dibs.operations.actions.cancelling import Cancellation
-from dibs.operations.flows.cancelling import cancel_flow
+from dibs.operations.actions.cancelling import Cancellation, cancel_flow
 from tests.conformance.flowing import Mill, asking
 from tests.support.waiting import until
 

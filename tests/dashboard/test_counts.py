@@ -74,7 +74,7 @@ def test_a_search_counts_tags_and_arguments_but_no_private_job(scene):
     ],
 )
 def test_a_number_that_is_not_exact_says_so(scene, monkeypatch, bound, query):
-    monkeypatch.setattr("dibs.operations.counting._MOST_UNFINISHED", 3)
+    monkeypatch.setattr("dibs.operations.finding._MOST_UNFINISHED", 3)
     monkeypatch.setattr(f"dibs.{bound}", 3)
     app = add_tasks(scene.app)
     for delay in (3600, None, None, None, None):

@@ -8,8 +8,7 @@ from hypothesis import strategies as st
 from markupsafe import Markup
 
 from dibs.dashboard import job_timeline, wording
-from dibs.dashboard.charts import Series, bars, lines, nice, spark
-from dibs.dashboard.columns import Axis, Columns
+from dibs.dashboard.charts import Axis, Columns, Series, bars, lines, nice, spark
 from dibs.dashboard.timeline import Timeline, lay_out
 from dibs.ledger.job_info import JobInfo, RunInfo
 from dibs.ledger.snapshot import Running

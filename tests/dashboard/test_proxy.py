@@ -9,7 +9,7 @@ import pytest
 from dibs import BadOption
 from dibs.dashboard.access import Access
 from dibs.dashboard.mount import make_site
-from dibs.dashboard.root_path import below
+from dibs.dashboard.server import below
 from tests.cli.conftest import Shell
 from tests.dashboard.serving import TOKEN, serving, started
 from tests.support.dashboard_forms import token_of

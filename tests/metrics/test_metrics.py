@@ -9,9 +9,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from dibs.brokers.contract import QueueInfo
 from dibs.ledger.snapshot import ExecutorInfo, WorkerInfo
-from dibs.metrics.ages import QueueAges
 from dibs.metrics.exposition import Family, Sample, render
-from dibs.metrics.families import of_queues, of_workers
+from dibs.metrics.families import QueueAges, of_queues, of_workers
 from dibs.metrics.tally import OutcomeCounters
 from dibs.model.headers import CHECKPOINT, SNOOZES
 from dibs.model.message import Delivery, Message

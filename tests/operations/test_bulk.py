@@ -12,8 +12,7 @@ from dibs.operations.actions import audit, cancelling
 from dibs.operations.actions.cancelling import Cancellation
 from dibs.operations.argument_scan import ArgumentScan
 from dibs.operations.arguments import ArgumentNames
-from dibs.operations.counting import count_by_status
-from dibs.operations.finding import JobSearch
+from dibs.operations.finding import JobSearch, count_by_status
 from dibs.operations.search import select_jobs
 from dibs.outcome import Dead, Done, RetryIn
 from tests.dashboard.serving import client_of

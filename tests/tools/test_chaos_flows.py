@@ -6,9 +6,8 @@ import random
 import pytest
 
 from dibs.tools.chaos.account import Account
-from dibs.tools.chaos.covering import check_covering
 from dibs.tools.chaos.flow_plan import Key, Step, make_flow
-from dibs.tools.chaos.flows import FlowCheck
+from dibs.tools.chaos.flows import FlowCheck, check_covering
 from dibs.tools.chaos.plan import PlannedJob
 from dibs.tools.chaos.server import Outage
 from dibs.tools.harness.event_log import Event

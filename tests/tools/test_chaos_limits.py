@@ -7,8 +7,7 @@ import pytest
 from dibs import Dibs
 from dibs.tools.chaos import probes
 from dibs.tools.chaos.account import Account
-from dibs.tools.chaos.fault_injector import Strike
-from dibs.tools.chaos.pace import FaultThrottle
+from dibs.tools.chaos.fault_injector import FaultThrottle, Strike
 from dibs.tools.chaos.plan import KEYS, Plan, PlannedJob, orders_by_id
 from dibs.tools.chaos.server import Outage
 from dibs.tools.chaos.verdict import Findings, judge

@@ -13,7 +13,7 @@ from dibs.tools.demo.tasks import VICTIM
 from dibs.tools.demo.timeline import PLAIN, TextTimeline, text_of
 from dibs.tools.demo.verdict import FinalState, judge
 from dibs.tools.harness.event_log import Event
-from dibs.tools.harness.table import Line, table
+from dibs.tools.harness.screen import Line, table
 
 SENT = (Sent("A", 1.0, 9.0), Sent("B", 2.0, 9.0), Sent("C", 3.0, 9.0), Sent("D", 1.0, 12.5))
 #: Worker 2 is killed in the middle of C, while worker 1 has nothing to do and worker 3 is busy.

@@ -9,24 +9,24 @@ from dibs.app import Dibs
 from dibs.brokers.contract import CancelAnswer
 from dibs.cli.arguments import DECLINED, add_broker, add_yes, confirm_removal, open_app
 from dibs.cli.catching_up import catching_up
-from dibs.cli.filters import print_note, warn_of_tags
-from dibs.cli.flow_format import print_others
-from dibs.cli.formatting import count
-from dibs.cli.job_filters import (
+from dibs.cli.filters import (
     add_filters,
     add_ids_or_terms,
+    print_note,
     raise_if_unknown,
     read_filters,
     read_times,
     separate_ids,
+    warn_of_tags,
 )
+from dibs.cli.formatting import count
+from dibs.cli.job_format import print_others
 from dibs.cli.location import print_broker
 from dibs.errors import UsageError
 from dibs.header import name_of
 from dibs.ledger.job_info import ENDED, STATUSES, JobInfo, JobSelection
 from dibs.operations.actions import audit
-from dibs.operations.actions.cancelling import Cancellation
-from dibs.operations.actions.requested_cancels import leave_out_requested
+from dibs.operations.actions.cancelling import Cancellation, leave_out_requested
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.batches import raise_if_gap, read_batches, require_values
 from dibs.operations.finding import JobSearch

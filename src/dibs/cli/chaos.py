@@ -6,7 +6,7 @@ import argparse
 import random
 
 from dibs.cli.amounts import read_seconds
-from dibs.tools.chaos.requirements import require_linux
+from dibs.tools.chaos import require_linux
 
 _DESCRIPTION = """\
 Start producers and workers, kill them with SIGKILL at random moments, and

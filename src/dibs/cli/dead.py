@@ -31,8 +31,8 @@ from dibs.cli.arguments import (
     read_queue,
 )
 from dibs.cli.filters import add_error, resolve_task, suggesting_queues, warn_if_unknown, warn_of_tags
-from dibs.cli.flow_format import print_others
 from dibs.cli.formatting import room_for, span
+from dibs.cli.job_format import print_others
 from dibs.cli.location import describe_broker, print_broker
 from dibs.cli.parser import Parser
 from dibs.errors import AccessRefused, BadOption, LedgerUnavailable, UnknownQueue, UsageError

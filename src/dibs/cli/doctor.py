@@ -23,8 +23,7 @@ from dibs.text.commands import url_setting
 from dibs.text.escaping import visible
 from dibs.tools.doctor.diagnosis import diagnose
 from dibs.tools.doctor.finding import Finding
-from dibs.tools.doctor.management import add_management
-from dibs.tools.doctor.snapshot import DoctorSnapshot, gather
+from dibs.tools.doctor.snapshot import DoctorSnapshot, add_management, gather
 from dibs.version import VERSION
 from dibs.worker.loading import load_app
 from dibs.worker.other_apps import find_other_apps

@@ -21,9 +21,8 @@ from dibs.cli.arguments import (
     print_table,
 )
 from dibs.cli.catching_up import catching_up
-from dibs.cli.filters import print_note, warn_of_tags
+from dibs.cli.filters import add_filters, print_note, read_filters, read_times, warn_of_tags
 from dibs.cli.formatting import cut, iso, room_for
-from dibs.cli.job_filters import add_filters, read_filters, read_times
 from dibs.cli.location import print_broker
 from dibs.errors import UsageError
 from dibs.ledger.job_info import STATUSES, JobInfo, Page

@@ -11,9 +11,17 @@ from typing import Any
 from dibs.app import Dibs
 from dibs.cli.arguments import add_broker, add_json, open_app, print_json
 from dibs.cli.catching_up import catching_up
-from dibs.cli.filters import add_error, known_tasks, resolve_task, warn_if_unknown, warn_of_tags
+from dibs.cli.filters import (
+    add_error,
+    add_ids_or_terms,
+    known_tasks,
+    raise_if_unknown,
+    resolve_task,
+    separate_ids,
+    warn_if_unknown,
+    warn_of_tags,
+)
 from dibs.cli.formatting import count
-from dibs.cli.job_filters import add_ids_or_terms, raise_if_unknown, separate_ids
 from dibs.cli.location import print_broker
 from dibs.errors import UsageError
 from dibs.ledger.job_info import JobInfo, SelectedJob

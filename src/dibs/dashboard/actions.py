@@ -8,7 +8,7 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from dibs.brokers.flows.contract import Change
-from dibs.dashboard import confirmed, flow_actions, job_actions
+from dibs.dashboard import confirmed, job_actions
 from dibs.dashboard.forms import Confirmation, Form
 from dibs.dashboard.page import BadQuery
 from dibs.dashboard.pages.jobs import AGES
@@ -351,9 +351,9 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
             if_none="Nothing was cancelled: the jobs no longer match.",
         ),
         "cancel-flow": Action(
-            flow_actions.cancel,
+            job_actions.cancel_whole_flow,
             "Cancel requested for the flow. A running job may still finish first.",
-            flow_actions.ask_cancel,
+            job_actions.ask_cancel_flow,
             "Cancel flow",
             subject="id",
             if_none="Nothing was cancelled: the flow has finished.",

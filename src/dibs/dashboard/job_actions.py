@@ -1,4 +1,4 @@
-"""Cancels or starts the jobs that the page of jobs shows: the selected ones, or all that match its filter."""
+"""Cancels or starts the jobs that a page shows: the selected ones, all that match its filter, or a whole flow."""
 
 from __future__ import annotations
 
@@ -13,15 +13,16 @@ from dibs.dashboard.source import DataSource
 from dibs.ledger.job_info import JobSelection, Matches, SelectedJob, Status
 from dibs.model.message import now_ms
 from dibs.operations.actions import impact
-from dibs.operations.actions.cancelling import Cancellation
-from dibs.operations.actions.requested_cancels import leave_out_requested
+from dibs.operations.actions.cancelling import Cancellation, cancel_flow, leave_out_requested
 from dibs.operations.actions.retry_now import start_now
 from dibs.operations.batches import raise_if_gap
 from dibs.operations.finding import JobSearch
+from dibs.operations.flows.report import describe_counts
 from dibs.operations.search import JobFilters
 
 _DELAYED: frozenset[Status] = frozenset({"delayed"})
 _CANCEL_WARNING = "If a job is running, other jobs of its executor may be restarted."
+_ENDED = ("done", "cancelled", "dead")
 
 
 class _Chosen:
@@ -139,3 +140,23 @@ def start(source: DataSource, form: Form) -> int:
     retries.raise_if_refused(source.broker)
     raise_if_gap(found.gap, len(retries.changed))
     return len(retries.changed)
+
+
+def ask_cancel_flow(source: DataSource, form: Form) -> Confirmation:
+    """Count the jobs to cancel."""
+    flow = source.flow(form.one("id"))
+    if flow is None or flow.status == "finished":
+        return Confirmation("This flow has finished.", is_possible=False)
+    left = {state: count for state, count in flow.counts.items() if state not in _ENDED}
+    letters = " Its dead letters stay, but a replay no longer continues the flow." if "dead" in flow.counts else ""
+    return Confirmation(
+        f"Cancel flow {flow.task or flow.id}?",
+        warning=_CANCEL_WARNING,
+        hint=f"This cancels every job of flow {flow.id} that is left, including any cleanup: "
+        f"{describe_counts(left)}.{letters}",
+    )
+
+
+def cancel_whole_flow(source: DataSource, form: Form) -> int:
+    """Cancel the flow, with the jobs that it has added since the question."""
+    return int(cancel_flow(source.broker, form.one("id")))

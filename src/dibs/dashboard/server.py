@@ -1,24 +1,27 @@
-"""Serves a dashboard by itself, until a signal ends it."""
+"""The server of `dibs dashboard`. It runs until a signal ends it."""
 
 from __future__ import annotations
 
 import errno
+import re
 import socket
 from collections.abc import Callable
 from types import FrameType
 from typing import TYPE_CHECKING
 
 import uvicorn
+from starlette.types import ASGIApp, Receive, Scope, Send
 
 from dibs.dashboard.access import Access, is_loopback
 from dibs.dashboard.mount import make_site
-from dibs.dashboard.root_path import below
+from dibs.dashboard.pages import PAGES
 from dibs.dashboard.suggestions import Target
 from dibs.dashboard.watch import VIEWERS
 from dibs.errors import BadOption
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
+
 
 #: More connections than viewers, because pages and files are requested too.
 _CONNECTIONS = VIEWERS + 100
@@ -93,6 +96,29 @@ class _Uvicorn(uvicorn.Server):
         """Start the shutdown."""
         self._on_exit()
         super().handle_exit(sig, frame)
+
+
+def below(root_path: str, app: ASGIApp) -> ASGIApp:
+    """Return `app` with this path before all its links, redirects and cookies.
+
+    A proxy may or may not remove that path from requests.
+
+    Raises:
+        BadOption: the path is invalid.
+    """
+    root = f"/{root_path.strip('/')}".rstrip("/")
+    if not re.fullmatch(r"(/(?!\.+(/|$))[A-Za-z0-9._~-]+)*", root):
+        raise BadOption("--root-path must be a path such as /dibs, made of letters, digits and the signs . _ ~ -")
+
+    async def serve(scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] == "http":
+            path = scope["path"]
+            if path == root and path not in PAGES:  # below the root /jobs, a stripped "/jobs" is the page of jobs
+                path = "/"
+            scope = {**scope, "root_path": root, "path": path if path.startswith(f"{root}/") else root + path}
+        await app(scope, receive, send)
+
+    return serve if root else app
 
 
 def _listen(host: str, port: int) -> socket.socket:

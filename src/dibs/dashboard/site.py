@@ -21,19 +21,17 @@ from dibs.dashboard.access import Access, refusal
 from dibs.dashboard.actions import ACTIONS, carry_out, message_for
 from dibs.dashboard.assets import serve_asset
 from dibs.dashboard.auth_middleware import AuthMiddleware, Cookies
-from dibs.dashboard.bad_filters import FILTERED, read_typed
 from dibs.dashboard.forms import Confirmation, Form
 from dibs.dashboard.page import read_name, read_query
 from dibs.dashboard.pages import PAGES
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.suggestions import Target
-from dibs.dashboard.view import PageView, Renderer
+from dibs.dashboard.view import FILTERED, PageView, Renderer, read_typed
 from dibs.dashboard.watch import Broadcaster, stream
 from dibs.dashboard.zones import ZONE_COOKIE, read_zone, showing
 from dibs.errors import BrokerError, DibsError, UsageError
-from dibs.metrics.ages import QueueAges
 from dibs.metrics.exposition import CONTENT_TYPE, render
-from dibs.metrics.families import of_queues, of_workers
+from dibs.metrics.families import QueueAges, of_queues, of_workers
 from dibs.metrics.limits import of_limits
 from dibs.model.message import now_ms
 from dibs.operations.actions.audit import acting

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from dibs.dashboard.source import DataSource
 from dibs.ledger.job_info import STATUSES, JobCounts, Page, Status
-from dibs.operations.counting import count_by_status
+from dibs.operations.finding import count_by_status
 from dibs.operations.search import JobFilters, select_jobs
 
 

@@ -1,28 +1,36 @@
-"""From a page's address to its HTML: whole, or those of its blocks that are live."""
+"""Renders a page's address as HTML: the whole page, or only its live blocks.
+
+If the page's filters are refused, it shows their form again, with the typed values and the reason.
+"""
 
 from __future__ import annotations
 
 import datetime as dt
 import time
-from collections.abc import Mapping
-from typing import Any, NamedTuple
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple, get_args
 from urllib.parse import quote
 
+import msgspec
 from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 
-from dibs.dashboard import bad_filters
 from dibs.dashboard.assets import fingerprint_assets
-from dibs.dashboard.page import PageSpec, Query, Shown
+from dibs.dashboard.filters import Filters
+from dibs.dashboard.page import PRESETS, BadRange, PageSpec, Query, Shown
 from dibs.dashboard.pages import PAGES
-from dibs.dashboard.ranges import PRESETS, BadRange
+from dibs.dashboard.pages.jobs import AGES
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.suggestions import Target
 from dibs.dashboard.wording import FILTERS
 from dibs.dashboard.zones import showing
+from dibs.outcome import Reason
 
 #: Template blocks whose names have this prefix are updated while the page is open.
 LIVE = "live"
 _LAYOUT, _BAD_FILTER = "layout.html", "bad_filter.html"
+#: The pages that `filter_form.html` has a form for.
+FILTERED = frozenset({"/", "/tasks", "/errors", "/jobs", "/dead"})
 
 
 class PageView(NamedTuple):
@@ -80,7 +88,7 @@ class Renderer:
     def page_with_problem(self, view: PageView, problem: str, **more: Any) -> str:
         """Return the form of a page whose filters were refused. Raises as `page` does."""
         with showing(view.zone):
-            shown = bad_filters.look(self._source, view.query, problem, is_refused=True)
+            shown = _read_form(self._source, view.query, problem, is_refused=True)
             return self._environment.get_template(_BAD_FILTER).render(self._context(view, shown), gone=None, **more)
 
     def page_without(self, view: PageView, why: str, **more: Any) -> str:
@@ -110,7 +118,7 @@ class Renderer:
         try:
             return view.page.template, view.page.look(self._source, view.query)
         except BadRange as error:
-            return _BAD_FILTER, bad_filters.look(self._source, view.query, str(error), is_refused=False)
+            return _BAD_FILTER, _read_form(self._source, view.query, str(error), is_refused=False)
 
     def _context(self, view: PageView, shown: Mapping[str, Any]) -> dict[str, Any]:
         return {
@@ -122,6 +130,31 @@ class Renderer:
             "here": view.path + view.query.but(),
             **shown,
         }
+
+
+def read_typed(kind: type[Query], pairs: Iterable[tuple[str, str]]) -> Query:
+    """Return the parameters of an invalid address that its form can hold."""
+    kept: dict[str, str] = {}
+    for name, typed in pairs:
+        with suppress(msgspec.ValidationError):
+            msgspec.convert({name: typed}, kind, strict=False)
+            kept[name] = typed
+    return msgspec.convert(kept, kind, strict=False)
+
+
+def _read_form(source: DataSource, query: Query, problem: str, *, is_refused: bool) -> Shown:
+    """Return the variables of `bad_filter.html`. No typed value reaches the broker."""
+    typed = msgspec.structs.asdict(query)
+    return {
+        "board": source.board(),
+        "filters": Filters(typed.get("queue"), typed.get("task"), {}),
+        "tasks": source.tasks(),
+        "reasons": get_args(Reason),
+        "ages": list(AGES),
+        "default_range": None,
+        "problem": problem,
+        "is_refused": is_refused,
+    }
 
 
 def _render(template: Template, block: str, context: dict[str, Any]) -> str:

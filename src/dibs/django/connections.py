@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import functools
 import logging
 import threading
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
@@ -14,12 +16,12 @@ from weakref import WeakSet
 
 from asgiref.sync import AsyncToSync, ThreadSensitiveContext, sync_to_async
 from django.core.cache import caches
+from django.core.signals import setting_changed
 from django.db import connections
 from django.db.backends.signals import connection_created
 from django.dispatch import receiver
 
 from dibs import CurrentJob, Dibs, JobCancelled, JobTimeout, UsageError
-from dibs.django.caches import borrow_caches, return_caches
 from dibs.django.config import is_test_run
 from dibs.django.queries import Queries, follow
 from dibs.django.transactions import IN_ERROR, IN_TRANSACTION, read_status
@@ -30,6 +32,9 @@ log = logging.getLogger("dibs.worker")
 _test_connections: dict[str, Any] = {}
 #: The run's `ConnectionScope._spared`. Each job has a context of its own, so nothing resets this.
 _SPARED: ContextVar[dict[Any, int]] = ContextVar("dibs-django-spared")
+#: The cache backends of finished jobs, by alias. Django stores them in a context variable, and each job has a new
+#: context. Jobs that run at the same time get different backends, because those are not thread-safe.
+_idle_caches: deque[dict[str, Any]] = deque()
 
 
 class _ThreadConnections(threading.local):
@@ -55,7 +60,7 @@ class ConnectionScope:
         self._caches: dict[str, Any] = {}
 
     def __enter__(self) -> None:
-        self._caches = borrow_caches()
+        self._caches = _borrow_caches()
         self._prepare()
 
     def _prepare(self) -> None:
@@ -78,14 +83,14 @@ class ConnectionScope:
         is_interrupted = isinstance(error, (JobTimeout, JobCancelled))
         self._release(must_close=is_interrupted)
         if not is_interrupted:
-            return_caches(self._caches)
+            _return_caches(self._caches)
 
     async def __aenter__(self) -> None:
         # Under `sync_to_async(app.drain)`, the ORM's calls would be sent to the thread that runs this loop.
         AsyncToSync.executors.current = None
         self._thread: Any = ThreadSensitiveContext()
         await self._thread.__aenter__()  # type: ignore[no-untyped-call]
-        self._caches = borrow_caches()
+        self._caches = _borrow_caches()
         if _test_connections:
             await sync_to_async(self._prepare)()
 
@@ -93,7 +98,7 @@ class ConnectionScope:
         try:
             await sync_to_async(self._release)(must_close=True)  # the job's thread ends here
             if not isinstance(raised[1], (JobTimeout, JobCancelled, asyncio.CancelledError)):
-                return_caches(self._caches)
+                _return_caches(self._caches)
         finally:
             await self._thread.__aexit__(*raised)
 
@@ -161,3 +166,38 @@ def _note_connection(connection: Any, **_: object) -> None:
     is_main = threading.current_thread() is threading.main_thread()
     if is_main and is_test_run() and connection in connections.all(initialized_only=True):
         _test_connections[connection.alias] = connection
+
+
+def _borrow_caches() -> dict[str, Any]:
+    """Give the current context the cache backends of a finished job, with their connection pools, and return them."""
+    try:
+        backends = _idle_caches.pop()
+    except IndexError:
+        return {}
+    for alias, backend in backends.items():
+        caches[alias] = backend
+    return backends
+
+
+def _return_caches(borrowed: dict[str, Any]) -> None:
+    """Keep the backends of the current context for the next job."""
+    used = caches.all(initialized_only=True)
+    if used:
+        _idle_caches.append(borrowed if used == list(borrowed.values()) else _caches_by_alias())
+
+
+def _caches_by_alias() -> dict[str, Any]:
+    """Return the backends that exist, without creating the others. Django lists them only without their aliases."""
+    found = {}
+    view: Any = copy.copy(caches)
+    for alias, entry in view.settings.items():
+        view.settings = {alias: entry}
+        for backend in view.all(initialized_only=True):
+            found[alias] = backend
+    return found
+
+
+@receiver(setting_changed)
+def _forget_caches(setting: str, **_: object) -> None:
+    if setting == "CACHES":
+        _idle_caches.clear()

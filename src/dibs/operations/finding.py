@@ -6,6 +6,7 @@ A page merges two lists that share no job: one from the index of tags, and one f
 from __future__ import annotations
 
 import heapq
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import islice
 from typing import NamedTuple
@@ -13,7 +14,19 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from dibs.brokers.contract import Broker
-from dibs.ledger.job_info import JobInfo, JobSelection, Matches, Page, Status, read_cursor
+from dibs.ledger.job_info import (
+    ENDED,
+    STATUSES,
+    UNFINISHED,
+    JobCounts,
+    JobInfo,
+    JobSelection,
+    Matches,
+    Page,
+    Status,
+    read_cursor,
+)
+from dibs.ledger.ledger import Ledger
 from dibs.model.headers import FLOW
 from dibs.operations.argument_scan import ArgumentScan, Place
 from dibs.operations.arguments import ArgumentNames
@@ -25,6 +38,9 @@ TIMEOUT = 2.0
 #: No tag comes after this cursor.
 _END = "0"
 _INEXACT = " RabbitMQ's ledger lacks jobs from before its retention, and waiting jobs that other programs published."
+_ALL = frozenset(STATUSES)
+#: The most unfinished jobs whose arguments are counted exactly, which takes about a second.
+_MOST_UNFINISHED = 50_000
 
 
 class Found(NamedTuple):
@@ -127,3 +143,39 @@ def _read_cursor(after: str | None) -> tuple[str | None, Place | None]:
         return after, None
     tag_after, before, searched = after.split(".")
     return tag_after or None, Place(read_cursor(before), read_cursor(searched)) if before else None
+
+
+def count_by_status(ledger: Ledger, names: ArgumentNames, selection: JobSelection) -> JobCounts:
+    """Count the jobs that a `JobSearch` lists for each status, under the selection's other conditions.
+
+    The selected statuses get a scan of their own, so that it reaches as far back as the scan of their list.
+    """
+    counts = ledger.count(replace(selection, statuses=None))
+    if all(term.name == FLOW for term in selection.tags):
+        return counts
+    left = _ALL
+    if (unfinished := _count_unfinished(ledger, names, selection)) is not None:
+        counts, left = counts.plus(unfinished), ENDED
+    selected = selection.statuses or _ALL
+    for statuses in filter(None, (left & selected, left - selected)):
+        counts = counts.plus(_count_by_argument(ledger, names, replace(selection, statuses=statuses)))
+    return counts
+
+
+def _count_unfinished(ledger: Ledger, names: ArgumentNames, selection: JobSelection) -> JobCounts | None:
+    """Count from one snapshot, because a scan misses a job that fails meanwhile. None if there are too many."""
+    candidates = replace(selection, tags=(), statuses=UNFINISHED)
+    numbers, cut = ledger.count(candidates)
+    if cut or numbers.total() > _MOST_UNFINISHED:
+        return None
+    jobs = ledger.unfinished(candidates).jobs
+    scan = ArgumentScan(names, selection, Place())
+    scan.check(ledger, jobs)
+    found = Counter[Status](job.status for job in jobs if job.id in scan.found)
+    return JobCounts(found, frozenset() if scan.is_complete else UNFINISHED)
+
+
+def _count_by_argument(ledger: Ledger, names: ArgumentNames, selection: JobSelection) -> JobCounts:
+    scan = ArgumentScan(names, selection, Place()).run(ledger, timeout=TIMEOUT)
+    counts = ledger.count(replace(selection, tags=(), ids=frozenset(scan.found)))
+    return counts if scan.is_complete else counts._replace(cut=selection.statuses or _ALL)

@@ -12,8 +12,7 @@ from dibs.brokers.contract import Consumer, Queue
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.tools.doctor.diagnosis import diagnose
 from dibs.tools.doctor.finding import Finding
-from dibs.tools.doctor.management import add_management
-from dibs.tools.doctor.snapshot import DoctorSnapshot, gather
+from dibs.tools.doctor.snapshot import DoctorSnapshot, add_management, gather
 from dibs.version import VERSION
 from tests.conformance.asking import snapshot
 from tests.support.worlds import World

@@ -7,8 +7,8 @@ import pytest
 from dibs import Dibs
 from dibs.tools.top.cells import plain
 from dibs.tools.top.drawing import snapshot
-from dibs.tools.top.keys import names
 from dibs.tools.top.live import peek
+from dibs.tools.top.terminal import key_names
 from tests.support.searching import bury
 from tests.tools.top.views import after
 
@@ -16,13 +16,13 @@ pytestmark = pytest.mark.everyday("postgres")
 
 
 def test_keys_are_text_in_the_prompt():
-    state, operations = after(*names("/q=pyx\x7f\x1b[A\n"))
+    state, operations = after(*key_names("/q=pyx\x7f\x1b[A\n"))
 
     assert (state.tags, state.prompt, state.is_quitting, operations) == ({"q": "py"}, None, False, [])
 
 
 def test_an_invalid_search_stays_in_the_prompt_with_its_error():
-    state, _ = after(*names("/4711\r"))
+    state, _ = after(*key_names("/4711\r"))
 
     assert (state.tags, state.prompt) == ({}, "4711")
     assert "NAME=VALUE" in state.said

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from dibs.tools.top.key_bindings import chosen
-from dibs.tools.top.keys import names
 from dibs.tools.top.panes import rows
+from dibs.tools.top.terminal import key_names
 from dibs.tools.top.view import Operation
 from tests.tools.top.views import after, busy
 
@@ -71,6 +71,14 @@ def test_help_is_left_with_any_key() -> None:
 
 
 def test_keys_are_known_in_the_forms_that_terminals_send() -> None:
-    assert names("\x1b[A\x1bOB\x1b[5~\x1b[Zq\t\x1b") == ["up", "down", "page-up", "back-tab", "q", "tab", "escape"]
-    assert names("\x1b[1;5Pj\x1b[200~") == ["j"]
-    assert names("é\x1b[<0;12;5M") == ["é"]
+    assert key_names("\x1b[A\x1bOB\x1b[5~\x1b[Zq\t\x1b") == [
+        "up",
+        "down",
+        "page-up",
+        "back-tab",
+        "q",
+        "tab",
+        "escape",
+    ]
+    assert key_names("\x1b[1;5Pj\x1b[200~") == ["j"]
+    assert key_names("é\x1b[<0;12;5M") == ["é"]

@@ -8,11 +8,9 @@ from typing import Annotated
 
 import msgspec
 
-from dibs.dashboard.charts import Chart, Series, bars, marks, spark
-from dibs.dashboard.columns import Axis
+from dibs.dashboard.charts import Axis, Chart, Series, bars, marks, spark
 from dibs.dashboard.filters import resolve
-from dibs.dashboard.page import PageSpec, Shown
-from dibs.dashboard.ranges import RangeQuery
+from dibs.dashboard.page import PageSpec, RangeQuery, Shown
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.wording import number
 from dibs.ledger.error_report import ErrorReport

@@ -7,8 +7,7 @@ from typing import Literal, cast
 from msgspec.structs import replace
 
 from dibs.dashboard.filters import resolve
-from dibs.dashboard.page import PageSpec, Shown
-from dibs.dashboard.ranges import RangeQuery
+from dibs.dashboard.page import PageSpec, RangeQuery, Shown
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.totals import Total, count_states, has_stalled
 from dibs.dashboard.zones import shown_zone

@@ -8,10 +8,8 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from dibs.dashboard.charts import Chart, Mark, Series, bars, lines, marks, spark
-from dibs.dashboard.columns import Axis, Columns
-from dibs.dashboard.page import PageSpec, Shown
-from dibs.dashboard.ranges import RangeQuery
+from dibs.dashboard.charts import Axis, Chart, Columns, Mark, Series, bars, lines, marks, spark
+from dibs.dashboard.page import PageSpec, RangeQuery, Shown
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.timeline import LEGEND, Timeline, lay_out
 from dibs.dashboard.wording import duration, number

@@ -7,10 +7,8 @@ from typing import Annotated
 
 import msgspec
 
-from dibs.dashboard.charts import Chart, Series, bars, marks
-from dibs.dashboard.columns import Axis
-from dibs.dashboard.page import PageSpec, Shown
-from dibs.dashboard.ranges import RangeQuery
+from dibs.dashboard.charts import Axis, Chart, Series, bars, marks
+from dibs.dashboard.page import PageSpec, RangeQuery, Shown
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.wording import duration
 from dibs.ledger.periods import DAY, SPANS, Window

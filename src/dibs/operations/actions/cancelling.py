@@ -1,7 +1,7 @@
-"""Cancels the unfinished jobs that match filters. Finding and cancelling are two steps, so a tool can ask between.
+"""Cancels the unfinished jobs that match filters, or a whole flow.
 
-The jobs that were found are cancelled, even if they fail, snooze or become due in between. A later job is spared,
-even if it has the id of one of them.
+Finding and cancelling are two steps, so a tool can ask between. The jobs that were found are cancelled, even if they
+fail, snooze or become due in between. A later job is spared, even if it has the id of one of them.
 """
 
 from __future__ import annotations
@@ -12,12 +12,15 @@ from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 
 from dibs.brokers.contract import Broker, CancelAnswer
+from dibs.brokers.flows.rules import SEEN
 from dibs.errors import BadOption
 from dibs.ledger.job_info import ENDED, STATUSES, UNFINISHED, JobSelection, Matches, SelectedJob, Status
+from dibs.ledger.ledger import Ledger
 from dibs.model.headers import FLOW
 from dibs.model.names import check_id
 from dibs.operations.actions import audit, impact
 from dibs.operations.batches import in_batches, raise_if_gap, read_again, read_stalled, require_values
+from dibs.operations.flows.report import MOST_DRAWN
 from dibs.operations.search import JobFilters, select_ids, select_jobs
 
 _WAITING: frozenset[Status] = frozenset({"ready", "delayed"})
@@ -120,3 +123,31 @@ class Cancellation:
             targets = self.queues if self._has_filter else [job.id for job in batch]
             audit.counted(self._broker, "cancel", targets, act, details=self._details)
         return [job for job in started if job.id not in answers]
+
+
+def leave_out_requested(ledger: Ledger, jobs: list[SelectedJob]) -> tuple[list[SelectedJob], str]:
+    """Return the jobs without a cancel request, and a sentence on the others if there are any.
+
+    On RabbitMQ a cancelled job waits until a worker receives it. A question does not offer such a job again.
+    """
+    requested = ledger.awaiting_cancel(jobs)
+    noun = "job" if len(requested) == 1 else "jobs"
+    note = f"Left out: {len(requested):,} {noun} whose cancel is already requested." if requested else ""
+    return [job for job in jobs if job.id not in requested], note
+
+
+def cancel_flow(broker: Broker, job_id: str) -> bool:
+    """Cancel the unfinished and stalled jobs of a job's flow, inside `audit.acting`. Return whether it had any.
+
+    A flow may have several last jobs, and jobs that no waiting job needs any more.
+    """
+    found = broker.flows.whole(job_id, MOST_DRAWN)
+    if found is None or found[0].status == "finished":
+        return False
+    flow, members = found
+    left = [member for member in members if member.state == "stalled" or member.state not in SEEN]
+    # A cancel takes the inputs of a waiting job along. In one call, no cancelled input can release a cleanup.
+    waiting = (member.inputs for member in left if member.inputs and member.state in {"pending", "stalled"})
+    inputs = {job for lines in waiting for job in lines.split("\n")}
+    last_jobs = [member.job for member in left if member.job not in inputs] if members else [flow.id]
+    return not {"cancelled", "requested"}.isdisjoint(audit.cancel(broker, last_jobs).values())

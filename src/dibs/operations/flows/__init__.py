@@ -1,6 +1,5 @@
 """Whole flows, as `app.control`, the command line and the dashboard show them.
 
-`report` reads a flow's members from the broker. `order` puts them into the order of their starts, `boxes` groups
-them, and `times` finds where each box has spent its time. `cancelling` ends a flow. Only it and
-`report` do I/O.
+Begin with `report.py`, which reads a flow's members from the broker. `order.py` sorts them by their starts, and
+`boxes.py` groups and times them; neither does I/O. `place.py` describes a single job's place in its flow.
 """

@@ -14,8 +14,7 @@ from dibs.ledger.privacy import for_operator
 from dibs.ledger.timing import Timing
 from dibs.model.amounts import check_integer
 from dibs.model.message import now_ms
-from dibs.operations.flows.boxes import build_boxes
-from dibs.operations.flows.times import has_begun
+from dibs.operations.flows.boxes import build_boxes, has_begun
 from dibs.operations.search import check_limit
 
 #: The most jobs of a flow with boxes. Each is read.

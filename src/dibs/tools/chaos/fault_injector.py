@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections import Counter
-from collections.abc import Sequence
+from collections import Counter, deque
+from collections.abc import Mapping, Sequence
 from typing import TypeVar
 
 import msgspec
 
 from dibs.tools.chaos.account import Account
-from dibs.tools.chaos.plan import Fault, FaultKind
+from dibs.tools.chaos.plan import Fault, FaultKind, PlannedJob, order_id
 from dibs.tools.chaos.processes import Post, Processes
 from dibs.tools.chaos.server import Server
 
@@ -18,6 +18,10 @@ T = TypeVar("T")
 
 #: Seconds after which RabbitMQ has stored a run's checkpoint. Few runs would last that long by chance.
 _STORED_AFTER = 5.5
+#: The workers that must be up, so that several still compete for the keys after a kill.
+_WORKERS = 3
+#: Every `_FAULTS` faults require `_JOBS` completed gated jobs. With two faults in a row, some kills hit a takeover.
+_FAULTS, _JOBS = 2, 10
 
 
 class Strike(msgspec.Struct, frozen=True):
@@ -130,3 +134,25 @@ class FaultInjector:
 
 def _pick(fault: Fault, those: Sequence[T]) -> T | None:
     return those[int(fault.pick * len(those))] if those else None
+
+
+class FaultThrottle:
+    """Skips faults of `dibs chaos --limits` and `--flows` that come faster than restarts and takeovers.
+
+    Otherwise a slow machine runs nearly all gated jobs after the last fault, which proves little.
+    """
+
+    def __init__(self, account: Account, orders: Mapping[str, PlannedJob]) -> None:
+        self._account = account
+        self._orders = orders
+        #: The number of completed gated jobs at each of the last faults.
+        self._done: deque[int] = deque(maxlen=_FAULTS)
+
+    def admit(self, ready_workers: int) -> bool:
+        """Return True if a fault may be injected now, and count it if so."""
+        orders = (self._orders[order_id(job)] for job in self._account.done)
+        done = sum(order.key is not None or bool(order.flow) for order in orders)
+        if self._done and (ready_workers < _WORKERS or (len(self._done) == _FAULTS and done < self._done[0] + _JOBS)):
+            return False
+        self._done.append(done)
+        return True

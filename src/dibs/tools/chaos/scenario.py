@@ -23,13 +23,12 @@ from dibs.outcome import DeadLetter
 from dibs.text.commands import command
 from dibs.text.escaping import ascii_json
 from dibs.tools.chaos.account import Account
-from dibs.tools.chaos.fault_injector import FaultInjector
+from dibs.tools.chaos.fault_injector import FaultInjector, FaultThrottle
 from dibs.tools.chaos.flow_operator import Operator
 from dibs.tools.chaos.flows import FlowCheck
 from dibs.tools.chaos.gated_tasks import gated_call_of
 from dibs.tools.chaos.interruption import Aborted, Interruption
 from dibs.tools.chaos.limits import LimitCheck
-from dibs.tools.chaos.pace import FaultThrottle
 from dibs.tools.chaos.plan import LONGEST_DELAY, PRODUCERS, Plan, PlannedJob, orders_by_id
 from dibs.tools.chaos.probes import Probes
 from dibs.tools.chaos.processes import WORKERS, Processes
@@ -40,8 +39,7 @@ from dibs.tools.chaos.tasks import ASYNC, CALM, NAMESPACE, PLAIN, app
 from dibs.tools.chaos.ticks import TickReport, Ticks
 from dibs.tools.chaos.verdict import Findings, Verdict, judge, lines
 from dibs.tools.harness.event_log import Evidence
-from dibs.tools.harness.screen import Screen
-from dibs.tools.harness.table import table
+from dibs.tools.harness.screen import Screen, table
 
 _QUEUES = (PLAIN, ASYNC)
 #: RabbitMQ's delay levels route a job to this queue's dead letters if the job's own queue is gone.

@@ -9,10 +9,9 @@ import msgspec
 
 from dibs.tools.chaos.account import Account
 from dibs.tools.chaos.checkpoints import CheckpointReport, check_checkpoints
-from dibs.tools.chaos.covering import CoveringReport, check_covering
 from dibs.tools.chaos.fault_injector import Strike
 from dibs.tools.chaos.flow_plan import flow_of
-from dibs.tools.chaos.flows import FlowCheck, FlowReport
+from dibs.tools.chaos.flows import CoveringReport, FlowCheck, FlowReport, check_covering
 from dibs.tools.chaos.limits import LimitCheck, LimitReport
 from dibs.tools.chaos.once import OnceCheck, OnceReport
 from dibs.tools.chaos.plan import LIMIT, Plan, PlannedJob, order_id
@@ -21,7 +20,7 @@ from dibs.tools.chaos.redelivery import SETTLING, Waits, measure
 from dibs.tools.chaos.series import SeriesCheck, SeriesReport
 from dibs.tools.chaos.server import Outage
 from dibs.tools.chaos.ticks import TickReport
-from dibs.tools.harness.table import Line
+from dibs.tools.harness.screen import Line
 
 #: The exit code when a guarantee was broken.
 BROKEN = 4

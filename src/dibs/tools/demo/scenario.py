@@ -26,8 +26,7 @@ from dibs.tools.demo.tasks import NAMESPACE, QUEUE, RELEASE, VICTIM, app, work, 
 from dibs.tools.demo.timeline import DRAWN, PLAIN, TextTimeline
 from dibs.tools.demo.verdict import FILE_RESTART_LIMIT, SERVER_RESTART_LIMIT, FinalState, judge
 from dibs.tools.harness.event_log import Event, Evidence
-from dibs.tools.harness.screen import Screen
-from dibs.tools.harness.table import table
+from dibs.tools.harness.screen import Screen, table
 
 WORKERS = 3
 #: Each job's duration in seconds, by its letter. The worker that runs the longest job is killed.

@@ -6,7 +6,7 @@ import msgspec
 
 from dibs.system.fifos import REPORTS_DEATHS
 from dibs.tools.demo.history import ITEMS, DemoHistory
-from dibs.tools.harness.table import Line
+from dibs.tools.harness.screen import Line
 
 #: Seconds within which a dead worker's job must restart if a slot is free (P3). On RabbitMQ the guarantee has no
 #: number ("as soon as it sees the connection close"), so the demo sets this limit for a nearby server.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Sequence
+from typing import TYPE_CHECKING, cast
 
 import msgspec
 
@@ -27,6 +28,9 @@ from dibs.schedules.records import Definition, Record
 from dibs.text.commands import command
 from dibs.tools.doctor.overdue import MissingJobs, find_overdue, waits_since
 from dibs.worker.other_apps import OtherApp
+
+if TYPE_CHECKING:
+    from dibs.brokers.rabbitmq.broker import RabbitBroker
 
 #: The most jobs of each kind that are read, newest first.
 MOST_JOBS = 1000
@@ -164,6 +168,25 @@ def gather(
         except BrokerError as error:
             snapshot = msgspec.structs.replace(snapshot, troubles=[*snapshot.troubles, str(error)])
     return snapshot
+
+
+def add_management(snapshot: DoctorSnapshot, broker: Broker, url: str | None) -> DoctorSnapshot:
+    """Return the snapshot with the diagnostics of RabbitMQ's management API, or the reason why they are missing.
+
+    `url` is the API's address, "off", or None for the standard address. Nothing else in dibs contacts that API.
+    """
+    diagnostics, server = snapshot.diagnostics, snapshot.diagnostics.rabbitmq
+    if server is None:
+        return snapshot
+    answer = cast("RabbitBroker", broker).ask_management(url, snapshot.named)
+    if isinstance(answer, str):
+        missing = f"the management API (policies, clock, consumer_timeout): {answer}"
+        diagnostics = msgspec.structs.replace(diagnostics, not_asked=[missing, *diagnostics.not_asked])
+    else:
+        diagnostics = msgspec.structs.replace(
+            diagnostics, rabbitmq=msgspec.structs.replace(server, management=answer)
+        )
+    return msgspec.structs.replace(snapshot, diagnostics=diagnostics)
 
 
 def _try_job(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:

@@ -1,4 +1,4 @@
-"""Output to a terminal or another stream: lines, a status line that is overwritten, and optional colours."""
+"""Output to a terminal or another stream: lines, an overwritten status line, colours, and the table of a verdict."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import os
 import shutil
 from collections.abc import Sequence
 from typing import TextIO
+
+import msgspec
 
 from dibs.system.console import accepts_escapes
 
@@ -17,6 +19,8 @@ _DRAWN = "█▌░·▲▼✗─┴└…–✓"
 
 #: A piece of text and its SGR codes.
 Span = tuple[str, str]
+_KEPT = "32"
+_BROKEN = "1;31"
 
 
 class Screen:
@@ -82,3 +86,30 @@ def _can_encode(out: TextIO, text: str) -> bool:
     except (UnicodeEncodeError, LookupError):
         return False
     return True
+
+
+class Line(msgspec.Struct, frozen=True):
+    """A line of the table. `is_kept` is None if the figure has no guarantee."""
+
+    name: str
+    value: str
+    note: str = ""
+    is_kept: bool | None = None
+
+
+def table(lines: Sequence[Line], *, has_drawing: bool = True) -> list[list[Span]]:
+    """Return the table as text with colours."""
+    kept, broken = ("✓", "✗") if has_drawing else ("ok", "NO")
+    names = max(len(line.name) for line in lines)
+    values = max(len(line.value) for line in lines)
+    rows: list[list[Span]] = []
+    for line in lines:
+        mark = "" if line.is_kept is None else kept if line.is_kept else broken
+        rows.append(
+            [
+                (f" {line.name.ljust(names)}  {line.value.rjust(values)} ", ""),
+                (mark.ljust(len(kept)), _KEPT if line.is_kept else _BROKEN),
+                (f"  {line.note}", "2"),
+            ]
+        )
+    return rows

@@ -8,16 +8,16 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 
 from msgspec.structs import replace
 
 from dibs.brokers.contract import Broker, Queue
 from dibs.brokers.move_contract import Movable, MoveItem, MoveSink, MoveSource, MoveState
-from dibs.errors import BrokerError, HandoverUncertain, UsageError
+from dibs.errors import BrokerError, DibsError, HandoverUncertain, UnknownSchedule, UsageError
 from dibs.model.names import family_of
 from dibs.model.pauses import without_pause_delay
-from dibs.tools.move.schedules import move_schedules
+from dibs.schedules.changes import Remove, Restore, Sleep
 from dibs.tools.move.tally import MoveCounts, Refused
 
 #: "ready" appears twice, because delayed jobs may become ready while the delayed jobs are being moved.
@@ -278,3 +278,25 @@ def _source(broker: Broker) -> MoveSource:
 def _sink(broker: Broker) -> MoveSink:
     assert isinstance(broker, Movable)
     return broker.sink()
+
+
+def move_schedules(origin: Broker, target: Broker, queues: Collection[str], *, copies_declared: bool) -> list[str]:
+    """Move the schedules of these queues that were added at run time, and return their names.
+
+    They sleep in the source meanwhile, so no tick runs on both brokers. After a kill they sleep until the move is
+    repeated. Declared schedules follow their workers, so only their state is copied.
+    """
+    chosen = [record for record in origin.schedules.read() if record.queue in queues]
+    if copies_declared and (declared := [record for record in chosen if record.definition.is_declared]):
+        target.schedules.change([Restore(record.name, record) for record in declared])
+    if not (names := {record.name for record in chosen if not record.definition.is_declared}):
+        return []
+    origin.schedules.change([Sleep(name, is_asleep=True) for name in names])
+    try:
+        target.schedules.change([Restore(each.name, each) for each in origin.schedules.read() if each.name in names])
+    except DibsError:
+        origin.schedules.change([Sleep(name, is_asleep=False) for name in names])
+        raise
+    with suppress(UnknownSchedule):  # a program has removed one meanwhile
+        origin.schedules.change([Remove(each.name) for each in origin.schedules.read() if each.name in names])
+    return sorted(names)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import os
+import re
 import signal
 import sys
 from collections.abc import Sequence
@@ -12,7 +13,6 @@ from typing import Any, TextIO
 
 from dibs.system.polling import Waker
 from dibs.system.terminal import RESIZE, SUSPEND, read_single_keys, suspend, wait_for_key
-from dibs.tools.top import keys
 from dibs.tools.top.cells import StyledLine, plain, width_of
 
 #: The SGR codes of each style: its attributes, and its colour, which NO_COLOR leaves out.
@@ -31,6 +31,15 @@ _PLAIN = str.maketrans("▸█░…·–−↑↓", ">#.~.--^v")
 #: Switch to the alternate screen, without a cursor or line wrapping; and switch back.
 _ENTER, _LEAVE = "\x1b[?1049h\x1b[?25l\x1b[?7l\x1b[2J", "\x1b[?7h\x1b[?25h\x1b[?1049l"
 _SIGNALS = (RESIZE, SUSPEND, signal.SIGTERM)
+#: The escape sequences of xterm, its application mode, the Linux console and rxvt.
+_KEY_NAMES = {
+    "[A": "up", "[B": "down", "[C": "right", "[D": "left", "[H": "home", "[F": "end",
+    "OA": "up", "OB": "down", "OC": "right", "OD": "left", "OH": "home", "OF": "end",
+    "[1~": "home", "[7~": "home", "[4~": "end", "[8~": "end", "[5~": "page-up", "[6~": "page-down", "[Z": "back-tab",
+}  # fmt: skip
+_CONTROLS = {"\t": "tab", "\x1b": "escape", "\n": "enter", "\r": "enter", "\x7f": "backspace", "\b": "backspace"}
+#: Matches a whole escape sequence, or else one character.
+_KEY = re.compile(r"\x1b(\[[0-?]*[ -/]*[@-~]|O[@-~])|\x1b|[^\x1b]", re.DOTALL)
 
 
 def can_be_drawn_on() -> bool:
@@ -94,7 +103,7 @@ class Terminal:
         data = os.read(self._in, 4096)
         if not data:
             raise EOFError("The terminal is gone.")
-        return keys.names(self._decoder.decode(data))
+        return key_names(self._decoder.decode(data))
 
     def wake(self) -> None:
         """Make `read` return."""
@@ -138,3 +147,14 @@ class Terminal:
             text = text.translate(_PLAIN).encode(self._encoding, "replace").decode(self._encoding)
         self._out.write(text)
         self._out.flush()
+
+
+def key_names(text: str) -> list[str]:
+    """Return the names of the keys in the input. A letter is its own name. Unknown sequences are skipped."""
+    found: list[str] = []
+    for key in _KEY.finditer(text):
+        if key[1] is None:
+            found.append(_CONTROLS.get(key[0], key[0]))
+        elif key[1] in _KEY_NAMES:
+            found.append(_KEY_NAMES[key[1]])
+    return found

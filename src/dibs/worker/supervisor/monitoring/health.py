@@ -13,9 +13,8 @@ from dibs.brokers import connect
 from dibs.brokers.contract import Broker, QueueInfo
 from dibs.brokers.gate import GateReport
 from dibs.errors import BrokerError
-from dibs.metrics.ages import QueueAges
 from dibs.metrics.exposition import Family, Sample, render
-from dibs.metrics.families import of_queues, of_workers
+from dibs.metrics.families import QueueAges, of_queues, of_workers
 from dibs.metrics.limits import of_limits
 from dibs.metrics.schedules import measure_schedules
 from dibs.metrics.tally import OutcomeCounters
