@@ -4,7 +4,7 @@ import argparse
 
 import pytest
 
-from dibs.cli.amounts import read_rate, read_span
+from dibs.cli.input.amounts import read_rate, read_span
 from dibs.cli.main import _parser
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from dibs.cli import catching_up
+from dibs.cli.output import catching_up
 from dibs.errors import LedgerUnavailable
 
 

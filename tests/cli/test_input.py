@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 
 from dibs import BadArguments
-from dibs.cli.lines import read_lines
+from dibs.cli.input.lines import read_lines
 from tests.cli.conftest import DIBS
 from tests.support.waiting import job, until
 
@@ -147,7 +147,7 @@ def test_a_line_is_sent_while_the_pipe_stays_open_and_an_error_says_what_was_sen
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"], ids=ascii)
 def test_lines_are_read_however_they_were_saved_and_split(tmp_path, monkeypatch, encoding, end):
-    monkeypatch.setattr("dibs.cli.lines._CHUNK_BYTES", 5)
+    monkeypatch.setattr("dibs.cli.input.lines._CHUNK_BYTES", 5)
     lines = ["a", "", "Grüße 🙂", "b\u2028c"]
     (tmp_path / "file").write_bytes(("\ufeff" + end.join(lines) + end).encode(encoding))
 

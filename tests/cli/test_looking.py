@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from dibs.cli.formatting import clock, iso
+from dibs.cli.output.formatting import clock, iso
 from tests.cli.conftest import DIBS, Shell
 
 

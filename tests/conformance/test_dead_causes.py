@@ -4,7 +4,7 @@ import traceback
 
 import pytest
 
-from dibs.cli.dead_letter_format import as_summary
+from dibs.cli.output.dead_letter_format import as_summary
 from dibs.model.error_groups import group_letters
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Dead, cause_of, clip_error

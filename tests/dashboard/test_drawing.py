@@ -7,9 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from markupsafe import Markup
 
-from dibs.dashboard import job_timeline, wording
-from dibs.dashboard.charts import Axis, Columns, Series, bars, lines, nice, spark
-from dibs.dashboard.timeline import Timeline, lay_out
+from dibs.dashboard import wording
+from dibs.dashboard.drawing import job_timeline
+from dibs.dashboard.drawing.charts import Axis, Columns, Series, bars, lines, nice, spark
+from dibs.dashboard.drawing.worker_timeline import Timeline, lay_out
 from dibs.ledger.job_info import JobInfo, RunInfo
 from dibs.ledger.snapshot import Running
 from dibs.ledger.statistics import MINUTE, Minute, PastRun, PastRuns

@@ -9,7 +9,7 @@ import pytest
 
 from dibs.control import Control
 from dibs.dashboard import wording
-from dibs.dashboard.charts import marks
+from dibs.dashboard.drawing.charts import marks
 from dibs.dashboard.source import DataSource
 from dibs.ledger.periods import HOUR, floor
 from dibs.ledger.releases import Release

@@ -7,7 +7,7 @@ import pytest
 from bs4 import BeautifulSoup
 
 from dibs import Dead, Done
-from dibs.dashboard.charts import Axis
+from dibs.dashboard.drawing.charts import Axis
 from dibs.ledger.statistics import MINUTE
 from tests.conformance.flowing import Mill
 from tests.conformance.gated import Shop

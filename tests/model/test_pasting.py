@@ -10,8 +10,8 @@ from zoneinfo import ZoneInfo, available_timezones
 import pytest
 
 from dibs import Every
-from dibs.cli import formatting
-from dibs.cli.amounts import read_age
+from dibs.cli.input.amounts import read_age
+from dibs.cli.output import formatting
 from dibs.dashboard import wording as dashboard
 from dibs.model.parsing.amounts import parse_duration, parse_rate
 from dibs.model.parsing.ranges import Range, read_range

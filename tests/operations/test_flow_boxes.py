@@ -9,7 +9,7 @@ import pytest
 
 from dibs import Dibs
 from dibs.brokers.flows.contract import Member
-from dibs.dashboard.flow_layout import HEIGHT, divide_bar, lay_out
+from dibs.dashboard.drawing.flow_layout import HEIGHT, divide_bar, lay_out
 from dibs.ledger.timing import Timing
 from dibs.operations.flows.boxes import build_boxes
 from tests.conformance.flowing import Mill, shape

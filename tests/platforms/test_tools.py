@@ -4,7 +4,7 @@ import re
 import sys
 from urllib.request import ProxyHandler, build_opener
 
-from dibs.cli import formatting
+from dibs.cli.output import formatting
 from dibs.dashboard import wording
 from tests.platforms.project import IS_WINDOWS, has_ended
 from tests.support.waiting import TIMEOUT, until

@@ -7,7 +7,7 @@ import datetime as dt
 import sys
 from typing import Any
 
-from dibs.cli.arguments import (
+from dibs.cli.input.arguments import (
     add_broker,
     add_json,
     add_range,
@@ -17,9 +17,9 @@ from dibs.cli.arguments import (
     print_table,
     typed_range,
 )
-from dibs.cli.catching_up import catching_up
-from dibs.cli.formatting import clock, iso
-from dibs.cli.location import print_broker
+from dibs.cli.output.catching_up import catching_up
+from dibs.cli.output.formatting import clock, iso
+from dibs.cli.output.location import print_broker
 from dibs.ledger.audit import KEEP, AuditRecord, describe_action, describe_source, describe_user
 from dibs.text.commands import command
 

@@ -7,9 +7,8 @@ import sys
 
 from dibs.app import Dibs
 from dibs.brokers.contract import CancelAnswer
-from dibs.cli.arguments import DECLINED, add_broker, add_yes, confirm_removal, open_app
-from dibs.cli.catching_up import catching_up
-from dibs.cli.filters import (
+from dibs.cli.input.arguments import DECLINED, add_broker, add_yes, confirm_removal, open_app
+from dibs.cli.input.filters import (
     add_filters,
     add_ids_or_terms,
     print_note,
@@ -19,9 +18,10 @@ from dibs.cli.filters import (
     separate_ids,
     warn_of_tags,
 )
-from dibs.cli.formatting import count
-from dibs.cli.job_format import print_others
-from dibs.cli.location import print_broker
+from dibs.cli.output.catching_up import catching_up
+from dibs.cli.output.formatting import count
+from dibs.cli.output.job_format import print_others
+from dibs.cli.output.location import print_broker
 from dibs.errors import UsageError
 from dibs.header import name_of
 from dibs.ledger.job_info import ENDED, STATUSES, JobInfo, JobSelection

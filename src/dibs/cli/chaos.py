@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import random
 
-from dibs.cli.amounts import read_seconds
+from dibs.cli.input.amounts import read_seconds
 from dibs.tools.chaos import require_linux
 
 _DESCRIPTION = """\

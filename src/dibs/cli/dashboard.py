@@ -8,8 +8,8 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dibs.cli.arguments import add_broker, open_app
-from dibs.cli.lines import read_lines
+from dibs.cli.input.arguments import add_broker, open_app
+from dibs.cli.input.lines import read_lines
 from dibs.errors import BadArguments, BadOption, UsageError
 from dibs.model.url import mask
 from dibs.text.escaping import trimmed

@@ -13,9 +13,8 @@ from itertools import islice
 from typing import Literal, TypeVar, get_args
 
 from dibs.app import Dibs
-from dibs.cli import dead_letter_format
-from dibs.cli.amounts import read_age, read_rate
-from dibs.cli.arguments import (
+from dibs.cli.input.amounts import read_age, read_rate
+from dibs.cli.input.arguments import (
     DECLINED,
     add_broker,
     add_json,
@@ -30,11 +29,12 @@ from dibs.cli.arguments import (
     print_table,
     read_queue,
 )
-from dibs.cli.filters import add_error, resolve_task, suggesting_queues, warn_if_unknown, warn_of_tags
-from dibs.cli.formatting import room_for, span
-from dibs.cli.job_format import print_others
-from dibs.cli.location import describe_broker, print_broker
-from dibs.cli.parser import Parser
+from dibs.cli.input.filters import add_error, resolve_task, suggesting_queues, warn_if_unknown, warn_of_tags
+from dibs.cli.input.parser import Parser
+from dibs.cli.output import dead_letter_format
+from dibs.cli.output.formatting import room_for, span
+from dibs.cli.output.job_format import print_others
+from dibs.cli.output.location import describe_broker, print_broker
 from dibs.errors import AccessRefused, BadOption, LedgerUnavailable, UnknownQueue, UsageError
 from dibs.ledger.privacy import conceal_letters
 from dibs.model.error_groups import group_letters

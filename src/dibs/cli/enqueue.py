@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from dibs.cli.amounts import read_seconds
-from dibs.cli.arguments import open_app
+from dibs.cli.input.amounts import read_seconds
+from dibs.cli.input.arguments import open_app
 from dibs.errors import BadArguments, UnknownTask
 from dibs.model.body import as_body
 from dibs.task import AnyTask

@@ -9,11 +9,11 @@ import time
 
 import msgspec
 
-from dibs.cli import job_format
-from dibs.cli.arguments import add_broker, add_json, open_app, print_json
-from dibs.cli.catching_up import catching_up
-from dibs.cli.formatting import describe_pause
-from dibs.cli.job_format import flow_lines
+from dibs.cli.input.arguments import add_broker, add_json, open_app, print_json
+from dibs.cli.output import job_format
+from dibs.cli.output.catching_up import catching_up
+from dibs.cli.output.formatting import describe_pause
+from dibs.cli.output.job_format import flow_lines
 from dibs.ledger.privacy import for_operator
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.flows.place import read_place

@@ -10,8 +10,7 @@ import time
 from typing import Any
 
 from dibs.app import Dibs
-from dibs.cli import job_format
-from dibs.cli.arguments import (
+from dibs.cli.input.arguments import (
     add_broker,
     add_json,
     add_terms,
@@ -20,10 +19,11 @@ from dibs.cli.arguments import (
     print_json,
     print_table,
 )
-from dibs.cli.catching_up import catching_up
-from dibs.cli.filters import add_filters, print_note, read_filters, read_times, warn_of_tags
-from dibs.cli.formatting import cut, iso, room_for
-from dibs.cli.location import print_broker
+from dibs.cli.input.filters import add_filters, print_note, read_filters, read_times, warn_of_tags
+from dibs.cli.output import job_format
+from dibs.cli.output.catching_up import catching_up
+from dibs.cli.output.formatting import cut, iso, room_for
+from dibs.cli.output.location import print_broker
 from dibs.errors import UsageError
 from dibs.ledger.job_info import STATUSES, JobInfo, Page
 from dibs.model.parsing.ranges import Range

@@ -18,8 +18,8 @@ from importlib import import_module
 from typing import TextIO
 
 from dibs.cli.commands import COMMANDS, list_commands
-from dibs.cli.formatting import cut
-from dibs.cli.parser import Parser
+from dibs.cli.input.parser import Parser
+from dibs.cli.output.formatting import cut
 from dibs.errors import (
     BrokerError,
     DibsError,
@@ -133,7 +133,7 @@ def _drop_output() -> None:
 def _parse(words: Sequence[str]) -> argparse.Namespace:
     parser = _parser(_needed_commands(words))
     if words and words[0].startswith("-") and words[0] not in {"-h", "--help", "--version", "--"}:
-        from dibs.cli.option_order import advise_order  # noqa: PLC0415 -- keeps `dibs --help` fast
+        from dibs.cli.input.option_order import advise_order  # noqa: PLC0415 -- keeps `dibs --help` fast
 
         if advice := advise_order(words):
             parser.exit(2, f"dibs: {visible(mask(advice))}\n")

@@ -7,12 +7,12 @@ import functools
 import sys
 
 from dibs.app import Dibs
-from dibs.cli.arguments import DECLINED, add_broker, add_yes, confirm, open_app, read_queue
-from dibs.cli.catching_up import catching_up
-from dibs.cli.filters import suggesting_queues
-from dibs.cli.formatting import count
-from dibs.cli.job_format import print_others
-from dibs.cli.location import describe_broker, print_broker
+from dibs.cli.input.arguments import DECLINED, add_broker, add_yes, confirm, open_app, read_queue
+from dibs.cli.input.filters import suggesting_queues
+from dibs.cli.output.catching_up import catching_up
+from dibs.cli.output.formatting import count
+from dibs.cli.output.job_format import print_others
+from dibs.cli.output.location import describe_broker, print_broker
 from dibs.errors import BrokerError, LedgerUnavailable, UsageError
 from dibs.ledger.job_info import JobSelection, Matches, SelectedJob, Status
 from dibs.model.message import now_ms

@@ -12,8 +12,8 @@ from typing import Any
 from msgspec import to_builtins
 
 from dibs.app import Dibs
-from dibs.cli.amounts import read_interval
-from dibs.cli.arguments import (
+from dibs.cli.input.amounts import read_interval
+from dibs.cli.input.arguments import (
     add_broker,
     add_json,
     find_queues,
@@ -22,8 +22,8 @@ from dibs.cli.arguments import (
     read_queue,
     table,
 )
-from dibs.cli.formatting import describe_pause
-from dibs.cli.location import describe_broker
+from dibs.cli.output.formatting import describe_pause
+from dibs.cli.output.location import describe_broker
 from dibs.operations.reports.forecast import forecast_queues
 from dibs.operations.reports.status import gather_app_status
 from dibs.system.console import accepts_escapes

@@ -9,9 +9,9 @@ from typing import Any
 
 from dibs.app import Dibs
 from dibs.brokers.contract import Broker
-from dibs.cli.amounts import LONGEST_WAIT, read_seconds
-from dibs.cli.arguments import add_broker, open_app
-from dibs.cli.formatting import pretty
+from dibs.cli.input.amounts import LONGEST_WAIT, read_seconds
+from dibs.cli.input.arguments import add_broker, open_app
+from dibs.cli.output.formatting import pretty
 from dibs.errors import JobFailed
 from dibs.job import Job
 from dibs.process.deadlines import within

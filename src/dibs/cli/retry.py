@@ -9,9 +9,8 @@ from collections.abc import Callable
 from typing import Any
 
 from dibs.app import Dibs
-from dibs.cli.arguments import add_broker, add_json, open_app, print_json
-from dibs.cli.catching_up import catching_up
-from dibs.cli.filters import (
+from dibs.cli.input.arguments import add_broker, add_json, open_app, print_json
+from dibs.cli.input.filters import (
     add_error,
     add_ids_or_terms,
     known_tasks,
@@ -21,8 +20,9 @@ from dibs.cli.filters import (
     warn_if_unknown,
     warn_of_tags,
 )
-from dibs.cli.formatting import count
-from dibs.cli.location import print_broker
+from dibs.cli.output.catching_up import catching_up
+from dibs.cli.output.formatting import count
+from dibs.cli.output.location import print_broker
 from dibs.errors import UsageError
 from dibs.ledger.job_info import JobInfo, SelectedJob
 from dibs.operations.actions.retry_now import retry

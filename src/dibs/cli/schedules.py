@@ -7,7 +7,7 @@ import datetime as dt
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
-from dibs.cli.arguments import (
+from dibs.cli.input.arguments import (
     DECLINED,
     add_broker,
     add_json,
@@ -21,9 +21,9 @@ from dibs.cli.arguments import (
     table,
     tell,
 )
-from dibs.cli.formatting import count, cut, iso, room_for, span, text_of
-from dibs.cli.job_format import format_arguments
-from dibs.cli.location import describe_broker
+from dibs.cli.output.formatting import count, cut, iso, room_for, span, text_of
+from dibs.cli.output.job_format import format_arguments
+from dibs.cli.output.location import describe_broker
 from dibs.errors import UnknownSchedule
 from dibs.model.message import now_ms
 from dibs.operations.arguments import ArgumentNames

@@ -6,7 +6,7 @@ import argparse
 
 from dibs.brokers.schemes import SCHEMES
 from dibs.brokers.url import read
-from dibs.cli.arguments import add_broker, open_app
+from dibs.cli.input.arguments import add_broker, open_app
 from dibs.errors import UsageError
 
 _DESCRIPTION = """\

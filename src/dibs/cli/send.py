@@ -6,9 +6,9 @@ import argparse
 import sys
 
 from dibs.app import Dibs
-from dibs.cli.amounts import read_seconds
-from dibs.cli.arguments import add_broker, has_terminal, open_app, read_queue, tell
-from dibs.cli.lines import read_lines
+from dibs.cli.input.amounts import read_seconds
+from dibs.cli.input.arguments import add_broker, has_terminal, open_app, read_queue, tell
+from dibs.cli.input.lines import read_lines
 from dibs.errors import DibsError, UsageError
 from dibs.model.options import Options
 from dibs.text.commands import command

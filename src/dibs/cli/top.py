@@ -5,9 +5,9 @@ from __future__ import annotations
 import argparse
 import sys
 
-from dibs.cli.amounts import read_interval
-from dibs.cli.arguments import add_broker, add_terms, open_app
-from dibs.cli.formatting import room_for
+from dibs.cli.input.amounts import read_interval
+from dibs.cli.input.arguments import add_broker, add_terms, open_app
+from dibs.cli.output.formatting import room_for
 from dibs.errors import UsageError
 from dibs.operations.tag_search import parse_terms
 from dibs.system.console import CAN_READ_KEYS

@@ -6,8 +6,8 @@ import argparse
 import os
 import sys
 
-from dibs.cli.amounts import read_seconds
-from dibs.cli.parser import Parser
+from dibs.cli.input.amounts import read_seconds
+from dibs.cli.input.parser import Parser
 from dibs.system.parent_watch import follow_parent
 from dibs.worker.django_advice import USE_MANAGE, lacks_manage
 from dibs.worker.options import WorkerOptions

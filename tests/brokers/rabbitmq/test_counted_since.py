@@ -6,7 +6,7 @@ import httpx
 
 from dibs import Dibs
 from dibs.brokers.rabbitmq.ledger.index import index
-from dibs.cli.catching_up import warn_if_incomplete
+from dibs.cli.output.catching_up import warn_if_incomplete
 from dibs.model.message import now_ms
 from tests.dashboard.serving import served
 from tests.support.waiting import job, until

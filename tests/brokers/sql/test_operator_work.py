@@ -8,7 +8,7 @@ import pytest
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.brokers.tables import queries
 from dibs.brokers.tables.ledger.letter_groups import summarize
-from dibs.cli.filters import known_tasks
+from dibs.cli.input.filters import known_tasks
 from dibs.ledger.job_info import JobSelection
 from dibs.ledger.periods import HOUR
 from dibs.model.error_groups import kind_of

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import msgspec
 
-from dibs.dashboard.charts import Axis, Chart, Series, bars, marks, spark
+from dibs.dashboard.drawing.charts import Axis, Chart, Series, bars, marks, spark
 from dibs.dashboard.filters import resolve
 from dibs.dashboard.page import PageSpec, RangeQuery, Shown
 from dibs.dashboard.source import DataSource

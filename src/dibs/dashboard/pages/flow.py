@@ -7,7 +7,7 @@ from typing import Annotated
 
 import msgspec
 
-from dibs.dashboard import flow_layout
+from dibs.dashboard.drawing import flow_layout
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
 from dibs.ledger.flow_info import FlowBox

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dibs.dashboard.flow_layout import divide_bar
+from dibs.dashboard.drawing.flow_layout import divide_bar
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
 from dibs.ledger.flow_info import FLOW_STATUSES, MOST_FLOWS, FlowStatus

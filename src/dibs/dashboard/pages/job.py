@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from dibs.dashboard.job_timeline import draw
+from dibs.dashboard.drawing.job_timeline import draw
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.wording import LONGEST, clip, pretty

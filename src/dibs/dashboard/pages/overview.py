@@ -8,10 +8,10 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from dibs.dashboard.charts import Axis, Chart, Columns, Mark, Series, bars, lines, marks, spark
+from dibs.dashboard.drawing.charts import Axis, Chart, Columns, Mark, Series, bars, lines, marks, spark
+from dibs.dashboard.drawing.worker_timeline import LEGEND, Timeline, lay_out
 from dibs.dashboard.page import PageSpec, RangeQuery, Shown
 from dibs.dashboard.source import DataSource
-from dibs.dashboard.timeline import LEGEND, Timeline, lay_out
 from dibs.dashboard.wording import duration, number
 from dibs.dashboard.zones import shown_zone
 from dibs.ledger import periods, slots

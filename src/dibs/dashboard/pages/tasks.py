@@ -7,7 +7,7 @@ from typing import Annotated
 
 import msgspec
 
-from dibs.dashboard.charts import Axis, Chart, Series, bars, marks
+from dibs.dashboard.drawing.charts import Axis, Chart, Series, bars, marks
 from dibs.dashboard.page import PageSpec, RangeQuery, Shown
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.wording import duration

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from dibs.app import Dibs
-from dibs.cli.formatting import clock_seconds
+from dibs.cli.output.formatting import clock_seconds
 from dibs.ledger.ledger import Ledger
 from dibs.tools.harness.screen import Screen
 

@@ -15,9 +15,9 @@ from typing import cast
 
 from dibs.app import Dibs
 from dibs.brokers.contract import Broker
-from dibs.cli.amounts import read_age
-from dibs.cli.arguments import add_range, find_workers, typed_range
-from dibs.cli.catching_up import catching_up
+from dibs.cli.input.amounts import read_age
+from dibs.cli.input.arguments import add_range, find_workers, typed_range
+from dibs.cli.output.catching_up import catching_up
 from dibs.errors import LedgerUnavailable, UnknownJob, UnknownQueue, UsageError
 from dibs.ledger.task_sums import OTHER
 from dibs.model.parsing.ranges import Range

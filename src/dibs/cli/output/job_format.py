@@ -15,7 +15,7 @@ from msgspec.structs import asdict
 
 from dibs.brokers.flows.contract import Neighbours
 from dibs.brokers.gate import Blocker
-from dibs.cli.formatting import age, clock, count, cut, header_lines, iso, pretty, span, text_of
+from dibs.cli.output.formatting import age, clock, count, cut, header_lines, iso, pretty, span, text_of
 from dibs.ledger.job_info import JobInfo, Progress, RunInfo
 from dibs.model.tracebacks import gist
 from dibs.operations.actions import impact

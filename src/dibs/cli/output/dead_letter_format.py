@@ -7,7 +7,7 @@ import datetime as dt
 from collections.abc import Iterable
 from typing import Any
 
-from dibs.cli.formatting import age, count, header_lines, iso, pretty, room_for, text_of
+from dibs.cli.output.formatting import age, count, header_lines, iso, pretty, room_for, text_of
 from dibs.model.error_groups import LetterGroup
 from dibs.model.headers import user_headers
 from dibs.model.tracebacks import gist

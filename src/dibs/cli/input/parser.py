@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NoReturn
 
-from dibs.cli.padding import ID_OPTIONS, QUEUE_OPTIONS
+from dibs.cli.input.padding import ID_OPTIONS, QUEUE_OPTIONS
 from dibs.errors import BadOption
 from dibs.model.message import now_ms
 from dibs.model.url import mask
@@ -131,6 +131,6 @@ def _clean(text: str, option: str) -> str:
         return trimmed(text)
     if any("\ud800" <= sign <= "\udfff" for sign in text):
         raise argparse.ArgumentTypeError(f"{text!r} is not UTF-8 text.")
-    # A plain space may belong to a name, and any character to an id from another client. `dibs.cli.padding` and
+    # A plain space may belong to a name, and any character to an id from another client. `dibs.cli.input.padding` and
     # `dibs.text.spelling` decide once the existing names are known.
     return text if option in ID_OPTIONS or (text.isprintable() and option != "reason") else trimmed(text)

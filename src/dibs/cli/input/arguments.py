@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any
 from dibs.app import Dibs
 from dibs.brokers.contract import Broker, known_queues
 from dibs.brokers.url import scheme_of
-from dibs.cli.location import broker_advice, with_broker
-from dibs.cli.padding import has_padding, remove_padding
+from dibs.cli.input.padding import has_padding, remove_padding
+from dibs.cli.output.location import broker_advice, with_broker
 from dibs.errors import LedgerUnavailable, StoreUnusable, UnknownJob, UnknownQueue, UnknownSchedule, UsageError
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import now_ms
@@ -175,7 +175,7 @@ def find_queues(app: Dibs, names: Collection[str] = ()) -> frozenset[str]:
     Raises:
         UsageError: no queue was found.
     """
-    from dibs.cli.catching_up import catching_up  # noqa: PLC0415 -- keeps `dibs enqueue` fast
+    from dibs.cli.output.catching_up import catching_up  # noqa: PLC0415 -- keeps `dibs enqueue` fast
 
     found = app.queue_names.union(names)
     if (families := app._queues.families) or not found:  # noqa: SLF001 -- not part of the public interface

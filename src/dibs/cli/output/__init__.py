@@ -1,0 +1,1 @@
+"""Formats and prints the answers of commands, as text and as JSON."""

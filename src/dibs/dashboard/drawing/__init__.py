@@ -1,0 +1,1 @@
+"""Lays out the dashboard's pictures: charts, timelines and the graph of a flow. No I/O."""
