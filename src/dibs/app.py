@@ -639,7 +639,7 @@ class Dibs:
         running event loop, the jobs run in another thread. Outside tests, a failure is printed unless your own
         logging takes it.
         """
-        from dibs.execution.drain.drain import drain  # noqa: PLC0415 -- a producer does not need asyncio
+        from dibs.execution.drain import drain  # noqa: PLC0415 -- a producer does not need asyncio
 
         outcomes: list[Outcome] = []
         drained = frozenset[str]()

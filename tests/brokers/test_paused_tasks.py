@@ -237,7 +237,7 @@ def test_a_paused_job_keeps_its_place_in_an_order(sql_shop):
 @pytest.mark.everyday("postgres")
 def test_a_burst_does_not_wait_for_the_jobs_behind_a_paused_one(shop, monkeypatch):
     monkeypatch.setattr(rabbit_consumer, "_PAUSE_DELAY", 3600.0)
-    monkeypatch.setattr("dibs.execution.drain.drain._TIMEOUT", 3600.0)  # like a worker, it must not give up
+    monkeypatch.setattr("dibs.execution.drain._TIMEOUT", 3600.0)  # like a worker, it must not give up
     post = shop.app.task(name="post", limit=Limit("line", ordered=True))(lambda: None)
     shop.control.pause_task("post")
     post.enqueue()

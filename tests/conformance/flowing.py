@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 from dibs import Backoff, Bury, Ended, current_job
 from dibs.brokers.contract import DrainCheck
-from dibs.execution.drain.drain import drain
+from dibs.execution.drain import drain
 from tests.conformance.asking import life, status
 from tests.support.waiting import receive, until
 

@@ -9,8 +9,7 @@ import pytest
 from dibs import Bury, Done, Limit, Unique
 from dibs.brokers.contract import DrainCheck
 from dibs.client.gating import Gating
-from dibs.execution.drain.drain import drain
-from dibs.execution.drain.reconciling import DrainReconciling
+from dibs.execution.drain import DrainReconciling, drain
 from dibs.flows import deadlocks
 from dibs.model.message import now_ms
 from dibs.schedules.registrations import Registration

@@ -29,7 +29,7 @@ def shop(app):
 
 @pytest.fixture
 def patient_drain(monkeypatch):
-    monkeypatch.setattr("dibs.execution.drain.drain._TIMEOUT", TIMEOUT)
+    monkeypatch.setattr("dibs.execution.drain._TIMEOUT", TIMEOUT)
 
 
 def retry(delivery, delay):

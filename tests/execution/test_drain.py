@@ -18,7 +18,7 @@ import pytest
 from dibs import BrokerError, Cancelled, Dead, Dibs, Done, Message, Outcome, Retry, RetryIn
 from dibs.brokers.contract import Broker, Consumer, QueueInfo
 from dibs.brokers.sql.consumer.consumer import SqlConsumer
-from dibs.execution.drain import drain
+from dibs.execution import drain
 from dibs.model.message import Delivery
 
 pytestmark = pytest.mark.core
@@ -288,7 +288,7 @@ def test_ctrl_c_inside_a_running_event_loop_ends_the_drain_after_the_job(
     app: Dibs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     started, interrupted = threading.Event(), threading.Event()
-    monkeypatch.setattr("dibs.execution.drain.drain.Event", lambda: interrupted)
+    monkeypatch.setattr("dibs.execution.drain.Event", lambda: interrupted)
 
     @app.task(name="work")
     def work() -> None:

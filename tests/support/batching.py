@@ -8,7 +8,7 @@ import os
 import sys
 
 from dibs.cli.main import main
-from dibs.worker.executor import outbox
+from dibs.worker.executor import ipc
 from dibs.worker.supervisor import prefetch
 from dibs.worker.supervisor.executors import handle
 
@@ -22,7 +22,7 @@ def fix_window():
 
 def hold_outcomes():
     """Call this in the executor, from the module of its app. It then reports when it runs out of jobs or of room."""
-    outbox.HOLD_SECONDS = 60.0
+    ipc.HOLD_SECONDS = 60.0
 
 
 if __name__ == "__main__":

@@ -120,7 +120,7 @@ def test_a_job_that_saves_before_any_work_fails_the_test(sandbox, app, monkeypat
     def runs(*, number: Checkpoint[int] = Checkpoint(0)) -> None:
         number.save(number.value + 1)
 
-    monkeypatch.setattr("dibs.execution.drain.reruns._MOST_RERUNS", 20)
+    monkeypatch.setattr("dibs.execution.drain._MOST_RERUNS", 20)
     sandbox.eager = sandbox.interrupts = True
 
     with pytest.raises(UsageError, match="task runs has not ended after 20 interrupted runs"):
@@ -173,7 +173,7 @@ def test_an_endless_snooze_fails_the_test(app, has_sandbox, monkeypatch):
     def wait() -> None:
         raise Snooze(0)
 
-    monkeypatch.setattr("dibs.execution.drain.reruns._SAME_SNOOZES", 20)
+    monkeypatch.setattr("dibs.execution.drain._SAME_SNOOZES", 20)
     app.use("memory://")
     with Sandbox() if has_sandbox else contextlib.nullcontext() as sandbox:
         wait.enqueue()
@@ -189,7 +189,7 @@ def test_snoozes_with_progress_or_with_a_delay_are_not_endless(sandbox, app, mon
             last.save(min(last.value + 1, 30))
             raise Snooze(0 if last.value < 30 else 1)
 
-    monkeypatch.setattr("dibs.execution.drain.reruns._SAME_SNOOZES", 20)
+    monkeypatch.setattr("dibs.execution.drain._SAME_SNOOZES", 20)
     job = take_turns.enqueue()
 
     sandbox.advance(60)

@@ -12,7 +12,7 @@ from dibs.model.message import Delivery, Message
 from dibs.outcome import Done
 from dibs.system import permits, shared_memory
 from dibs.worker import report_mirror
-from dibs.worker.executor import outbox
+from dibs.worker.executor import ipc
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.frames import Finished, FrameReader, RecycleRequest, Start, TimerStarted, pack
 from dibs.worker.supervisor.executors.link import Channels, Link
@@ -57,7 +57,7 @@ class Pair:
 @pytest.fixture(autouse=True, scope="module")
 def patience():
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(outbox, "HOLD_SECONDS", 3600.0)
+        patch.setattr(ipc, "HOLD_SECONDS", 3600.0)
         yield
 
 
@@ -86,7 +86,7 @@ def test_the_outcomes_of_a_backlog_leave_with_the_last_one(pair):
 
 
 def test_an_outcome_waits_only_for_its_time(pair, monkeypatch):
-    monkeypatch.setattr(outbox, "HOLD_SECONDS", 0.0)
+    monkeypatch.setattr(ipc, "HOLD_SECONDS", 0.0)
     pair.assign(3)
 
     ended = pair.run()

@@ -13,8 +13,8 @@ from dibs.worker.django_advice import USE_MANAGE, lacks_manage
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.monitoring.worker_log import configure_logging
 from dibs.worker.supervisor.reload import run_reloading
+from dibs.worker.supervisor.signals import unstoppable
 from dibs.worker.supervisor.supervisor import Supervisor
-from dibs.worker.supervisor.terminal import unstoppable
 
 _DESCRIPTION = """\
 Run a worker: one supervisor process, and executor processes that run the jobs.

@@ -15,7 +15,7 @@ from contextvars import Context, ContextVar, copy_context
 
 from dibs.app import Dibs
 from dibs.current import watch_here
-from dibs.execution.drain.drain import drain
+from dibs.execution.drain import drain
 from dibs.model.message import Message
 from dibs.model.options import CHECK_AT
 from dibs.outcome import Outcome

@@ -16,8 +16,8 @@ import pytest
 
 from dibs.model.message import Message
 from dibs.worker.executor.ipc import SupervisorLine
-from dibs.worker.executor.pools import relay
-from dibs.worker.executor.pools.relay import Relay, SlotThread
+from dibs.worker.executor.pools import thread_pool
+from dibs.worker.executor.pools.thread_pool import Relay, SlotThread
 from dibs.worker.frames import Start
 from tests.support.waiting import TIMEOUT, until
 
@@ -187,7 +187,7 @@ def test_the_watcher_looks_less_often_while_no_job_is_long(monkeypatch):
         waits.append(timeout)
         return sum(waits) >= 1.0
 
-    monkeypatch.setattr(relay, "time", SimpleNamespace(monotonic=lambda: sum(waits)))
+    monkeypatch.setattr(thread_pool, "time", SimpleNamespace(monotonic=lambda: sum(waits)))
     watched = Relay(FakeLine())
     watched.baton = SimpleNamespace(acquire=acquire)
 

@@ -6,7 +6,7 @@ import pytest
 
 from dibs import Done, Message
 from dibs.outcome import Run
-from dibs.worker.supervisor.monitoring.activity import Activity
+from dibs.worker.supervisor.monitoring.worker_log import Activity
 
 pytestmark = pytest.mark.core
 

@@ -16,7 +16,6 @@ from dibs.model.checkpoints import UNSAVED, Saved, follows_death, mark_resumed, 
 from dibs.model.message import Delivery
 from dibs.worker.executor.runs import checkpoints as saves
 from dibs.worker.executor.runs import run_wrapper as watch_module
-from dibs.worker.executor.runs import save_wait
 from dibs.worker.executor.runs.progress import ProgressSender
 from dibs.worker.executor.runs.run_wrapper import ExecutorWatch
 from dibs.worker.frames import SaveRequest
@@ -102,7 +101,6 @@ class Rerun:
 
     def __init__(self, clock, monkeypatch, latency, time_limit=None, crashes=1):
         self.save_answers, self.asked, self.slept, self.latency, self._clock = {}, [], 0.0, latency, clock
-        monkeypatch.setattr(save_wait, "time", saves.time)
         monkeypatch.setattr(watch_module, "time", self)
         job = mark_resumed(replace(JOB, is_suspect=True, crashes=crashes))
         self.watch = ExecutorWatch(self, ProgressSender(self, self), 1, job)

@@ -6,7 +6,7 @@ import pytest
 
 from dibs.execution import run
 from dibs.ledger.stack import StackFrame
-from dibs.worker.supervisor.monitoring.stack_frames import find_in_dump
+from dibs.worker.supervisor.monitoring.stacks import find_in_dump
 
 pytestmark = pytest.mark.core
 

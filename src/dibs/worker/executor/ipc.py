@@ -19,6 +19,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import count, repeat
+from time import monotonic
 
 from dibs.outcome import Done, Outcome
 from dibs.system.forks import at_fork
@@ -26,11 +27,10 @@ from dibs.system.identity import parent_pid
 from dibs.system.parent import receive_descriptors
 from dibs.system.permits import close, keep_private, poll_with_permits, take
 from dibs.system.polling import poll_for
+from dibs.system.processes import MemoryGauge
 from dibs.system.sockets import send_socket
 from dibs.text.logformat import one_line
 from dibs.worker.executor.logs.outcome_writer import OutcomeWriter
-from dibs.worker.executor.memory_limit import MemoryLimit
-from dibs.worker.executor.outbox import Outbox
 from dibs.worker.frames import (
     CancelRuns,
     Finished,
@@ -64,6 +64,9 @@ _READ_BYTES = 64 * 1024
 _DESCRIPTORS = 16
 #: Bound before a preloaded app can patch it with gevent.
 _Socket = socket.socket
+#: Seconds after a batch for which the following reports wait for the next one: a third of the prefetched work.
+#: Each batch costs the supervisor and the server as much as a hundred short jobs.
+HOLD_SECONDS = 0.007
 
 
 class SupervisorLine:
@@ -318,3 +321,51 @@ class SupervisorLine:
 
 def _leave() -> None:
     """Do nothing: no run has started yet, and later runs check for cancellation when they start."""
+
+
+class Outbox:
+    """Sends frames in order, and the reports of a backlog in batches, if it has a `mirror`. Thread-safe."""
+
+    def __init__(self, channel: socket.socket, lock: threading.Lock) -> None:
+        self._socket = channel
+        self._lock = lock
+        #: Has the reports that wait.
+        self.mirror: Mirror | None = None
+        self._hold_end = 0.0
+
+    def begin_batch(self) -> None:
+        """Let the first reports of new jobs wait too."""
+        self._hold_end = monotonic() + HOLD_SECONDS
+
+    def hold(self, report: Report) -> None:
+        """Send a report with the next batch. The caller must call `send` before it waits for jobs."""
+        with self._lock:
+            if monotonic() < self._hold_end and self.mirror is not None and self.mirror.add(report):
+                return
+        self._hold_end = monotonic() + HOLD_SECONDS
+        self.send(report)
+
+    def send(self, *frames: Frame) -> None:
+        """Send the reports that wait, and then these frames."""
+        try:
+            with self._lock:
+                if self.mirror is not None and self.mirror.extent:
+                    self._socket.sendall(pack((self.mirror.to_frame(), *frames)))
+                    self.mirror.clear()
+                elif frames:
+                    self._socket.sendall(pack(frames))
+        except ConnectionError:
+            os._exit(0)
+
+
+class MemoryLimit:
+    """`--max-memory` for this process. A check costs one system call."""
+
+    def __init__(self, megabytes: int) -> None:
+        self._most_bytes = megabytes * 1_000_000
+        self._gauge = MemoryGauge()
+
+    def exceeded_with(self) -> int | None:
+        """Return the bytes in use if they exceed the limit, else None."""
+        used = self._gauge.read()
+        return used if used > self._most_bytes else None

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import io
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType, TracebackType
+from typing import Any, TextIO
 
-from dibs.system.signals import CHILD_EXIT, GROW, HANG_UP, SHRINK, accept
+from dibs.system.signals import CHILD_EXIT, GROW, HANG_UP, SHRINK, accept, blocked
 from dibs.system.sockets import connected_pair
 
 
@@ -107,3 +109,21 @@ class Signals:
 
     def _ignore(self, number: int, frame: FrameType | None) -> None:
         """Do nothing. Only a signal with a handler writes to the wake-up descriptor."""
+
+
+def unstoppable(terminal: TextIO) -> TextIO:
+    """Return a stream to the same terminal whose writes never cause SIGTTOU.
+
+    With `stty tostop`, the kernel answers a write from the background with SIGTTOU, unless the signal is blocked. The
+    supervisor handles SIGTTOU as "one executor fewer", so Python would retry the write forever.
+    """
+    if SHRINK is None:
+        return terminal
+    file = io.BufferedWriter(_Terminal(terminal.fileno(), "w", closefd=False))
+    return io.TextIOWrapper(file, terminal.encoding, terminal.errors, line_buffering=True)
+
+
+class _Terminal(io.FileIO):
+    def write(self, data: Any, /) -> int:
+        with blocked(SHRINK):
+            return super().write(data)

@@ -61,14 +61,12 @@ from dibs.worker.supervisor.executors.executor_process import ExecutorExit, make
 from dibs.worker.supervisor.executors.handle import Child
 from dibs.worker.supervisor.executors.slow_starts import SlowStarts
 from dibs.worker.supervisor.executors.template import Template
-from dibs.worker.supervisor.features.awaited_saves import AwaitedSaves
-from dibs.worker.supervisor.features.progress import NoteCollector
+from dibs.worker.supervisor.features.progress import AwaitedSaves, NoteCollector
 from dibs.worker.supervisor.features.start_marks import StartMarker
 from dibs.worker.supervisor.logins import ExecutorLogin, LoginLine
-from dibs.worker.supervisor.monitoring.activity import Activity
 from dibs.worker.supervisor.monitoring.snapshots import SnapshotPublisher
 from dibs.worker.supervisor.monitoring.stacks import StackTaker
-from dibs.worker.supervisor.monitoring.worker_log import ids, suggest_cancel
+from dibs.worker.supervisor.monitoring.worker_log import Activity, ids, suggest_cancel
 from dibs.worker.supervisor.prefetch import BATCHES, most_held
 from dibs.worker.supervisor.shutdown import STOP_TIMEOUT, Shutdown, end_executors
 from dibs.worker.supervisor.signals import Signals, Stopped

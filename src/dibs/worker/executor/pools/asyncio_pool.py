@@ -25,8 +25,7 @@ from dibs.system.loops import watching
 from dibs.system.thread_stacks import calls
 from dibs.worker.executor.executor import Executor, end_with
 from dibs.worker.executor.greenlets import SimpleQueue, find_gevent, start_new_thread
-from dibs.worker.executor.pools.loop_work import LoopWork
-from dibs.worker.executor.pools.main_thread import MainThread
+from dibs.worker.executor.pools.main_thread import LoopWork, MainThread
 from dibs.worker.executor.runs.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
 from dibs.worker.executor.runs.run_wrapper import ExecutorWatch, Interrupter
 from dibs.worker.executor.runs.start_marks import StartWait

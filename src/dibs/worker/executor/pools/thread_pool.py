@@ -2,21 +2,39 @@
 
 from __future__ import annotations
 
+import math
 import threading
+import time
 from contextvars import copy_context
 from typing import Any
 
 from dibs.execution.lifespan import finish
+from dibs.model.backoff import Backoff
 from dibs.system.forks import at_fork
 from dibs.system.waits import slices
 from dibs.worker.executor.executor import Executor, end_with
 from dibs.worker.executor.greenlets import suspend_others
-from dibs.worker.executor.pools.relay import Relay, SlotThread
+from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.runs.interrupters import MainThreadInterrupter, ThreadInterrupter
 from dibs.worker.frames import Start
 
 #: The event of a readable descriptor in gevent's loop.
 _GEVENT_READ = 1
+#: Seconds below which a job is short: eight threads would gain less in that time than the switches cost.
+_SHORT = 0.0002
+#: Seconds for which a job that turns out to be long blocks the other threads.
+_TIMEOUT = 0.001
+#: Each look of the watcher costs three thread switches. While all jobs are short, it therefore waits for this share
+#: of the time that it has watched, up to these seconds.
+_SHARE, _LONGEST_TIMEOUT = 0.1, 0.008
+#: The initial trust of a try, and the maximum trust. A short job adds 1. Any other job subtracts only `_TRY`, because
+#: another program may have had the processor.
+_TRY, _MOST = 16, 64
+#: The pause after a failed try. If all jobs are long, the tries cost one millisecond a second.
+_BACKOFF = Backoff(first=0.002, limit=1.0, jitter=False)
+#: Seconds without a job after which the relay is idle: the watcher sleeps, and the baton is passed on before the next
+#: job runs.
+_LULL = 0.005
 
 
 def serve(executor: Executor) -> None:
@@ -101,3 +119,108 @@ def _serve_on_threads(executor: Executor) -> None:
     for slot in slots:
         while slot.is_alive():  # the handler that reads cancel requests runs on this thread
             slot.join(next(slices(None)))
+
+
+class Relay:
+    """Decides which thread takes the next job.
+
+    Python threads run one at a time, and a thread switch costs more than a short job. While jobs are short, one
+    thread therefore keeps a lock, the baton, and runs them all in sequence. A second thread watches it, and takes the
+    baton if one job lasts a millisecond, or up to eight after a long series of short jobs. From then on, each thread
+    takes one job and passes the baton on.
+
+    A job's duration can be measured only while one thread runs all jobs: otherwise a short job also waits for the
+    other threads. So a thread periodically tries to keep the baton again.
+    """
+
+    def __init__(self, line: SupervisorLine) -> None:
+        self.line = line
+        #: Held by the thread that takes a job. It may keep the baton while it runs the job.
+        self.baton = threading.Lock()
+        #: Held by the watcher, the thread that waits for the baton. The other threads wait for this lock.
+        self._watching = threading.Lock()
+        #: The last thread that kept the baton.
+        self.keeper: SlotThread | None = None
+        #: Whether the baton's holder is waiting for jobs. It passes the baton on before it runs the next one.
+        self.is_idle = False
+        #: The confidence that the next job is short. At 0, the baton is passed on before the job runs.
+        self._trust = 0
+        self._next_try = 0.0
+        self._failures = 0
+
+    def wait_for_baton(self) -> None:
+        """Block until this thread holds the baton."""
+        with self._watching:
+            since, timeout = time.monotonic(), _TIMEOUT
+            while not self.baton.acquire(timeout=-1 if self.is_idle else timeout):
+                keeper, now = self.keeper, time.monotonic()
+                if keeper is not None and now - keeper.begun >= _TIMEOUT and keeper.let_go():
+                    self._give_up(now)
+                    return
+                timeout = min(max(_TIMEOUT, (now - since) * _SHARE), _LONGEST_TIMEOUT)
+
+    def judge(self, seconds: float, now: float) -> None:
+        """Record a job's duration. Called by the thread that kept the baton during the job."""
+        if seconds >= _SHORT:
+            self._trust -= _TRY
+            if self._trust <= 0:
+                self._give_up(now)
+        elif self._trust < _MOST:
+            self._trust += 1
+            if self._trust == _MOST:
+                self._failures = 0
+
+    def trusts(self, now: float) -> bool:
+        """Return whether the baton's holder should keep it while it runs the next job."""
+        if self._trust == 0 and now >= self._next_try:
+            self._trust = _TRY
+        return self._trust > 0
+
+    def _give_up(self, now: float) -> None:
+        self._trust = 0
+        self._failures += 1
+        self._next_try = now + _BACKOFF.delay_after(self._failures)
+
+
+class SlotThread:
+    """One thread's state in the relay."""
+
+    def __init__(self, relay: Relay) -> None:
+        self._relay = relay
+        #: The `time.monotonic()` at which it started its job.
+        self.begun = -math.inf
+        #: Has one item while the thread runs a job and keeps the baton. `pop` is atomic, so either this thread or the
+        #: watcher gets the baton, never both.
+        self._kept: list[None] = []
+
+    def take(self) -> Start | None:
+        """Wait for this thread's next job, which counts as running until the next call. Return None after `Stop`."""
+        relay = self._relay
+        now = time.monotonic()
+        if self.let_go():
+            relay.judge(now - self.begun, now)
+        else:
+            relay.wait_for_baton()
+        while not relay.line.is_stopped:
+            if (start := relay.line.take()) is not None:
+                self.begun = time.monotonic()
+                if relay.is_idle or not relay.trusts(self.begun):
+                    relay.is_idle = False
+                    relay.baton.release()
+                else:
+                    relay.keeper = self
+                    self._kept.append(None)
+                return start
+            if relay.is_idle or not relay.line.wait(_LULL):
+                relay.is_idle = True
+                relay.line.wait()
+        relay.baton.release()
+        return None
+
+    def let_go(self) -> bool:
+        """Take the baton from this thread if it has kept it, and return whether it had."""
+        try:
+            self._kept.pop()
+        except IndexError:
+            return False
+        return True

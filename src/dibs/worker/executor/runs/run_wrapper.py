@@ -31,10 +31,9 @@ from dibs.system.thread_stacks import calls, read_attribute
 from dibs.worker.django_advice import log_missing_setup
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.runs.alarms import Alarm, Alarms
-from dibs.worker.executor.runs.checkpoints import SaveSender
+from dibs.worker.executor.runs.checkpoints import SaveSender, SaveWait
 from dibs.worker.executor.runs.explanations import explain_busy_loop, explain_debugger, explain_thread
 from dibs.worker.executor.runs.progress import Notes, ProgressSender
-from dibs.worker.executor.runs.save_wait import SaveWait
 from dibs.worker.frames import Overdue, ProgressFrame, RecycleRequest
 from dibs.worker.options import INTERRUPT_TIMEOUT
 

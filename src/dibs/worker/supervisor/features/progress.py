@@ -1,11 +1,13 @@
-"""Batches the progress, logs and checkpoints of running jobs for the broker, at most twice a second."""
+"""Passes the progress, logs and checkpoints of running jobs to the broker, in batches, at most twice a second."""
 
 from __future__ import annotations
 
 import time
+from concurrent.futures import Future
 
 from dibs.ledger.job_info import Note, Progress
 from dibs.model.message import Delivery
+from dibs.worker.frames import SaveAnswer
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.executors.handle import Child
 
@@ -79,3 +81,31 @@ class NoteCollector:
     def timeout(self, now: float) -> float | None:
         """Return the seconds until notes are due, or None if there are none."""
         return max(0.0, self._due - now) if self._news else None
+
+
+class AwaitedSaves:
+    """Has the broker store the saves that an executor's `SaveWait` waits for, and answers them."""
+
+    def __init__(self, client: BrokerClient) -> None:
+        self._client = client
+        self.requests: list[tuple[Child, SaveAnswer, Future[None]]] = []
+
+    def hear(self, child: Child, number: int, serial: int) -> None:
+        """Store the checkpoints that a run's delivery has just got."""
+        if (delivery := child.running.get(number)) is None:
+            return
+        if (storing := self._client.save(delivery)) is None:
+            child.link.post(SaveAnswer(number, None))
+        else:
+            self.requests.append((child, SaveAnswer(number, serial), storing))
+
+    def serve(self) -> None:
+        """Answer the saves that are stored. Call it after `receive`, which consumes the wake-up of an answer."""
+        requests, self.requests = self.requests, []
+        for child, answer, storing in requests:
+            if answer.number not in child.running:
+                continue
+            if storing.done():
+                child.link.post(answer)
+            else:
+                self.requests.append((child, answer, storing))

@@ -21,7 +21,6 @@ from typing import cast
 from dibs.errors import BadOption
 from dibs.metrics.exposition import CONTENT_TYPE
 from dibs.system.sockets import REUSE_ADDRESS
-from dibs.worker.supervisor.monitoring.address import read_address
 from dibs.worker.supervisor.monitoring.health import Health
 
 log = logging.getLogger("dibs.worker")
@@ -32,6 +31,7 @@ _LONGEST = 10.0
 _LOOK = 2.0
 #: The maximum number of concurrent connections.
 _MOST = 32
+_LOOPBACK = "127.0.0.1"
 
 
 @contextmanager
@@ -166,3 +166,16 @@ class _Handler(BaseHTTPRequestHandler):
 
     def log_message(self, format: str, *args: object) -> None:  # noqa: A002 -- the base class uses this name
         """Log nothing, because a probe arrives every few seconds."""
+
+
+def read_address(text: str) -> tuple[str, int]:
+    """Return the host and the port. The default host is the loopback address.
+
+    Raises:
+        BadOption: the port is missing or invalid.
+    """
+    host, _, port = text.rpartition(":")
+    host = host.removeprefix("[").removesuffix("]") if host.startswith("[") else host
+    if not (port.isascii() and port.isdigit() and float(port) < 65536) or (":" in host) != text.startswith("["):
+        raise BadOption(f"--metrics {text}: must be a port or host:port, such as 9108, 0.0.0.0:9108 or [::]:9108.")
+    return host or _LOOPBACK, int(float(port))

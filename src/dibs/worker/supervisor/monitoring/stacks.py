@@ -6,9 +6,15 @@ answers to operators are part of the worker's status for a few seconds.
 
 from __future__ import annotations
 
+import linecache
 import math
+import re
+from collections.abc import Mapping
+from itertools import dropwhile, takewhile
+from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 from dibs.ledger.stack import JobStack, StackFrame
 from dibs.model.message import now_ms
@@ -17,7 +23,6 @@ from dibs.worker.options import INTERRUPT_TIMEOUT
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.executors.handle import Child
 from dibs.worker.supervisor.monitoring.snapshots import SnapshotPublisher
-from dibs.worker.supervisor.monitoring.stack_frames import find_in_dump, task_frames, with_code
 from dibs.worker.supervisor.slots import Slots
 
 #: Seconds after asking an executor until it is asked for a dump, and until it is given up.
@@ -34,6 +39,16 @@ _STUCK = (
     "The job's executor does not answer, and the job's thread cannot be identified. "
     "This job or another one is probably inside a C function that blocks the executor."
 )
+#: The innermost frames that are kept, and the characters of a line of code.
+_MOST_FRAMES, _LONGEST_CODE = 50, 200
+
+_PACKAGE = Path(__file__).parents[3]
+#: The file that calls each task, and that of the signal handler which interrupts the main thread for a report.
+_CALLER, _HANDLER = _PACKAGE / "execution" / "run.py", _PACKAGE / "system" / "inspection.py"
+_THREAD = re.compile(r"^.*\(most recent call first\):$", re.MULTILINE)
+_FRAME = re.compile(r'^  File "(.*)", line (\d+|\?+) in (.*)\n', re.MULTILINE)
+#: How `faulthandler` writes a character that is not ASCII. Surrogates stay escaped.
+_ESCAPE = re.compile(r"\\x[0-9a-f]{2}|\\u(?!d[89a-f])[0-9a-f]{4}|\\U000[1-9a-f][0-9a-f]{4}")
 
 
 class _Question(msgspec.Struct):
@@ -171,3 +186,45 @@ def _overrun_at(child: Child, number: int) -> float:
     """Return when a run has ignored its interrupt for a while, and there is still time for a dump before the kill."""
     deadline, _ = child.time_limits.deadlines[number]
     return deadline - INTERRUPT_TIMEOUT
+
+
+def task_frames(frames: list[StackFrame]) -> list[StackFrame]:
+    """Return the frames from the task inwards. Empty if the stack is not inside a task."""
+    inside = dropwhile(lambda frame: Path(frame.file) != _CALLER, frames)
+    inside = dropwhile(lambda frame: Path(frame.file).is_relative_to(_PACKAGE), inside)
+    return list(takewhile(lambda frame: Path(frame.file) != _HANDLER, inside))[-_MOST_FRAMES:]
+
+
+def with_code(frames: list[StackFrame]) -> list[StackFrame]:
+    """Return the frames with their lines of source code."""
+    found = [replace(each, code=linecache.getline(each.file, each.line).strip()[:_LONGEST_CODE]) for each in frames]
+    linecache.clearcache()
+    return found
+
+
+def find_in_dump(dump: str, tasks: Mapping[int, str]) -> dict[int, list[StackFrame]]:
+    """Return the frames of the runs whose thread can be identified. `tasks` has the task of each started run.
+
+    A dump does not name jobs. A thread is identified if there is only one run, or by the name of its function.
+    """
+    threads = [frames for text in _THREAD.split(dump) if (frames := task_frames(_parse(text)))]
+    if len(tasks) == len(threads) == 1:
+        return dict(zip(tasks, threads, strict=True))
+    functions = [task.rpartition(".")[2] for task in tasks.values()]
+    found = {}
+    for number, function in zip(tasks, functions, strict=True):
+        matching = [frames for frames in threads if frames[0].function == function]
+        if len(matching) == functions.count(function) == 1:
+            found[number] = matching[0]
+    return found
+
+
+def _parse(thread: str) -> list[StackFrame]:
+    return [
+        StackFrame(_unescape(file), int(line) if line.isdigit() else 0, _unescape(function))
+        for file, line, function in reversed(_FRAME.findall(thread))
+    ]
+
+
+def _unescape(text: str) -> str:
+    return _ESCAPE.sub(lambda found: found[0].encode().decode("unicode_escape"), text)

@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Iterable
 
+from dibs.brokers.batches import Ended
 from dibs.execution.outcome_log import describe
-from dibs.model.message import Delivery
-from dibs.outcome import Cancelled, Dead, Outcome, RetryIn
+from dibs.model.message import Delivery, Message
+from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn
 from dibs.text.commands import command
 from dibs.text.logformat import TextFormatter, one_line
 
 log = logging.getLogger("dibs.worker")
+#: The length of a period in seconds, and the maximum number of jobs per period that get their own line.
+_PERIOD, _MOST_LINES = 2.0, 20
+#: The maximum number of tasks that a summary names.
+_MOST_TASKS = 5
 
 
 def report(delivery: Delivery, outcome: Outcome) -> None:
@@ -81,3 +87,53 @@ def suggest_cancel(running: Iterable[Delivery], app: str, url: str | None) -> No
 def ids(deliveries: Iterable[Delivery]) -> str:
     """Return the ids of the jobs, for a log line."""
     return ",".join(one_line(delivery.message.id) for delivery in deliveries) or "none"
+
+
+class Activity:
+    """Logs one line for each job that is done, or a summary when there are too many to read."""
+
+    def __init__(self) -> None:
+        self._period_end = 0.0
+        self._lines_left = 0
+        self._unlogged: Counter[str] = Counter()
+
+    def add_all(self, outcomes: Iterable[Ended], now: float) -> None:
+        """Log or count those of these jobs that are done."""
+        for delivery, outcome in outcomes:
+            if isinstance(outcome, Done):
+                self.add(delivery.message, outcome, now)
+
+    def add(self, message: Message, done: Done, now: float) -> None:
+        """Log or count a job."""
+        self.tick(now)
+        if now >= self._period_end:
+            self._period_end, self._lines_left = now + _PERIOD, _MOST_LINES
+        task = message.task or "none"
+        if not self._lines_left:
+            self._unlogged[task] += 1
+            return
+        self._lines_left -= 1
+        log.info(
+            "job done job=%s task=%s queue=%s attempt=%d duration=%.3fs",
+            *map(one_line, (message.id, task, message.queue)),
+            message.attempt,
+            0.0 if done.run is None else (done.run.ended - done.run.started) / 1000,
+        )
+
+    def timeout(self, now: float) -> float | None:
+        """Return the seconds until a summary is due, or None if no job waits for one."""
+        return self._period_end - now if self._unlogged else None
+
+    def tick(self, now: float) -> None:
+        """Log the summary if it is due. After a busy period, the next one gets only a summary too."""
+        if self._unlogged and now >= self._period_end:
+            if self._unlogged.total() > _MOST_LINES:
+                self._period_end = now + _PERIOD
+            self.flush()
+
+    def flush(self) -> None:
+        """Log the summary now."""
+        if self._unlogged:
+            tasks = ",".join(f"{task}:{count}" for task, count in self._unlogged.most_common(_MOST_TASKS))
+            log.info("jobs done count=%d busiest=%s", self._unlogged.total(), one_line(tasks))
+            self._unlogged.clear()

@@ -1,13 +1,16 @@
-"""Runs the ready jobs in this process, in place of a worker. For tests."""
+"""`app.drain()`: runs the ready jobs in this process, in place of a worker. For tests."""
 
 from __future__ import annotations
 
 import asyncio
 import functools
+import logging
+import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from contextvars import Context, copy_context
 from queue import SimpleQueue
 from threading import Event
@@ -15,30 +18,40 @@ from threading import Event
 import msgspec
 
 from dibs.brokers.contract import Broker, Consumer, DrainCheck
+from dibs.brokers.reconciling import MergeGuard, with_tasks
 from dibs.client.gating import Gating
 from dibs.errors import UsageError
-from dibs.execution.drain.console import print_failure
-from dibs.execution.drain.reconciling import DrainReconciling
-from dibs.execution.drain.reruns import Reruns
 from dibs.execution.exits import exit_child, is_from_signal
 from dibs.execution.hooks import Hooks
 from dibs.execution.lifespan import Lifespan
-from dibs.execution.outcome_log import describe_failure, write
+from dibs.execution.outcome_log import LogEntry, describe_failure, has_handlers, prints, write
 from dibs.execution.run import Call, Unwatched
 from dibs.execution.runner import Runner
 from dibs.ledger.job_info import Note
+from dibs.model.checkpoints import read_saved
 from dibs.model.deaths import with_follow_ups
 from dibs.model.message import Delivery, Message, now_ms
+from dibs.operations.schedule_catalog import describe_late
 from dibs.outcome import Cancelled, Dead, FannedOut, Outcome, Released, RetryIn, Run
 from dibs.process.readable import is_readable
 from dibs.schedules.registrations import Registration
 from dibs.system.forks import PID
 from dibs.system.green import has_green_threads
+from dibs.system.thread_stacks import calls, innermost_frames
+from dibs.task import AnyTask
+from dibs.text.logformat import indented
 
 #: For a broker that pushes: seconds of silence before its queues are counted, and the longest wait for a counted job.
 _SILENCE, _TIMEOUT = 0.1, 10.0
 #: Seconds between two checks whether the draining thread has finished.
 _POLL = 0.002
+_TEST_RUNNERS = ("_pytest.runner", "unittest.case", "unittest.suite", "doctest")
+#: How often a job may be handed over, and how often it may snooze, with the same values in its checkpoints.
+_SAME_HANDOVERS, _SAME_SNOOZES = 100, 1_000
+#: The most handovers and snoozes of a job whose values are always new, such as the time.
+_MOST_RERUNS = 10_000
+#: Seconds between two checks for a batch, and the longest wait for one.
+_BATCH_POLL, _BATCH_TIMEOUT = 0.01, 10.0
 
 
 class _Interrupting(Unwatched):
@@ -247,3 +260,113 @@ def _comparable(outcome: Outcome) -> Outcome:
     if isinstance(outcome, Dead):
         return msgspec.structs.replace(outcome, run=None, follow_ups=())
     return outcome if isinstance(outcome, Released) else msgspec.structs.replace(outcome, run=None)
+
+
+def print_failure(entry: LogEntry) -> None:
+    """Write a failure to standard error, unless the program has its own place for it or is a test.
+
+    In a worker, the supervisor prints failures.
+    """
+    with suppress(AttributeError, OSError, ValueError):  # the stream can be None, a stand-in, full or closed
+        if _would_be_missed(entry) and not _is_test():
+            sys.stderr.write(indented(f"{entry.text % entry.values}\n{entry.traceback}".rstrip()) + "\n")
+
+
+def _would_be_missed(entry: LogEntry) -> bool:
+    """Tell whether logging is not set up, or only for the terminal, whose handlers `outcome_log` skips."""
+    logger = logging.getLogger("dibs.outcomes")
+    if has_handlers() or not logger.propagate or not logger.isEnabledFor(entry.level):
+        return False
+    return not logger.hasHandlers() or (any(map(prints, logging.getLogger().handlers)) and sys.stderr.isatty())
+
+
+def _is_test() -> bool:
+    frames = (frame for top in innermost_frames().values() for frame in calls(top))
+    return any(frame.f_globals.get("__name__") in _TEST_RUNNERS for frame in frames)
+
+
+class Reruns:
+    """Ends a drain in which a job snoozes or is interrupted for ever. Neither uses an attempt."""
+
+    def __init__(self) -> None:
+        self._by_job: Counter[str] = Counter()
+        self._by_state: Counter[int] = Counter()
+
+    def count(self, message: Message, outcome: Outcome) -> None:
+        """Note the end of a run, and raise `UsageError` if its job seems endless. `message` has the newest values."""
+        is_snooze = isinstance(outcome, RetryIn) and outcome.is_snooze
+        if not is_snooze and not isinstance(outcome, Released):
+            return
+        values = frozenset((name, bytes(data)) for name, data in read_saved(message.headers).values.items())
+        state = hash((message.id, is_snooze, values))
+        self._by_job[message.id] += 1
+        self._by_state[state] += 1
+        job, repeats, reruns = (
+            f"Job {message.id} of task {message.task}",
+            self._by_state[state],
+            self._by_job[message.id],
+        )
+        if is_snooze and (repeats >= _SAME_SNOOZES or reruns >= _MOST_RERUNS):
+            raise UsageError(
+                f"{job} keeps snoozing and is due again at once, so the drain would never end. It has run "
+                f"{reruns:,} times. Give Snooze a delay, or make the job's condition true before the drain."
+            )
+        if not is_snooze and repeats >= _SAME_HANDOVERS:
+            raise UsageError(
+                f"{job} gets no further: it was interrupted {repeats} times with the same values in its "
+                "checkpoints. Each run must continue from the checkpoint's value, and must not reset it."
+            )
+        if reruns >= _MOST_RERUNS:
+            raise UsageError(
+                f"{job} has not ended after {reruns:,} interrupted runs. If each run saves a new value before it "
+                "does any work, the job gets no further. Otherwise test it with fewer items."
+            )
+
+
+class DrainReconciling:
+    """Applies changed declarations to the waiting jobs, on the calling thread. Close it before the consumer."""
+
+    def __init__(self, consumer: Consumer, runner: Runner, member: Registration) -> None:
+        self._consumer = consumer
+        self._runner = runner
+        self._member = member
+        self._reconciler = consumer.reconcile(member)
+        self._guard = MergeGuard(member.started)
+        self._asked: frozenset[str] = frozenset()
+        #: Seconds of waiting since the last batch.
+        self._waited = 0.0
+        runner.on_load = self._declare
+
+    def catch_up(self) -> None:
+        """Wait for the passes that are due. On a broker that pushes, a pass may instead wait for `receive`."""
+        while self.poll():
+            self.wait()
+            self._consumer.receive(0)
+
+    def poll(self) -> bool:
+        """Revise the batches that are there, and return whether more are worth waiting for."""
+        reconciler = self._reconciler
+        while batch := reconciler.take():
+            ours = [message for message in batch if message.queue in reconciler.standing.queues]
+            revised = self._runner.revise_waiting(ours)
+            reconciler.store(self._guard.choose(ours, revised, reconciler.standing))
+            self._waited = 0.0
+        if missing := reconciler.standing.missing - self._asked:
+            self._asked |= missing
+            self._runner.revise_waiting((), missing)
+        self._runner.overruled = reconciler.standing.overruled
+        return not reconciler.is_caught_up and self._waited < _BATCH_TIMEOUT
+
+    def wait(self) -> None:
+        """Wait a moment for news from the broker."""
+        start = time.monotonic()
+        is_readable(self._consumer, 0.0 if self._consumer.timeout() == 0 else _BATCH_POLL)
+        self._waited += time.monotonic() - start
+
+    def close(self) -> None:
+        """Leave the rest to the workers."""
+        self._reconciler.close()
+
+    def _declare(self, task: AnyTask) -> None:
+        self._member = with_tasks(self._member, {task.name: describe_late(task)})
+        self._reconciler.update(self._member)
