@@ -1,4 +1,4 @@
-"""Runs one call and turns its result or exception into an outcome. Knows no broker."""
+"""Runs one call, and turns its result or exception into an outcome. `retries.py` decides after a failure."""
 
 from __future__ import annotations
 
@@ -13,16 +13,13 @@ import msgspec
 from dibs.current import RUNNING, BlockingCalls, CurrentJob, Watch
 from dibs.errors import BadArguments, BadTask, ResultPending
 from dibs.execution.around import await_inside, call_inside
-from dibs.execution.error_text import describe
 from dibs.execution.exits import exit_child, is_success
 from dibs.execution.hooks import Hooks
+from dibs.execution.retries import judge_failure
 from dibs.execution.unfinished_work import DecoratedBody, is_unevaluated
 from dibs.job import Prepared
-from dibs.model.checkpoints import after_snooze
-from dibs.model.headers import SNOOZE_REASON
-from dibs.model.keys import read_keys
-from dibs.model.message import Message, now_ms, without_headers
-from dibs.model.options import Policy, find_pause, find_snooze
+from dibs.model.message import Message, now_ms
+from dibs.model.options import Policy
 from dibs.model.results import describe_too_large
 from dibs.model.serialization import codec
 from dibs.model.serialization.conversions import is_job, refuse_value
@@ -34,12 +31,8 @@ from dibs.outcome import (
     Dead,
     Done,
     FannedOut,
-    JobTimeout,
     Outcome,
-    Reason,
     Released,
-    Retry,
-    RetryIn,
     Run,
     clip_error,
 )
@@ -60,8 +53,6 @@ _NEVER_AWAITABLE = codec.SCALARS | {dict, list, tuple}
 #: For a private job. The detailed error could reveal the result.
 _OF_PRIVATE = "it has no JSON form."
 _UNEVALUATED = "task returned work that was never evaluated; finish it inside the task type=%s job=%s task=%s"
-_NO_LIMIT = "pause_limit=True paused nothing, because the job has no limit. %s job=%s task=%s"
-_NO_RETRIES = "Retry did not retry the job, because it has retries=0. %s job=%s task=%s"
 _NOT_KEPT = "result is not kept: %s job=%s task=%s"
 _UNSTARTED = (
     "never ran: a decorator returned without starting the function's body. The decorator must call a plain function, "
@@ -328,7 +319,11 @@ class Call(msgspec.Struct, frozen=True):
         if watch.is_handed_over:
             return Released()
         watch.explain(error)
-        outcome = self._done(watch, None, run) if is_success(error) else self.judge(error, run)
+        if is_success(error):
+            outcome = self._done(watch, None, run)
+        else:
+            message = self.message if self.saver is None else self.saver.message
+            outcome = judge_failure(error, message, self.policy, run, self._warn)
         if self.hooks is not None and isinstance(outcome, Dead):
             for integration in self.hooks.integrations.values():
                 if integration.on_failure is not None:
@@ -341,31 +336,6 @@ class Call(msgspec.Struct, frozen=True):
             result.close()
         name = getattr(self.function, "__qualname__", repr(self.function))
         return Dead("failed", f"{name} {why}", run=run)
-
-    def judge(self, error: BaseException, run: Run | None = None) -> Outcome:
-        """Decide between a snooze, a retry and a dead letter after an exception."""
-        policy, message = self.policy, self.message if self.saver is None else self.saver.message
-        pause = find_pause(error)
-        if pause is not None and not ((keys := read_keys(message.headers)) and keys.limit):
-            pause, run = None, run and self._warn(_NO_LIMIT, "Give the task a limit=.", run)
-        if (snooze := find_snooze(error)) is not None:
-            again = after_snooze(message, str(snooze))
-            return RetryIn(self._delay_of(snooze), again, run, pause is not None, is_snooze=True)
-        verdict, text = policy.judge(error, message.attempt), describe(error)
-        if isinstance(error, Retry) and not policy.retries and pause is None:  # Django's default
-            run = run and self._warn(_NO_RETRIES, "Set retries= on the task.", run)
-        if not isinstance(verdict, Retry):
-            return Dead(verdict, text, run=run, pause=0 if pause is None else self._delay_of(pause))
-        again = without_headers(message, SNOOZE_REASON).after_failure(text)
-        return RetryIn(self._delay_of(pause or verdict), again, run, pause is not None)
-
-    def _delay_of(self, retry: Retry) -> float:
-        return self.policy.backoff.delay_after(self.message.attempt) if retry.delay is None else retry.delay
-
-    def judge_overtime(self) -> tuple[float | None, Reason]:
-        """Return what follows a run that exceeds its time limit: the delay of a retry, or None and why it is dead."""
-        verdict = self.policy.judge(JobTimeout(), self.message.attempt)
-        return (self._delay_of(verdict), "failed") if isinstance(verdict, Retry) else (None, verdict)
 
 
 def overtime_text(timeout: float) -> str:

@@ -17,6 +17,7 @@ from dibs.app import Dibs
 from dibs.execution.hooks import name_of
 from dibs.execution.lifespan import Lifespan
 from dibs.execution.outcome_log import has_handlers
+from dibs.execution.retries import judge_timeout
 from dibs.execution.run import Call
 from dibs.functions.decorators import name_decorator
 from dibs.model.options import Policy
@@ -95,7 +96,7 @@ class Executor:
         self._schedules = app.schedules._pack()  # noqa: SLF001
         self._catalog = app.schedules._pack_catalog()  # noqa: SLF001
         self._app = app
-        #: By task, the policy and the attempt of its last job with a time limit, and `Call.judge_overtime` for them.
+        #: By task, the policy and the attempt of its last job with a time limit, and `judge_timeout` for them.
         self._overtimes: dict[str | None, tuple[tuple[Policy, int], tuple[float | None, Reason]]] = {}
         self._own_code = OwnCode(app)
         self.runner.on_load = self._on_load
@@ -239,7 +240,7 @@ class Executor:
         task, attempt = call.message.task, call.message.attempt
         known = self._overtimes.get(task)
         if known is None or known[0] != (call.policy, attempt):
-            known = self._overtimes[task] = (call.policy, attempt), call.judge_overtime()
+            known = self._overtimes[task] = (call.policy, attempt), judge_timeout(call.message, call.policy)
         delay, reason = known[1]
         self.line.start_timer(TimerStarted(number, timeout, delay, reason))
 
