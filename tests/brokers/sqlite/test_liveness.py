@@ -15,7 +15,7 @@ import pytest
 
 from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.workers import Worker
-from dibs.brokers.sqlite.liveness import Liveness, Membership, examine
+from dibs.brokers.sqlite.consumer.recovery import Liveness, Membership, examine
 from dibs.brokers.sqlite.notifier import MEMBERS, fifo_path
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, StoreGone
@@ -46,7 +46,7 @@ def world(tmp_path: Path) -> Iterator[SqliteWorld]:
 def no_polling(monkeypatch):
     """Turn off the periodic check, so that only the death itself can cause a takeover."""
     if REPORTS_DEATHS:
-        monkeypatch.setattr("dibs.brokers.sqlite.liveness._LOOK_EVERY", 3600.0)
+        monkeypatch.setattr("dibs.brokers.sqlite.consumer.recovery._LOOK_EVERY", 3600.0)
 
 
 def told_within(consumer: SqlConsumer, seconds: float) -> bool:
@@ -478,7 +478,7 @@ def test_descriptors_do_not_leak_into_other_programs(world: SqliteWorld) -> None
 
 
 def test_a_worker_whose_database_was_removed_is_told_though_it_only_waits(world, monkeypatch):
-    monkeypatch.setattr("dibs.brokers.sqlite.liveness._LOOK_EVERY", 0.05)
+    monkeypatch.setattr("dibs.brokers.sqlite.consumer.recovery._LOOK_EVERY", 0.05)
     broker = world.open()
     consumer = broker.consume(["a"], limit=1)
     consumer.receive(1)

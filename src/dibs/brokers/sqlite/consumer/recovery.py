@@ -23,8 +23,8 @@ from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.transitions import Departure, Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, Worker, receipts_of
 from dibs.brokers.sqlite import restores
+from dibs.brokers.sqlite.consumer.peer_monitor import PeerMonitor
 from dibs.brokers.sqlite.notifier import MEMBERS, IdleWorkers, fifo_path
-from dibs.brokers.sqlite.peer_monitor import PeerMonitor
 from dibs.brokers.sqlite.storage.permissions import make_directory, make_file
 from dibs.brokers.sqlite.storage.space import shrinking
 from dibs.brokers.sqlite.storage.store import Store
