@@ -128,8 +128,10 @@ def test_brokers_do_not_know_each_other() -> None:
         if layer_of(found.importer) == layer_of(found.imported) == 2
         and place_of(found.importer) != place_of(found.imported)
         # The memory engine is SQLite too, and runs the same statements.
-        and (place_of(found.importer), found.imported)
-        != ("dibs.brokers.memory", "dibs.brokers.sqlite.tables.job_table")
+        and not (
+            place_of(found.importer) == "dibs.brokers.memory"
+            and found.imported in ("dibs.brokers.sqlite.tables.job_table", "dibs.brokers.sqlite.fast_path")
+        )
     ]
 
     assert not wrong, "\n".join(map(str, wrong))

@@ -18,7 +18,7 @@ from dibs.brokers.sql.admin import counts, dead_letters
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sql.consumer import consumer as consumers
 from dibs.brokers.sql.ledger import ledger, runs
-from dibs.brokers.sqlite.consumer import depths
+from dibs.brokers.sqlite.consumer import depths, fast_path
 from dibs.brokers.sqlite.tables import job_table
 from dibs.brokers.sqlite.tables.job_table import _FINISH_RANGE, _FINISH_TOGETHER, _READY, JOBS
 from dibs.brokers.tables import pruning, queries, tags
@@ -65,10 +65,10 @@ _NAMED = defaultdict(lambda: 1)
         (_FINISH_RANGE, (1,) * 7, "INTEGER PRIMARY KEY (rowid>? AND rowid<?)"),
         (job_table._HOLD_ONE, (1, 1, 1), "INTEGER PRIMARY KEY (rowid=?)"),
         (job_table._PROMOTE, ("a", 1, 1), "INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
-        (job_table._PEEK, ("[]",), "COVERING INDEX dibs_ready (state=? AND queue=?)"),
-        (job_table._PEEK, ("[]",), "COVERING INDEX dibs_delayed (state=? AND queue=?)"),
-        (job_table._PEEK_ONE, ("a",), "COVERING INDEX dibs_ready (state=? AND queue=?)"),
-        (job_table._PEEK_ONE, ("a",), "COVERING INDEX dibs_delayed (state=? AND queue=?)"),
+        (job_table.PEEK, ("[]",), "COVERING INDEX dibs_ready (state=? AND queue=?)"),
+        (job_table.PEEK, ("[]",), "COVERING INDEX dibs_delayed (state=? AND queue=?)"),
+        (fast_path._PEEK_ONE, ("a",), "COVERING INDEX dibs_ready (state=? AND queue=?)"),
+        (fast_path._PEEK_ONE, ("a",), "COVERING INDEX dibs_delayed (state=? AND queue=?)"),
         (job_table._REMOVE, (1, 1), "INTEGER PRIMARY KEY (rowid=?)"),
         (job_table._REQUEUE_WORKER, (1, 1, 1, 1), "INDEX dibs_running (state=? AND receipt>? AND receipt<?)"),
         (

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
-from dibs.brokers.sqlite.tables.job_table import JobConnection
+from dibs.brokers.sqlite.fast_path import JobConnection
 from dibs.brokers.tables import schema
 from dibs.errors import StoreUnusable
 from dibs.process.interruptions import ensuring, release_frames

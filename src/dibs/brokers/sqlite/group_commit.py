@@ -20,11 +20,12 @@ from pathlib import Path
 
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction
+from dibs.brokers.sqlite.fast_path import FAULTS, INSERT_ONE
 from dibs.brokers.sqlite.notifier import IdleWorkers
 from dibs.brokers.sqlite.storage import deadlocks
 from dibs.brokers.sqlite.storage.errors import is_uncertain
 from dibs.brokers.sqlite.storage.store import Store
-from dibs.brokers.sqlite.tables.job_table import FAULTS, INSERT_ONE, JOBS
+from dibs.brokers.sqlite.tables.job_table import JOBS
 from dibs.errors import BrokerBusy, BrokerError, DibsError, HandoverUncertain
 from dibs.model.names import REMEMBERED_QUEUES
 from dibs.system.thread_locks import is_held

@@ -17,6 +17,7 @@ from dibs.brokers.sql.claims import to_deliveries
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.job_table import Exchange
 from dibs.brokers.sql.settlement import Receipt, Settled
+from dibs.brokers.sqlite.consumer import fast_path
 from dibs.brokers.sqlite.consumer.depths import Depths
 from dibs.brokers.sqlite.consumer.low_space import Shortage
 from dibs.brokers.sqlite.consumer.older_versions import FlowSweeper, OrderSweeper, TagSweeper, repair_gate
@@ -26,7 +27,6 @@ from dibs.brokers.sqlite.results import Waiters
 from dibs.brokers.sqlite.session import SqliteSession
 from dibs.brokers.sqlite.storage.errors import DiskFull
 from dibs.brokers.sqlite.storage.store import Store
-from dibs.brokers.sqlite.tables.job_table import JOBS, Declined
 from dibs.brokers.tables.ledger.history import Begun
 from dibs.errors import BrokerError
 from dibs.ledger.snapshot import WorkerInfo
@@ -101,13 +101,13 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
             return None
         try:
             with self._store.write(self._connection, size=request.size):
-                queue, claim = JOBS.exchange(self._connection, request)
+                queue, claim = fast_path.exchange(self._connection, request)
                 count = 0
                 for group in claim.groups:
                     count += len(group.seqs)
                 # Under the write lock, so the producer of any newer job finds this on the board.
                 self.set_idle(is_idle=count < request.limit)
-        except (Declined, DiskFull, Rejected):
+        except (fast_path.Declined, DiskFull, Rejected):
             return None
         if request.batch.ids:
             self._waiters.wake(request.batch.ids)

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from dibs.brokers.contract import READ_ON
-from dibs.brokers.sqlite.tables.job_table import JobConnection
+from dibs.brokers.sqlite.fast_path import JobConnection
 from dibs.errors import BrokerBusy
 from dibs.system.thread_locks import is_held
 from dibs.system.thread_stacks import calls, innermost_frames

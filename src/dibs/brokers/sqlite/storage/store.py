@@ -18,6 +18,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Literal, NoReturn
 
+from dibs.brokers.sqlite.fast_path import FAULTS
 from dibs.brokers.sqlite.storage import forking, migration
 from dibs.brokers.sqlite.storage.deadlocks import OwnConnection, refuse_deadlock, refuse_reentry
 from dibs.brokers.sqlite.storage.errors import Busy, DiskFull, is_busy, replaced, torn, translate, translated
@@ -31,7 +32,6 @@ from dibs.brokers.sqlite.storage.space import Space
 from dibs.brokers.sqlite.storage.space_rules import Room
 from dibs.brokers.sqlite.storage.transactions import begin, roll_back
 from dibs.brokers.sqlite.storage.wal_checkpoints import WAL_BYTES, Checkpoints, wal_bytes
-from dibs.brokers.sqlite.tables.job_table import FAULTS
 from dibs.brokers.tables import schema
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, StoreGone, StoreUnusable

@@ -1,14 +1,12 @@
-"""The job table on SQLite: the statements on `dibs_jobs`, the driver's faults, and the shortcuts for plain jobs."""
+"""The job table on SQLite: the statements on `dibs_jobs`. `dibs.brokers.sql.job_table` states the contract."""
 # ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
-import functools
 import json
 import sqlite3
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from itertools import chain, groupby, repeat, starmap
-from operator import itemgetter
+from itertools import groupby, repeat, starmap
 from typing import Any, cast
 
 import msgspec
@@ -22,40 +20,30 @@ from dibs.brokers.sql.job_table import (
     RESCHEDULABLE,
     WAITING,
     Cutoff,
-    Exchange,
     JobTable,
     Place,
     QueueHead,
     Removed,
     Rescheduling,
 )
-from dibs.brokers.sql.ledger import runs
 from dibs.brokers.sql.pauses import pause_table
 from dibs.brokers.sql.settlement import Receipt, Settlement
 from dibs.brokers.sql.split_batch import FinishedJobs
 from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
+from dibs.brokers.sqlite import fast_path
 from dibs.brokers.sqlite.tables.claimed import CLAIMED, read_claim
 from dibs.brokers.sqlite.tables.gate_table import SqliteGateTable
 from dibs.brokers.tables import pruning
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ledger import history
-from dibs.brokers.tables.schema import SCHEMA_VERSION, insert_into
+from dibs.brokers.tables.schema import insert_into
 from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, PENDING, READY, RUNNING, STALLED
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE
 from dibs.ledger.tally import MinuteSums
-from dibs.model.keys import KEYS
 from dibs.model.message import Message, now_ms
-
-#: See `JobTable.faults`.
-FAULTS = (sqlite3.IntegrityError, sqlite3.ProgrammingError, sqlite3.InterfaceError, OverflowError, UnicodeError)
 
 _REMOVED = ", ".join(Removed._fields)
 
-#: The most rows that one statement inserts. More gain nothing, and each connection must parse the statement.
-_AT_ONCE = 64
-#: The columns that are the same for every plain job.
-_CONSTANTS = {"state": READY, "attempt": 1, "crashes": 0, "suspect": 0, "private": 0}
-_INSERT_PLAIN = f"INSERT INTO dibs_jobs ({', '.join([*_CONSTANTS, *rows.SHARED, *rows.OWN])})"
 # The database chooses `seq`: one more than the largest.
 _INSERT = insert_into("dibs_jobs", rows.JobRow.__struct_fields__)
 # An existing body belongs to the same job, which is being retried.
@@ -64,20 +52,19 @@ _INSERT_BODY = "INSERT OR REPLACE INTO dibs_bodies (job, body) VALUES (?, ?)"
 _TAKEN = "SELECT +id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"
 
 # Served by dibs_ready, dibs_delayed and the primary key of the queues, with one lookup in each per queue.
-_HEADS = f"""
+HEADS = f"""
 SELECT value, EXISTS (SELECT 1 FROM dibs_jobs WHERE state = {READY} AND queue = value),
        (SELECT min(due) FROM dibs_jobs WHERE state = {DELAYED} AND queue = value),
        EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = value), {pause_table.ANY}
 FROM {{queues}} WHERE NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = value AND paused = 1)
 """
-_PEEK = _HEADS.format(queues="json_each(?)")
-_PEEK_ONE = _HEADS.format(queues="(SELECT ? AS value)")
+PEEK = HEADS.format(queues="json_each(?)")
 # Served by dibs_delayed, the earliest first.
 _PROMOTE = f"""
 UPDATE dibs_jobs SET state = {READY} WHERE seq IN (
     SELECT seq FROM dibs_jobs WHERE state = {DELAYED} AND queue = ? AND due <= ? ORDER BY due LIMIT ?)
 """
-# Served by dibs_ready, in its order. It checks for a pause again, because one may have begun since `_PEEK`.
+# Served by dibs_ready, in its order. It checks for a pause again, because one may have begun since `PEEK`.
 _READY = f"""
 SELECT {CLAIMED} FROM dibs_jobs
 WHERE state = {READY} AND queue = ?1 AND NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = ?1 AND paused = 1)
@@ -191,7 +178,6 @@ _IS_MOVING = f"seq IN (SELECT value FROM json_each(?)) AND +state = {RUNNING} AN
 _RETURN_FROM_MOVE = f"UPDATE dibs_jobs SET state = receipt & 3, receipt = NULL WHERE {_IS_MOVING} RETURNING id, queue"
 _DELETE_MOVED = f"DELETE FROM dibs_jobs WHERE {_IS_MOVING} RETURNING {_REMOVED}"
 
-_ANY_CANCEL = "SELECT 1 FROM dibs_cancels LIMIT 1"
 # Served by the primary key. A list of results in the statement, or a join with one, is as slow as single updates.
 _SET_RESULTS = f"{_SET_DONE}, result = dibs_result(seq) WHERE +receipt = ?"
 _FINISH_TOGETHER = f"{_SET_RESULTS} AND seq IN (SELECT value FROM json_each(?))"
@@ -200,22 +186,8 @@ _FINISH_RANGE = f"{_SET_RESULTS} AND seq BETWEEN ? AND ?"
 _TOGETHER = 4
 
 
-class Declined(Exception):
-    """An exchange needs the ordinary settle and claim. Its transaction must be rolled back."""
-
-
-class JobConnection(sqlite3.Connection):
-    """A connection on which `SqliteJobTable` can finish jobs."""
-
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(*args, **kwargs)
-        #: The result for each `seq`, while a statement stores them.
-        self.results: dict[int, bytes | None] = {}
-        self.create_function("dibs_result", 1, self.results.get)
-
-
 class SqliteJobTable(JobTable):
-    faults = FAULTS
+    faults = fast_path.FAULTS
     gate = SqliteGateTable()
     rescheduling = _RESCHEDULE
     most_bytes = claims.MOST_BYTES
@@ -250,20 +222,7 @@ class SqliteJobTable(JobTable):
         connection.executemany(_INSERT, map(astuple, jobs))
 
     def insert_plain(self, connection: Connection, plain: Iterable[rows.Alike]) -> None:
-        """Bind the shared values of neighbours once, in one statement.
-
-        Most jobs are enqueued together with others of their task. Such a statement takes half the time of single
-        inserts, and does not release the GIL in between.
-        """
-        width = len(rows.OWN)
-        for shared, alike in groupby(plain, itemgetter(0)):
-            own = list(chain.from_iterable(each for _, each in alike))
-            done = 0
-            while left := (len(own) - done) // width:
-                count = min(_AT_ONCE, 1 << left.bit_length() - 1)
-                end = done + count * width
-                connection.execute(_insertion(count), (*shared, *own[done:end]))
-                done = end
+        fast_path.insert_plain(connection, plain)
 
     def store_bodies(self, connection: Connection, messages: Iterable[Message]) -> None:
         # The length comes first, which saves a call for each small job.
@@ -273,7 +232,7 @@ class SqliteJobTable(JobTable):
             connection.executemany(_INSERT_BODY, large)
 
     def peek(self, connection: Connection, queues_json: str) -> list[QueueHead]:
-        return [QueueHead(*row) for row in connection.execute(_PEEK, (queues_json,))]
+        return [QueueHead(*row) for row in connection.execute(PEEK, (queues_json,))]
 
     def promote(self, connection: Connection, queue: str, limit: int) -> None:
         connection.execute(_PROMOTE, (queue, now_ms(), limit))
@@ -301,9 +260,8 @@ class SqliteJobTable(JobTable):
 
     def settle(self, connection: Connection, settlement: Settlement) -> bool:
         if settlement.count == len(settlement.finished.seqs) == 1 and not (settlement.large or settlement.emptied):
-            return (
-                self.finish(connection, settlement.finished, settlement.worker) == 1
-            )  # one fenced statement has nothing to undo
+            # One fenced statement has nothing to undo.
+            return self.finish(connection, settlement.finished, settlement.worker) == 1
         connection.execute("SAVEPOINT settle")
         if settlement.large:
             self.drop_large_bodies(connection, settlement.large)
@@ -334,7 +292,7 @@ class SqliteJobTable(JobTable):
             (seq,), (receipt,), (started,), (ended,), (note,), (result,) = astuple(finished)
             return connection.execute(_FINISH, (started, ended, worker, note, result, seq, receipt)).rowcount
         columns = finished.starts, finished.ends, repeat(worker), finished.notes
-        results = cast("JobConnection", connection).results
+        results = cast("fast_path.JobConnection", connection).results
         found = end = 0
         single: list[tuple[Any, ...]] = []
         for shared, alike in groupby(zip(*columns, finished.receipts, strict=False)):
@@ -354,45 +312,6 @@ class SqliteJobTable(JobTable):
             finally:
                 results.clear()
         return found + (connection.executemany(_FINISH, single).rowcount if single else 0)
-
-    def exchange(self, connection: Connection, request: Exchange) -> tuple[str, claims.Claim]:
-        """Run the statements of `WorkerSession.exchange`, or raise `Declined`. Return a queue and its claim."""
-        if len(request.queues) == 1:
-            heads = connection.execute(_PEEK_ONE, request.queues)
-        else:
-            heads = connection.execute(_PEEK, (msgspec.json.encode(request.queues).decode(),))
-        ready, now = None, now_ms()
-        for queue, has_ready, due, has_parked, has_pauses in heads.fetchall():
-            if has_parked or has_pauses or (has_ready and ready is not None):
-                raise Declined
-            if has_ready:
-                ready = queue
-            if due is not None and (request.due is None or due < request.due):
-                request.due = due
-        if request.due is not None and request.due <= now:
-            raise Declined
-        if request.batch.total:
-            self._record(connection, request)
-        if ready is None or not request.limit:
-            return "", claims.Claim(())
-        claim = self.claim(connection, ready, request.receipt, request.limit)
-        for group in claim.groups:
-            if (
-                group.headers and any(group.headers) and _has_keys(group.headers)
-            ):  # an older version has made such a job ready
-                raise Declined
-        return ready, claim
-
-    def _record(self, connection: Connection, request: Exchange) -> None:
-        """Finish and count the jobs of an exchange. Cancel requests and lost jobs need `Transaction.settle`."""
-        batch = request.batch
-        if connection.execute(_ANY_CANCEL).fetchall():
-            raise Declined
-        if self.finish(connection, batch.finished, request.worker) < batch.total:
-            raise Declined
-        if batch.logs:
-            runs.store_logs(connection, batch.logs)
-        request.uncounted = history.add(connection, request.sums)
 
     def tally(self, connection: Connection, sums: MinuteSums) -> list[history.Begun]:
         return history.add(connection, sums)
@@ -472,23 +391,7 @@ class SqliteJobTable(JobTable):
         pruning.forget(connection, ids)
 
 
-def _plain_values(index: int) -> str:
-    """Return the values of one job for `_INSERT_PLAIN`. The shared parameters come first, then those of each job."""
-    shared = range(1, 1 + len(rows.SHARED))
-    first = shared.stop + index * len(rows.OWN)
-    parameters = [f"?{number}" for number in (*shared, *range(first, first + len(rows.OWN)))]
-    return ", ".join([*map(str, _CONSTANTS.values()), *parameters])
-
-
-#: Takes the shared and the own values of one plain job. Inserts nothing if the schema's version has changed.
-INSERT_ONE = f"{_INSERT_PLAIN} SELECT {_plain_values(0)} FROM dibs_meta WHERE version = {SCHEMA_VERSION}"
 JOBS = SqliteJobTable()
-
-
-@functools.cache
-def _insertion(count: int) -> str:
-    """Return the statement for `count` plain jobs, which is a power of two."""
-    return f"{_INSERT_PLAIN} VALUES " + ", ".join(f"({_plain_values(index)})" for index in range(count))
 
 
 def _hold(connection: Connection, seqs: Sequence[int], receipt: int) -> None:
@@ -503,8 +406,3 @@ def _hold(connection: Connection, seqs: Sequence[int], receipt: int) -> None:
         connection.execute(_HOLD_RANGE, (receipt, now_ms(), first, last))
     else:
         connection.execute(_HOLD, (receipt, now_ms(), msgspec.json.encode(seqs).decode()))
-
-
-def _has_keys(headers: Iterable[str | None]) -> bool:
-    """Tell whether any of these headers has keys. Only an escape can hide the name in the text."""
-    return any(KEYS in rows.read_object(text) for text in headers if text and (KEYS in text or "\\u" in text))
