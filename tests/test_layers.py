@@ -74,7 +74,7 @@ DRIVERS = {
         ("dibs.model.value_schema", "dibs.model.serialization.pydantic_values"),
     ),
     "pytest": ("dibs.pytest_plugin",),
-    "sqlalchemy": ("dibs.brokers.sqlite.savepoints", "dibs.testing.sqlalchemy_blocks"),
+    "sqlalchemy": ("dibs.brokers.sqlite.caller_transaction", "dibs.testing.sqlalchemy_blocks"),
     **dict.fromkeys(("django", "django_tasks", "asgiref"), ("dibs.django",)),
     "psycopg": ("dibs.brokers.postgres",),
     "psutil": ("dibs.system",),

@@ -15,7 +15,8 @@ import pytest
 
 from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.workers import Worker
-from dibs.brokers.sqlite.consumer.recovery import Liveness, Membership, examine
+from dibs.brokers.sqlite.consumer.recovery import Membership
+from dibs.brokers.sqlite.liveness import Liveness, examine
 from dibs.brokers.sqlite.notifier import MEMBERS, fifo_path
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, StoreGone

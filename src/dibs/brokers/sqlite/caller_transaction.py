@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sqlite3
 import time
+import weakref
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from pathlib import Path
@@ -15,7 +16,6 @@ from typing import Any, NoReturn
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction
 from dibs.brokers.sqlite.group_commit import outcome_of
-from dibs.brokers.sqlite.savepoints import keep_open
 from dibs.brokers.sqlite.storage.deadlocks import file_of
 from dibs.brokers.sqlite.storage.errors import Busy, translated
 from dibs.brokers.sqlite.storage.store import busy_text, check_known, check_owner, open_connection
@@ -27,6 +27,8 @@ from dibs.process.lending import Lent
 
 #: In older versions, a checkpoint of the caller's connection can corrupt the file. See `storage/wal_checkpoints.py`.
 _SAFE_CHECKPOINTS = (3, 51, 3)
+#: In `Connection.info`: the transaction, weakly, and the name of its savepoint that must stay open.
+_KEPT = "dibs_savepoint"
 
 
 def unwrap(given: Any) -> sqlite3.Connection:
@@ -42,7 +44,7 @@ def unwrap(given: Any) -> sqlite3.Connection:
         if hasattr(found, "exec_driver_sql"):
             if not found.in_transaction():
                 found.begin()  # otherwise its commit() does nothing, and the jobs are lost
-            keep_open(found)
+            _keep_open(found)
             found = found.connection.dbapi_connection
     if not isinstance(getattr(found, "in_transaction", None), bool):
         raise UsageError(
@@ -51,6 +53,35 @@ def unwrap(given: Any) -> sqlite3.Connection:
         )
     connection: sqlite3.Connection = found
     return connection
+
+
+def _keep_open(connection: Any) -> None:
+    """Make the transaction of a SQLAlchemy connection outlast its present savepoints.
+
+    By default, `sqlite3` sends BEGIN only before a write. A savepoint that comes earlier is the transaction itself,
+    and its RELEASE commits. A second savepoint of the same name takes that RELEASE, so the first one stays open until
+    the session commits or rolls back. After a BEGIN, this changes nothing.
+    """
+    if (savepoint := connection.get_nested_transaction()) is None:
+        return
+    driver = connection.connection.dbapi_connection
+    if getattr(driver, "isolation_level", None) is None or getattr(driver, "autocommit", None) is True:
+        return  # the program sends BEGIN itself, or expects RELEASE to commit
+    transaction = weakref.ref(connection.get_transaction())
+    if connection.info.get(_KEPT, (None,))[0] == transaction:
+        return
+    from sqlalchemy import event  # noqa: PLC0415 -- not a dependency, but the caller has imported it
+
+    while savepoint._previous_nested is not None:  # noqa: SLF001 -- no public name leads to the outermost one
+        savepoint = savepoint._previous_nested  # noqa: SLF001
+    connection.info[_KEPT] = transaction, savepoint._savepoint  # noqa: SLF001
+    if not event.contains(connection, "release_savepoint", _before_release):
+        event.listen(connection, "release_savepoint", _before_release)
+
+
+def _before_release(connection: Any, name: str, _: object) -> None:
+    if connection.info.get(_KEPT) == (weakref.ref(connection.get_transaction()), name):
+        connection.connection.dbapi_connection.execute(f'SAVEPOINT "{name}"')
 
 
 @contextmanager

@@ -19,7 +19,7 @@ from pathlib import Path
 import msgspec
 
 from dibs.brokers.sql.workers import Worker, read_all, receipts_of
-from dibs.brokers.sqlite.consumer.recovery import HELD, Liveness, examine, lock_path
+from dibs.brokers.sqlite.liveness import HELD, Liveness, examine, lock_path
 from dibs.brokers.sqlite.storage import migration
 from dibs.brokers.sqlite.storage.errors import is_corrupt, translate
 from dibs.brokers.sqlite.storage.filesystem import check_mount, check_synced, explain_read_only, is_shared

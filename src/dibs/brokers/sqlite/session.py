@@ -14,7 +14,7 @@ import msgspec
 from dibs.brokers.sql.changes import Changes
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.workers import Worker
-from dibs.brokers.sqlite.consumer.recovery import Liveness, examine, snapshot_path
+from dibs.brokers.sqlite.liveness import Liveness, examine, snapshot_path
 from dibs.brokers.sqlite.notifier import CANCELS, IdleWorkers, fifo_path
 from dibs.brokers.sqlite.results import Waiters
 from dibs.brokers.sqlite.storage import deadlocks, errors, space

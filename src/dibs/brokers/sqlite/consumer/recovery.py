@@ -1,9 +1,8 @@
-"""Tells from file locks which workers are alive, and recovers the jobs of dead ones.
+"""Registers a worker, watches the other workers, and recovers the jobs of dead ones. See `liveness.py`.
 
-A worker has a row and a lock file. The file is locked before the row is visible. The kernel releases the lock when
-the worker and all its executors have ended. A worker holds a dead worker's lock during the recovery, so two never
-recover the same one. A lock file that is missing, replaced or another user's proves nothing: such a worker is
-reported and keeps its jobs. If it is alive, it creates the file again.
+A worker holds a dead worker's lock during the recovery, so two never recover the same one. A lock file that is
+missing, replaced or another user's proves nothing: such a worker is reported and keeps its jobs. If it is alive, it
+creates the file again.
 """
 # ruff: noqa: S608 -- built from constants
 
@@ -13,17 +12,16 @@ import logging
 import os
 import sqlite3
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager, suppress
-from enum import Enum
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from dibs.brokers.sql import workers
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.transitions import Departure, Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, Worker, receipts_of
-from dibs.brokers.sqlite import restores
 from dibs.brokers.sqlite.consumer.peer_monitor import PeerMonitor
+from dibs.brokers.sqlite.liveness import HELD, Liveness, examine, lock_path, snapshot_path
 from dibs.brokers.sqlite.notifier import MEMBERS, IdleWorkers, fifo_path
 from dibs.brokers.sqlite.storage.permissions import make_directory, make_file
 from dibs.brokers.sqlite.storage.space import shrinking
@@ -34,7 +32,7 @@ from dibs.errors import BrokerBusy, BrokerError, StoreGone
 from dibs.model.message import now_ms
 from dibs.system.fifos import REPORTS_DEATHS, poke
 from dibs.system.identity import boot_id
-from dibs.system.locks import take_presence, unlock
+from dibs.system.locks import take_presence
 from dibs.text.commands import shell
 
 _LOG = logging.getLogger("dibs.sqlite")
@@ -51,17 +49,12 @@ _NEIGHBOURS = 2
 _SET_LOCK = "UPDATE dibs_workers SET lock = ? WHERE id = ?"
 _IS_LISTED = "SELECT 1 FROM dibs_workers WHERE id = ? AND started = ?"
 _DECLARE_DEAD = "UPDATE dibs_workers SET boot = 'over' WHERE id = {}"
-# Served by dibs_running: one worker's receipts are a range.
-HELD = f"SELECT count(*) FROM dibs_jobs WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?"
-
-
-class Liveness(Enum):
-    """What is known about a worker."""
-
-    ALIVE = "alive"
-    DEAD = "dead"
-    #: Its lock file is missing, replaced or unreadable.
-    UNKNOWN = "unknown"
+# Served by dibs_running. Receipts below the first worker's belong to `dibs move`.
+_UNREGISTERED = f"""
+SELECT DISTINCT receipt >> ?1 FROM dibs_jobs
+WHERE state = {RUNNING} AND receipt >= 1 << ?1 AND receipt >> ?1 NOT IN (SELECT id FROM dibs_workers)
+"""
+_RUNNING = f"SELECT seq, receipt FROM dibs_jobs WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?"
 
 
 class Membership:
@@ -122,12 +115,16 @@ class Membership:
         return news.has_cancels or is_time
 
     def requeue_strays(self, held: Collection[tuple[int, int]]) -> None:
-        """Requeue the running jobs that no worker holds, as after a restore. `held` has this worker's receipts."""
+        """Requeue the running jobs that no worker holds, as after a restore. `held` has this worker's receipts.
+
+        SQLite's online restore replaces all rows while the files stay the same. It can remove the row of a live
+        worker, and bring back jobs as running that have ended since the backup.
+        """
         with self._store.read():
-            strays = restores.find_running(self._connection, *receipts_of(self.id)).difference(held)
-            for worker in restores.find_unregistered(self._connection, CLAIM_BITS):
+            strays = set(self._connection.execute(_RUNNING, receipts_of(self.id))).difference(held)
+            for (worker,) in self._connection.execute(_UNREGISTERED, (CLAIM_BITS,)).fetchall():
                 if not _is_locked(lock_path(self._store.directory, worker)):
-                    strays |= restores.find_running(self._connection, *receipts_of(worker))
+                    strays.update(self._connection.execute(_RUNNING, receipts_of(worker)))
         if not strays:
             return
         with transaction(self._session, size=len(strays) * 256) as changing:
@@ -172,7 +169,10 @@ class Membership:
         self._store.check(self._connection)
         with self._store.read():
             if self._connection.execute(_IS_LISTED, (self.id, self._started)).fetchone() is None:
-                raise restores.restored(self._store.path)  # no other worker would notice this one's death
+                raise StoreGone(  # no other worker would notice this one's death
+                    f"{self._store.path} no longer lists this worker. This happens when a backup is restored into a "
+                    "database that is in use. Restart the worker."
+                )
         if not self._has_lock_file():
             self._renew_lock()
         others = self._others()
@@ -287,43 +287,6 @@ class Membership:
         """Tell the workers before `worker` in the ring that their neighbours have changed."""
         for before in _neighbours(worker, self._others()[::-1], is_backwards=True):
             poke(fifo_path(self._store.directory, before), MEMBERS)
-
-
-@contextmanager
-def examine(directory: Path, worker: Worker) -> Iterator[Liveness]:
-    """Find out whether a worker is alive. If it is dead, its lock is held until the end of the block.
-
-    If the lock file proves nothing, the boot id may: no worker survives a restart of the machine, and two machines
-    cannot share a WAL.
-    """
-    is_earlier = bool(worker.boot) and bool(boot_id()) and worker.boot != boot_id()
-    unproven = Liveness.DEAD if is_earlier else Liveness.UNKNOWN
-    try:
-        descriptor = take_presence(lock_path(directory, worker.id))
-    except OSError:  # missing; another user's
-        yield unproven
-        return
-    if descriptor is None:
-        yield Liveness.ALIVE
-        return
-    try:
-        # Only the inode counts, because a remounted volume may have another device number. A live worker has the
-        # file open, so no other file can have its inode.
-        is_same = worker.lock.rpartition(":")[2] == str(os.fstat(descriptor).st_ino)
-        yield Liveness.DEAD if is_same else unproven
-    finally:
-        unlock(descriptor)
-        os.close(descriptor)
-
-
-def lock_path(directory: Path, worker: int) -> Path:
-    """Return the path of a worker's lock file."""
-    return directory / f"{worker}.lock"
-
-
-def snapshot_path(directory: Path, worker: int) -> Path:
-    """Return the path of a worker's status file."""
-    return directory / f"{worker}.json"
 
 
 def _lock(path: Path) -> int | None:
