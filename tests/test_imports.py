@@ -1,4 +1,4 @@
-"""What a worker's processes import: each module that one of them never uses is memory that every worker pays for."""
+"""What producers and workers import. A module that a process never uses costs it time and memory."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import pytest
 
 #: Takes megabytes, and nothing of a worker that runs plain functions and serves no metrics needs it.
 LARGE = {"asyncio", "http.server", "email", "html", "ssl", "multiprocessing"}
+NOT_FOR_PRODUCERS = {"consumer", "transitions", "gate", "reconciling", "admin", "move_contract", "diagnostics"}
 DRIVERS = {"sqlite3", "pika", "dibs.brokers.sqlite", "dibs.brokers.rabbitmq.amqp"}
 
 
@@ -17,6 +18,23 @@ def _modules_after(code: str) -> set[str]:
         [sys.executable, "-c", f"{code}\nimport sys; print(*sys.modules)"], capture_output=True, text=True, check=True
     )
     return set(ran.stdout.split())
+
+
+@pytest.mark.parametrize(
+    "enqueue",
+    [
+        "task.enqueue()",
+        "app.enqueue_many([task.prepare(), task.prepare()])",
+        "app.enqueue_in(sqlite3.connect(path), [task.prepare()])",
+    ],
+)
+def test_a_producer_of_plain_jobs_loads_nothing_of_workers_or_operators(tmp_path, enqueue):
+    made = f"path = {str(tmp_path / 'jobs.db')!r}; open(path, 'w'); app = dibs.Dibs('sqlite:///' + path)"
+    modules = _modules_after(f"import dibs, sqlite3\n{made}\n@app.task(name='t')\ndef task(): ...\n{enqueue}")
+
+    ours = [name for name in modules if name.startswith("dibs.")]
+    assert [name for name in ours if NOT_FOR_PRODUCERS.intersection(name.split("."))] == []
+    assert len(ours) <= 165
 
 
 @pytest.mark.parametrize("url", ["sqlite:///jobs.db", "amqp://guest:guest@localhost/%2F?heartbeat=5", "memory://"])

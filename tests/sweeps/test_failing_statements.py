@@ -217,7 +217,7 @@ def find_failures(make_world, points):
 def caller_dies(monkeypatch):
     """A flow of five jobs is cancelled in batches, and the caller runs none of them."""
     monkeypatch.setattr(cancel_backlog, "BATCH", 1)
-    monkeypatch.setattr("dibs.brokers.sql.broker.complete_cancels", lambda *_: None)
+    monkeypatch.setattr("dibs.brokers.sql.admin.admin.complete_cancels", lambda *_: None)
 
 
 @pytest.mark.parametrize("broker", ["sqlite", "postgres", "rabbitmq"])

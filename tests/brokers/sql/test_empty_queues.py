@@ -8,7 +8,7 @@ import pytest
 
 from dibs.brokers.contract import DrainCheck, Queue
 from dibs.brokers.postgres.consumer import depths
-from dibs.brokers.sql.broker import SqlBroker
+from dibs.brokers.sql.admin.admin import SqlAdmin
 from dibs.brokers.sql.consumer import pruner
 from dibs.brokers.sqlite.consumer.depths import Depths
 from dibs.brokers.tables.ledger import errors, history
@@ -105,9 +105,9 @@ def test_empty_queues_add_no_work(broker, act, monkeypatch):
 @pytest.mark.parametrize("words", ["list", "list --reason crashed", "replay --all --yes"])
 def test_commands_on_dead_letters_open_only_the_queues_that_have_any(world, broker, words, monkeypatch):
     add_empty_queues(broker)
-    opened, check = set(), SqlBroker._check
+    opened, check = set(), SqlAdmin._check
     letter_groups = type(broker.ledger).letter_groups
-    monkeypatch.setattr(SqlBroker, "_check", lambda *given: opened.add(given[1]) or check(*given))
+    monkeypatch.setattr(SqlAdmin, "_check", lambda *given: opened.add(given[1]) or check(*given))
     monkeypatch.setattr(
         type(broker.ledger), "letter_groups", lambda *given: opened.add(given[1]) or letter_groups(*given)
     )

@@ -5,9 +5,10 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs, Done
-from dibs.brokers.sql import broker, transitions
-from dibs.brokers.sql.admin import dead_letters
+from dibs.brokers.sql import transitions
+from dibs.brokers.sql.admin import admin, dead_letters
 from dibs.brokers.sql.flows import cancel_backlog, canceller
+from dibs.model.selection import EVERY
 from tests.conformance.flowing import Mill
 from tests.conftest import make_world
 from tests.support.flow_tables import count_rows
@@ -52,7 +53,7 @@ def purge(mill, job):
 def drop(mill, job):
     mill.broken = {1}
     mill.drain("dead", job)
-    assert mill.app.broker.drop("default", broker.EVERY) == 1
+    assert mill.app.broker.drop("default", EVERY) == 1
 
 
 @pytest.mark.parametrize("shape", [wide, deep])
@@ -71,7 +72,7 @@ def test_no_transaction_cancels_a_whole_large_flow(mill, changes, shape, command
 
 @pytest.mark.everyday
 def test_a_worker_completes_the_cancel_of_a_caller_that_has_died(mill, monkeypatch):
-    monkeypatch.setattr(broker, "complete_cancels", lambda *_: None)
+    monkeypatch.setattr(admin, "complete_cancels", lambda *_: None)
     cleanups = [mill.finish.prepare([mill.number.prepare(1).ended]) for _ in range(SIZE)]
     job = mill.number.using(after=cleanups).enqueue(2)
     job.cancel()
@@ -90,7 +91,7 @@ def test_a_worker_takes_over_when_the_caller_has_made_no_progress_for_a_while(mi
             with engine.session() as session:
                 dying.step(session)
 
-    monkeypatch.setattr(broker, "complete_cancels", die_halfway)
+    monkeypatch.setattr(admin, "complete_cancels", die_halfway)
     monkeypatch.setattr(cancel_backlog, "LEASE_MS", 3_600_000)
     job = mill.total.enqueue([mill.part(1).output for _ in range(SIZE)])
     job.cancel()

@@ -290,7 +290,7 @@ def test_the_end_is_noticed_though_its_hint_was_lost(world: SqliteWorld, monkeyp
     consumer = broker.consume(["a"], limit=1)
     (held,) = receive(consumer, 1)
     future = broker.ledger.watch(held.message.id, is_ours=True)
-    monkeypatch.setattr(results.Waiters, "wake", lambda *_: None)
+    monkeypatch.setattr(notifier.Waiters, "wake", lambda *_: None)
 
     consumer.settle([(held, Done(b"42", run=a_run()))])
 

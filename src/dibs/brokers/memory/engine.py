@@ -26,6 +26,7 @@ from dibs.brokers.tables import pruning
 from dibs.brokers.tables.connection import Connection
 from dibs.errors import BadOption, DibsError, StoreUnusable
 from dibs.ledger.job_info import Ending
+from dibs.model.diagnostics import Diagnostics
 from dibs.model.message import now_ms
 
 _CAPABILITIES = replace(CAPABILITIES, server="memory", is_shared=False, body_bytes=512 * 1024 * 1024)
@@ -103,6 +104,9 @@ class MemoryEngine(Engine):
         """See `Engine.watch`. Each app has its own database, so there is no prefix."""
         with self.session():
             return self.notifier.watch(job_id, is_ours=is_ours)
+
+    def examine(self, *, is_deep: bool) -> Diagnostics:  # noqa: ARG002
+        return Diagnostics(location=self.location, server=self.capabilities.server)
 
     def close(self) -> None:
         """Do nothing: the jobs and the consumers stay."""

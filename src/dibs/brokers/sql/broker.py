@@ -1,14 +1,14 @@
-"""The SQL broker: the queues of one database. `dibs.brokers.contract.Broker` states the contract."""
+"""The SQL broker: the queues of one database. `dibs.brokers.contract.Broker` states the contract.
+
+It declares queues and enqueues by itself. `consumer/` has the worker's half, and `admin/` the operator's.
+"""
 
 from __future__ import annotations
 
 import json
-from bisect import insort
 from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Literal
-
-from msgspec.structs import replace
 
 from dibs.brokers.contract import (
     CancelAnswer,
@@ -20,43 +20,30 @@ from dibs.brokers.contract import (
     QueueInfo,
     ignore_batch,
 )
-from dibs.brokers.sql import cancel_requests, queue_list
-from dibs.brokers.sql.admin import counts
-from dibs.brokers.sql.admin.dead_letters import BATCH, DeadLetters, write_batch
-from dibs.brokers.sql.admin.moving import SqlSink, SqlSource
-from dibs.brokers.sql.admin.purging import purge
+from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.app_scope import CLAIM, Ownership
-from dibs.brokers.sql.engine import Engine, Session
-from dibs.brokers.sql.failover import at_most_once, repeatable
-from dibs.brokers.sql.flows.canceller import complete_cancels
-from dibs.brokers.sql.gate import merges
-from dibs.brokers.sql.gate.report import SqlGate
-from dibs.brokers.sql.ledger.ledger import SqlLedger
-from dibs.brokers.sql.pauses import pause_table
-from dibs.brokers.sql.pauses.paused_jobs import set_pause
+from dibs.brokers.sql.engine import Engine
+from dibs.brokers.sql.failover import repeatable
 from dibs.brokers.sql.rows import NewJobs
-from dibs.brokers.sql.schedules.store import SqlSchedules
-from dibs.brokers.sql.transitions import transaction
-from dibs.brokers.tables import queries
-from dibs.errors import BrokerError, UnknownQueue
-from dibs.model.diagnostics import Diagnostics
 from dibs.model.message import Message
 from dibs.model.names import is_family
-from dibs.model.pauses import PausedTask
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cause, DeadLetter
-from dibs.text.commands import command
-from dibs.text.spelling import nearest
+from dibs.process.lazy_property import LazyProperty
 
 if TYPE_CHECKING:
+    from dibs.brokers.sql.admin.admin import SqlAdmin
+    from dibs.brokers.sql.admin.moving import SqlSink, SqlSource
     from dibs.brokers.sql.flows.report import SqlFlows
+    from dibs.brokers.sql.gate.report import SqlGate
+    from dibs.brokers.sql.ledger.ledger import SqlLedger
+    from dibs.brokers.sql.schedules.store import SqlSchedules
     from dibs.ledger.audit import AuditRecord
+    from dibs.model.diagnostics import Diagnostics
+    from dibs.model.pauses import PausedTask
 
 # Served by the primary key.
-_EXISTS = "SELECT 1 FROM dibs_queues WHERE name = ?"
 _EXISTING = "SELECT name FROM dibs_queues WHERE name IN (SELECT value FROM json_each(?))"
-_PAUSE = "INSERT INTO dibs_queues (name, paused) VALUES (?, 1) ON CONFLICT (name) DO UPDATE SET paused = 1"
-_RESUME = "UPDATE dibs_queues SET paused = 0 WHERE name = ? AND paused = 1"
 
 
 class SqlBroker:
@@ -73,7 +60,6 @@ class SqlBroker:
         self._body_bytes = engine.capabilities.body_bytes
         self._prefix = f"{namespace}." if namespace else ""
         self._ownership = Ownership(self._prefix, own_queues)
-        self._ledger = SqlLedger(engine, self._ownership)
         #: The queues that `declare` could not store, as inside the application's transaction. They count as empty.
         self._unstored: frozenset[str] = frozenset()
 
@@ -107,8 +93,8 @@ class SqlBroker:
                 session.refuse_deadlock(is_thorough=True)
                 if not session.may_add_queues():
                     return
-                with transaction(session) as changing:
-                    changing.add_queues(missing)
+                with session.write():
+                    queue_list.add(session.connection, missing)
                     session.connection.executemany(CLAIM, claims)
         self._unstored = self._unstored.difference(names)
 
@@ -130,20 +116,22 @@ class SqlBroker:
         stored = [self._prefix + name for name in dict.fromkeys(queues)]
         return self._engine.consume(stored, prefix=self._prefix)
 
-    @repeatable
+    @property
+    def ledger(self) -> SqlLedger:
+        """The record of jobs, which is in the same tables."""
+        return self._ledger
+
     def queues(self, names: Collection[str] = (), *, only: bool = False) -> list[QueueInfo]:
-        """Return the app's queues and the existing ones among `names`, by name. See `Broker.queues`."""
-        with self._engine.session() as session, session.read():
-            session.check()  # a program that only reads would otherwise keep using a removed database
-            if only:
-                return counts.queues(session, prefix=self._prefix, only=[self._prefix + name for name in names])
-            queue_list.complete(session)
-            hidden = self._ownership.foreign_queues(session.connection, names)
-            found = counts.queues(session, prefix=self._prefix)
-        for name in self._unstored.difference(info.name for info in found):
-            empty = QueueInfo(name=name, ready=0, running=0, delayed=0, dead=0, pending=0, consumers=0)
-            insort(found, empty, key=lambda info: info.name)
-        return [info for info in found if self._prefix + info.name not in hidden]
+        return self._admin().queues(names, only=only)
+
+    def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:
+        return self._admin().cancel(ids)
+
+    def retry(self, ids: Sequence[str]) -> list[str]:
+        return self._admin().retry(ids)
+
+    def purge(self, queue: str, *, state: PurgeState | Literal["all"], before: int | None = None) -> int:
+        return self._admin().purge(queue, state=state, before=before)
 
     def dead(
         self, queue: str, selection: Selection = EVERY, *, limit: int, after: str | None = None
@@ -155,101 +143,45 @@ class SqlBroker:
         self, queue: str, selection: Selection = EVERY, *, after: str | None = None
     ) -> Generator[DeadLetter]:
         """Yield dead letters of `queue`, oldest first."""
-        yield from self._dead_letters(queue).each(selection, after=after)
+        yield from self._admin().dead_letters(queue).each(selection, after=after)
 
     def dead_causes(self, queue: str, selection: Selection = EVERY) -> Generator[Cause]:
-        yield from self._dead_letters(queue).causes(selection)
+        yield from self._admin().dead_letters(queue).causes(selection)
 
     def replay(self, queue: str, selection: Selection = EVERY, *, starts: Iterator[int] | None = None) -> int:
         """Put dead letters back into `queue`, with the same id and attempt 1."""
-        return self._dead_letters(queue).replay(selection, starts)
+        return self._admin().dead_letters(queue).replay(selection, starts)
 
     def drop(self, queue: str, selection: Selection, *, on_batch: Callable[[int], None] = ignore_batch) -> int:
         """Delete dead letters."""
-        return self._dead_letters(queue).drop(selection, on_batch)
+        return self._admin().dead_letters(queue).drop(selection, on_batch)
 
     def claim_dead_scan(self, queue: str, rest: float) -> bool:
         """Always True: the index is ordered by the time of death, so a drop by age reads no younger letter."""
         del queue, rest
         return True
 
-    def purge(self, queue: str, *, state: PurgeState | Literal["all"], before: int | None = None) -> int:
-        """Delete the messages of `queue` in that state, in batches. See `Broker.purge`."""
-        return purge(self._engine, self._check(queue), state, before=before, prefix=self._prefix)
-
-    @repeatable
     def pause(self, queue: str) -> None:
-        with self._engine.session() as session, session.write():
-            session.connection.execute(_PAUSE, (self._prefix + queue,))
+        self._admin().pause(queue)
 
-    @repeatable
     def resume(self, queue: str) -> None:
-        with self._engine.session() as session, transaction(session) as changing:
-            session.connection.execute(_RESUME, (self._prefix + queue,))
-            changing.wake([self._prefix + queue])
+        self._admin().resume(queue)
 
     def pause_task(self, pause: PausedTask) -> None:
-        set_pause(self._engine, self._ownership, pause.task, pause)
+        self._admin().pause_task(pause)
 
     def resume_task(self, task: str) -> None:
-        set_pause(self._engine, self._ownership, task, None)
+        self._admin().resume_task(task)
 
-    @repeatable
     def paused_tasks(self) -> list[PausedTask]:
-        with self._engine.session() as session, session.read():
-            return list(pause_table.read(session.connection, self._prefix, session.jobs.skew).values())
+        return self._admin().paused_tasks()
 
-    @at_most_once
-    def retry(self, ids: Sequence[str]) -> list[str]:
-        if not ids:
-            return []
-        with self._engine.session() as session, transaction(session, self._prefix, size=len(ids) * 256) as changing:
-            return changing.retry(ids)
-
-    def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:
-        """Cancel waiting jobs at once, and ask the workers to cancel running ones. See `Broker.cancel`."""
-        answers: dict[str, CancelAnswer] = dict.fromkeys(ids, "unknown")
-        left = list(answers)
-        backlogs: set[str] = set()
-        marked: dict[str, str] = {}
-
-        def request(session: Session, most: int) -> int:
-            with transaction(session, self._prefix, size=most * 512) as changing:
-                jobs = self._ownership.own_jobs(session.connection, merges.resolve(session.connection, left[:most]))
-                answered = changing.cancel(jobs)
-            answers.update(answered)
-            backlogs.update(changing.changes.cancel_backlogs)
-            marked.update({given: job_id for given, job_id in jobs.items() if job_id in changing.changes.marked})
-            return most
-
-        most = BATCH
-        while left:
-            self._complete_queues()  # it would not find a queue by its cancelled jobs
-            most = write_batch(self._engine, request, min(2 * most, BATCH, len(left)))
-            del left[:most]
-        complete_cancels(self._engine, backlogs)
-        if marked:
-            pending = self._find_pending(marked.values())
-            answers.update({given: "requested" for given, job_id in marked.items() if job_id in pending})
-        return answers
-
-    @at_most_once
     def record_action(self, record: AuditRecord) -> None:
-        from dibs.brokers.tables.ledger import audit  # noqa: PLC0415 -- only operators need it
-
-        with self._engine.session() as session, session.write():
-            prefix = self._ownership.prefix_of(session.connection, record.targets)
-            audit.store(session.connection, [record], prefix=prefix)
-
-    @property
-    def ledger(self) -> SqlLedger:
-        """The record of jobs, which is in the same tables."""
-        return self._ledger
+        self._admin().record_action(record)
 
     @property
     def gate(self) -> SqlGate:
-        """The unique and limited jobs."""
-        return SqlGate(self._engine, self._ownership)
+        return self._admin().gate
 
     @property
     def flows(self) -> SqlFlows:
@@ -260,63 +192,32 @@ class SqlBroker:
 
     @property
     def schedules(self) -> SqlSchedules:
-        """The stored schedules."""
-        return SqlSchedules(self._engine, prefix=self._prefix)
+        return self._admin().schedules
 
     def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Diagnostics:
-        from dibs.brokers.sql.reconciling import passes  # noqa: PLC0415 -- producers do not need it
-
         del queues  # a database can list its queues
-        diagnostics = self._engine.examine(is_deep=is_deep)
-        if not diagnostics.has_workers:
-            return diagnostics
-        try:
-            with self._engine.session() as session, session.read():
-                return replace(diagnostics, unreconciled=passes.report(session, self._prefix))
-        except BrokerError as error:
-            return replace(
-                diagnostics, not_asked=[*diagnostics.not_asked, f"whether waiting jobs follow the code: {error}"]
-            )
+        return self._admin().examine(is_deep=is_deep)
 
     def check_storage(self) -> None:
         self._engine.check_storage()
 
     def source(self) -> SqlSource:
-        """Return this broker as the source of a move."""
-        return SqlSource(self._engine, self.queues, prefix=self._prefix)
+        return self._admin().source()
 
     def sink(self) -> SqlSink:
-        """Return this broker as the target of a move."""
-        return SqlSink(self._engine, prefix=self._prefix)
+        return self._admin().sink()
 
     def close(self) -> None:
         """Close the consumers and the connections. The next call connects again. Safe to call twice."""
         self._engine.close()
 
-    @repeatable
-    def _complete_queues(self) -> None:
-        with self._engine.session() as session:
-            queue_list.complete(session)
+    @LazyProperty
+    def _ledger(self) -> SqlLedger:
+        from dibs.brokers.sql.ledger.ledger import SqlLedger  # noqa: PLC0415 -- many producers await no result
 
-    @repeatable
-    def _find_pending(self, ids: Collection[str]) -> Collection[str]:
-        with self._engine.session() as session, session.read():
-            return cancel_requests.find_pending(session.connection, ids)
+        return SqlLedger(self._engine, self._ownership)
 
-    def _dead_letters(self, queue: str) -> DeadLetters:
-        self._check(queue)
-        return DeadLetters(self._engine, queue, prefix=self._prefix)
+    def _admin(self) -> SqlAdmin:
+        from dibs.brokers.sql.admin.admin import SqlAdmin  # noqa: PLC0415 -- producers do not need it
 
-    @repeatable
-    def _check(self, queue: str) -> str:
-        """Return the queue's stored name, or raise `UnknownQueue`."""
-        with self._engine.session() as session, session.read():
-            stored, connection = self._prefix + queue, session.connection
-            is_listed = queue in self._unstored or connection.execute(_EXISTS, (stored,)).fetchone() is not None
-            if not is_listed and stored not in queue_list.complete(session):
-                hidden = self._ownership.foreign_queues(connection)
-                names = queries.queues(connection, prefix=self._prefix, hidden=hidden)
-                close = " or ".join(map(repr, nearest(queue, names)))
-                advice = f"Did you mean {close}?" if close else f"List the queues with: {command('queues')}"
-                raise UnknownQueue(f"There is no queue {queue!r} in {self.location}. {advice}")
-        return stored
+        return SqlAdmin(self._engine, self._ownership, lambda: self._unstored)

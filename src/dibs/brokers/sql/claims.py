@@ -15,7 +15,7 @@ from msgspec.structs import astuple, replace
 from dibs.brokers import batches
 from dibs.brokers.batches import Columns, Group, join
 from dibs.brokers.sql.rows import ClaimedRow, read_object
-from dibs.brokers.tables.queries import LAST_MS, read_time
+from dibs.brokers.tables.schema import LAST_MS, read_time
 from dibs.brokers.tables.states import PENDING, STALLED
 from dibs.ledger.job_info import BODY_BYTES
 from dibs.model.headers import CHECKPOINT, FLOW, SCHEDULE, SNOOZES, STARTED

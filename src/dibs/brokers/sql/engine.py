@@ -11,21 +11,23 @@ from abc import abstractmethod
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext
-from typing import Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from dibs.brokers.contract import Capabilities, Consumer
-from dibs.brokers.sql.changes import Changes
-from dibs.brokers.sql.job_table import Exchange, JobTable
 from dibs.brokers.sql.rows import MAX_BODY_BYTES, NewJobs
-from dibs.brokers.sql.settlement import Receipt, Settled
-from dibs.brokers.sql.workers import Worker
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.ledger.history import Begun
 from dibs.errors import BrokerError
 from dibs.ledger.job_info import Ending
 from dibs.ledger.snapshot import WorkerInfo
-from dibs.model.diagnostics import Diagnostics
 from dibs.model.message import Delivery, now_ms
+
+if TYPE_CHECKING:
+    from dibs.brokers.sql.changes import Changes
+    from dibs.brokers.sql.job_table import Exchange, JobTable
+    from dibs.brokers.sql.settlement import Receipt, Settled
+    from dibs.brokers.sql.workers import Worker
+    from dibs.brokers.tables.ledger.history import Begun
+    from dibs.model.diagnostics import Diagnostics
 
 _T = TypeVar("_T")
 
@@ -84,6 +86,10 @@ class Engine(Protocol):
         """Return a future of a job's end, as `queries.outcomes` reports it. See `Ledger.watch`."""
 
     @abstractmethod
+    def examine(self, *, is_deep: bool) -> Diagnostics:
+        """Describe the database for `dibs doctor`. Changes nothing."""
+
+    @abstractmethod
     def close(self) -> None:
         """Close all sessions. Safe to call twice."""
 
@@ -97,9 +103,6 @@ class Engine(Protocol):
 
     def check_storage(self) -> None:
         return
-
-    def examine(self, *, is_deep: bool) -> Diagnostics:  # noqa: ARG002
-        return Diagnostics(location=self.location, server=self.capabilities.server)
 
     def identify(self) -> str:
         """Return a text that identifies the database, however its URL is spelled. Creates nothing."""

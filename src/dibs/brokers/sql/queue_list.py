@@ -1,4 +1,4 @@
-"""Adds the queues that have jobs to `dibs_queues`, before a reader relies on that list.
+"""The list of queues, `dibs_queues`. A reader completes it with the queues that have jobs before it relies on it.
 
 An application's transaction on PostgreSQL adds no row there, because other transactions would wait for it. A clean-up
 can also empty the table while producers remember its rows. A worker adds its own queues when it starts.
@@ -7,20 +7,26 @@ A session that may not write adds them to each of its queries instead.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 from dibs.brokers.sql.engine import Engine, Session
-from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.tables import occupied
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import DEAD, DELAYED, READY
 
+_ADD = "INSERT INTO dibs_queues (name) VALUES (?) ON CONFLICT DO NOTHING"
 # Served by the index of each state, with one lookup for each queue that has such jobs.
 UNLISTED = f"""
 SELECT name FROM ({occupied.queues_with(READY, DELAYED, DEAD)}) AS used
 WHERE (SELECT 1 FROM dibs_queues AS listed WHERE listed.name = used.name) IS NULL
 """  # noqa: S608 -- of constants
+
+
+def add(connection: Connection, queues: Iterable[str]) -> None:
+    """Create the missing queues, in the caller's write transaction."""
+    if names := [(name,) for name in sorted(queues)]:  # concurrent writers must agree on an order
+        connection.executemany(_ADD, names)
 
 
 def complete(session: Session) -> list[str]:
@@ -31,8 +37,8 @@ def complete(session: Session) -> list[str]:
         session.include_unlisted_queues()
     elif names:
         session.refuse_deadlock(is_thorough=True)
-        with transaction(session) as changing:
-            changing.add_queues(names)
+        with session.write():
+            add(session.connection, names)
     return names
 
 

@@ -14,8 +14,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import astuple, replace
 
-from dibs.brokers.tables.queries import BODY, LAST_MS, read_time
-from dibs.brokers.tables.schema import select_list
+from dibs.brokers.tables.schema import BODY, LAST_MS, read_time, select_list
 from dibs.brokers.tables.states import DEAD, DELAYED, PENDING, READY, STALLED
 from dibs.errors import JobExists, MessageTooLarge
 from dibs.ledger.job_info import BODY_BYTES

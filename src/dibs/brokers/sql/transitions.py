@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from dibs.brokers import rates
 from dibs.brokers.batches import ungrouped
 from dibs.brokers.contract import CancelAnswer, PurgeState
-from dibs.brokers.sql import cancel_requests, claims, end_events, rows, snoozes, workers
+from dibs.brokers.sql import cancel_requests, claims, end_events, queue_list, rows, snoozes, workers
 from dibs.brokers.sql.changes import ALL, Changes, EndStatus, JobEnded
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.gate import merges, ordering, parking
@@ -50,8 +50,6 @@ from dibs.outcome import DeadLetter, Done, FannedOut, Released, RetryIn
 
 if TYPE_CHECKING:
     from dibs.brokers.sql.flows.transitions import FlowTransitions
-
-_ADD_QUEUE = "INSERT INTO dibs_queues (name) VALUES (?) ON CONFLICT DO NOTHING"
 
 
 class Recorded(msgspec.Struct, frozen=True):
@@ -106,8 +104,7 @@ class Transaction:
 
     def add_queues(self, queues: Iterable[str]) -> None:
         """Create the missing queues."""
-        if names := [(name,) for name in sorted(queues)]:  # concurrent writers must agree on an order
-            self._connection.executemany(_ADD_QUEUE, names)
+        queue_list.add(self._connection, queues)
 
     def enqueue(self, sends: Sequence[rows.NewJobs]) -> None:
         """Insert the jobs of these sends in order, and set each one's `merged`. Their queues must exist.

@@ -13,14 +13,13 @@ from contextlib import closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any, NoReturn
 
+from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.rows import NewJobs
-from dibs.brokers.sql.transitions import Transaction
-from dibs.brokers.sqlite.group_commit import outcome_of
+from dibs.brokers.sqlite.enqueueing import choose_insert, insert_each, outcome_of
 from dibs.brokers.sqlite.storage.deadlocks import file_of
 from dibs.brokers.sqlite.storage.errors import Busy, translated
 from dibs.brokers.sqlite.storage.store import busy_text, check_known, check_owner, open_connection
 from dibs.brokers.sqlite.storage.transactions import begin
-from dibs.brokers.sqlite.tables.job_table import JOBS
 from dibs.brokers.tables import schema
 from dibs.errors import BadOption, BrokerBusy, DibsError, StoreUnusable, UsageError
 from dibs.process.lending import Lent
@@ -107,6 +106,7 @@ def store_in(connection: sqlite3.Connection, jobs: NewJobs, path: Path, *, may_s
     """Insert jobs in the connection's transaction. See `SqliteEngine.send_in`."""
     cursor = connection.cursor()
     cursor.row_factory = None  # the caller's may make anything of a row
+    insert = choose_insert(cursor, [jobs])
     with translated(path):
         _check_file(connection, path)
         if sqlite3.sqlite_version_info < _SAFE_CHECKPOINTS:
@@ -120,10 +120,9 @@ def store_in(connection: sqlite3.Connection, jobs: NewJobs, path: Path, *, may_s
             check_known(cursor, path)
             if jobs.rows:  # plain jobs need none of the additions
                 schema.extend(cursor)
-            changing = Transaction(cursor, JOBS)  # the commit is the caller's, so no worker is woken
-            with _all_or_nothing(cursor):
-                changing.add_queues(jobs.queues)
-                error = changing.enqueue_or_refuse(jobs, str(path))
+            with _all_or_nothing(cursor):  # the commit is the caller's, so no worker is woken
+                queue_list.add(cursor, jobs.queues)
+                (error,) = insert_each(cursor, insert, [jobs], path)
             if error is not None:
                 raise error
         except (DibsError, sqlite3.Error):

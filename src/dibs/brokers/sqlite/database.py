@@ -8,11 +8,10 @@ import sqlite3
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
+from typing import TYPE_CHECKING
 
-from dibs.brokers.sqlite.consumer.worker_session import SqliteWorkerSession
 from dibs.brokers.sqlite.group_commit import GroupCommit
-from dibs.brokers.sqlite.notifier import IdleWorkers
-from dibs.brokers.sqlite.results import ResultWaiter, Waiters
+from dibs.brokers.sqlite.notifier import IdleWorkers, Waiters
 from dibs.brokers.sqlite.session import SqliteSession
 from dibs.brokers.sqlite.storage.deadlocks import refuse_reentry
 from dibs.brokers.sqlite.storage.store import Store
@@ -22,6 +21,10 @@ from dibs.process.deadlines import limited
 from dibs.process.interruptions import ensuring
 from dibs.system.forks import PID
 from dibs.system.thread_locks import is_held, release_if_held
+
+if TYPE_CHECKING:
+    from dibs.brokers.sqlite.consumer.worker_session import SqliteWorkerSession
+    from dibs.brokers.sqlite.results import ResultWaiter
 
 
 class OpenDatabase:
@@ -97,12 +100,16 @@ class OpenDatabase:
             yield self._second
 
     def join(self, queues: Sequence[str]) -> SqliteWorkerSession:
+        from dibs.brokers.sqlite.consumer.worker_session import SqliteWorkerSession  # noqa: PLC0415 -- for workers
+
         worker = SqliteWorkerSession(self.store, self.board, self.waiters, queues)
         self._workers = [known for known in self._workers if known.is_open] + [worker]
         return worker
 
     def waiting(self, prefix: str) -> ResultWaiter:
         """Return the waiter for the jobs of a namespace. The first call starts its thread."""
+        from dibs.brokers.sqlite.results import ResultWaiter  # noqa: PLC0415 -- many producers await no result
+
         with self.store.reading:
             if self._is_closing:
                 raise BrokerUnavailable(f"The broker of {self.store.path} is closed.")

@@ -28,7 +28,7 @@ from dibs.brokers.sqlite.storage.path_checks import check_place, check_reachable
 from dibs.brokers.tables.schema import SCHEMA_VERSION, read_version, statements
 from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, READY, RUNNING
 from dibs.errors import BrokerError, StoreUnusable
-from dibs.model.diagnostics import FileDiagnostics, SqliteDiagnostics, WorkerRow
+from dibs.model.diagnostics import Diagnostics, FileDiagnostics, SqliteDiagnostics, WorkerRow
 from dibs.system.files import HAS_MODES, disk_space, file_uri
 from dibs.system.mounts import find_filesystem
 from dibs.system.processes import is_stopped
@@ -52,6 +52,22 @@ SELECT (SELECT count(*) FROM dibs_jobs)
     - (SELECT count(*) FROM dibs_jobs WHERE state = {DEAD})
     - (SELECT count(*) FROM dibs_jobs WHERE state IN ({DONE}, {CANCELLED}) AND state >= {DONE})
 """
+
+
+def diagnose(location: Path, server: str, *, is_unsafe: bool, is_deep: bool) -> Diagnostics:
+    """Examine the file and its surroundings."""
+    path = Path(os.path.realpath(location))
+    store = look(path, is_allowed=is_unsafe, is_deep=is_deep)
+    is_usable = store.trouble is None and store.schema == SCHEMA_VERSION and store.has_run_directory
+    is_usable = is_usable and not store.lost_tables and (is_unsafe or not store.is_network)
+    return Diagnostics(
+        location=str(location),
+        server=server,
+        store=store,
+        has_queues=is_usable,
+        has_jobs=is_usable,
+        has_workers=is_usable,
+    )
 
 
 def look(path: Path, *, is_allowed: bool, is_deep: bool) -> SqliteDiagnostics:

@@ -9,15 +9,14 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from dibs.brokers.contract import Capabilities
-from dibs.brokers.sql.consumer.consumer import SqlConsumer
+from dibs.brokers.contract import Capabilities, Consumer
 from dibs.brokers.sql.engine import CAPABILITIES, Engine
 from dibs.brokers.sql.rows import NewJobs
-from dibs.brokers.sql.storage_check import try_jobs
-from dibs.brokers.sqlite import caller_transaction, diagnostics
+from dibs.brokers.sqlite import caller_transaction
 from dibs.brokers.sqlite.database import OpenDatabase
 from dibs.brokers.sqlite.group_commit import PendingWrite
 from dibs.brokers.sqlite.session import SqliteSession
@@ -26,15 +25,17 @@ from dibs.brokers.sqlite.storage.deadlocks import TIMEOUT, blocks_wal, refuse_de
 from dibs.brokers.sqlite.storage.permissions import open_file
 from dibs.brokers.sqlite.storage.space import Space
 from dibs.brokers.sqlite.storage.store import Store, check_path
-from dibs.brokers.tables.schema import SCHEMA_VERSION, write_version
+from dibs.brokers.tables.schema import write_version
 from dibs.errors import BrokerBusy, DibsError
 from dibs.ledger.job_info import Ending
-from dibs.model.diagnostics import Diagnostics
 from dibs.model.url import Address
 from dibs.process.interruptions import ensuring
 from dibs.system.forks import PerProcess
 from dibs.system.locks import try_lock
 from dibs.system.thread_locks import is_held, release_if_held
+
+if TYPE_CHECKING:
+    from dibs.model.diagnostics import Diagnostics
 
 #: Seconds that a health check waits for other writers at most.
 _CHECK_TIMEOUT = 3.0
@@ -125,7 +126,9 @@ class SqliteEngine(Engine):
                     caller_transaction.raise_lost(connection, error)
                 raise
 
-    def consume(self, queues: Sequence[str], *, prefix: str) -> SqlConsumer:
+    def consume(self, queues: Sequence[str], *, prefix: str) -> Consumer:
+        from dibs.brokers.sql.consumer.consumer import SqlConsumer  # noqa: PLC0415 -- for workers
+
         return SqlConsumer(self._open().join(queues), queues, prefix=prefix)
 
     def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:
@@ -142,6 +145,8 @@ class SqliteEngine(Engine):
 
     def check_storage(self) -> None:
         """Raise if the disk is nearly full, if a job is refused, or if a page cannot be written and synced."""
+        from dibs.brokers.sql.storage_check import try_jobs  # noqa: PLC0415 -- for operators
+
         opened = self._opened  # not opened again if it was replaced: that would close another thread's consumer
         if opened is None or opened.store.pid != os.getpid():
             opened = self._open()
@@ -158,19 +163,9 @@ class SqliteEngine(Engine):
                 store.limit_waiting(connection, self._timeout)
 
     def examine(self, *, is_deep: bool) -> Diagnostics:
-        """Examine the file and its surroundings."""
-        path = Path(os.path.realpath(self._path))
-        store = diagnostics.look(path, is_allowed=self._is_unsafe, is_deep=is_deep)
-        is_usable = store.trouble is None and store.schema == SCHEMA_VERSION and store.has_run_directory
-        is_usable = is_usable and not store.lost_tables and (self._is_unsafe or not store.is_network)
-        return Diagnostics(
-            location=self.location,
-            server=self.capabilities.server,
-            store=store,
-            has_queues=is_usable,
-            has_jobs=is_usable,
-            has_workers=is_usable,
-        )
+        from dibs.brokers.sqlite.diagnostics import diagnose  # noqa: PLC0415 -- for operators
+
+        return diagnose(self._path, self.capabilities.server, is_unsafe=self._is_unsafe, is_deep=is_deep)
 
     def identify(self) -> str:
         """Return the file's device and inode, or "" if it is missing."""

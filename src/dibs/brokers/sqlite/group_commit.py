@@ -16,16 +16,15 @@ from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import pairwise
-from pathlib import Path
 
+from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.rows import NewJobs
-from dibs.brokers.sql.transitions import Transaction
+from dibs.brokers.sqlite.enqueueing import Insert, choose_insert, insert_each, outcome_of, transitions, uncertain
 from dibs.brokers.sqlite.fast_path import FAULTS, INSERT_ONE
 from dibs.brokers.sqlite.notifier import IdleWorkers
+from dibs.brokers.sqlite.session import job_table
 from dibs.brokers.sqlite.storage import deadlocks
-from dibs.brokers.sqlite.storage.errors import is_uncertain
 from dibs.brokers.sqlite.storage.store import Store
-from dibs.brokers.sqlite.tables.job_table import JOBS
 from dibs.errors import BrokerBusy, BrokerError, DibsError, HandoverUncertain
 from dibs.model.names import REMEMBERED_QUEUES
 from dibs.system.thread_locks import is_held
@@ -162,7 +161,7 @@ class GroupCommit:
                 return False
             self._finish([handover])
         except FAULTS as error:
-            raise Transaction(self._connection, JOBS).explain(error, handover.jobs, str(self._store.path)) from error
+            raise transitions(self._connection).explain(error, handover.jobs, str(self._store.path)) from error
         except DibsError as error:
             handover.error = outcome_of(handover.jobs, self._store.path, error)
         finally:
@@ -175,10 +174,10 @@ class GroupCommit:
         try:
             queues = set().union(*(handover.jobs.queues for handover in batch)) - self._known_queues
             size = sum(handover.jobs.size for handover in batch)
+            insert = choose_insert(self._connection, [handover.jobs for handover in batch])
             with self._store.write(self._connection, size=size, is_enqueue=True):
-                changing = Transaction(self._connection, JOBS)  # `_finish` sends the wake-ups
-                changing.add_queues(queues)
-                self._insert(changing, [each for each in batch if not isinstance(each.error, deadlocks.Deadlock)])
+                queue_list.add(self._connection, queues)
+                self._insert(insert, [each for each in batch if not isinstance(each.error, deadlocks.Deadlock)])
                 for handover in batch:
                     handover.is_inserted = handover.error is None
             if len(self._known_queues) > REMEMBERED_QUEUES:
@@ -205,15 +204,14 @@ class GroupCommit:
             self._store.sync(self._connection)
         except (OSError, BrokerError) as error:
             for handover in batch:
-                handover.error = handover.error or _doubt(handover.jobs, self._store.path, error)
+                handover.error = handover.error or uncertain(handover.jobs, self._store.path, error)
 
     def _has_committed(self, handover: PendingWrite) -> bool:
         """Tell whether a send is stored although the storing thread was interrupted."""
-        stored = [
-            job_id for job_id in handover.jobs.ids if job_id not in handover.jobs.merged
-        ]  # a merge can be repeated
+        # A merge can be repeated.
+        stored = [job_id for job_id in handover.jobs.ids if job_id not in handover.jobs.merged]
         with self._store.read():
-            return bool(JOBS.find_taken(self._connection, stored[:1]))
+            return bool(job_table().find_taken(self._connection, stored[:1]))
 
     def _gather(self, mine: PendingWrite) -> list[PendingWrite]:
         """Take the waiting sends. Wait briefly for the threads of the last commit, which are about to return."""
@@ -230,28 +228,19 @@ class GroupCommit:
                     batch.append(handover)
         return batch
 
-    def _insert(self, changing: Transaction, batch: Sequence[PendingWrite]) -> None:
-        alone, location = batch[0] if len(batch) == 1 else None, str(self._store.path)
-        if alone is not None and len(alone.jobs.messages) == 1:
+    def _insert(self, insert: Insert, batch: Sequence[PendingWrite]) -> None:
+        sends, path = [handover.jobs for handover in batch], self._store.path
+        if len(sends) == 1 and len(sends[0].messages) == 1:  # one job needs no savepoint
             try:
-                changing.enqueue([alone.jobs])
+                insert(sends)
             except FAULTS as error:
-                raise changing.explain(error, alone.jobs, location) from error
+                raise transitions(self._connection).explain(error, sends[0], str(path)) from error
             return
-        if alone is None:
-            self._connection.execute("SAVEPOINT handovers")
-            try:
-                changing.enqueue([handover.jobs for handover in batch])
-            except FAULTS:
-                self._connection.execute("ROLLBACK TO handovers")  # one send is at fault, so store each separately
-            else:
-                self._connection.execute("RELEASE handovers")
-                return
-        for handover in batch:
-            if (refusal := changing.enqueue_or_refuse(handover.jobs, location)) is not None:
+        for handover, refusal in zip(batch, insert_each(self._connection, insert, sends, path), strict=True):
+            if refusal is not None:
                 handover.error = refusal
-        if alone is not None and alone.error is not None:
-            raise alone.error
+        if len(batch) == 1 and batch[0].error is not None:
+            raise batch[0].error
 
 
 def _wake(handover: PendingWrite) -> None:
@@ -265,19 +254,3 @@ def _ring(bell: threading.Lock) -> None:
         bell.release()
     except RuntimeError:
         return
-
-
-def outcome_of(jobs: NewJobs, path: Path, error: DibsError) -> DibsError:
-    """Return the error of a commit, or `HandoverUncertain` if the jobs may be stored."""
-    is_doubtful = isinstance(error, BrokerError) and is_uncertain(error)
-    return _doubt(jobs, path, error.__cause__) if is_doubtful else error
-
-
-def _doubt(jobs: NewJobs, path: Path, cause: BaseException | None) -> HandoverUncertain:
-    doubt = HandoverUncertain(
-        f"The disk of {path} failed during a commit ({cause}), so the jobs may or may not be stored. "
-        "Check the system log and the free space, then enqueue them again with the same ids.",
-        ids=jobs.ids,
-    )
-    doubt.__cause__ = cause
-    return doubt

@@ -1,8 +1,9 @@
-"""Wakes idle workers, through a shared board and one FIFO per worker.
+"""Wakes idle workers and the callers that wait for results, through shared boards and one FIFO per process.
 
-The board is a file that all processes map. Each worker has two words on it: its id (0 while it is not idle) and a
-mask of its queues. After a commit, a producer reads the board and writes a byte to the FIFOs of as many workers as it
-has jobs for. All of this is a hint: an idle worker also polls once a second.
+The workers' board is a file that all processes map. Each worker has two words on it: its id (0 while it is not idle)
+and a mask of its queues. After a commit, a producer reads the board and writes a byte to the FIFOs of as many workers
+as it has jobs for. All of this is a hint: an idle worker also polls once a second. `results.py` explains the callers'
+board.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from dibs.brokers.sqlite.storage.permissions import open_file
 from dibs.system.fifos import poke
 from dibs.system.files import write_at
 
-#: The workers that fit on the board. Further workers are not woken, and rely on polling.
+#: The processes that fit on a board. Further ones are not woken, and rely on polling.
 SLOTS = 256
 #: The size of the ids. The masks follow them.
 _BYTES = SLOTS * 8
@@ -54,12 +55,17 @@ def fifo_path(directory: Path, worker: int) -> Path:
     return Path(_fifo_name(directory, worker))
 
 
+def waiter_fifo_path(directory: Path, slot: int) -> Path:
+    """Return the path of a waiting process's FIFO. It is never removed, because two files would allow two owners."""
+    return directory / f"waiting.{slot}"
+
+
 def _fifo_name(directory: Path, worker: int) -> str:
     # This delays an idle worker's next job. With cold caches, pathlib would take half of the time of a poke.
     return f"{directory}/{worker}.wake"
 
 
-def map_file(path: Path, size: int) -> mmap.mmap:
+def _map_file(path: Path, size: int) -> mmap.mmap:
     """Map `size` bytes of a file. A missing or shorter file is filled with zeros."""
     descriptor = open_file(path)
     try:
@@ -76,7 +82,7 @@ class IdleWorkers:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._map = map_file(directory / "idle", 2 * _BYTES)
+        self._map = _map_file(directory / "idle", 2 * _BYTES)
         self._words = memoryview(self._map).cast("Q")
 
     def wait(self, slot: int, worker: int, mask: int) -> None:
@@ -113,6 +119,34 @@ class IdleWorkers:
                 count -= 1
                 if count <= 0:
                     return
+
+    def close(self) -> None:
+        """Unmap the board."""
+        self._words.release()
+        self._map.close()
+
+
+class Waiters:
+    """The board of all waiting processes, mapped into this one."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._map = _map_file(directory / "waiting", _BYTES)
+        self._words = memoryview(self._map).cast("Q")
+
+    def write(self, slot: int, mask: int) -> None:
+        """Record the mask of the jobs that this slot's process waits for. 0 means none."""
+        self._words[slot] = mask
+
+    def wake(self, ids: Iterable[str]) -> None:
+        """Wake each process that may be waiting for one of these ended jobs."""
+        if self._map[:] == _NOBODY:
+            return
+        mask = mask_of(ids)
+        for slot, word in enumerate(self._words.tolist()):
+            if word & mask:
+                self._words[slot] = 0  # until it has checked, so that a thousand settles wake it once
+                poke(waiter_fifo_path(self._directory, slot), b"e")
 
     def close(self) -> None:
         """Unmap the board."""

@@ -9,60 +9,27 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from pathlib import Path
 
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.ledger.watchers import FORGOTTEN, Watchers
-from dibs.brokers.sqlite.notifier import map_file, mask_of
+from dibs.brokers.sqlite.notifier import SLOTS, Waiters, mask_of, waiter_fifo_path
 from dibs.brokers.sqlite.storage.forking import NO_FORK
 from dibs.brokers.sqlite.storage.store import Store
 from dibs.errors import BrokerError, BrokerUnavailable
 from dibs.ledger.job_info import Ending
 from dibs.process.readable import is_readable
-from dibs.system.fifos import Fifo, claim_fifo, poke
+from dibs.system.fifos import Fifo, claim_fifo
 from dibs.system.polling import Waker
-
-#: The words on the board. A process without one is not woken, and checks more often.
-SLOTS = 256
-_BYTES = SLOTS * 8
-_NOBODY = bytes(_BYTES)
 
 #: Seconds between two checks without a wake-up: with a word on the board, and without one.
 _LOOK_EVERY, _LOOK_OFTEN = 1.0, 0.5
 #: The longest rest after a check that finds nothing, in seconds. Other jobs may share bits with the awaited ones and
 #: cause constant wake-ups. The checks must then take at most half of the thread's time.
 _LONGEST_REST = 0.005
-
-
-class Waiters:
-    """The board of all waiting processes, mapped into this one."""
-
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
-        self._map = map_file(directory / "waiting", _BYTES)
-        self._words = memoryview(self._map).cast("Q")
-
-    def write(self, slot: int, mask: int) -> None:
-        """Record the mask of the jobs that this slot's process waits for. 0 means none."""
-        self._words[slot] = mask
-
-    def wake(self, ids: Iterable[str]) -> None:
-        """Wake each process that may be waiting for one of these ended jobs."""
-        if self._map[:] == _NOBODY:
-            return
-        mask = mask_of(ids)
-        for slot, word in enumerate(self._words.tolist()):
-            if word & mask:
-                self._words[slot] = 0  # until it has checked, so that a thousand settles wake it once
-                poke(fifo_path(self._directory, slot), b"e")
-
-    def close(self) -> None:
-        """Unmap the board."""
-        self._words.release()
-        self._map.close()
 
 
 class ResultWaiter:
@@ -204,16 +171,11 @@ class ResultWaiter:
             self._waker.wake()
 
 
-def fifo_path(directory: Path, slot: int) -> Path:
-    """Return the path of a slot's FIFO. It is never removed, because two files would allow two owners."""
-    return directory / f"waiting.{slot}"
-
-
 def _take_slot(directory: Path) -> tuple[int | None, Fifo | Waker]:
     """Return the first free slot with its FIFO. If no slot is free, return None and a private waker."""
     for slot in range(SLOTS):
         try:
-            fifo = claim_fifo(fifo_path(directory, slot))
+            fifo = claim_fifo(waiter_fifo_path(directory, slot))
         except PermissionError:  # another user's
             continue
         if fifo is not None:

@@ -2,31 +2,41 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import sqlite3
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from itertools import chain
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
-from dibs.brokers.sql.changes import Changes
 from dibs.brokers.sql.engine import Session
-from dibs.brokers.sql.workers import Worker
 from dibs.brokers.sqlite.liveness import Liveness, examine, snapshot_path
-from dibs.brokers.sqlite.notifier import CANCELS, IdleWorkers, fifo_path
-from dibs.brokers.sqlite.results import Waiters
+from dibs.brokers.sqlite.notifier import CANCELS, IdleWorkers, Waiters, fifo_path
 from dibs.brokers.sqlite.storage import deadlocks, errors, space
 from dibs.brokers.sqlite.storage.locks import writers
 from dibs.brokers.sqlite.storage.store import Store
-from dibs.brokers.sqlite.tables.job_table import JOBS, SqliteJobTable
 from dibs.errors import BrokerError
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.system.fifos import poke
 
+if TYPE_CHECKING:
+    from dibs.brokers.sql.changes import Changes
+    from dibs.brokers.sql.workers import Worker
+    from dibs.brokers.sqlite.tables.job_table import SqliteJobTable
+
 _T = TypeVar("_T")
 _STATUS = msgspec.json.Decoder(WorkerInfo)
+
+
+@functools.cache
+def job_table() -> SqliteJobTable:
+    """Return the statements on jobs and on the gate. A producer of plain jobs needs none of them."""
+    from dibs.brokers.sqlite.tables.job_table import JOBS  # noqa: PLC0415
+
+    return JOBS
 
 
 class SqliteSession(Session):
@@ -44,7 +54,7 @@ class SqliteSession(Session):
 
     @property
     def jobs(self) -> SqliteJobTable:
-        return JOBS
+        return job_table()
 
     def read(self) -> AbstractContextManager[None]:
         return errors.translated(self._store.path)

@@ -17,7 +17,7 @@ import msgspec
 
 from dibs.brokers.tables import tags
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.schema import select_list
+from dibs.brokers.tables.schema import BODY, read_time, select_list
 from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, DUE, PENDING, READY, RUNNING, STALLED
 from dibs.ledger.job_info import (
     ENDED,
@@ -43,8 +43,6 @@ _MARKS: dict[int | None, Status] = {PENDING: "pending", STALLED: "dead"}
 #: A selection numbers the statuses in this order.
 _SELECTABLE: tuple[Status, ...] = (*_STATUSES, "pending")
 _PENDING_BIT = _SELECTABLE.index("pending")
-#: The last millisecond whose year has four digits.
-LAST_MS = 253_402_300_799_999
 #: Greater than every `seq`.
 _END = 2**63 - 1
 #: Sorts after all names.
@@ -60,9 +58,6 @@ _SCANNED_AT_ONCE = 64
 #: The search for a range of time stops at each multiple of this prime, so that the reader can check the clock.
 STRIDE = 20_011
 
-#: The body of a job, for a query of dibs_jobs: the one in its row, or the one in dibs_bodies.
-BODY = """CASE WHEN length(body) > 0 THEN body
-ELSE coalesce((SELECT apart.body FROM dibs_bodies AS apart WHERE job = id), body) END"""
 #: Its size in bytes, which is known without reading it.
 BODY_SIZE = "coalesce((SELECT length(apart.body) FROM dibs_bodies AS apart WHERE job = id), length(body))"
 
@@ -610,8 +605,3 @@ def _decode(decoder: msgspec.json.Decoder[Any], text: str | None) -> Any:
         return None if text is None else decoder.decode(text)
     except msgspec.DecodeError:
         return None
-
-
-def read_time(ms: int | None) -> int | None:
-    """Return a stored time, limited to the range of `datetime`."""
-    return ms if ms is None or 0 <= ms <= LAST_MS else max(0, min(ms, LAST_MS))

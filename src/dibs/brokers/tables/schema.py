@@ -13,6 +13,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from dibs.brokers.tables.connection import Connection
 
 SCHEMA_VERSION = 3
+#: The last millisecond whose year has four digits.
+LAST_MS = 253_402_300_799_999
+#: The body of a job, for a query of dibs_jobs: the one in its row, or the one in dibs_bodies.
+BODY = """CASE WHEN length(body) > 0 THEN body
+ELSE coalesce((SELECT apart.body FROM dibs_bodies AS apart WHERE job = id), body) END"""
 
 #: The tables of `dibs.brokers.flows`.
 FLOW_ADDITIONS = {
@@ -394,6 +399,11 @@ def extend(connection: Connection) -> None:
     """Create the additions that the file lacks."""
     for statement in missing(connection):
         connection.execute(statement)
+
+
+def read_time(ms: int | None) -> int | None:
+    """Return a stored time, limited to the range of `datetime`."""
+    return ms if ms is None or 0 <= ms <= LAST_MS else max(0, min(ms, LAST_MS))
 
 
 def select_list(names: Iterable[str], **expressions: str) -> str:

@@ -21,6 +21,7 @@ from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ledger import releases
 from dibs.brokers.tables.ledger.reports import TableLedger
 from dibs.brokers.tables.ready import ready_times
+from dibs.brokers.tables.schema import LAST_MS
 from dibs.brokers.tables.states import DELAYED, PARKED, PENDING
 from dibs.errors import BrokerBusy
 from dibs.ledger.job_info import (
@@ -461,7 +462,7 @@ def _for_index(selection: JobSelection, running: Collection[str]) -> JobSelectio
 
 
 def _is_in_range(selection: JobSelection, *times: int | None) -> bool:
-    selected = range(selection.since or 0, queries.LAST_MS if selection.until is None else selection.until)
+    selected = range(selection.since or 0, LAST_MS if selection.until is None else selection.until)
     return any((each or 0) in selected for each in times)
 
 

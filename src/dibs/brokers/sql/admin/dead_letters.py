@@ -22,6 +22,7 @@ from dibs.brokers.sql.job_table import Place
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.tables import queries, tags
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.schema import read_time
 from dibs.brokers.tables.states import DEAD
 from dibs.errors import UsageError
 from dibs.ledger.job_info import BODY_BYTES
@@ -104,7 +105,7 @@ class DeadLetters:
         for found in self._windows(CAUSES, self._parameters(selection, (-1, -1))):
             for died, _, _, fits, headers, task, reason, _, error in found:
                 if fits and _fits(selection, headers, task, reason, error):
-                    yield task, reason, error, queries.read_time(died)
+                    yield task, reason, error, read_time(died)
 
     def replay(self, selection: Selection, starts: Iterator[int] | None) -> int:
         """Put the selected letters at the end of the queue, and return their number. See `Broker.replay`."""

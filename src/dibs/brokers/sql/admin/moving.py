@@ -24,6 +24,7 @@ from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS
 from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.schema import BODY
 from dibs.brokers.tables.states import DEAD, DELAYED, IS_PARKED, READY, RUNNING
 from dibs.errors import BrokerError, HandoverUncertain, UnknownQueue
 from dibs.model.message import Message
@@ -86,7 +87,7 @@ SELECT queue, count(*) FROM dibs_jobs WHERE state = {RUNNING} AND receipt >= {1 
 
 _CAME = "INSERT INTO dibs_moved (job) VALUES (?) ON CONFLICT DO NOTHING"
 # Served by the index of the ids.
-_TAKEN = f"SELECT task, enqueued, {queries.BODY} FROM dibs_jobs WHERE id = ?"  # noqa: S608
+_TAKEN = f"SELECT task, enqueued, {BODY} FROM dibs_jobs WHERE id = ?"  # noqa: S608
 _ARRIVED = "SELECT job FROM dibs_moved WHERE job IN (SELECT value FROM json_each(?))"
 _FORGET = "DELETE FROM dibs_moved WHERE job IN (SELECT value FROM json_each(?))"
 

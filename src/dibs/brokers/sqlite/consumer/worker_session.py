@@ -23,8 +23,7 @@ from dibs.brokers.sqlite.consumer.low_space import Shortage
 from dibs.brokers.sqlite.consumer.older_versions import FlowSweeper, OrderSweeper, TagSweeper, repair_gate
 from dibs.brokers.sqlite.consumer.recovery import Membership
 from dibs.brokers.sqlite.liveness import snapshot_path
-from dibs.brokers.sqlite.notifier import IdleWorkers, queue_mask
-from dibs.brokers.sqlite.results import Waiters
+from dibs.brokers.sqlite.notifier import IdleWorkers, Waiters, queue_mask
 from dibs.brokers.sqlite.session import SqliteSession
 from dibs.brokers.sqlite.storage.errors import DiskFull
 from dibs.brokers.sqlite.storage.store import Store

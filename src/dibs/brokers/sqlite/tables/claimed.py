@@ -14,8 +14,7 @@ import msgspec
 from dibs.brokers.sql import claims
 from dibs.brokers.sql.claims import Claim, ClaimedGroup
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.queries import BODY
-from dibs.brokers.tables.schema import select_list
+from dibs.brokers.tables.schema import BODY, select_list
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY
 
 #: The values of `claims.SHARED` that most jobs have, and the condition for them.

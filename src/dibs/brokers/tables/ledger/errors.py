@@ -13,12 +13,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from dibs.brokers.tables import occupied, queries
+from dibs.brokers.tables import occupied
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ledger import letter_groups
 from dibs.brokers.tables.ledger.error_counts import UNGROUPED
 from dibs.brokers.tables.ledger.letter_groups import Letters
 from dibs.brokers.tables.queries import IN_SCOPE, scope
+from dibs.brokers.tables.schema import LAST_MS
 from dibs.ledger.error_report import ErrorGroup, ErrorReport
 from dibs.ledger.periods import Window
 from dibs.model.error_groups import ErrorKind, message_of
@@ -51,7 +52,7 @@ class _Description(NamedTuple):
 class _Totals(msgspec.Struct, gc=False):
     """A group's failures in the range."""
 
-    first: int = queries.LAST_MS
+    first: int = LAST_MS
     last: int = 0
     dead: int = 0
     retried: int = 0

@@ -14,7 +14,8 @@ from msgspec.structs import replace
 
 from dibs.brokers.tables import queries, tags
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.queries import FITS, HEADERS, read_time, to_status
+from dibs.brokers.tables.queries import FITS, HEADERS, to_status
+from dibs.brokers.tables.schema import read_time
 from dibs.brokers.tables.states import DELAYED, DUE, READY, RUNNING
 from dibs.ledger.job_info import UNFINISHED, JobSelection, SelectedJob
 from dibs.model.error_groups import kind_of

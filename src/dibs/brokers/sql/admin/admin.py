@@ -1,0 +1,198 @@
+"""The operator's half of the SQL broker. `SqlBroker` loads it at first use, because a producer does not need it."""
+
+from __future__ import annotations
+
+from bisect import insort
+from collections.abc import Callable, Collection, Sequence
+from typing import Literal
+
+from msgspec.structs import replace
+
+from dibs.brokers.contract import (
+    CancelAnswer,
+    PurgeState,
+    QueueInfo,
+)
+from dibs.brokers.sql import cancel_requests, queue_list
+from dibs.brokers.sql.admin import counts
+from dibs.brokers.sql.admin.dead_letters import BATCH, DeadLetters, write_batch
+from dibs.brokers.sql.admin.moving import SqlSink, SqlSource
+from dibs.brokers.sql.admin.purging import purge
+from dibs.brokers.sql.app_scope import Ownership
+from dibs.brokers.sql.engine import Engine, Session
+from dibs.brokers.sql.failover import at_most_once, repeatable
+from dibs.brokers.sql.flows.canceller import complete_cancels
+from dibs.brokers.sql.gate import merges
+from dibs.brokers.sql.gate.report import SqlGate
+from dibs.brokers.sql.pauses import pause_table
+from dibs.brokers.sql.pauses.paused_jobs import set_pause
+from dibs.brokers.sql.reconciling import passes
+from dibs.brokers.sql.schedules.store import SqlSchedules
+from dibs.brokers.sql.transitions import transaction
+from dibs.brokers.tables import queries
+from dibs.brokers.tables.ledger import audit
+from dibs.errors import BrokerError, UnknownQueue
+from dibs.ledger.audit import AuditRecord
+from dibs.model.diagnostics import Diagnostics
+from dibs.model.pauses import PausedTask
+from dibs.text.commands import command
+from dibs.text.spelling import nearest
+
+# Served by the primary key.
+_EXISTS = "SELECT 1 FROM dibs_queues WHERE name = ?"
+_PAUSE = "INSERT INTO dibs_queues (name, paused) VALUES (?, 1) ON CONFLICT (name) DO UPDATE SET paused = 1"
+_RESUME = "UPDATE dibs_queues SET paused = 0 WHERE name = ? AND paused = 1"
+
+
+class SqlAdmin:
+    """Implements the methods of `Broker` that have the same names. Thread-safe.
+
+    Args:
+        engine, ownership: those of the broker.
+        unstored: returns the queues that are declared but not stored. They count as empty.
+    """
+
+    def __init__(self, engine: Engine, ownership: Ownership, unstored: Callable[[], frozenset[str]]) -> None:
+        self._engine = engine
+        self._ownership = ownership
+        self._prefix = ownership.prefix
+        self._unstored = unstored
+
+    @repeatable
+    def queues(self, names: Collection[str] = (), *, only: bool = False) -> list[QueueInfo]:
+        """Return the app's queues and the existing ones among `names`, by name. See `Broker.queues`."""
+        with self._engine.session() as session, session.read():
+            session.check()  # a program that only reads would otherwise keep using a removed database
+            if only:
+                return counts.queues(session, prefix=self._prefix, only=[self._prefix + name for name in names])
+            queue_list.complete(session)
+            hidden = self._ownership.foreign_queues(session.connection, names)
+            found = counts.queues(session, prefix=self._prefix)
+        for name in self._unstored().difference(info.name for info in found):
+            empty = QueueInfo(name=name, ready=0, running=0, delayed=0, dead=0, pending=0, consumers=0)
+            insort(found, empty, key=lambda info: info.name)
+        return [info for info in found if self._prefix + info.name not in hidden]
+
+    def dead_letters(self, queue: str) -> DeadLetters:
+        self._check(queue)
+        return DeadLetters(self._engine, queue, prefix=self._prefix)
+
+    def purge(self, queue: str, *, state: PurgeState | Literal["all"], before: int | None = None) -> int:
+        """Delete the messages of `queue` in that state, in batches. See `Broker.purge`."""
+        return purge(self._engine, self._check(queue), state, before=before, prefix=self._prefix)
+
+    @repeatable
+    def pause(self, queue: str) -> None:
+        with self._engine.session() as session, session.write():
+            session.connection.execute(_PAUSE, (self._prefix + queue,))
+
+    @repeatable
+    def resume(self, queue: str) -> None:
+        with self._engine.session() as session, transaction(session) as changing:
+            session.connection.execute(_RESUME, (self._prefix + queue,))
+            changing.wake([self._prefix + queue])
+
+    def pause_task(self, pause: PausedTask) -> None:
+        set_pause(self._engine, self._ownership, pause.task, pause)
+
+    def resume_task(self, task: str) -> None:
+        set_pause(self._engine, self._ownership, task, None)
+
+    @repeatable
+    def paused_tasks(self) -> list[PausedTask]:
+        with self._engine.session() as session, session.read():
+            return list(pause_table.read(session.connection, self._prefix, session.jobs.skew).values())
+
+    @at_most_once
+    def retry(self, ids: Sequence[str]) -> list[str]:
+        if not ids:
+            return []
+        with self._engine.session() as session, transaction(session, self._prefix, size=len(ids) * 256) as changing:
+            return changing.retry(ids)
+
+    def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:
+        """Cancel waiting jobs at once, and ask the workers to cancel running ones. See `Broker.cancel`."""
+        answers: dict[str, CancelAnswer] = dict.fromkeys(ids, "unknown")
+        left = list(answers)
+        backlogs: set[str] = set()
+        marked: dict[str, str] = {}
+
+        def request(session: Session, most: int) -> int:
+            with transaction(session, self._prefix, size=most * 512) as changing:
+                jobs = self._ownership.own_jobs(session.connection, merges.resolve(session.connection, left[:most]))
+                answered = changing.cancel(jobs)
+            answers.update(answered)
+            backlogs.update(changing.changes.cancel_backlogs)
+            marked.update({given: job_id for given, job_id in jobs.items() if job_id in changing.changes.marked})
+            return most
+
+        most = BATCH
+        while left:
+            self._complete_queues()  # it would not find a queue by its cancelled jobs
+            most = write_batch(self._engine, request, min(2 * most, BATCH, len(left)))
+            del left[:most]
+        complete_cancels(self._engine, backlogs)
+        if marked:
+            pending = self._find_pending(marked.values())
+            answers.update({given: "requested" for given, job_id in marked.items() if job_id in pending})
+        return answers
+
+    @at_most_once
+    def record_action(self, record: AuditRecord) -> None:
+        with self._engine.session() as session, session.write():
+            prefix = self._ownership.prefix_of(session.connection, record.targets)
+            audit.store(session.connection, [record], prefix=prefix)
+
+    @property
+    def gate(self) -> SqlGate:
+        """The unique and limited jobs."""
+        return SqlGate(self._engine, self._ownership)
+
+    @property
+    def schedules(self) -> SqlSchedules:
+        """The stored schedules."""
+        return SqlSchedules(self._engine, prefix=self._prefix)
+
+    def examine(self, *, is_deep: bool) -> Diagnostics:
+        diagnostics = self._engine.examine(is_deep=is_deep)
+        if not diagnostics.has_workers:
+            return diagnostics
+        try:
+            with self._engine.session() as session, session.read():
+                return replace(diagnostics, unreconciled=passes.report(session, self._prefix))
+        except BrokerError as error:
+            return replace(
+                diagnostics, not_asked=[*diagnostics.not_asked, f"whether waiting jobs follow the code: {error}"]
+            )
+
+    def source(self) -> SqlSource:
+        """Return this broker as the source of a move."""
+        return SqlSource(self._engine, self.queues, prefix=self._prefix)
+
+    def sink(self) -> SqlSink:
+        """Return this broker as the target of a move."""
+        return SqlSink(self._engine, prefix=self._prefix)
+
+    @repeatable
+    def _complete_queues(self) -> None:
+        with self._engine.session() as session:
+            queue_list.complete(session)
+
+    @repeatable
+    def _find_pending(self, ids: Collection[str]) -> Collection[str]:
+        with self._engine.session() as session, session.read():
+            return cancel_requests.find_pending(session.connection, ids)
+
+    @repeatable
+    def _check(self, queue: str) -> str:
+        """Return the queue's stored name, or raise `UnknownQueue`."""
+        with self._engine.session() as session, session.read():
+            stored, connection = self._prefix + queue, session.connection
+            is_listed = queue in self._unstored() or connection.execute(_EXISTS, (stored,)).fetchone() is not None
+            if not is_listed and stored not in queue_list.complete(session):
+                hidden = self._ownership.foreign_queues(connection)
+                names = queries.queues(connection, prefix=self._prefix, hidden=hidden)
+                close = " or ".join(map(repr, nearest(queue, names)))
+                advice = f"Did you mean {close}?" if close else f"List the queues with: {command('queues')}"
+                raise UnknownQueue(f"There is no queue {queue!r} in {self._engine.location}. {advice}")
+        return stored
