@@ -3,11 +3,13 @@
     with transaction(session, prefix) as changing:
         changing.promote("mail", 1000)
 
-The methods of `Transaction` follow a job's life. The consequences are written once, after them:
-`_insert` for a new job, `line_up` for a job that waits, `_requeue` for a job that lost its holder, and `_end` for
-every way in which a job ends. `flows/transitions.py` has those for the other jobs of a flow, and
-`reconciling/revisions.py` those of new keys. Only two shortcuts of an engine bypass this module: the insert and the
-exchange of plain jobs, which have no consequences but wake-ups and statistics.
+`Transaction` begins with the life of a plain job: `enqueue`, `claim`, `settle`, and `recover` if its worker dies.
+A retry is a `settle` that inserts the job again. The consequences follow, each written once: `_insert` for a new job,
+`line_up` for a job that waits, `_requeue` for a job that lost its holder, and `_end` for every way in which a job
+ends. The features come last. `flows/transitions.py` has the consequences for the other jobs of a flow, and
+`reconciling/revisions.py` those of new keys.
+
+Only an engine's fast path bypasses this module, for jobs that have no consequences but wake-ups and statistics.
 """
 
 from __future__ import annotations
@@ -102,6 +104,8 @@ class Transaction:
         #: The claims have reached their bound in bytes. The queues may have more, for another transaction.
         self.is_full = False
 
+    # The life of a plain job
+
     def add_queues(self, queues: Iterable[str]) -> None:
         """Create the missing queues."""
         queue_list.add(self._connection, queues)
@@ -151,28 +155,6 @@ class Transaction:
         error.__cause__ = fault
         return error
 
-    def insert_tick(self, job: Message) -> Merges:
-        """Insert a schedule's job, unless it is merged into a unique job."""
-        row = rows.to_row(job, self._prefix)
-        self.add_queues([row.queue])
-        return self._insert([job], [row], may_merge=True)
-
-    def insert_arrivals(self, arrivals: Sequence[tuple[Message, DeadLetter | None]]) -> None:
-        """Insert jobs and dead letters from another broker. Their queues must exist. Can raise `JobTable.faults`."""
-        new = [
-            rows.to_row(message, self._prefix) if letter is None else rows.to_dead_row(message, letter, self._prefix)
-            for message, letter in arrivals
-        ]
-        self._insert([message for message, _ in arrivals], new, may_merge=False)
-
-    def admit_unmerged(self, queues: Collection[str]) -> Merges:
-        """Park or merge some of the gated jobs that callers' transactions have stored in these queues."""
-        if merged := parking.admit_unmerged(self._connection, self._jobs, queues, self._prefix):
-            self._jobs.forget(self._connection, merged)
-            merges.store(self._connection, merged)
-            self.wake(queues, len(merged))  # a merged call may have made its job due
-        return merged
-
     def promote(self, queue: str, limit: int) -> None:
         """Make at most `limit` due jobs ready. Each worker has its own timer for them, so none is woken."""
         self._jobs.promote(self._connection, queue, limit)
@@ -186,31 +168,6 @@ class Transaction:
         is_over = self._claimed_jobs >= claims.FREE_JOBS and self._claimed_bytes > claims.MOST_BYTES
         self.is_full |= claim.is_cut or is_over
         return claims.to_deliveries(claim.groups, queue.removeprefix(self._prefix), receipt)
-
-    def claim_parked(self, seqs: Sequence[int], queue: str, receipt: int, now: int) -> list[Delivery]:
-        """Claim the parked jobs that the gate chose for this queue at `now`."""
-        claimed = self._jobs.gate.hold(self._connection, seqs, queue, receipt, now)
-        deliveries = claims.to_deliveries(claims.to_groups(claimed), queue.removeprefix(self._prefix), receipt)
-        return [replace(delivery, granted=now) for delivery in deliveries]
-
-    def park_strays(self, claimed: Sequence[Delivery]) -> Sequence[Delivery]:
-        """Park the claimed jobs with keys, which an older version made ready. Return the others."""
-        if not (ids := parking.gated_ids([each.message for each in ungrouped(claimed) if each.message.headers])):
-            return claimed
-        queues = self._jobs.requeue(self._connection, [each.receipt for each in claimed if each.message.id in ids])
-        self.line_up(list(queues.values()), ids)
-        return [each for each in claimed if each.message.id not in ids]
-
-    def save(self, deliveries: Iterable[Delivery]) -> None:
-        """Store the checkpoints of the deliveries that are still held. The last one of each job counts."""
-        jobs = {each.receipt: rows.to_row(each.message, self._prefix) for each in deliveries}
-        self._jobs.set_held_headers(self._connection, jobs)
-
-    def mark_start(self, delivery: Delivery) -> bool:
-        """Store a job's start mark, and return True, if its delivery is still held."""
-        self.save([replace(delivery, message=with_start_mark(delivery.message))])
-        self._jobs.gate.make_durable(self._connection)  # after the save, which asks for the opposite
-        return bool(self._jobs.find_held(self._connection, [delivery.receipt]))
 
     def note(self, notes: Sequence[tuple[Delivery, Note]], worker: str) -> None:
         """Store the progress, logs and interrupted runs of the deliveries that are still held."""
@@ -243,6 +200,93 @@ class Transaction:
             return Recorded(lost, self._follow(settlement, batch, ordered))
         self._conclude(settlement, batch)
         return Recorded(lost, [])
+
+    def leave(self, worker: int, most: int = ALL) -> Departure:
+        """Requeue at most `most` jobs of a worker that stops, at no cost to them. If it has fewer, remove it."""
+        self._jobs.lock_flows(self._connection, None)
+        count = self._requeue(self._jobs.requeue_worker(self._connection, worker, most, has_died=False))
+        return Departure(count, count < most and self._remove_worker(worker))
+
+    def recover(self, worker: workers.Worker, most: int = ALL) -> Departure:
+        """Do as `leave` for a dead worker. Its runs are recorded as lost, and its jobs count the death."""
+        self._jobs.lock_flows(self._connection, None)
+        runs.add_lost(self._connection, worker, most, self._jobs.now())
+        count = self._requeue(self._jobs.requeue_worker(self._connection, worker.id, most, has_died=True))
+        return Departure(count, count < most and self._remove_worker(worker.id))
+
+    def requeue_strays(self, receipts: Collection[Receipt]) -> int:
+        """Requeue running jobs that no worker holds, and return their number."""
+        self._jobs.lock_flows(self._connection, None)
+        return self._requeue(self._jobs.requeue(self._connection, receipts))
+
+    def prune(self, most: int) -> int:
+        """Delete at most `most` finished jobs whose `keep` has passed, and return their number."""
+        return self._jobs.prune(self._connection, most)
+
+    # The consequences that all transitions share
+
+    def _insert(self, messages: Sequence[Message], new: Sequence[rows.JobRow], *, may_merge: bool) -> Merges:
+        """Store new jobs. With `may_merge`, a call of a unique task can join an existing job instead."""
+        self._jobs.insert(self._connection, new)
+        merged, unparked = Merges(), []
+        # A job takes the body and the tags of a debounced call from the tables.
+        has_debounced = may_merge and any(is_debounced(message) for message in messages if message.headers)
+        if has_debounced:
+            self._store_parts(messages, tagged=messages)
+        if may_merge:
+            merged = parking.admit(self._connection, self._jobs, messages)
+        else:
+            unparked = parking.gated_ids(messages)
+        stored = [message for message in messages if message.id not in merged]
+        if not has_debounced:
+            self._store_parts(stored, tagged=stored)
+        elif merged:
+            self._jobs.forget(self._connection, merged)
+        self.line_up([row.queue for row in new], unparked)  # a merged call may have made its job due
+        self.changes.inserted += stored
+        return merged
+
+    def _store_parts(self, messages: Iterable[Message], *, tagged: Iterable[Message]) -> None:
+        """Store the large bodies of `messages`, and index the tags of `tagged`."""
+        self._jobs.store_bodies(self._connection, messages)
+        tags.store(
+            self._connection, {each.id: own for each in tagged if each.headers and (own := visible_tags(each))}
+        )
+
+    def line_up(
+        self,
+        queues: Collection[str],
+        ids: Sequence[str],
+        returning: Container[str] = (),
+        origin: parking.Origin = None,
+    ) -> None:
+        """Complete a statement that made jobs ready or delayed.
+
+        Args:
+            queues: the queue of each job.
+            ids: of the jobs that may have keys.
+            returning: the ids of those that their holder gave back.
+            origin: where they come from. It decides about the arguments of debounced jobs.
+        """
+        parking.park(self._connection, self._jobs, ids, returning, origin)
+        self.wake(set(queues), len(queues))
+
+    def wake(self, queues: Collection[str], count: int = ALL) -> None:
+        """Wake at most `count` idle workers of these queues after the commit."""
+        if queues:
+            self.changes.wakeups.append((queues, count))
+
+    def _split_lost(self, outcomes: Settled) -> tuple[Settled, list[Delivery]]:
+        """Return the outcomes of held deliveries, and the lost deliveries. A second outcome counts as lost."""
+        held, lost = [], []
+        receipts = self._jobs.find_held(self._connection, {delivery.receipt for delivery, _ in outcomes})
+        for delivery, outcome in outcomes:
+            if delivery.receipt in receipts:
+                held.append((delivery, outcome))
+                receipts.remove(delivery.receipt)
+            else:
+                lost.append(delivery)
+        return held, lost
 
     def _follow(self, settlement: Settlement, batch: SplitBatch, ordered: Container[str]) -> list[str]:
         """Store all consequences of settled outcomes, and return `Recorded.blocked`."""
@@ -287,78 +331,56 @@ class Transaction:
         if settlement.may_have_cancels:
             self._apply_cancels([*batch.ids, *(delivery.message.id for delivery, _ in batch.rest)])
 
-    def catch_up(self, ids: Collection[str]) -> None:
-        """Tell their flows what an older version has done to these members."""
-        self.flows().catch_up(ids)
+    def _store_history(self, settlement: Settlement) -> None:
+        """Store the earlier runs, the logs and the failures of a batch."""
+        if settlement.runs:
+            runs.add(self._connection, settlement.runs)
+        if settlement.logs:
+            runs.store_logs(self._connection, settlement.logs)
+        if settlement.failed:
+            from dibs.brokers.sql.ledger import failures  # noqa: PLC0415 -- producers do not need it
 
-    def leave(self, worker: int, most: int = ALL) -> Departure:
-        """Requeue at most `most` jobs of a worker that stops, at no cost to them. If it has fewer, remove it."""
-        self._jobs.lock_flows(self._connection, None)
-        count = self._requeue(self._jobs.requeue_worker(self._connection, worker, most, has_died=False))
-        return Departure(count, count < most and self._remove_worker(worker))
+            failures.record(self._connection, settlement.failed, prefix=self._prefix, now=self._jobs.now())
 
-    def recover(self, worker: workers.Worker, most: int = ALL) -> Departure:
-        """Do as `leave` for a dead worker. Its runs are recorded as lost, and its jobs count the death."""
-        self._jobs.lock_flows(self._connection, None)
-        runs.add_lost(self._connection, worker, most, self._jobs.now())
-        count = self._requeue(self._jobs.requeue_worker(self._connection, worker.id, most, has_died=True))
-        return Departure(count, count < most and self._remove_worker(worker.id))
+    def _requeue(self, queues: Mapping[str, str]) -> int:
+        """Complete a statement that took jobs from their holder. `queues` has the queue of each job by its id."""
+        self.line_up(list(queues.values()), list(queues), queues, "run")
+        if queues:
+            self._apply_cancels(queues)
+        self.wake_blocked()  # their keys are free, and the limits that their worker declared no longer count
+        return len(queues)
 
-    def requeue_strays(self, receipts: Collection[Receipt]) -> int:
-        """Requeue running jobs that no worker holds, and return their number."""
-        self._jobs.lock_flows(self._connection, None)
-        return self._requeue(self._jobs.requeue(self._connection, receipts))
+    def _remove_worker(self, worker: int) -> bool:
+        """Remove a worker, whose terms then no longer count. False: another process has removed it."""
+        self._jobs.gate.rates.wake_all(self._connection)
+        return workers.remove(self._connection, worker)
 
-    def cancel(self, jobs: Mapping[str, str]) -> dict[str, CancelAnswer]:
-        """Cancel waiting jobs, and ask the workers to cancel running ones. See `cancels.request` for `jobs`.
+    def _end(self, events: list[JobEnded], *, deleted: Collection[str]) -> None:
+        """Complete a statement that ended jobs. `deleted` has the ids of the jobs whose rows are gone."""
+        self.announce(events)
+        if deleted:
+            self._jobs.forget(self._connection, deleted)
 
-        The answer for a pending job is "cancelled" even if it must wait for its inputs. See `Changes.marked`.
-        """
-        self._jobs.lock_flows(self._connection, None)
-        locked = self._jobs.lock_jobs(self._connection, ids := set(jobs.values()))
-        # A worker may have merged a call since the caller resolved its id.
-        if gone := ids.difference(locked):
-            found = merges.resolve(self._connection, gone)
-            jobs = {given: found.get(job_id, job_id) for given, job_id in jobs.items()}
-            if new := set(found.values()) - ids:
-                locked = {*locked, *self._jobs.lock_jobs(self._connection, new)}
-        answers, receipts = cancel_requests.request(
-            self._connection, jobs, locked, prefix=self._prefix, now=self._jobs.now()
-        )
-        self.changes.cancelling.update(receipt >> workers.CLAIM_BITS for receipt in receipts)
-        self._cancel_requested([jobs[given] for given, answer in answers.items() if answer == "cancelled"])
-        return answers
+    def announce(self, events: list[JobEnded]) -> None:
+        """Tell the schedules about ends, and the waiting callers after the commit."""
+        if events:
+            if names := end_events.lock_names(events):
+                self._jobs.lock(self._connection, names)
+            end_events.handle(self._connection, events, self._prefix)
+            self.changes.ended += events
 
-    def set_pause(self, task: str, pause: PausedTask | None) -> None:
-        """Store a task's pause, or end it with None. A concurrent `apply_pauses` commits before this, or sees it."""
-        self._jobs.lock_flows(self._connection, None)
-        if pause is None:
-            pauses.remove(self._connection, self._prefix, task)
-        else:
-            pauses.store(self._connection, self._prefix, self._jobs.skew, pause)
+    def _end_waiting(self, events: list[JobEnded], *, deleted: Collection[str]) -> None:
+        """Do as `_end` for jobs that did not run. `settle` knows better which of its jobs are in an order."""
+        self._end(events, deleted=deleted)
+        self.leave_orders([event.id for event in events if ordering.listed_key(event.headers, None)])
 
-    def apply_pauses(self, jobs: Mapping[str, Sequence[str]]) -> None:
-        """Set waiting jobs aside if their task is paused, or else make them ready. `jobs` has ids by task."""
-        self._jobs.lock_flows(self._connection, None)
-        paused = pauses.read(self._connection, self._prefix, self._jobs.skew)
-        for task, ids in jobs.items():
-            if (pause := paused.get(task)) is None:
-                self._reschedule("resume", ids, now_ms())
-            else:
-                self._reschedule("set aside", ids, next_check(pause, now_ms(), set_aside.LONGEST))
+    def _delete(self, events: list[JobEnded], ids: Collection[str]) -> None:
+        """Complete a statement that deleted these jobs. To their flows, they are cancelled."""
+        self._end_waiting(events, deleted=ids)
+        if members := _members(events):
+            self.flows().cancel([], members)
 
-    def retry(self, ids: Sequence[str]) -> list[str]:
-        """Make the delayed jobs among these ready, unless they are set aside. Return their ids."""
-        self._jobs.lock_flows(self._connection, None)
-        return self._reschedule("retry", ids, now_ms())
-
-    def purge(self, queue: str, state: PurgeState, most: int, cutoff: Cutoff) -> int:
-        """Delete at most `most` waiting jobs from before the cutoff, and return their number."""
-        self._jobs.lock_flows(self._connection, None)
-        purged = self._jobs.purge(self._connection, queue, state, most, cutoff)
-        unindex(self._connection, [job.seq for job in purged])
-        self._delete(_events(purged, "purged"), [job.id for job in purged])
-        return len(purged)
+    # Dead letters, purges and cancels
 
     def replay(self, queue: str, places: Sequence[Place], starts: Iterator[int] | None = None) -> int:
         """Put dead letters at the end of their queue, at attempt 1. Return their number. See `Broker.replay`."""
@@ -384,80 +406,130 @@ class Transaction:
         self.flows().drop(ids)
         return len(ids)
 
-    def prune(self, most: int) -> int:
-        """Delete at most `most` finished jobs whose `keep` has passed, and return their number."""
-        return self._jobs.prune(self._connection, most)
+    def purge(self, queue: str, state: PurgeState, most: int, cutoff: Cutoff) -> int:
+        """Delete at most `most` waiting jobs from before the cutoff, and return their number."""
+        self._jobs.lock_flows(self._connection, None)
+        purged = self._jobs.purge(self._connection, queue, state, most, cutoff)
+        unindex(self._connection, [job.seq for job in purged])
+        self._delete(_events(purged, "purged"), [job.id for job in purged])
+        return len(purged)
 
-    def prune_flows(self, before: int, most: int) -> int:
-        """Delete at most `most` steps of the flows that had finished at `before`, and return their number."""
-        return self.flows().prune(before, most)
+    def cancel(self, jobs: Mapping[str, str]) -> dict[str, CancelAnswer]:
+        """Cancel waiting jobs, and ask the workers to cancel running ones. See `cancels.request` for `jobs`.
 
-    def prune_pictures(self, most: int) -> bool:
-        """Review a batch of the pictures of finished flows, and return whether more are due."""
-        return self.flows().prune_pictures(most)
+        The answer for a pending job is "cancelled" even if it must wait for its inputs. See `Changes.marked`.
+        """
+        self._jobs.lock_flows(self._connection, None)
+        locked = self._jobs.lock_jobs(self._connection, ids := set(jobs.values()))
+        # A worker may have merged a call since the caller resolved its id.
+        if gone := ids.difference(locked):
+            found = merges.resolve(self._connection, gone)
+            jobs = {given: found.get(job_id, job_id) for given, job_id in jobs.items()}
+            if new := set(found.values()) - ids:
+                locked = {*locked, *self._jobs.lock_jobs(self._connection, new)}
+        answers, receipts = cancel_requests.request(
+            self._connection, jobs, locked, prefix=self._prefix, now=self._jobs.now()
+        )
+        self.changes.cancelling.update(receipt >> workers.CLAIM_BITS for receipt in receipts)
+        self._cancel_requested([jobs[given] for given, answer in answers.items() if answer == "cancelled"])
+        return answers
 
-    def prune_rate_states(self, most: int) -> int:
-        """Delete at most `most` rows of keys that have become idle, and return their number."""
-        return self._jobs.gate.rates.prune(self._connection, self._jobs.now(), most)
+    def _apply_cancels(self, ids: Iterable[str]) -> set[str]:
+        """Resolve the cancel requests for jobs that have stopped running, and return the ids that had one."""
+        requested = cancel_requests.requested(self._connection)
+        if requested and (requested := requested.intersection(ids)):
+            self._cancel_requested(requested)
+        return requested
 
-    def leave_orders(self, ids: Collection[str]) -> None:
-        """Take jobs that no longer wait or run out of their orders, so that the next ones can start."""
-        queues = ordering.leave(self._connection, self._jobs.gate, ids)
-        self.wake(set(queues), len(queues))
+    def _cancel_requested(self, ids: Collection[str]) -> None:
+        """Cancel these jobs, which have a request and do not run, with the jobs that they wait for."""
+        pending = cancel_requests.find_pending(self._connection, ids)
+        waiting = self.flows().find_waiting(pending) if pending else []
+        if waiting:
+            self.changes.marked.update(step.job for step in waiting)
+            cancel_requests.withdraw(self._connection, self.changes.marked)
+        members = _members(self._resolve_requests())
+        if waiting or members:
+            self.flows().cancel(waiting, members)
 
-    def hold_for_move(self, seqs: Sequence[int], mark: int) -> list[rows.MovingRow]:
-        """Hide jobs from claims, purges and recovery while a mover copies them. Return them in this order."""
-        held = {row.seq: row for row in self._jobs.hold_for_move(self._connection, seqs, mark)}
-        unindex(self._connection, list(held))
-        return [held[seq] for seq in seqs if seq in held]
+    def _resolve_requests(self) -> list[JobEnded]:
+        """Cancel the waiting jobs that have a request, and delete each request whose job is not running."""
+        cancelled = self._jobs.cancel_requested(self._connection)
+        unindex(self._connection, [job.seq for job in cancelled])
+        events = _events(cancelled, "cancelled")
+        self._end_waiting(events, deleted=[job.id for job in cancelled if job.keep <= 0])
+        self.changes.has_private_end |= any(job.private for job in cancelled)
+        cancel_requests.delete_resolved(self._connection)
+        return events
 
-    def return_from_move(self, seqs: Collection[int]) -> None:
-        """Put jobs that were not moved back into their earlier state."""
-        self._requeue(self._jobs.return_from_move(self._connection, seqs))
+    # Paused tasks, and jobs that an operator starts early
 
-    def delete_moved(self, seqs: Sequence[int]) -> tuple[int, list[str]]:
-        """Delete jobs that another broker has stored. Return their number, and the ids with a cancel request."""
-        moved = self._jobs.delete_moved(self._connection, seqs)
-        ids = [job.id for job in moved]
-        self._delete(_events([job for job in moved if not rows.was_dead(job.receipt or 0)], "moved"), ids)
-        return len(ids), list(self._apply_cancels(ids))
-
-    def wake(self, queues: Collection[str], count: int = ALL) -> None:
-        """Wake at most `count` idle workers of these queues after the commit."""
-        if queues:
-            self.changes.wakeups.append((queues, count))
-
-    def wake_blocked(self, count: int = ALL) -> list[str]:
-        """Do as `wake` for the queues in which jobs wait for a key, and return those queues."""
-        queues = self._jobs.gate.blocked_queues(self._connection)
-        self.wake(queues, count)
-        return queues
-
-    def apply_terms(self) -> None:
-        """Make the workers look at every waiting key again, because the terms of a limit may have changed."""
-        self._jobs.gate.rates.wake_all(self._connection)
-        self.wake_blocked()
-
-    def _insert(self, messages: Sequence[Message], new: Sequence[rows.JobRow], *, may_merge: bool) -> Merges:
-        """Store new jobs. With `may_merge`, a call of a unique task can join an existing job instead."""
-        self._jobs.insert(self._connection, new)
-        merged, unparked = Merges(), []
-        # A job takes the body and the tags of a debounced call from the tables.
-        has_debounced = may_merge and any(is_debounced(message) for message in messages if message.headers)
-        if has_debounced:
-            self._store_parts(messages, tagged=messages)
-        if may_merge:
-            merged = parking.admit(self._connection, self._jobs, messages)
+    def set_pause(self, task: str, pause: PausedTask | None) -> None:
+        """Store a task's pause, or end it with None. A concurrent `apply_pauses` commits before this, or sees it."""
+        self._jobs.lock_flows(self._connection, None)
+        if pause is None:
+            pauses.remove(self._connection, self._prefix, task)
         else:
-            unparked = parking.gated_ids(messages)
-        stored = [message for message in messages if message.id not in merged]
-        if not has_debounced:
-            self._store_parts(stored, tagged=stored)
-        elif merged:
+            pauses.store(self._connection, self._prefix, self._jobs.skew, pause)
+
+    def apply_pauses(self, jobs: Mapping[str, Sequence[str]]) -> None:
+        """Set waiting jobs aside if their task is paused, or else make them ready. `jobs` has ids by task."""
+        self._jobs.lock_flows(self._connection, None)
+        paused = pauses.read(self._connection, self._prefix, self._jobs.skew)
+        for task, ids in jobs.items():
+            if (pause := paused.get(task)) is None:
+                self._reschedule("resume", ids, now_ms())
+            else:
+                self._reschedule("set aside", ids, next_check(pause, now_ms(), set_aside.LONGEST))
+
+    def retry(self, ids: Sequence[str]) -> list[str]:
+        """Make the delayed jobs among these ready, unless they are set aside. Return their ids."""
+        self._jobs.lock_flows(self._connection, None)
+        return self._reschedule("retry", ids, now_ms())
+
+    def _reschedule(self, change: Rescheduling, ids: Sequence[str], due: int) -> list[str]:
+        """Give waiting jobs another due time, by this machine's clock. Return the ids that were changed."""
+        self._jobs.lock_jobs(self._connection, ids)
+        queues = self._jobs.reschedule(self._connection, change, [(due + self._jobs.skew, ids)])
+        self.line_up(list(queues.values()), list(queues))
+        return list(queues)
+
+    # Checkpoints and start marks
+
+    def save(self, deliveries: Iterable[Delivery]) -> None:
+        """Store the checkpoints of the deliveries that are still held. The last one of each job counts."""
+        jobs = {each.receipt: rows.to_row(each.message, self._prefix) for each in deliveries}
+        self._jobs.set_held_headers(self._connection, jobs)
+
+    def mark_start(self, delivery: Delivery) -> bool:
+        """Store a job's start mark, and return True, if its delivery is still held."""
+        self.save([replace(delivery, message=with_start_mark(delivery.message))])
+        self._jobs.gate.make_durable(self._connection)  # after the save, which asks for the opposite
+        return bool(self._jobs.find_held(self._connection, [delivery.receipt]))
+
+    # Unique and limited jobs
+
+    def admit_unmerged(self, queues: Collection[str]) -> Merges:
+        """Park or merge some of the gated jobs that callers' transactions have stored in these queues."""
+        if merged := parking.admit_unmerged(self._connection, self._jobs, queues, self._prefix):
             self._jobs.forget(self._connection, merged)
-        self.line_up([row.queue for row in new], unparked)  # a merged call may have made its job due
-        self.changes.inserted += stored
+            merges.store(self._connection, merged)
+            self.wake(queues, len(merged))  # a merged call may have made its job due
         return merged
+
+    def claim_parked(self, seqs: Sequence[int], queue: str, receipt: int, now: int) -> list[Delivery]:
+        """Claim the parked jobs that the gate chose for this queue at `now`."""
+        claimed = self._jobs.gate.hold(self._connection, seqs, queue, receipt, now)
+        deliveries = claims.to_deliveries(claims.to_groups(claimed), queue.removeprefix(self._prefix), receipt)
+        return [replace(delivery, granted=now) for delivery in deliveries]
+
+    def park_strays(self, claimed: Sequence[Delivery]) -> Sequence[Delivery]:
+        """Park the claimed jobs with keys, which an older version made ready. Return the others."""
+        if not (ids := parking.gated_ids([each.message for each in ungrouped(claimed) if each.message.headers])):
+            return claimed
+        queues = self._jobs.requeue(self._connection, [each.receipt for each in claimed if each.message.id in ids])
+        self.line_up(list(queues.values()), ids)
+        return [each for each in claimed if each.message.id not in ids]
 
     def _free_keys(self, outcomes: Settled, ordered: Container[str]) -> None:
         """Apply these outcomes to the rate states and orders of their keys. See `settle` for `ordered`."""
@@ -490,21 +562,39 @@ class Transaction:
         starts = [UnusedStart(keys.limit_key, numbers.terms(keys), granted) for keys, granted in jobs if keys]
         gate.rates.give_back(self._connection, starts, self._jobs.now())
 
-    def _store_history(self, settlement: Settlement) -> None:
-        """Store the earlier runs, the logs and the failures of a batch."""
-        if settlement.runs:
-            runs.add(self._connection, settlement.runs)
-        if settlement.logs:
-            runs.store_logs(self._connection, settlement.logs)
-        if settlement.failed:
-            from dibs.brokers.sql.ledger import failures  # noqa: PLC0415 -- producers do not need it
+    def leave_orders(self, ids: Collection[str]) -> None:
+        """Take jobs that no longer wait or run out of their orders, so that the next ones can start."""
+        queues = ordering.leave(self._connection, self._jobs.gate, ids)
+        self.wake(set(queues), len(queues))
 
-            failures.record(self._connection, settlement.failed, prefix=self._prefix, now=self._jobs.now())
+    def wake_blocked(self, count: int = ALL) -> list[str]:
+        """Do as `wake` for the queues in which jobs wait for a key, and return those queues."""
+        queues = self._jobs.gate.blocked_queues(self._connection)
+        self.wake(queues, count)
+        return queues
 
-    def _remove_worker(self, worker: int) -> bool:
-        """Remove a worker, whose terms then no longer count. False: another process has removed it."""
+    def apply_terms(self) -> None:
+        """Make the workers look at every waiting key again, because the terms of a limit may have changed."""
         self._jobs.gate.rates.wake_all(self._connection)
-        return workers.remove(self._connection, worker)
+        self.wake_blocked()
+
+    def prune_rate_states(self, most: int) -> int:
+        """Delete at most `most` rows of keys that have become idle, and return their number."""
+        return self._jobs.gate.rates.prune(self._connection, self._jobs.now(), most)
+
+    # Schedules and flows
+
+    def insert_tick(self, job: Message) -> Merges:
+        """Insert a schedule's job, unless it is merged into a unique job."""
+        row = rows.to_row(job, self._prefix)
+        self.add_queues([row.queue])
+        return self._insert([job], [row], may_merge=True)
+
+    def flows(self, prefix: str | None = None) -> FlowTransitions:
+        """Return the transitions of flows. New flows get the namespace `prefix`, by default the transaction's."""
+        from dibs.brokers.sql.flows.transitions import FlowTransitions  # noqa: PLC0415 -- most programs have no flows
+
+        return FlowTransitions(self, self._connection, self._jobs, self._prefix if prefix is None else prefix)
 
     def _refuse_taken_ids(self, outcomes: Settled, fan_outs: Sequence[FannedOut]) -> Settled | None:
         """Return the outcomes with a failure for each fan-out that cannot be stored. None if all can."""
@@ -521,76 +611,6 @@ class Transaction:
         self._store_parts(parents.messages, tagged=parents.messages)
         self.flows().fan_out(fan_outs)
 
-    def _store_parts(self, messages: Iterable[Message], *, tagged: Iterable[Message]) -> None:
-        """Store the large bodies of `messages`, and index the tags of `tagged`."""
-        self._jobs.store_bodies(self._connection, messages)
-        tags.store(
-            self._connection, {each.id: own for each in tagged if each.headers and (own := visible_tags(each))}
-        )
-
-    def line_up(
-        self,
-        queues: Collection[str],
-        ids: Sequence[str],
-        returning: Container[str] = (),
-        origin: parking.Origin = None,
-    ) -> None:
-        """Complete a statement that made jobs ready or delayed.
-
-        Args:
-            queues: the queue of each job.
-            ids: of the jobs that may have keys.
-            returning: the ids of those that their holder gave back.
-            origin: where they come from. It decides about the arguments of debounced jobs.
-        """
-        parking.park(self._connection, self._jobs, ids, returning, origin)
-        self.wake(set(queues), len(queues))
-
-    def _reschedule(self, change: Rescheduling, ids: Sequence[str], due: int) -> list[str]:
-        """Give waiting jobs another due time, by this machine's clock. Return the ids that were changed."""
-        self._jobs.lock_jobs(self._connection, ids)
-        queues = self._jobs.reschedule(self._connection, change, [(due + self._jobs.skew, ids)])
-        self.line_up(list(queues.values()), list(queues))
-        return list(queues)
-
-    def _requeue(self, queues: Mapping[str, str]) -> int:
-        """Complete a statement that took jobs from their holder. `queues` has the queue of each job by its id."""
-        self.line_up(list(queues.values()), list(queues), queues, "run")
-        if queues:
-            self._apply_cancels(queues)
-        self.wake_blocked()  # their keys are free, and the limits that their worker declared no longer count
-        return len(queues)
-
-    def _split_lost(self, outcomes: Settled) -> tuple[Settled, list[Delivery]]:
-        """Return the outcomes of held deliveries, and the lost deliveries. A second outcome counts as lost."""
-        held, lost = [], []
-        receipts = self._jobs.find_held(self._connection, {delivery.receipt for delivery, _ in outcomes})
-        for delivery, outcome in outcomes:
-            if delivery.receipt in receipts:
-                held.append((delivery, outcome))
-                receipts.remove(delivery.receipt)
-            else:
-                lost.append(delivery)
-        return held, lost
-
-    def _apply_cancels(self, ids: Iterable[str]) -> set[str]:
-        """Resolve the cancel requests for jobs that have stopped running, and return the ids that had one."""
-        requested = cancel_requests.requested(self._connection)
-        if requested and (requested := requested.intersection(ids)):
-            self._cancel_requested(requested)
-        return requested
-
-    def _cancel_requested(self, ids: Collection[str]) -> None:
-        """Cancel these jobs, which have a request and do not run, with the jobs that they wait for."""
-        pending = cancel_requests.find_pending(self._connection, ids)
-        waiting = self.flows().find_waiting(pending) if pending else []
-        if waiting:
-            self.changes.marked.update(step.job for step in waiting)
-            cancel_requests.withdraw(self._connection, self.changes.marked)
-        members = _members(self._resolve_requests())
-        if waiting or members:
-            self.flows().cancel(waiting, members)
-
     def cancel_alone(self, ids: Collection[str]) -> list[JobEnded]:
         """Cancel members of any namespace, or ask their workers to. The caller tells their flows about the ends."""
         locked = self._jobs.lock_jobs(self._connection, ids)
@@ -599,46 +619,44 @@ class Transaction:
         self.changes.cancelling.update(receipt >> workers.CLAIM_BITS for receipt in receipts)
         return _members(self._resolve_requests())
 
-    def _resolve_requests(self) -> list[JobEnded]:
-        """Cancel the waiting jobs that have a request, and delete each request whose job is not running."""
-        cancelled = self._jobs.cancel_requested(self._connection)
-        unindex(self._connection, [job.seq for job in cancelled])
-        events = _events(cancelled, "cancelled")
-        self._end_waiting(events, deleted=[job.id for job in cancelled if job.keep <= 0])
-        self.changes.has_private_end |= any(job.private for job in cancelled)
-        cancel_requests.delete_resolved(self._connection)
-        return events
+    def catch_up(self, ids: Collection[str]) -> None:
+        """Tell their flows what an older version has done to these members."""
+        self.flows().catch_up(ids)
 
-    def _delete(self, events: list[JobEnded], ids: Collection[str]) -> None:
-        """Complete a statement that deleted these jobs. To their flows, they are cancelled."""
-        self._end_waiting(events, deleted=ids)
-        if members := _members(events):
-            self.flows().cancel([], members)
+    def prune_flows(self, before: int, most: int) -> int:
+        """Delete at most `most` steps of the flows that had finished at `before`, and return their number."""
+        return self.flows().prune(before, most)
 
-    def _end_waiting(self, events: list[JobEnded], *, deleted: Collection[str]) -> None:
-        """Do as `_end` for jobs that did not run. `settle` knows better which of its jobs are in an order."""
-        self._end(events, deleted=deleted)
-        self.leave_orders([event.id for event in events if ordering.listed_key(event.headers, None)])
+    def prune_pictures(self, most: int) -> bool:
+        """Review a batch of the pictures of finished flows, and return whether more are due."""
+        return self.flows().prune_pictures(most)
 
-    def _end(self, events: list[JobEnded], *, deleted: Collection[str]) -> None:
-        """Complete a statement that ended jobs. `deleted` has the ids of the jobs whose rows are gone."""
-        self.announce(events)
-        if deleted:
-            self._jobs.forget(self._connection, deleted)
+    # Moves between brokers
 
-    def announce(self, events: list[JobEnded]) -> None:
-        """Tell the schedules about ends, and the waiting callers after the commit."""
-        if events:
-            if names := end_events.lock_names(events):
-                self._jobs.lock(self._connection, names)
-            end_events.handle(self._connection, events, self._prefix)
-            self.changes.ended += events
+    def insert_arrivals(self, arrivals: Sequence[tuple[Message, DeadLetter | None]]) -> None:
+        """Insert jobs and dead letters from another broker. Their queues must exist. Can raise `JobTable.faults`."""
+        new = [
+            rows.to_row(message, self._prefix) if letter is None else rows.to_dead_row(message, letter, self._prefix)
+            for message, letter in arrivals
+        ]
+        self._insert([message for message, _ in arrivals], new, may_merge=False)
 
-    def flows(self, prefix: str | None = None) -> FlowTransitions:
-        """Return the transitions of flows. New flows get the namespace `prefix`, by default the transaction's."""
-        from dibs.brokers.sql.flows.transitions import FlowTransitions  # noqa: PLC0415 -- most programs have no flows
+    def hold_for_move(self, seqs: Sequence[int], mark: int) -> list[rows.MovingRow]:
+        """Hide jobs from claims, purges and recovery while a mover copies them. Return them in this order."""
+        held = {row.seq: row for row in self._jobs.hold_for_move(self._connection, seqs, mark)}
+        unindex(self._connection, list(held))
+        return [held[seq] for seq in seqs if seq in held]
 
-        return FlowTransitions(self, self._connection, self._jobs, self._prefix if prefix is None else prefix)
+    def return_from_move(self, seqs: Collection[int]) -> None:
+        """Put jobs that were not moved back into their earlier state."""
+        self._requeue(self._jobs.return_from_move(self._connection, seqs))
+
+    def delete_moved(self, seqs: Sequence[int]) -> tuple[int, list[str]]:
+        """Delete jobs that another broker has stored. Return their number, and the ids with a cancel request."""
+        moved = self._jobs.delete_moved(self._connection, seqs)
+        ids = [job.id for job in moved]
+        self._delete(_events([job for job in moved if not rows.was_dead(job.receipt or 0)], "moved"), ids)
+        return len(ids), list(self._apply_cancels(ids))
 
 
 def _has_members(outcomes: Settled) -> bool:
