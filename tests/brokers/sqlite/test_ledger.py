@@ -260,7 +260,7 @@ def test_nobody_is_poked_while_nobody_waits_and_one_look_is_enough(
     world: SqliteWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     poked: list[Path] = []
-    monkeypatch.setattr(results, "poke", lambda path, what: poked.append(path))
+    monkeypatch.setattr(notifier, "poke", lambda path, what: poked.append(path))
     monkeypatch.setattr(results, "mask_of", lambda *_, **__: pytest.fail("the ids were looked at"))
     broker = world.open()
 
@@ -273,7 +273,7 @@ def test_who_waits_is_woken_once_however_much_ends_before_it_looks(
     world: SqliteWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     poked: list[Path] = []
-    monkeypatch.setattr(results, "poke", lambda path, what: poked.append(path))
+    monkeypatch.setattr(notifier, "poke", lambda path, what: poked.append(path))
     broker = world.open()
     waiters = broker._engine._open().waiters if broker.queues() == [] else pytest.fail("not empty")
     waiters.write(3, 2**64 - 1)
