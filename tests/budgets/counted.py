@@ -13,7 +13,7 @@ from pathlib import Path
 import dibs
 from dibs.cli.main import main
 from dibs.worker.supervisor import prefetch
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 
 JOBS = 60
 _PACKAGE = f"{Path(dibs.__file__).parent}{os.sep}"
@@ -23,7 +23,7 @@ _periods = [set()]
 
 def note(frame, *_):
     _periods[-1].add((frame.f_code.co_filename, frame.f_code.co_qualname))
-    if frame.f_code is Child.finish.__code__:
+    if frame.f_code is ExecutorHandle.finish.__code__:
         _periods.append(set())
         if len(_periods) > JOBS:
             signal.raise_signal(signal.SIGTERM)

@@ -172,11 +172,11 @@ def test_a_supervisor_that_does_not_turn_is_not_well() -> None:
     from dibs.worker.supervisor.shutdown import Shutdown
 
     health = Health(cast("BrokerClient", None), cast("SnapshotPublisher", None), cast("Shutdown", None))
-    well = health.is_well
+    well = health.is_responsive
     health._turned -= STUCK_AFTER
 
     assert well
-    assert not health.is_well
+    assert not health.is_responsive
     assert not health.is_ready
 
 
@@ -254,7 +254,7 @@ def test_queues_are_counted_though_the_broker_was_away_when_they_were_asked_for_
 
 
 def test_a_fault_in_an_answer_is_logged_and_the_next_one_is_given(caplog: pytest.LogCaptureFixture) -> None:
-    health = Mock(find_illness=lambda: None)
+    health = Mock(why_unhealthy=lambda: None)
     health.page.side_effect = ValueError("a fault")
     caplog.set_level("INFO")
 

@@ -54,7 +54,7 @@ def die_when_asking():
         for delay in delays(self):
             if not events(pathlib.Path(LOG), "died"):
                 record(LOG, "died", "")
-                select.select([self._line], [], [])
+                select.select([self._link], [], [])
                 os._exit(1)
             yield delay
 

@@ -67,7 +67,7 @@ def test_hooks_see_the_arguments_as_the_task_gets_them_and_its_result(app, calls
     assert repr(calls[0]) == f"JobCall(id={job.id!r}, task='work', queue='default')"
 
 
-def test_a_failed_run_has_no_result_and_a_plain_message_no_arguments(app, runs):
+def test_a_failed_run_has_no_result_and_a_raw_message_no_arguments(app, runs):
     app.consumer("plain", retries=0)(lambda message: 1 / 0)
 
     app.send("plain", b"\xff")

@@ -117,7 +117,7 @@ def test_a_task_that_catches_the_interruption_is_requeued_all_the_same(app, endi
 
 
 @pytest.mark.parametrize("is_caught", [False, True])
-def test_a_coroutine_is_handed_over_from_inside_a_task_group(app, is_caught):
+def test_a_coroutine_is_interrupted_from_inside_a_task_group(app, is_caught):
     async def step(last):
         last.save(1)
 
@@ -149,7 +149,7 @@ def test_a_hook_sees_the_interruption_and_that_the_job_will_run_again(app):
     assert seen == [(JobInterrupted, True)]
 
 
-def test_a_cancel_wins_over_a_handover(app):
+def test_a_cancel_wins_over_an_interruption(app):
     watch = Stopping()
 
     def walk(*, last: Checkpoint[int] = Checkpoint(0)) -> None:
@@ -159,7 +159,7 @@ def test_a_cancel_wins_over_a_handover(app):
     assert isinstance(run(app, job_of(app, walk), watch), Cancelled)
 
 
-def test_a_job_that_could_not_start_again_is_not_handed_over(app, monkeypatch):
+def test_a_job_that_could_not_start_again_is_not_interrupted(app, monkeypatch):
     def walk(*, last: Checkpoint[int] = Checkpoint(0)) -> None:
         last.save(1)
 

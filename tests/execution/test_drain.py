@@ -51,7 +51,7 @@ def test_what_is_ready_runs_in_order_and_the_outcomes_come_back(app: Dibs) -> No
     assert counts(app) == (0, 0, 0, 0)
 
 
-def test_plain_functions_coroutines_and_consumers_run_alike(app: Dibs) -> None:
+def test_sync_functions_coroutines_and_consumers_run_alike(app: Dibs) -> None:
     seen: list[str] = []
 
     @app.task(name="plain", queue="q")
@@ -76,7 +76,7 @@ def test_plain_functions_coroutines_and_consumers_run_alike(app: Dibs) -> None:
     assert seen == ["plain", "waiting", "message"]
 
 
-def test_a_job_that_a_job_hands_over_runs_too(app: Dibs) -> None:
+def test_a_job_that_a_job_enqueues_runs_too(app: Dibs) -> None:
     @app.task(name="count")
     def count(left: int) -> int:
         if left:

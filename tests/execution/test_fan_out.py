@@ -23,7 +23,7 @@ from dibs import (
     Unique,
     current_job,
 )
-from dibs.execution.async_as_sync import as_plain
+from dibs.execution.async_as_sync import as_sync
 from dibs.execution.run import Unwatched
 from dibs.model import covering, flows
 from dibs.model.headers import RETRIES, user_headers
@@ -82,7 +82,7 @@ def test_a_coroutine_and_a_decorated_function_can_fan_out(app, echo):
     app.drain()
 
     assert [job.result(0) for job in jobs] == [1, 2]
-    assert type(as_plain(app._runner().begin(app.tasks["later"].prepare().message)).run(Unwatched())) is FannedOut
+    assert type(as_sync(app._runner().begin(app.tasks["later"].prepare().message)).run(Unwatched())) is FannedOut
 
 
 def test_the_job_waits_without_its_keys_and_its_expiry(app, echo):

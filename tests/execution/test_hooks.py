@@ -123,7 +123,7 @@ async def session(job):
     raise OSError
 
 
-def test_an_async_hook_is_refused_beside_a_plain_consumer(app):
+def test_an_async_hook_is_refused_beside_a_sync_consumer(app):
     app.around(session)
     app.consumer("plain")(lambda message: None)
 
@@ -131,7 +131,7 @@ def test_an_async_hook_is_refused_beside_a_plain_consumer(app):
         app.drain()
 
 
-def test_a_hook_for_coroutines_skips_plain_tasks(app, run):
+def test_a_hook_for_coroutines_skips_sync_tasks(app, run):
     app.around(coroutines_only=True)(session)
 
     assert isinstance(run(lambda: None), Done) != app.tasks["work"].is_async

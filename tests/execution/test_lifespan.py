@@ -76,7 +76,7 @@ def test_hooks_run_in_order_and_managers_are_left_last_entered_first(log: Log) -
     assert log == ["a", "enter b", "c", "enter d", "y", "z", "leave d", "leave b"]
 
 
-def test_plain_hooks_need_no_event_loop(log: Log) -> None:
+def test_sync_hooks_need_no_event_loop(log: Log) -> None:
     lifespan = Lifespan([note(log, "a"), manager(log, "b")], [note(log, "z")])
 
     finish(lifespan.start())
@@ -92,7 +92,7 @@ class Resource:
 
 
 @pytest.mark.parametrize("hook", [note_async([], ""), manager_async([], ""), Resource])
-def test_an_async_hook_is_told_by_its_looks(hook: Callable[[], Any]) -> None:
+def test_an_async_hook_is_recognized_without_a_call(hook: Callable[[], Any]) -> None:
     assert Lifespan([hook], []).find_async() is hook
 
 

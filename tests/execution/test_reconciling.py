@@ -154,7 +154,7 @@ def test_a_job_that_does_not_fit_its_task_is_left_to_its_delivery():
     assert [each.id for each in version(limit=API)[1].revise_waiting(jobs)] == [job.id]
 
 
-def test_an_overruled_worker_undoes_no_change():
+def test_a_superseded_worker_undoes_no_change():
     for (_, runner), (new, _) in itertools.permutations([version(**options) for options in OPTIONS], 2):
         runner.overruled = {("work", "default"): selection_of(new)}
         job = new.prepare(7).message
@@ -165,7 +165,7 @@ def test_an_overruled_worker_undoes_no_change():
         assert keys_of(begun.message) == keys_of(job)
 
 
-def test_an_overruled_worker_adds_a_limit_that_both_versions_have():
+def test_a_superseded_worker_adds_a_limit_that_both_versions_have():
     new, (_, runner) = version(limit=API)[0], version(limit=API, unique=True)
     runner.overruled = {("work", "default"): selection_of(new)}
 

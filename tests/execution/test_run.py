@@ -155,7 +155,7 @@ def test_where_nothing_ran_no_run_is_told(stage: Stage) -> None:
     assert all(outcome.run is None for outcome in outcomes if isinstance(outcome, RetryIn | Dead))
 
 
-def test_a_plain_function_that_returns_a_coroutine_has_not_done_its_work(stage: Stage) -> None:
+def test_a_sync_function_that_returns_a_coroutine_has_not_done_its_work(stage: Stage) -> None:
     async def hidden() -> None: ...
 
     @functools.wraps(hidden)
@@ -422,7 +422,7 @@ def test_an_unknown_task_is_tried_ever_more_seldom(stage: Stage, waited: int, de
     assert outcome.message.unknown_since == since
 
 
-def test_a_task_that_stays_unknown_is_set_aside() -> None:
+def test_a_task_that_stays_unknown_is_buried() -> None:
     stage = Stage(unknown_task_limit=5)
     since = now_ms() - 5000
 
@@ -460,7 +460,7 @@ def test_a_task_that_was_known_in_between_starts_its_wait_anew(stage: Stage) -> 
     ],
     ids=str,
 )
-def test_what_does_not_fit_is_set_aside_with_its_reason(stage: Stage, body: bytes, reason: str) -> None:
+def test_what_does_not_fit_is_buried_with_its_reason(stage: Stage, body: bytes, reason: str) -> None:
     def work(number: int = 0) -> None: ...
 
     stage.app.task(name="work")(work)
@@ -472,14 +472,14 @@ def test_what_does_not_fit_is_set_aside_with_its_reason(stage: Stage, body: byte
     assert outcome.error
 
 
-def test_a_plain_message_without_a_consumer_is_set_aside(stage: Stage) -> None:
+def test_a_raw_message_without_a_consumer_is_buried(stage: Stage) -> None:
     outcome = stage.run(Message(body=b"x", queue="plain", id="1"))
 
     assert isinstance(outcome, Dead)
     assert (outcome.reason, "'plain'" in outcome.error) == ("no-consumer", True)
 
 
-def test_a_plain_message_goes_to_its_queues_consumer_as_it_came(stage: Stage) -> None:
+def test_a_raw_message_goes_to_its_queues_consumer_as_it_came(stage: Stage) -> None:
     seen: list[Message] = []
     stage.app.consumer("plain")(seen.append)
     message = Message(body=b"\xff", queue="plain", id="1", headers={"a": 1})

@@ -17,7 +17,7 @@ def fix_window():
     """Call this in the supervisor."""
     prefetch.AHEAD = prefetch.RECALL_AFTER = 60.0
     if "DIBS_TEST_READS_MIRROR" not in os.environ:
-        handle._FIRST_LOOK = 60.0
+        handle._FIRST_READ = 60.0
 
 
 def hold_outcomes():

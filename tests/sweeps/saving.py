@@ -28,10 +28,10 @@ def work(*, last: Checkpoint[int] = Checkpoint(0)) -> None:
     """A task that no worker runs."""
 
 
-class Line:
+class FakeLink:
     """Stands for the socket to the supervisor."""
 
-    must_hand_over, lost = False, frozenset()
+    must_interrupt, lost = False, frozenset()
 
     def __init__(self):
         self.headers = []
@@ -39,7 +39,7 @@ class Line:
     def send(self, frame):
         self.headers.append(frame.note.checkpoint)
 
-    def look(self):
+    def poll(self):
         pass
 
 
@@ -54,9 +54,9 @@ class Saves:
 
     def first(self):
         """This save is sent at once."""
-        self._line = line = Line()
+        self._link = link = FakeLink()
         call = app._runner().begin(work.prepare().message)
-        call.saver.watch = ExecutorWatch(line, ProgressSender(line, self._alarms), 1, call.message)
+        call.saver.watch = ExecutorWatch(link, ProgressSender(link, self._alarms), 1, call.message)
         self.last = call.kwargs["last"]
         return functools.partial(self.last.save, 1), []
 
@@ -73,7 +73,7 @@ class Saves:
         assert self._sent() == sorted(self._sent())
 
     def _sent(self):
-        return [int(bytes(read_saved({CHECKPOINT: each}).values["last"])) for each in self._line.headers]
+        return [int(bytes(read_saved({CHECKPOINT: each}).values["last"])) for each in self._link.headers]
 
 
 def survives_inside(saves, fork, name, point):

@@ -1,4 +1,4 @@
-"""Reports on their way from an executor's line to its supervisor's link: each arrives once, and in order."""
+"""Reports on their way from an executor to its supervisor: each arrives once, and in order."""
 
 import os
 import sys
@@ -13,7 +13,7 @@ from dibs.outcome import Done
 from dibs.system import permits, shared_memory
 from dibs.worker import report_mirror
 from dibs.worker.executor import ipc
-from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.frames import Finished, FrameReader, RecycleRequest, Start, TimerStarted, pack
 from dibs.worker.supervisor.executors.link import Channels, Link
 
@@ -28,9 +28,9 @@ class Pair:
     def __init__(self):
         self.channels = Channels()
         self.link = Link(self.channels)
-        self.line = SupervisorLine(os.dup(self.channels.theirs.fileno()), os.dup(self.channels.permits))
+        self.executor = SupervisorLink(os.dup(self.channels.theirs.fileno()), os.dup(self.channels.permits))
         self.memory = shared_memory.create(report_mirror.BYTES)
-        self.link.mirror, self.line._outbox.mirror = (
+        self.link.mirror, self.executor._outbox.mirror = (
             report_mirror.Mirror(self.memory),
             report_mirror.Mirror(self.memory),
         )
@@ -38,18 +38,18 @@ class Pair:
     def assign(self, count, *, may_hold=True):
         self.link.post_starts(0, [Delivery(message=JOB, receipt=None)] * count, body_bytes=0, may_hold=may_hold)
         self.link.flush()
-        self.line.read()
+        self.executor.read()
 
     def run(self, result=b"1"):
-        number = self.line.take().number
-        self.line.finish(number, Done(result))
+        number = self.executor.take().number
+        self.executor.finish(number, Done(result))
         return Finished(number, Done(result))
 
     def read(self, *, with_mirror=False):
         return self.link.read(is_ready=True, with_mirror=with_mirror)
 
     def close(self):
-        self.line._close()
+        self.executor._close()
         self.link.close()
         os.close(self.memory)
 
@@ -100,7 +100,7 @@ def test_the_outcomes_leave_when_the_other_jobs_were_recalled(pair):
 
     pair.link.revoke_permits()
 
-    assert pair.line.take() is None
+    assert pair.executor.take() is None
     assert pair.read() == [ended]
 
 
@@ -108,7 +108,7 @@ def test_the_time_limit_of_a_job_that_hangs_is_in_the_mirror(pair):
     pair.assign(3)
     ended = pair.run()
 
-    pair.line.start_timer(began := TimerStarted(pair.line.take().number, 1.0, None, "failed"))
+    pair.executor.start_timer(began := TimerStarted(pair.executor.take().number, 1.0, None, "failed"))
 
     assert pair.read(with_mirror=True) == [ended, began]
 
@@ -135,7 +135,7 @@ def test_each_frame_arrives_once_and_in_order_whenever_the_mirror_is_read(steps)
 
         for step in steps:
             if step == "frame":
-                pair.line.send(RecycleRequest())
+                pair.executor.send(RecycleRequest())
                 sent.append(RecycleRequest())
             elif step in results:
                 sent.append(pair.run(results[step]))
@@ -157,7 +157,7 @@ def test_large_bodies_do_not_share_a_frame(pair):
 def test_an_executor_serves_a_supervisor_of_0_4_that_was_started_before_the_upgrade(pair):
     permits.give(pair.channels.permit_writer, bytes(2))
     pair.channels.socket.sendall(pack([Start(1, 0, JOB), Start(2, 0, JOB)]))
-    pair.line.read()
+    pair.executor.read()
 
     ended = pair.run()
 

@@ -125,7 +125,7 @@ def stop(worker):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("mode", "name"), [*((mode, "walk") for mode in MODES), ("loop", "awalk")])
-def test_a_stop_hands_the_job_over_and_repeats_nothing(project, mode, name):
+def test_a_stop_interrupts_the_job_and_repeats_nothing(project, mode, name):
     project.write(TASKS + COROUTINE * (name == "awalk"), mode)
     job = project.enqueue(name)
 
@@ -145,7 +145,7 @@ def test_a_stop_hands_the_job_over_and_repeats_nothing(project, mode, name):
 
 
 @pytest.mark.parametrize("kind", ["thread", "greenlet"])
-def test_a_handover_that_ends_a_thread_of_the_task_logs_no_traceback(project, kind):
+def test_an_interruption_that_ends_a_thread_of_the_task_logs_no_traceback(project, kind):
     first = "import gevent.monkey; gevent.monkey.patch_all()\n" * (kind == "greenlet")
     project.write(TASKS + APART, "threads", first=first)
     job = project.enqueue("apart", kind)

@@ -6,7 +6,7 @@ from tests.support.waiting import until
 from tests.worker.conftest import STOCK, error_of
 
 
-def test_with_one_slot_plain_and_async_tasks_use_what_the_start_has_made(project):
+def test_with_one_slot_sync_and_async_tasks_use_what_the_start_has_made(project):
     more = """
 own = asyncio.new_event_loop()
 asyncio.set_event_loop(own)
@@ -40,7 +40,7 @@ def stay_in_own_loop():
     assert "WARNING" not in log
 
 
-def test_a_blocked_plain_task_beside_an_async_one_is_stopped_without_a_new_executor(project):
+def test_a_blocked_sync_task_beside_an_async_one_is_stopped_without_a_new_executor(project):
     source = """
     @task
     def hang():
@@ -80,7 +80,7 @@ def test_a_task_that_fails_on_a_thread_names_the_cause(project, more, slots, cau
     assert cause in log
 
 
-def test_a_plain_job_that_runs_the_executors_loop_is_told_why_it_cannot(project):
+def test_a_sync_job_that_runs_the_executors_loop_is_told_why_it_cannot(project):
     project.write(STOCK + "@task\ndef run_loop():\n    loop.run_until_complete(loop.create_future())\n")
     *_, job = [project.enqueue(name) for name in ("fetch", "run_loop")]
 

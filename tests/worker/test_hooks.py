@@ -54,7 +54,7 @@ def test_a_forked_child_does_not_leave_its_parents_managers(project):
     assert project.burst().count("transaction ended") == 1
 
 
-def test_a_worker_does_not_start_with_an_async_hook_and_a_plain_task(project):
+def test_a_worker_does_not_start_with_an_async_hook_and_a_sync_task(project):
     project.write("""
         from contextlib import asynccontextmanager
 

@@ -99,7 +99,7 @@ def test_work_that_an_async_job_leaves_keeps_the_main_thread_for_good(project, k
 
 
 @pytest.mark.parametrize("more", ["", UVLOOP], ids=["asyncio", "uvloop"])
-def test_a_signal_handler_of_a_start_hook_runs_during_a_plain_job(project, more):
+def test_a_signal_handler_of_a_start_hook_runs_during_a_sync_job(project, more):
     hook = "@app.on_start\ndef listen():\n    global loop\n    loop = asyncio.get_running_loop()\n    as_signal()\n"
 
     jobs, _ = run(project, WORK + more + hook, "watch", "is_on_main")
@@ -107,7 +107,7 @@ def test_a_signal_handler_of_a_start_hook_runs_during_a_plain_job(project, more)
     assert [job.result(timeout=60) for job in jobs] == [1, False]
 
 
-def test_work_that_a_plain_job_leaves_stays_on_its_thread_too(project):
+def test_work_that_a_sync_job_leaves_stays_on_its_thread_too(project):
     jobs, log = run(project, WORK, "fetch", "submit task", "watch", "end", "count")
 
     assert [job.result(timeout=60) for job in jobs] == [1, None, 1, 1, 1]
@@ -115,7 +115,7 @@ def test_work_that_a_plain_job_leaves_stays_on_its_thread_too(project):
     assert "Traceback" not in log, "the stop hook has the main thread"
 
 
-def test_a_timer_that_a_plain_job_leaves_does_not_take_the_main_thread_from_async_jobs(project):
+def test_a_timer_that_a_sync_job_leaves_does_not_take_the_main_thread_from_async_jobs(project):
     jobs, log = run(project, WORK, "fetch", "submit timer", "watch", "count", "fetch", "is_on_main")
 
     assert [job.result(timeout=60) for job in jobs] == [1, None, 1, 1, 1, False]
@@ -134,7 +134,7 @@ async def finish():
     assert "the task has had 1 thread" in log
 
 
-def test_work_that_has_ended_or_ends_at_once_leaves_the_main_thread_to_plain_jobs(project):
+def test_work_that_has_ended_or_ends_at_once_leaves_the_main_thread_to_sync_jobs(project):
     more = """
 @task
 async def visit():

@@ -13,7 +13,7 @@ from dibs.brokers.rabbitmq.queues.consumer import outcomes
 from dibs.errors import BrokerUnavailable
 from dibs.outcome import Done
 from dibs.worker.frames import LoginAnswer, LoginBegun, pack
-from dibs.worker.supervisor.logins import ExecutorLogin, LoginLine
+from dibs.worker.supervisor.logins import ExecutorLogin, LoginChannel
 from tests.support.proxy import Proxy
 from tests.support.waiting import TIMEOUT, receive, until
 from tests.support.workers import Worker
@@ -139,12 +139,12 @@ def test_another_url_gets_the_function_only_if_it_lacks_a_password(url, is_used)
 
 def test_the_last_login_serves_while_no_executor_answers_and_a_late_answer_is_skipped():
     ours, theirs = socket.socketpair()
-    lines = []
-    login = ExecutorLogin(lambda: lines)
+    channels = []
+    login = ExecutorLogin(lambda: channels)
     with ours, theirs:
         with pytest.raises(BrokerUnavailable):
             login()
-        lines.append(LoginLine(ours))
+        channels.append(LoginChannel(ours))
 
         theirs.sendall(pack([LoginBegun(1), LoginAnswer({"password": "first"})]))
         found = [login(), login()]
@@ -157,8 +157,8 @@ def test_the_last_login_serves_while_no_executor_answers_and_a_late_answer_is_sk
 
 def test_the_last_login_serves_while_the_function_fails(caplog):
     ours, theirs = socket.socketpair()
-    lines = [LoginLine(ours)]
-    login = ExecutorLogin(lambda: lines)
+    channels = [LoginChannel(ours)]
+    login = ExecutorLogin(lambda: channels)
     failure = LoginAnswer({}, "The vault is sealed.")
     with ours, theirs:
         for number, answer in enumerate([failure, LoginAnswer({"password": "first"}), failure, failure], 1):

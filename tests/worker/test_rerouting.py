@@ -10,7 +10,7 @@ from dibs.model.keys import KEYS, Keys, to_header
 from dibs.model.message import new_id, now_ms
 from dibs.schedules.registrations import Registration
 from dibs.schedules.task_catalog import Catalog, TaskEntry, pack_catalog
-from dibs.worker.supervisor.features.rerouting import Passing
+from dibs.worker.supervisor.features.rerouting import Rerouter
 from tests.support.waiting import until
 
 SOURCE = """
@@ -49,17 +49,17 @@ def test_a_job_reaches_the_new_worker_without_its_backoff(project, shared_world)
 
 
 def test_a_job_that_comes_back_waits_and_is_passed_on_again():
-    passing = Passing()
+    rerouter = Rerouter()
 
-    steps = [(passing.choose_delay("a", 60, now), passing.is_paused(now)) for now in (5, 5.25, 6.25)]
+    steps = [(rerouter.choose_delay("a", 60, now), rerouter.is_paused(now)) for now in (5, 5.25, 6.25)]
 
     assert steps == [(0, True), (1, False), (0, True)]
 
 
 def test_thousands_of_jobs_cause_no_busy_loop_and_leave_time_for_other_jobs():
-    passing, times = Passing(), [number / 100 for number in range(6000)]
+    rerouter, times = Rerouter(), [number / 100 for number in range(6000)]
 
-    delays = [passing.choose_delay(str(now), 60, now) for now in times if not passing.is_paused(now)]
+    delays = [rerouter.choose_delay(str(now), 60, now) for now in times if not rerouter.is_paused(now)]
 
     assert len(delays) > 4000
     assert delays.count(0) < 75

@@ -149,7 +149,7 @@ def test_other_green_threads_are_refused_with_the_reason(project):
 
 
 @pytest.mark.parametrize("first", ["", "from gevent import monkey; monkey.patch_all(thread=False)\n"])
-def test_plain_functions_beside_a_loop_run_when_gevent_patches_late_or_in_part(project, first):
+def test_sync_functions_beside_a_loop_run_when_gevent_patches_late_or_in_part(project, first):
     project.write("@task\ndef do(code): exec(code)\n", "loop", first=first)
 
     with project.worker() as worker:

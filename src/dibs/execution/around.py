@@ -23,11 +23,11 @@ _ASYNC = (
 )
 
 
-def check_arounds(arounds: Iterable[Around], plain: Sequence[str]) -> None:
+def check_arounds(arounds: Iterable[Around], sync: Sequence[str]) -> None:
     """Raise `BadTask` if an async hook would have to wrap one of these plain functions."""
     for hook, is_for_coroutines in arounds:
-        if plain and not is_for_coroutines and _is_async(hook):
-            raise BadTask(_ASYNC.format(hook=name_of(hook), function=plain[0]))
+        if sync and not is_for_coroutines and _is_async(hook):
+            raise BadTask(_ASYNC.format(hook=name_of(hook), function=sync[0]))
 
 
 def _is_async(hook: Any) -> bool:

@@ -16,7 +16,7 @@ from dibs.execution.run import Call
 _WAKE_INTERVAL = 0.1
 
 
-def as_plain(call: Call) -> Call:
+def as_sync(call: Call) -> Call:
     """Return a call of a plain function that runs the coroutine, with the users' hooks inside the loop."""
     hooks = call.hooks
     arounds = [] if hooks is None else hooks.arounds[len(hooks.integrations) :]

@@ -47,7 +47,7 @@ _SILENCE, _TIMEOUT = 0.1, 10.0
 _POLL = 0.002
 _TEST_RUNNERS = ("_pytest.runner", "unittest.case", "unittest.suite", "doctest")
 #: How often a job may be handed over, and how often it may snooze, with the same values in its checkpoints.
-_SAME_HANDOVERS, _SAME_SNOOZES = 100, 1_000
+_SAME_INTERRUPTIONS, _SAME_SNOOZES = 100, 1_000
 #: The most handovers and snoozes of a job whose values are always new, such as the time.
 _MOST_RERUNS = 10_000
 #: Seconds between two checks for a batch, and the longest wait for one.
@@ -75,18 +75,18 @@ def drain(
         return work()
     if has_green_threads():
         raise UsageError("Under gevent or eventlet, app.drain() cannot run beside an event loop or another drain().")
-    gate: SimpleQueue[bool] = SimpleQueue()
+    go_ahead: SimpleQueue[bool] = SimpleQueue()
     with ThreadPoolExecutor(1, thread_name_prefix="dibs-drain") as thread:
         try:
             # The pool does not wait for a thread whose start Ctrl-C interrupted, so no job may run before the gate.
-            outcomes = thread.submit(lambda: work() if gate.get() else [])
-            gate.put(True)
+            outcomes = thread.submit(lambda: work() if go_ahead.get() else [])
+            go_ahead.put(True)
             while not outcomes.done():
                 time.sleep(_POLL)  # a wait for a lock misses a signal that comes just before it, or to another thread
             return outcomes.result()
         finally:
             stop.set()  # Ctrl-C comes to the main thread; the job that runs can't be interrupted, but it is the last
-            gate.put(False)
+            go_ahead.put(False)
 
 
 def _has_running_loop() -> bool:
@@ -108,7 +108,7 @@ def _drain(
     stop: Event,
 ) -> list[Outcome]:
     lifespan = Lifespan(hooks.on_start, hooks.on_stop)
-    member = Registration(started=now_ms(), queues=tuple(queues), catalog=catalog, is_burst=True)
+    registration = Registration(started=now_ms(), queues=tuple(queues), catalog=catalog, is_burst=True)
     opened = ExitStack()
 
     def connect() -> tuple[Consumer, DrainReconciling | None]:
@@ -116,7 +116,7 @@ def _drain(
         consumer = opened.enter_context(closing(gating.consume(broker, queues, limit=1)))
         if not catalog:
             return consumer, None
-        return consumer, opened.enter_context(closing(DrainReconciling(consumer, runner, member)))
+        return consumer, opened.enter_context(closing(DrainReconciling(consumer, runner, registration)))
 
     context = copy_context()  # each job gets a copy, with the variables that the start hooks set
     with opened, asyncio.Runner() as loop:
@@ -311,7 +311,7 @@ class Reruns:
                 f"{job} keeps snoozing and is due again at once, so the drain would never end. It has run "
                 f"{reruns:,} times. Give Snooze a delay, or make the job's condition true before the drain."
             )
-        if not is_snooze and repeats >= _SAME_HANDOVERS:
+        if not is_snooze and repeats >= _SAME_INTERRUPTIONS:
             raise UsageError(
                 f"{job} gets no further: it was interrupted {repeats} times with the same values in its "
                 "checkpoints. Each run must continue from the checkpoint's value, and must not reset it."
@@ -326,12 +326,12 @@ class Reruns:
 class DrainReconciling:
     """Applies changed declarations to the waiting jobs, on the calling thread. Close it before the consumer."""
 
-    def __init__(self, consumer: Consumer, runner: Runner, member: Registration) -> None:
+    def __init__(self, consumer: Consumer, runner: Runner, registration: Registration) -> None:
         self._consumer = consumer
         self._runner = runner
-        self._member = member
-        self._reconciler = consumer.reconcile(member)
-        self._guard = MergeGuard(member.started)
+        self._registration = registration
+        self._reconciler = consumer.reconcile(registration)
+        self._guard = MergeGuard(registration.started)
         self._asked: frozenset[str] = frozenset()
         #: Seconds of waiting since the last batch.
         self._waited = 0.0
@@ -368,5 +368,5 @@ class DrainReconciling:
         self._reconciler.close()
 
     def _declare(self, task: AnyTask) -> None:
-        self._member = with_tasks(self._member, {task.name: describe_late(task)})
-        self._reconciler.update(self._member)
+        self._registration = with_tasks(self._registration, {task.name: describe_late(task)})
+        self._reconciler.update(self._registration)

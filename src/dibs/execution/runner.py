@@ -62,9 +62,9 @@ class Runner:
         unknown_task_limit: float,
         private_tasks: PrivateTasks,
     ) -> None:
-        plain = [name for name, task in tasks.items() if not task.is_async and name not in hooks.integration_tasks]
-        plain += [name_of(listener.function) for listener in listeners.values() if not listener.is_async]
-        check_arounds(hooks.arounds, plain)
+        sync = [name for name, task in tasks.items() if not task.is_async and name not in hooks.integration_tasks]
+        sync += [name_of(listener.function) for listener in listeners.values() if not listener.is_async]
+        check_arounds(hooks.arounds, sync)
         self._tasks = tasks
         self._listeners = listeners
         self._hooks = hooks
@@ -93,7 +93,7 @@ class Runner:
         if (message.expires is not None or STARTED in headers) and (dead := _too_late(message)):
             return dead
         if message.task is None:
-            return self._begin_plain(message)
+            return self._begin_raw(message)
         if FLOW in headers and (outcome := _without_call(message)) is not None:
             return outcome
         loaded = self._loaded.get(message.task) or self._load(message, message.task)
@@ -187,8 +187,8 @@ class Runner:
     def _load(self, message: Message, name: str) -> _Loaded | Call | Outcome:
         """Return a task that was not registered at the start, or what becomes of its message."""
         with self._loading:
-            if name not in self._tasks and self._is_plain(message):
-                return self._begin_plain(message)
+            if name not in self._tasks and self._is_raw(message):
+                return self._begin_raw(message)
             try:
                 return self._load_task(name) or self._unknown(message, name)
             except BaseException as error:  # noqa: BLE001 -- an import may raise anything; it fails only this job
@@ -224,7 +224,7 @@ class Runner:
             raise
         return None if found is None else self._tasks[found.name]
 
-    def _is_plain(self, message: Message) -> bool:
+    def _is_raw(self, message: Message) -> bool:
         """Tell whether a message with an unknown `type` is another program's message for an `@app.consumer`."""
         return (
             "type" in message.properties
@@ -232,7 +232,7 @@ class Runner:
             and all(task.options.queue != message.queue for task in self._tasks.values())
         )
 
-    def _begin_plain(self, message: Message) -> Call | Outcome:
+    def _begin_raw(self, message: Message) -> Call | Outcome:
         listener = self._listeners.get(message.queue)
         if listener is None:
             return Dead(

@@ -79,7 +79,7 @@ class Stop(msgspec.Struct, frozen=True, tag=3, array_like=True):
     """To an executor: no more jobs will follow. Run the stop hooks and exit."""
 
 
-class HandOver(msgspec.Struct, frozen=True, tag=14, array_like=True):
+class InterruptAtCheckpoint(msgspec.Struct, frozen=True, tag=14, array_like=True):
     """To an executor: the worker is stopping, so each run must end at its next checkpoint."""
 
 
@@ -320,7 +320,7 @@ Frame = (
     | Starts
     | Keep
     | Stop
-    | HandOver
+    | InterruptAtCheckpoint
     | Ready
     | StartFailed
     | Finished

@@ -18,7 +18,7 @@ from dibs.system.parent import claim_socket, die_with_parent
 from dibs.system.signals import WAKING, accept
 from dibs.worker.executor.executor import Executor
 from dibs.worker.executor.importing import import_app
-from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.logs.log_setup import mark_default_level
 from dibs.worker.executor.pools.thread_pool import serve
 from dibs.worker.executor.runs.isolation import Isolation
@@ -28,7 +28,7 @@ from dibs.worker.executor.stop_signals import outlast_stop_signals
 from dibs.worker.frames import Setup, StartFailed
 
 if TYPE_CHECKING:
-    from dibs.worker.executor.preload.template import Template
+    from dibs.worker.executor.preload.template import TemplateProcess
 
 
 def main(descriptor: int, permits: int, *, is_template: bool) -> None:
@@ -38,14 +38,14 @@ def main(descriptor: int, permits: int, *, is_template: bool) -> None:
     flush_each_line()
     escape_unprintable()
     outlast_stop_signals()
-    line = SupervisorLine(claim_socket(descriptor), permits)
-    setup = line.set_up()
+    link = SupervisorLink(claim_socket(descriptor), permits)
+    setup = link.set_up()
     template = None
     if is_template:
-        from dibs.worker.executor.preload.template import Template  # noqa: PLC0415
+        from dibs.worker.executor.preload.template import TemplateProcess  # noqa: PLC0415
 
-        template = Template(line, setup)
-    executor = _load(line, setup, template)
+        template = TemplateProcess(link, setup)
+    executor = _load(link, setup, template)
     if executor.find_async() is not None:
         from dibs.worker.executor.pools.asyncio_pool import serve_on_loop  # noqa: PLC0415 -- asyncio costs 10 MB, even if nothing is async
 
@@ -56,26 +56,26 @@ def main(descriptor: int, permits: int, *, is_template: bool) -> None:
         template.exit_executor()
 
 
-def _load(line: SupervisorLine, setup: Setup, template: Template | None) -> Executor:
+def _load(link: SupervisorLink, setup: Setup, template: TemplateProcess | None) -> Executor:
     try:
         if setup.logs_json:
             from dibs.worker.shared_pipe import keep_lines_whole  # noqa: PLC0415
 
             keep_lines_whole()  # before the app's log handlers take the streams
-        isolation = Isolation(setup.slots, line.warn)
-        leftovers = Leftovers(line)
+        isolation = Isolation(setup.slots, link.warn)
+        leftovers = Leftovers(link)
         mark_default_level()
-        app = import_app(setup, line)
+        app = import_app(setup, link)
         for task in app.tasks.values():
             task.signature.resolve()
             task.signature.find_bad_annotations()  # cached, so that the executors of a template do not repeat it
         if template is not None:
             template.serve(app)
-        return Executor(line, app, setup, isolation, leftovers)
+        return Executor(link, app, setup, isolation, leftovers)
     except DibsError as error:
-        line.send(StartFailed(str(error)))
+        link.send(StartFailed(str(error)))
     except BaseException:  # noqa: BLE001 -- any error of the app's module must reach the supervisor
-        line.send(StartFailed(clip_error(mask(traceback.format_exc()))))
+        link.send(StartFailed(clip_error(mask(traceback.format_exc()))))
     sys.exit(1)
 
 

@@ -24,7 +24,7 @@ from dibs.brokers.rabbitmq.queues.consumer.recovery import RequeueCounter
 from dibs.errors import ReceiptLost
 from dibs.model.message import Delivery
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
-from dibs.worker.supervisor.crashes import put_off
+from dibs.worker.supervisor.crashes import postpone
 from tests.support.proxy import Proxy
 from tests.support.rabbit_node import Node
 from tests.support.waiting import TIMEOUT, is_idle_while_full, job, receive, receive_nothing, until
@@ -430,7 +430,7 @@ def test_what_speaks_against_a_suspect_is_not_forgotten_when_it_is_published_aga
     consumer = broker.consume(["a"], limit=1)
     (held,) = receive(consumer, 1)
 
-    consumer.settle([(held, outcome or put_off(held))])
+    consumer.settle([(held, outcome or postpone(held))])
     (again,) = receive(consumer, 1)
 
     assert [held.returns, again.returns] == [1, 1]

@@ -14,9 +14,9 @@ from typing import Any, cast
 import pytest
 
 from dibs.model.message import Delivery, Message
-from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.frames import CancelRuns, Frame, Setup, Start, Stop, pack
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 
 pytestmark = pytest.mark.core
 
@@ -28,7 +28,7 @@ class Supervisor:
         self._socket, theirs = socket.socketpair()
         reader, self._writer = os.pipe()
         os.set_blocking(reader, False)
-        self.line = SupervisorLine(theirs.detach(), reader)
+        self.link = SupervisorLink(theirs.detach(), reader)
         self._reader = reader
 
     def send(self, *frames: Frame) -> None:
@@ -39,7 +39,7 @@ class Supervisor:
 
     def close(self) -> None:
         self._socket.close()
-        self.line._socket.close()
+        self.link._socket.close()
         os.close(self._writer)
         os.close(self._reader)
 
@@ -66,34 +66,34 @@ def start(number: int) -> Start:
 
 
 def test_a_start_that_another_one_has_read_meanwhile_is_not_waited_for(supervisor: Supervisor) -> None:
-    line = supervisor.line
+    link = supervisor.link
     supervisor.permit(0)
-    assert line.take() is None  # its frame is still on its way
+    assert link.take() is None  # its frame is still on its way
 
     supervisor.send(start(1))
-    line.look()  # another thread's task asks whether its job is lost
-    line.wait()
+    link.poll()  # another thread's task asks whether its job is lost
+    link.wait()
 
-    assert line.take() == start(1)
+    assert link.take() == start(1)
 
 
 def test_a_start_that_another_one_has_read_before_its_permit_was_taken_is_not_waited_for(
     supervisor: Supervisor,
 ) -> None:
-    line = supervisor.line
-    assert line.take() is None
+    link = supervisor.link
+    assert link.take() is None
 
     supervisor.permit(0)
     supervisor.send(start(1))
-    line.look()
-    line.wait()
+    link.poll()
+    link.wait()
 
-    assert line.take() == start(1)
+    assert link.take() == start(1)
 
 
 def test_a_permit_is_there_before_its_frame(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(subprocess, "Popen", lambda *_, **__: SimpleNamespace(pid=0))
-    child = Child(Setup("shop:app", None, 1))
+    child = ExecutorHandle(Setup("shop:app", None, 1))
     permits: list[bytes] = []
 
     def send(data: bytes) -> int:
@@ -110,20 +110,20 @@ def test_a_permit_is_there_before_its_frame(monkeypatch: pytest.MonkeyPatch) -> 
 
 def test_a_stop_that_another_one_has_read_meanwhile_is_not_waited_for(supervisor: Supervisor) -> None:
     supervisor.send(Stop())
-    supervisor.line.look()
+    supervisor.link.poll()
 
-    supervisor.line.wait()
+    supervisor.link.wait()
 
-    assert supervisor.line.is_stopped
+    assert supervisor.link.is_stopped
 
 
 def test_whoever_reads_what_is_to_end_is_called_with_the_last_word(supervisor: Supervisor) -> None:
-    line = supervisor.line
+    link = supervisor.link
     seen: list[frozenset[int]] = []
-    line.on_cancel = lambda: seen.append(line.cancelled)
+    link.on_cancel = lambda: seen.append(link.cancelled)
 
     supervisor.send(CancelRuns([1]), start(3), CancelRuns([1, 2]))
-    line.look()
+    link.poll()
 
     assert seen == [frozenset([1]), frozenset([1, 2])]
 
@@ -141,6 +141,6 @@ def test_descriptors_are_looked_for_until_the_first_job_has_come(
     monkeypatch.setattr(socket, "recv_fds", count)
     for number in range(3):
         supervisor.send(start(number))
-        supervisor.line.read()
+        supervisor.link.read()
 
     assert reads == ["with descriptors"]

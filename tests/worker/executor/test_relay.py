@@ -15,7 +15,7 @@ from typing import cast
 import pytest
 
 from dibs.model.message import Message
-from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.pools import thread_pool
 from dibs.worker.executor.pools.thread_pool import Relay, SlotThread
 from dibs.worker.frames import Start
@@ -26,8 +26,8 @@ pytestmark = pytest.mark.core
 SLOTS = 8
 
 
-class FakeLine:
-    """A line whose frames and permits come from this process."""
+class FakeLink:
+    """A link whose frames and permits come from this process."""
 
     def __init__(self) -> None:
         self.starts: deque[Start] = deque()
@@ -61,14 +61,14 @@ class FakeLine:
 
 
 class Crew:
-    """Threads that run the jobs of one line, and remember which of them ran each job."""
+    """Threads that run the jobs of one link, and remember which of them ran each job."""
 
-    def __init__(self, line: FakeLine) -> None:
-        self.line = line
+    def __init__(self, link: FakeLink) -> None:
+        self.link = link
         #: What a job does.
         self.work: Callable[[], object] = bool
         self.ran_by: list[int] = []
-        self._relay = Relay(cast("SupervisorLine", line))
+        self._relay = Relay(cast("SupervisorLink", link))
         self.threads = [threading.Thread(target=self._serve) for _ in range(SLOTS)]
 
     def _serve(self) -> None:
@@ -79,19 +79,19 @@ class Crew:
 
     def has_run(self, count: int) -> bool:
         """Tell whether so many jobs have ended, and all threads wait for more."""
-        return len(self.ran_by) == count and self.line.waiting == 1
+        return len(self.ran_by) == count and self.link.waiting == 1
 
 
 @contextmanager
 def crew() -> Iterator[Crew]:
     """Yield threads at work; they have ended when the block has."""
-    made = Crew(FakeLine())
+    made = Crew(FakeLink())
     for thread in made.threads:
         thread.start()
     try:
         yield made
     finally:
-        made.line.stop()
+        made.link.stop()
         for thread in made.threads:
             thread.join(TIMEOUT)
         assert not any(thread.is_alive() for thread in made.threads)
@@ -104,7 +104,7 @@ def changes(ran_by: list[int]) -> int:
 
 def test_short_jobs_are_run_by_one_thread_after_the_other() -> None:
     with crew() as threads:
-        threads.line.put(4000)
+        threads.link.put(4000)
         until(lambda: threads.has_run(4000))
 
         assert changes(threads.ran_by) <= 4000 / 2  # some: a job takes long where another program has the processor
@@ -116,11 +116,11 @@ def test_jobs_that_wait_for_each_other_run_all_at_once_behind_short_ones() -> No
     with crew() as threads:
         for _ in range(5):
             threads.work = bool
-            threads.line.put(1000)
+            threads.link.put(1000)
             until(lambda: threads.has_run(1000))
             threads.work = lambda: all_at_once.wait(TIMEOUT)
 
-            threads.line.put(SLOTS)  # unless they all run, none of them ends
+            threads.link.put(SLOTS)  # unless they all run, none of them ends
 
             until(lambda: threads.has_run(1000 + SLOTS))
             threads.ran_by.clear()
@@ -132,7 +132,7 @@ def test_a_job_that_is_long_among_short_ones_holds_none_of_them_up() -> None:
 
     with crew() as threads:
         threads.work = lambda: next(numbers) % 1000 == 500 and is_over.wait(TIMEOUT)
-        threads.line.put(5000)
+        threads.link.put(5000)
 
         until(lambda: len(threads.ran_by) == 4995)
         is_over.set()
@@ -141,7 +141,7 @@ def test_a_job_that_is_long_among_short_ones_holds_none_of_them_up() -> None:
 
 
 def test_one_thread_tries_ever_more_rarely_while_jobs_are_long_and_goes_on_when_they_are_short() -> None:
-    relay, tries = Relay(cast("SupervisorLine", FakeLine())), 0
+    relay, tries = Relay(cast("SupervisorLink", FakeLink())), 0
     for ms in range(10_000):
         if relay.trusts(ms / 1000):
             tries += 1
@@ -159,7 +159,7 @@ def test_one_thread_tries_ever_more_rarely_while_jobs_are_long_and_goes_on_when_
 
 def test_threads_that_wait_for_jobs_sleep() -> None:
     with crew() as threads:
-        threads.line.put(1000)
+        threads.link.put(1000)
         until(lambda: threads.has_run(1000))
         until(lambda: _switches(threads) == _switches(threads, after=0.05))
 
@@ -180,7 +180,7 @@ def _switches(threads: Crew, *, after: float = 0.0) -> int:
     return count
 
 
-def test_the_watcher_looks_less_often_while_no_job_is_long(monkeypatch):
+def test_the_watcher_checks_less_often_while_no_job_is_long(monkeypatch):
     waits = []
 
     def acquire(timeout):
@@ -188,7 +188,7 @@ def test_the_watcher_looks_less_often_while_no_job_is_long(monkeypatch):
         return sum(waits) >= 1.0
 
     monkeypatch.setattr(thread_pool, "time", SimpleNamespace(monotonic=lambda: sum(waits)))
-    watched = Relay(FakeLine())
+    watched = Relay(FakeLink())
     watched.baton = SimpleNamespace(acquire=acquire)
 
     watched.wait_for_baton()

@@ -17,7 +17,7 @@ import pytest
 
 from dibs.model.message import Message
 from dibs.outcome import JobCancelled, JobTimeout
-from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.runs.alarms import Alarms
 from dibs.worker.executor.runs.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
 from dibs.worker.executor.runs.progress import ProgressSender
@@ -32,7 +32,7 @@ ROUNDS = 60
 LIMIT = 0.01
 
 
-class FakeLine:
+class FakeLink:
     """A line that only remembers what was said."""
 
     def __init__(self) -> None:
@@ -49,7 +49,7 @@ class FakeLine:
         self.cancelled = frozenset([number])
         self.on_cancel()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         sum(range(200))  # long enough to be interrupted, were it not masked
 
 
@@ -62,13 +62,13 @@ def busy(seconds: float) -> str:
 
 
 def surround(
-    line: FakeLine, interrupter: Interrupter, *, number: int = 1, timeout: float | None = None, **fields: Any
+    link: FakeLink, interrupter: Interrupter, *, number: int = 1, timeout: float | None = None, **fields: Any
 ) -> FunctionWatch:
     """Return what surrounds a run on this thread."""
     message = Message(body=b"", queue="q", id="1", **fields)
     return FunctionWatch(
-        cast("SupervisorLine", line),
-        ProgressSender(cast("SupervisorLine", line), interrupter.alarms),
+        cast("SupervisorLink", link),
+        ProgressSender(cast("SupervisorLink", link), interrupter.alarms),
         number,
         message,
         timeout,
@@ -77,22 +77,22 @@ def surround(
 
 
 @pytest.fixture
-def line() -> FakeLine:
-    return FakeLine()
+def link() -> FakeLink:
+    return FakeLink()
 
 
 @pytest.fixture
-def main_thread(line: FakeLine) -> Iterator[Interrupter]:
+def main_thread(link: FakeLink) -> Iterator[Interrupter]:
     former = signal.getsignal(signal.SIGURG)
-    yield MainThreadInterrupter(cast("SupervisorLine", line), Alarms())
+    yield MainThreadInterrupter(cast("SupervisorLink", link), Alarms())
     signal.signal(signal.SIGURG, former)
 
 
 @pytest.fixture
-def threads(line: FakeLine) -> Iterator[Interrupter]:
+def threads(link: FakeLink) -> Iterator[Interrupter]:
     former = signal.getsignal(signal.SIGURG)
     made = ThreadInterrupter(Alarms())
-    made.listen(cast("SupervisorLine", line))
+    made.listen(cast("SupervisorLink", link))
     yield made
     signal.signal(signal.SIGURG, former)
 
@@ -106,11 +106,11 @@ def in_threads(count: int, work: Callable[[int], None]) -> None:
         thread.join()
 
 
-def race(line: FakeLine, interrupter: Interrupter, chance: random.Random, *, first: int = 0) -> tuple[int, int]:
+def race(link: FakeLink, interrupter: Interrupter, chance: random.Random, *, first: int = 0) -> tuple[int, int]:
     """Run functions that end before and after their limit is reached; return how many were done and interrupted."""
     ends = [0, 0]
     for number in range(first, first + ROUNDS):
-        watch = surround(line, interrupter, number=number, timeout=LIMIT)
+        watch = surround(link, interrupter, number=number, timeout=LIMIT)
         try:
             assert watch.call(busy, (LIMIT + chance.uniform(-0.3, 1.5) * LIMIT,), {}) == "done"
             ends[0] += 1
@@ -122,34 +122,34 @@ def race(line: FakeLine, interrupter: Interrupter, chance: random.Random, *, fir
 
 
 @pytest.mark.long
-def test_on_the_main_thread_an_interrupt_hits_its_run_or_nothing(line: FakeLine, main_thread: Interrupter) -> None:
-    done, interrupted = race(line, main_thread, random.Random(1))
+def test_on_the_main_thread_an_interrupt_hits_its_run_or_nothing(link: FakeLink, main_thread: Interrupter) -> None:
+    done, interrupted = race(link, main_thread, random.Random(1))
 
     assert done + interrupted == ROUNDS
     assert done > 0
     assert interrupted > 0
-    assert RecycleRequest() not in line.sent
+    assert RecycleRequest() not in link.sent
 
 
 @pytest.mark.long
-def test_on_threads_an_interrupt_hits_its_run_or_nothing(line: FakeLine, threads: Interrupter) -> None:
+def test_on_threads_an_interrupt_hits_its_run_or_nothing(link: FakeLink, threads: Interrupter) -> None:
     ends: list[tuple[int, int]] = []
 
-    in_threads(3, lambda seed: ends.append(race(line, threads, random.Random(seed), first=seed * ROUNDS)))
+    in_threads(3, lambda seed: ends.append(race(link, threads, random.Random(seed), first=seed * ROUNDS)))
 
     assert len(ends) == 3, "an interrupt came outside of a run and ended its thread"
     assert sum(map(sum, ends)) == 3 * ROUNDS
     assert sum(interrupted for _, interrupted in ends) > 0
-    assert RecycleRequest() in line.sent
+    assert RecycleRequest() in link.sent
 
 
-def race_cancels(line: FakeLine, interrupter: Interrupter, chance: random.Random, *, first: int = 0) -> list[int]:
+def race_cancels(link: FakeLink, interrupter: Interrupter, chance: random.Random, *, first: int = 0) -> list[int]:
     """Cancel runs from another thread before, in and after them; return how many were done and cancelled."""
     ends = [0, 0]
     for number in range(first, first + ROUNDS):
         delay = LIMIT + chance.uniform(-0.5, 0.5) * LIMIT
         alarm = interrupter.alarms.set(delay, partial(cancel, interrupter.watches, frozenset([number])))
-        watch = surround(line, interrupter, number=number)
+        watch = surround(link, interrupter, number=number)
         try:
             assert watch.call(busy, (LIMIT,), {}) == "done"
             ends[0] += 1
@@ -161,8 +161,8 @@ def race_cancels(line: FakeLine, interrupter: Interrupter, chance: random.Random
     return ends
 
 
-def test_on_the_main_thread_a_cancel_hits_its_run_or_nothing(line: FakeLine, main_thread: Interrupter) -> None:
-    done, cancelled = race_cancels(line, main_thread, random.Random(2))
+def test_on_the_main_thread_a_cancel_hits_its_run_or_nothing(link: FakeLink, main_thread: Interrupter) -> None:
+    done, cancelled = race_cancels(link, main_thread, random.Random(2))
 
     assert done + cancelled == ROUNDS
     assert done > 0
@@ -170,10 +170,10 @@ def test_on_the_main_thread_a_cancel_hits_its_run_or_nothing(line: FakeLine, mai
 
 
 @pytest.mark.long
-def test_on_threads_a_cancel_hits_its_run_or_nothing(line: FakeLine, threads: Interrupter) -> None:
+def test_on_threads_a_cancel_hits_its_run_or_nothing(link: FakeLink, threads: Interrupter) -> None:
     ends: list[list[int]] = []
 
-    in_threads(3, lambda seed: ends.append(race_cancels(line, threads, random.Random(seed), first=seed * ROUNDS)))
+    in_threads(3, lambda seed: ends.append(race_cancels(link, threads, random.Random(seed), first=seed * ROUNDS)))
 
     assert len(ends) == 3, "an interrupt came outside of a run and ended its thread"
     assert threads.watches == {}
@@ -183,16 +183,16 @@ def test_on_threads_a_cancel_hits_its_run_or_nothing(line: FakeLine, threads: In
 
 @pytest.mark.parametrize("kind", ["main_thread", "threads"])
 def test_a_run_that_was_cancelled_before_it_began_does_not_begin(
-    line: FakeLine, kind: str, request: pytest.FixtureRequest
+    link: FakeLink, kind: str, request: pytest.FixtureRequest
 ) -> None:
     interrupter: Interrupter = request.getfixturevalue(kind)
-    line.cancelled = frozenset([1])
+    link.cancelled = frozenset([1])
     seen: list[str] = []
 
-    watch = surround(line, interrupter, number=1)
+    watch = surround(link, interrupter, number=1)
     with pytest.raises(JobCancelled):
         watch.call(seen.append, ("began",), {})
-    surround(line, interrupter, number=2).call(seen.append, ("next",), {})
+    surround(link, interrupter, number=2).call(seen.append, ("next",), {})
 
     assert watch.is_cancelled
     assert seen == ["next"]
@@ -200,33 +200,33 @@ def test_a_run_that_was_cancelled_before_it_began_does_not_begin(
 
 @pytest.mark.parametrize("kind", ["main_thread", "threads"])
 def test_a_function_that_swallows_the_interrupt_and_returns_has_returned(
-    line: FakeLine, kind: str, request: pytest.FixtureRequest
+    link: FakeLink, kind: str, request: pytest.FixtureRequest
 ) -> None:
     interrupter: Interrupter = request.getfixturevalue(kind)
 
     def swallow() -> str:
-        reader = threading.Thread(target=line.cancel, args=(1,))
+        reader = threading.Thread(target=link.cancel, args=(1,))
         try:
             reader.start()
             while True:
                 sum(range(20))
         except JobCancelled:
             reader.join()
-            line.cancel(1)  # said again, it is not raised again
+            link.cancel(1)  # said again, it is not raised again
             return "all the same"
 
-    assert surround(line, interrupter, number=1).call(swallow, (), {}) == "all the same"
+    assert surround(link, interrupter, number=1).call(swallow, (), {}) == "all the same"
     assert not interrupter.watches
 
 
-def test_a_signal_makes_the_main_thread_read_while_a_function_runs(line: FakeLine, main_thread: Interrupter) -> None:
-    class Hidden(FakeLine):
-        def look(self) -> None:
-            line.cancel(1)
+def test_a_signal_makes_the_main_thread_read_while_a_function_runs(link: FakeLink, main_thread: Interrupter) -> None:
+    class Hidden(FakeLink):
+        def poll(self) -> None:
+            link.cancel(1)
 
     hidden = Hidden()
-    interrupter = MainThreadInterrupter(cast("SupervisorLine", hidden), Alarms())
-    line.on_cancel = lambda: cancel(interrupter.watches, line.cancelled)
+    interrupter = MainThreadInterrupter(cast("SupervisorLink", hidden), Alarms())
+    link.on_cancel = lambda: cancel(interrupter.watches, link.cancelled)
     alarm = interrupter.alarms.set(0.05, lambda: os.kill(os.getpid(), signal.SIGURG))
 
     with pytest.raises(JobCancelled):
@@ -239,8 +239,8 @@ def test_a_signal_makes_the_main_thread_read_while_a_function_runs(line: FakeLin
 def test_what_is_masked_is_not_interrupted_and_the_interrupt_comes_behind_it(main_thread: Interrupter) -> None:
     begun = whole = 0
 
-    class Looking(FakeLine):
-        def look(self) -> None:
+    class Looking(FakeLink):
+        def poll(self) -> None:
             nonlocal begun, whole
             begun += 1
             busy(0.003)
@@ -250,19 +250,19 @@ def test_what_is_masked_is_not_interrupted_and_the_interrupt_comes_behind_it(mai
         while True:
             watch.is_lost()
 
-    line = Looking()
+    link = Looking()
     for number in range(50):
-        watch = surround(line, main_thread, number=number, timeout=0.002)
+        watch = surround(link, main_thread, number=number, timeout=0.002)
         with pytest.raises(JobTimeout):
             watch.call(ask, (), {})
 
     assert begun == whole > 0
-    assert line.sent == []
+    assert link.sent == []
 
 
 @pytest.mark.parametrize("kind", ["main_thread", "threads"])
 def test_what_a_tasks_own_threads_say_never_interrupts_them_nor_holds_up_the_run(
-    line: FakeLine, kind: str, request: pytest.FixtureRequest
+    link: FakeLink, kind: str, request: pytest.FixtureRequest
 ) -> None:
     interrupter: Interrupter = request.getfixturevalue(kind)
     ends: list[str] = []
@@ -276,7 +276,7 @@ def test_what_a_tasks_own_threads_say_never_interrupts_them_nor_holds_up_the_run
 
     for number in range(20):
         end = threading.Event()
-        watch = surround(line, interrupter, number=number, timeout=0.005)
+        watch = surround(link, interrupter, number=number, timeout=0.005)
         speaker = threading.Thread(target=speak, args=(watch, end))
         speaker.start()
         with pytest.raises(JobTimeout):
@@ -287,8 +287,8 @@ def test_what_a_tasks_own_threads_say_never_interrupts_them_nor_holds_up_the_run
     assert ends == ["whole"] * 20
 
 
-def test_a_system_call_on_the_main_thread_is_interrupted(line: FakeLine, main_thread: Interrupter) -> None:
-    watch = surround(line, main_thread, timeout=0.05)
+def test_a_system_call_on_the_main_thread_is_interrupted(link: FakeLink, main_thread: Interrupter) -> None:
+    watch = surround(link, main_thread, timeout=0.05)
 
     with pytest.raises(JobTimeout):
         watch.call(time.sleep, (60,), {})

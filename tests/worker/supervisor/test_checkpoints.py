@@ -21,7 +21,7 @@ from dibs.worker.executor.runs.run_wrapper import ExecutorWatch
 from dibs.worker.frames import SaveRequest
 from dibs.worker.supervisor.cancelling import final
 from dibs.worker.supervisor.crashes import OF_ANY_CAUSE, OF_DEATHS, judge_return, prepare_rerun
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.features import progress
 from dibs.worker.supervisor.monitoring.worker_log import report
 
@@ -41,11 +41,11 @@ def clock(monkeypatch):
 class Executor:
     """Stands in for the line and the alarms of a watch."""
 
-    must_hand_over = False
+    must_interrupt = False
     lost = frozenset()
 
     def __init__(self):
-        self.sent, self.alarms, self.looks = [], [], 0
+        self.sent, self.alarms, self.polls = [], [], 0
         self.watch = ExecutorWatch(self, ProgressSender(self, self), 1, JOB)
 
     def send(self, frame):
@@ -54,8 +54,8 @@ class Executor:
     def set(self, _delay, ring):
         self.alarms.append(ring)
 
-    def look(self):
-        self.looks += 1
+    def poll(self):
+        self.polls += 1
 
     def save(self, *headers):
         return [self.watch.save(header.__str__) for header in headers]
@@ -69,7 +69,7 @@ def test_the_first_save_is_sent_at_once_and_only_the_newest_of_the_rest():
     (ring,) = executor.alarms
     ring()
 
-    assert (executor.sent, executor.looks) == (["0", "999"], 1)
+    assert (executor.sent, executor.polls) == (["0", "999"], 1)
 
 
 @pytest.mark.usefixtures("clock")
@@ -96,7 +96,7 @@ def test_a_run_that_has_lost_its_job_is_told_to_end():
 class Rerun:
     """Stands in for the line of a run that follows a death. Its broker takes `latency` seconds for each save."""
 
-    must_hand_over = False
+    must_interrupt = False
     lost = frozenset()
 
     def __init__(self, clock, monkeypatch, latency, time_limit=None, crashes=1):
@@ -115,11 +115,11 @@ class Rerun:
         self._clock.now += seconds
         self.slept += seconds
 
-    def look(self):
+    def poll(self):
         if self._clock.now >= self._asked_at + self.latency:
             self.save_answers[1] = self.asked[-1]
 
-    look_while_waiting = look
+    poll_while_waiting = poll
 
     def set(self, _delay, _ring):
         pass
@@ -169,7 +169,7 @@ def test_every_second_run_is_quick_so_that_a_job_that_dies_by_the_clock_advances
 
 def test_a_run_waits_no_more_once_the_broker_is_known_to_be_down(clock, monkeypatch):
     run = Rerun(clock, monkeypatch, latency=3600)
-    run.look_while_waiting = lambda: run.save_answers.update({1: math.inf})
+    run.poll_while_waiting = lambda: run.save_answers.update({1: math.inf})
 
     run.save(100, pace=0.01)
 
@@ -179,7 +179,7 @@ def test_a_run_waits_no_more_once_the_broker_is_known_to_be_down(clock, monkeypa
 class Supervisor:
     """Stands in for the executor and the broker of a collector."""
 
-    keep_checkpoint = Child.keep_checkpoint
+    keep_checkpoint = ExecutorHandle.keep_checkpoint
     is_down = False
 
     def __init__(self, clock):
@@ -190,21 +190,21 @@ class Supervisor:
         self.stored += [] if self.is_down else notes
         return not self.is_down
 
-    def hear(self, *notes):
+    def on_notes(self, *notes):
         for note in notes:
-            self.collector.hear(self, 1, note)
+            self.collector.on_frame(self, 1, note)
         self._clock.now += 1
-        self.collector.tell()
+        self.collector.flush()
 
 
 def test_the_newest_checkpoint_is_stored_after_an_outage_without_another_save(clock):
     supervisor = Supervisor(clock)
     supervisor.is_down = True
-    supervisor.hear(Note(checkpoint="a"), Note(checkpoint="b"), Note(Progress(1, 2)))
+    supervisor.on_notes(Note(checkpoint="a"), Note(checkpoint="b"), Note(Progress(1, 2)))
     supervisor.is_down = False
 
-    supervisor.hear()
-    supervisor.hear()
+    supervisor.on_notes()
+    supervisor.on_notes()
 
     ((delivery, note),) = supervisor.stored
     assert (delivery.message, note) == (with_checkpoint(JOB, "b"), Note(Progress(1, 2), checkpoint="b"))
@@ -212,15 +212,15 @@ def test_the_newest_checkpoint_is_stored_after_an_outage_without_another_save(cl
 
 def test_a_pending_checkpoint_is_dropped_when_its_run_ends(clock):
     supervisor = Supervisor(clock)
-    supervisor.collector.hear(supervisor, 1, Note(checkpoint="a"))
+    supervisor.collector.on_frame(supervisor, 1, Note(checkpoint="a"))
 
     supervisor.collector.end(1)
-    supervisor.hear()
+    supervisor.on_notes()
 
     assert (supervisor.stored, supervisor.collector.saved) == ([], {})
 
 
-def test_a_cancel_request_ends_a_job_that_was_handed_over():
+def test_a_cancel_request_ends_a_job_that_was_interrupted():
     assert final(Released()) == Cancelled()
 
 
@@ -273,9 +273,9 @@ def test_an_excused_job_is_excused_again_only_if_a_run_outlives_its_save(
     excused = judge_return(Delivery(message=job, receipt=1, returns=limits.suspect), limits).message
     saver = Saver(excused, make_signature(lambda *, last=Checkpoint(0): None, "walk"), ())
     sent, alarms = [], []
-    line = SimpleNamespace(send=sent.append, look=list, must_hand_over=False, lost=())
-    sender = ProgressSender(line, SimpleNamespace(set=lambda *alarm: alarms.append(alarm)))
-    saver.watch = ExecutorWatch(line, sender, 1, excused)
+    link = SimpleNamespace(send=sent.append, poll=list, must_interrupt=False, lost=())
+    sender = ProgressSender(link, SimpleNamespace(set=lambda *alarm: alarms.append(alarm)))
+    saver.watch = ExecutorWatch(link, sender, 1, excused)
 
     saver.arguments["last"].save(8)
     clock.now += seconds

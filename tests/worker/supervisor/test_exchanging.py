@@ -29,7 +29,7 @@ def fail():
     raise BrokerBusy("on purpose")
 
 
-def test_upkeep_that_keeps_failing_does_not_hold_back_an_outcome(client, monkeypatch):
+def test_maintenance_that_keeps_failing_does_not_hold_back_an_outcome(client, monkeypatch):
     monkeypatch.setattr(client._consumer, "keep_house", fail)
 
     assert client.receive(1) == []

@@ -46,8 +46,8 @@ def add(sender):
 def test_a_record_waits_for_a_free_executor_and_is_sent_once(sender):
     busy, free, later = Executor(busy_since=0), Executor(), Executor()
 
-    for children in ([busy], [busy, free], [busy, free]):
-        sender.send(children, 1)
+    for executors in ([busy], [busy, free], [busy, free]):
+        sender.send(executors, 1)
     sender.confirm(free, 0)
     sender.send([later], 1)
 
@@ -88,7 +88,7 @@ def test_jobs_that_crash_one_executor_after_another_drop_no_record(sender, clock
 
 
 def test_a_stopping_worker_asks_for_an_executor_until_it_has_one_or_gives_up(sender, clock):
-    answers = [sender.asks_for_executor(children) for children in ([], [], [Executor()])]
+    answers = [sender.asks_for_executor(executors) for executors in ([], [], [Executor()])]
     clock.ms += 10_000
 
     assert answers == [True, True, False]

@@ -14,20 +14,20 @@ from dibs import BadOption, CurrentJob
 from dibs.ledger.job_info import Note, Progress
 from dibs.model.message import Delivery, Message
 from dibs.outcome import LOG_LINES
-from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.runs.alarms import Alarms
 from dibs.worker.executor.runs.progress import ProgressSender
 from dibs.worker.executor.runs.run_wrapper import ExecutorWatch
 from dibs.worker.frames import Frame, ProgressFrame
 from dibs.worker.supervisor.broker_client import BrokerClient
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.features.progress import NoteCollector
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.core
 
 
-class FakeLine:
+class FakeLink:
     """A line that only remembers what was said."""
 
     def __init__(self) -> None:
@@ -42,21 +42,21 @@ class FakeLine:
 
 
 @pytest.fixture
-def line() -> FakeLine:
-    return FakeLine()
+def line() -> FakeLink:
+    return FakeLink()
 
 
 def surround(
-    line: FakeLine, *, number: int = 1, sender: ProgressSender | None = None
+    line: FakeLink, *, number: int = 1, sender: ProgressSender | None = None
 ) -> tuple[ExecutorWatch, CurrentJob]:
     """Return what surrounds a run, and what its task sees."""
     message = Message(body=b"", queue="q", id="1")
-    sender = sender or ProgressSender(cast("SupervisorLine", line), Alarms())
-    watch = ExecutorWatch(cast("SupervisorLine", line), sender, number, message)
+    sender = sender or ProgressSender(cast("SupervisorLink", line), Alarms())
+    watch = ExecutorWatch(cast("SupervisorLink", line), sender, number, message)
     return watch, CurrentJob(message, watch)
 
 
-def test_of_a_hundred_thousand_words_a_few_are_told_and_the_last_one_with_the_end(line: FakeLine) -> None:
+def test_of_a_hundred_thousand_words_a_few_are_told_and_the_last_one_with_the_end(line: FakeLink) -> None:
     watch, job = surround(line)
 
     began = time.monotonic()
@@ -70,7 +70,7 @@ def test_of_a_hundred_thousand_words_a_few_are_told_and_the_last_one_with_the_en
     assert line.said[-1] == ProgressFrame(1, Note(Progress(7), None))
 
 
-def test_the_last_word_is_told_while_the_run_goes_on(line: FakeLine) -> None:
+def test_the_last_word_is_told_while_the_run_goes_on(line: FakeLink) -> None:
     _, job = surround(line)
 
     job.progress(1)
@@ -82,8 +82,8 @@ def test_the_last_word_is_told_while_the_run_goes_on(line: FakeLine) -> None:
     assert line.said[-1].note == Note(Progress(3, 9, "tab\\there"), None)
 
 
-def test_of_threads_that_speak_at_once_no_last_word_is_lost(line: FakeLine) -> None:
-    sender = ProgressSender(cast("SupervisorLine", line), Alarms())
+def test_of_threads_that_speak_at_once_no_last_word_is_lost(line: FakeLink) -> None:
+    sender = ProgressSender(cast("SupervisorLink", line), Alarms())
     made = [surround(line, number=number, sender=sender) for number in range(4)]
 
     def speak(job: CurrentJob) -> None:
@@ -103,7 +103,7 @@ def test_of_threads_that_speak_at_once_no_last_word_is_lost(line: FakeLine) -> N
     assert last == dict.fromkeys(range(4), Progress(2000))
 
 
-def test_the_log_is_told_while_the_run_goes_on_and_its_last_lines_at_the_end(line: FakeLine) -> None:
+def test_the_log_is_told_while_the_run_goes_on_and_its_last_lines_at_the_end(line: FakeLink) -> None:
     watch, _ = surround(line)
 
     watch.log(["first"])
@@ -114,7 +114,7 @@ def test_the_log_is_told_while_the_run_goes_on_and_its_last_lines_at_the_end(lin
     assert watch.lines() == [str(number) for number in range(LOG_LINES, 2 * LOG_LINES)]
 
 
-def test_a_run_that_says_nothing_costs_no_thread_and_no_frame(line: FakeLine) -> None:
+def test_a_run_that_says_nothing_costs_no_thread_and_no_frame(line: FakeLink) -> None:
     before = set(threading.enumerate())
     watch, _ = surround(line)
 
@@ -124,8 +124,8 @@ def test_a_run_that_says_nothing_costs_no_thread_and_no_frame(line: FakeLine) ->
     assert set(threading.enumerate()) <= before
 
 
-def test_in_a_process_that_a_task_forks_nothing_is_told_and_nobody_waits(line: FakeLine) -> None:
-    sender = ProgressSender(cast("SupervisorLine", line), Alarms())
+def test_in_a_process_that_a_task_forks_nothing_is_told_and_nobody_waits(line: FakeLink) -> None:
+    sender = ProgressSender(cast("SupervisorLink", line), Alarms())
     watch, job = surround(line, sender=sender)
 
     with sender.opening.get():  # as another thread may hold it at that moment
@@ -154,7 +154,7 @@ def test_in_a_process_that_a_task_forks_nothing_is_told_and_nobody_waits(line: F
         (1, 2, "x" * 301, "301 characters"),
     ],
 )
-def test_progress_that_is_none_is_refused(line: FakeLine, done: float, total: float, note: str, text: str) -> None:
+def test_progress_that_is_none_is_refused(line: FakeLink, done: float, total: float, note: str, text: str) -> None:
     _, job = surround(line)
 
     with pytest.raises(BadOption) as raised:
@@ -174,7 +174,7 @@ class FakeClient:
         self.told.append({delivery.message.id: note for delivery, note in notes})
 
 
-class FakeChild:
+class FakeExecutor:
     def __init__(self, *names: str) -> None:
         self.running = {
             number: Delivery(message=Message(body=b"", queue="q", id=name), receipt=name)
@@ -182,22 +182,22 @@ class FakeChild:
         }
 
 
-def make(*names: str) -> tuple[NoteCollector, FakeClient, Child]:
+def make(*names: str) -> tuple[NoteCollector, FakeClient, ExecutorHandle]:
     client = FakeClient()
-    return NoteCollector(cast("BrokerClient", client)), client, cast("Child", FakeChild(*names))
+    return NoteCollector(cast("BrokerClient", client)), client, cast("ExecutorHandle", FakeExecutor(*names))
 
 
 def test_the_ledger_is_told_of_all_jobs_at_once_and_no_more_often_than_it_is_due(monkeypatch) -> None:
     now = time.monotonic()
     monkeypatch.setattr(time, "monotonic", lambda: now)
-    collector, client, child = make("a", "b")
+    collector, client, executor = make("a", "b")
 
-    collector.hear(child, 0, Note(Progress(1), None))
-    collector.hear(child, 1, Note(None, ["line"]))
-    collector.hear(child, 0, Note(Progress(2), ["other"]))
-    collector.tell()
-    collector.hear(child, 0, Note(Progress(3), None))
-    collector.tell()
+    collector.on_frame(executor, 0, Note(Progress(1), None))
+    collector.on_frame(executor, 1, Note(None, ["line"]))
+    collector.on_frame(executor, 0, Note(Progress(2), ["other"]))
+    collector.flush()
+    collector.on_frame(executor, 0, Note(Progress(3), None))
+    collector.flush()
 
     assert client.told == [{"a": Note(Progress(2), ["other"]), "b": Note(None, ["line"])}]
     timeout = collector.timeout(time.monotonic())
@@ -206,11 +206,11 @@ def test_the_ledger_is_told_of_all_jobs_at_once_and_no_more_often_than_it_is_due
 
 
 def test_words_of_one_run_are_put_together() -> None:
-    collector, client, child = make("a")
+    collector, client, executor = make("a")
 
-    collector.hear(child, 0, Note(Progress(1), None))
-    collector.hear(child, 0, Note(None, ["line"]))
-    collector.tell()
+    collector.on_frame(executor, 0, Note(Progress(1), None))
+    collector.on_frame(executor, 0, Note(None, ["line"]))
+    collector.flush()
 
     assert client.told == [{"a": Note(Progress(1), ["line"])}]
     assert collector.timeout(time.monotonic()) is None
@@ -218,13 +218,13 @@ def test_words_of_one_run_are_put_together() -> None:
 
 
 def test_the_last_word_of_a_run_that_ends_is_told_at_once() -> None:
-    collector, client, child = make("a")
-    collector.hear(child, 0, Note(Progress(1), None))
-    collector.tell()
+    collector, client, executor = make("a")
+    collector.on_frame(executor, 0, Note(Progress(1), None))
+    collector.flush()
 
-    collector.hear(child, 0, Note(Progress(2), ["line"]))
+    collector.on_frame(executor, 0, Note(Progress(2), ["line"]))
     collector.end(0)
-    collector.tell()
+    collector.flush()
 
     assert client.told[1:] == [{"a": Note(Progress(2), None)}]  # the log comes with the outcome
     assert collector.progress == {}
@@ -232,22 +232,22 @@ def test_the_last_word_of_a_run_that_ends_is_told_at_once() -> None:
 
 
 def test_of_many_short_runs_that_speak_the_ledger_is_told_now_and_then() -> None:
-    collector, client, child = make(*map(str, range(100)))
+    collector, client, executor = make(*map(str, range(100)))
 
     for number in range(100):
-        collector.hear(child, number, Note(Progress(1), None))
+        collector.on_frame(executor, number, Note(Progress(1), None))
         collector.end(number)
-        collector.tell()
+        collector.flush()
 
     assert len(client.told) < 10
     assert collector.progress == {}
 
 
 def test_what_comes_late_is_left_out() -> None:
-    collector, client, child = make()
+    collector, client, executor = make()
 
-    collector.hear(child, 5, Note(Progress(1), None))
-    collector.tell()
+    collector.on_frame(executor, 5, Note(Progress(1), None))
+    collector.flush()
 
     assert client.told == []
     assert collector.progress == {}

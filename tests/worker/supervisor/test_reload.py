@@ -51,7 +51,7 @@ def test_a_python_file_that_changes_is_seen(folder: Path, change: Callable[[Path
     "name",
     ["notes.txt", "venv/lib/x.py", ".git/x.py", "__pycache__/x.py", "a/node_modules/x.py", "a/site-packages/x.py"],
 )
-def test_what_is_not_the_users_own_code_is_not_looked_at(folder: Path, name: str) -> None:
+def test_what_is_not_the_users_own_code_is_not_scanned(folder: Path, name: str) -> None:
     watch = FileWatcher(folder)
 
     (folder / name).parent.mkdir(parents=True, exist_ok=True)
@@ -66,7 +66,7 @@ def test_a_link_that_leads_nowhere_is_no_file(folder: Path) -> None:
     assert not FileWatcher(folder).has_changed()
 
 
-def test_it_looks_twice_a_second_at_most(tmp_path: Path) -> None:
+def test_it_scans_twice_a_second_at_most(tmp_path: Path) -> None:
     watch = FileWatcher(tmp_path)
 
     (tmp_path / "new.py").write_text("")

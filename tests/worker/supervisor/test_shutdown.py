@@ -20,27 +20,27 @@ def signals() -> Iterator[Signals]:
 
 
 def test_it_lasts_until_something_ends_it(signals: Signals) -> None:
-    assert not Shutdown(signals, 25.0).is_there(is_idle=True)
+    assert not Shutdown(signals, 25.0).must_exit(is_idle=True)
 
 
 def test_a_signal_lets_running_jobs_finish(signals: Signals) -> None:
     ending = Shutdown(signals, 25.0)
     signals.stops = 1
 
-    assert ending.heed_signals()
+    assert ending.begin_if_signalled()
 
-    assert not ending.heed_signals()
-    assert not ending.is_there(is_idle=False)
-    assert ending.is_there(is_idle=True)
+    assert not ending.begin_if_signalled()
+    assert not ending.must_exit(is_idle=False)
+    assert ending.must_exit(is_idle=True)
 
 
 def test_the_grace_has_an_end(signals: Signals) -> None:
     ending = Shutdown(signals, 0.0)
     signals.stops = 1
 
-    ending.heed_signals()
+    ending.begin_if_signalled()
 
-    assert ending.is_there(is_idle=False)
+    assert ending.must_exit(is_idle=False)
 
 
 def test_a_signal_that_comes_while_it_shuts_down_restarts_nothing(signals: Signals) -> None:
@@ -56,7 +56,7 @@ def test_a_signal_that_comes_while_it_shuts_down_restarts_nothing(signals: Signa
 def test_outcomes_are_tried_to_record_until_the_grace_is_over_or_a_second_signal_comes(signals: Signals) -> None:
     ending = Shutdown(signals, 25.0)
     signals.stops = 1
-    ending.heed_signals()
+    ending.begin_if_signalled()
     assert 24.0 < ending.timeout() <= 25.0
 
     signals.stops = 2
@@ -77,12 +77,12 @@ def test_the_last_outcomes_of_a_burst_have_the_grace_from_when_they_are_waited_f
 def test_a_second_signal_waits_for_nothing(signals: Signals) -> None:
     ending = Shutdown(signals, math.inf)
     signals.stops = 1
-    ending.heed_signals()
-    assert not ending.is_there(is_idle=False)
+    ending.begin_if_signalled()
+    assert not ending.must_exit(is_idle=False)
 
     signals.stops = 2
 
-    assert ending.is_there(is_idle=False)
+    assert ending.must_exit(is_idle=False)
 
 
 def test_a_signal_while_a_file_change_is_waited_out_gets_its_grace_and_restarts_nothing(signals: Signals) -> None:
@@ -91,6 +91,6 @@ def test_a_signal_while_a_file_change_is_waited_out_gets_its_grace_and_restarts_
 
     signals.stops = 1
 
-    assert ending.heed_signals()
+    assert ending.begin_if_signalled()
     assert not ending.is_to_restart
-    assert not ending.is_there(is_idle=False)
+    assert not ending.must_exit(is_idle=False)

@@ -56,10 +56,10 @@ def test_a_hang_up_is_no_request_to_stop_where_it_is_ignored() -> None:
 
 def test_the_end_of_a_child_wakes_and_is_no_request_to_stop() -> None:
     with Signals() as signals:
-        child = os.fork()
-        if child == 0:
+        executor = os.fork()
+        if executor == 0:
             os._exit(0)
-        os.waitpid(child, 0)
+        os.waitpid(executor, 0)
 
         assert select.select([signals], [], [], 10)[0]
         assert signals.stops == 0

@@ -16,7 +16,7 @@ from dibs.model.message import Delivery, Message
 from dibs.outcome import Dead, Outcome, Released, RetryIn, Run
 from dibs.worker.supervisor.crashes import CRASH_LIMIT, OF_ANY_CAUSE, OF_DEATHS, RedeliveryLimits
 from dibs.worker.supervisor.executors.executor_process import ExecutorExit
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.executors.lifecycle import Lifecycle
 from dibs.worker.supervisor.prefetch import PrefetchWindow
 from dibs.worker.supervisor.slots import Slots
@@ -26,10 +26,10 @@ pytestmark = pytest.mark.core
 KILLED = ExecutorExit(-9, 1024 * 1024)
 
 
-class FakeChild:
+class FakeExecutor:
     """An executor that only remembers what it was given."""
 
-    take_all = Child.take_all
+    take_all = ExecutorHandle.take_all
 
     def __init__(self, slots: int, *, is_ready: bool = True) -> None:
         self.slots = slots
@@ -58,10 +58,10 @@ class FakeChild:
         return [delivery.message.id for delivery in self.running.values()]
 
 
-def make(slots: int, children: int) -> tuple[Slots, list[FakeChild]]:
-    made = Slots(slots, children)
-    fakes = [FakeChild(slots) for _ in range(children)]
-    made.children.extend(cast("list[Child]", fakes))
+def make(slots: int, executors: int) -> tuple[Slots, list[FakeExecutor]]:
+    made = Slots(slots, executors)
+    fakes = [FakeExecutor(slots) for _ in range(executors)]
+    made.executors.extend(cast("list[ExecutorHandle]", fakes))
     return made, fakes
 
 
@@ -69,61 +69,61 @@ def delivery(name: str, **fields: Any) -> Delivery:
     return Delivery(message=Message(body=b"", queue="q", id=name, task="t", **fields), receipt=name)
 
 
-def finish(slots: Slots, child: FakeChild, name: str) -> Delivery:
-    (number,) = (number for number, held in child.running.items() if held.message.id == name)
-    return slots.finish(cast("Child", child), number)[0]
+def finish(slots: Slots, executor: FakeExecutor, name: str) -> Delivery:
+    (number,) = (number for number, held in executor.running.items() if held.message.id == name)
+    return slots.finish(cast("ExecutorHandle", executor), number)[0]
 
 
-def bury(slots: Slots, child: FakeChild) -> list[tuple[Delivery, Outcome]]:
-    return slots.bury(cast("Child", child), KILLED)
+def bury(slots: Slots, executor: FakeExecutor) -> list[tuple[Delivery, Outcome]]:
+    return slots.bury(cast("ExecutorHandle", executor), KILLED)
 
 
 def retire(slots: Slots) -> list[Any]:
     return [*slots.retire()]
 
 
-def replace(slots: Slots) -> FakeChild:
+def replace(slots: Slots) -> FakeExecutor:
     """Start a new executor, ready at once."""
-    child = FakeChild(slots._slots)
-    slots.children.append(cast("Child", child))
+    executor = FakeExecutor(slots._slots)
+    slots.executors.append(cast("ExecutorHandle", executor))
     slots.start_suspects()
-    return child
+    return executor
 
 
 def test_an_executor_that_is_not_ready_has_no_room() -> None:
-    slots, (child,) = make(3, 1)
-    child.lifecycle.is_ready = False
+    slots, (executor,) = make(3, 1)
+    executor.lifecycle.is_ready = False
 
     assert slots.free == 0
-    child.lifecycle.is_ready = True
+    executor.lifecycle.is_ready = True
     assert slots.free == 3
 
 
 def test_the_emptiest_executor_gets_the_next_delivery() -> None:
-    slots, children = make(3, 3)
+    slots, executors = make(3, 3)
 
     slots.assign([delivery(str(number)) for number in range(7)])
 
-    assert sorted(len(child.running) for child in children) == [2, 2, 3]
+    assert sorted(len(executor.running) for executor in executors) == [2, 2, 3]
     assert slots.free == 2
     assert len(slots.running) == 7
     assert not slots.is_idle
 
 
 def test_a_finished_run_frees_its_slot() -> None:
-    slots, (child,) = make(1, 1)
+    slots, (executor,) = make(1, 1)
     slots.assign([delivery("a")])
 
-    assert finish(slots, child, "a").message.id == "a"
+    assert finish(slots, executor, "a").message.id == "a"
 
     assert (slots.free, slots.is_idle, slots.running) == (1, True, [])
 
 
 def test_a_job_that_was_alone_is_guilty_and_loses_no_attempt() -> None:
-    slots, (child,) = make(4, 1)
+    slots, (executor,) = make(4, 1)
     slots.assign([delivery("a", attempt=2, crashes=1)])
 
-    ((held, outcome),) = bury(slots, child)
+    ((held, outcome),) = bury(slots, executor)
 
     assert held.message.id == "a"
     assert isinstance(outcome, RetryIn)
@@ -131,14 +131,14 @@ def test_a_job_that_was_alone_is_guilty_and_loses_no_attempt() -> None:
     assert "Crash 2 of 3. The executor died while it ran this job: signal 9 (SIGKILL)" in (
         outcome.message.error or ""
     )
-    assert slots.children == []
+    assert slots.executors == []
 
 
-def test_after_its_last_crash_a_job_is_set_aside() -> None:
-    slots, (child,) = make(1, 1)
+def test_after_its_last_crash_a_job_is_buried() -> None:
+    slots, (executor,) = make(1, 1)
     slots.assign([delivery("a", crashes=CRASH_LIMIT - 1)])
 
-    ((_, outcome),) = bury(slots, child)
+    ((_, outcome),) = bury(slots, executor)
 
     assert isinstance(outcome, Dead)
     assert outcome.reason == "crashed"
@@ -146,21 +146,21 @@ def test_after_its_last_crash_a_job_is_set_aside() -> None:
 
 
 def test_of_several_each_runs_alone_until_the_guilty_one_is_found() -> None:
-    slots, (child,) = make(3, 1)
+    slots, (executor,) = make(3, 1)
     slots.assign([delivery(name) for name in ("innocent", "guilty", "unlucky")])
 
-    assert bury(slots, child) == []
+    assert bury(slots, executor) == []
 
-    child = replace(slots)
-    assert (child.ids, len(slots.running)) == (["innocent"], 3)
-    assert finish(slots, child, "innocent").message.attempt == 1
-    assert child.ids == ["guilty"]
-    ((held, outcome),) = bury(slots, child)
+    executor = replace(slots)
+    assert (executor.ids, len(slots.running)) == (["innocent"], 3)
+    assert finish(slots, executor, "innocent").message.attempt == 1
+    assert executor.ids == ["guilty"]
+    ((held, outcome),) = bury(slots, executor)
     assert isinstance(outcome, RetryIn)
     assert (held.message.id, outcome.message.crashes) == ("guilty", 1)
-    child = replace(slots)
-    assert child.ids == ["unlucky"]
-    assert finish(slots, child, "unlucky").message.crashes == 0
+    executor = replace(slots)
+    assert executor.ids == ["unlucky"]
+    assert finish(slots, executor, "unlucky").message.crashes == 0
     assert (slots.free, slots.is_idle) == (3, True)
 
 
@@ -170,13 +170,13 @@ def test_the_other_executors_go_on_while_suspects_are_tried() -> None:
     suspects = dying.ids
 
     bury(slots, dying)
-    child = replace(slots)
+    executor = replace(slots)
 
-    assert child.ids == suspects[:1]
-    assert child.lifecycle.is_quarantine
+    assert executor.ids == suspects[:1]
+    assert executor.lifecycle.is_quarantine
     finish(slots, other, other.ids[0])
     slots.assign([delivery("new")] * min(1, slots.free))
-    assert child.ids == suspects[:1]
+    assert executor.ids == suspects[:1]
 
 
 def test_several_suspects_are_tried_at_once_where_there_are_executors_for_it() -> None:
@@ -187,9 +187,9 @@ def test_several_suspects_are_tried_at_once_where_there_are_executors_for_it() -
     bury(slots, dying)
     finish(slots, other, others[0])
     finish(slots, other, others[1])
-    child = replace(slots)
+    executor = replace(slots)
 
-    assert {*child.ids, *other.ids} == set(suspects)
+    assert {*executor.ids, *other.ids} == set(suspects)
 
 
 def came_back(name: str, returns: int | None, **fields: Any) -> Delivery:
@@ -199,33 +199,33 @@ def came_back(name: str, returns: int | None, **fields: Any) -> Delivery:
 
 @pytest.mark.parametrize("limits", [OF_DEATHS, OF_ANY_CAUSE])
 def test_a_job_that_comes_back_again_and_again_is_marked_before_it_runs(limits: RedeliveryLimits) -> None:
-    slots, (child,) = make(2, 1)
+    slots, (executor,) = make(2, 1)
     slots.returns = limits
 
     assert slots.assign([came_back("a", limits.suspect - 1)]) == []
-    assert child.ids == ["a"]
+    assert executor.ids == ["a"]
     ((held, outcome),) = slots.assign([came_back("b", limits.suspect)])
 
-    assert (child.ids, held.message.id) == (["a"], "b")
+    assert (executor.ids, held.message.id) == (["a"], "b")
     assert isinstance(outcome, RetryIn)
     assert outcome.message == delivery("b", is_suspect=True).message
 
 
 def test_where_nobody_counts_what_comes_back_is_no_suspect() -> None:
-    slots, (child,) = make(2, 1)
+    slots, (executor,) = make(2, 1)
 
     assert slots.assign([came_back("a", None)]) == []
 
-    assert child.ids == ["a"]
+    assert executor.ids == ["a"]
 
 
 def test_a_worker_that_died_with_a_marked_job_is_put_down_to_it() -> None:
-    slots, (child,) = make(2, 1)
+    slots, (executor,) = make(2, 1)
 
     ((_, second),) = slots.assign([came_back("a", 1, is_suspect=True, crashes=1)])
     ((_, third),) = slots.assign([came_back("a", None, is_suspect=True, crashes=2)])
 
-    assert child.ids == []
+    assert executor.ids == []
     assert isinstance(second, RetryIn)
     assert (second.message.crashes, second.message.attempt, second.message.is_suspect) == (2, 1, True)
     assert isinstance(third, Dead)
@@ -234,13 +234,13 @@ def test_a_worker_that_died_with_a_marked_job_is_put_down_to_it() -> None:
 
 
 def test_a_marked_job_may_come_back_once_where_all_returns_are_counted() -> None:
-    slots, (child,) = make(2, 1)
+    slots, (executor,) = make(2, 1)
     slots.returns = OF_ANY_CAUSE
 
     assert slots.assign([came_back("a", 1, is_suspect=True)]) == []
     ((held, outcome),) = slots.assign([came_back("b", 2, is_suspect=True)])
 
-    assert (child.ids, held.message.id) == (["a"], "b")
+    assert (executor.ids, held.message.id) == (["a"], "b")
     assert isinstance(outcome, RetryIn)
     assert outcome.message.crashes == 1
 
@@ -254,11 +254,11 @@ def test_a_marked_job_that_did_not_come_back_runs_alone() -> None:
 
 
 def test_what_comes_with_a_marked_job_finds_its_executor() -> None:
-    slots, (child,) = make(2, 1)
+    slots, (executor,) = make(2, 1)
 
     ended = slots.assign([delivery("suspect", is_suspect=True), delivery("good")])
 
-    assert child.ids == ["good"]
+    assert executor.ids == ["good"]
     assert [held.message.id for held, _ in ended] == ["suspect"]
 
 
@@ -283,9 +283,9 @@ def test_a_marked_job_is_started_at_once_or_put_off_and_an_executor_kept_for_it(
 
     assert [held.message.id for held, _ in ended] == ["suspect"]
     assert slots.lacks_quarantine
-    extra = FakeChild(count)
+    extra = FakeExecutor(count)
     extra.lifecycle.is_quarantine = True
-    slots.children.append(cast("Child", extra))
+    slots.executors.append(cast("ExecutorHandle", extra))
     slots.start_suspects()
     assert extra.lifecycle.is_quarantine
     assert not slots.lacks_executors
@@ -294,7 +294,7 @@ def test_a_marked_job_is_started_at_once_or_put_off_and_an_executor_kept_for_it(
 
 
 def test_where_outcomes_are_confirmed_later_a_suspect_does_not_start_while_others_go_back() -> None:
-    slots, (child,) = make(2, 1)
+    slots, (executor,) = make(2, 1)
     slots.returns = OF_ANY_CAUSE
     slots.has_atomic_settle = False
 
@@ -303,20 +303,20 @@ def test_where_outcomes_are_confirmed_later_a_suspect_does_not_start_while_other
 
     assert sorted(held.message.id for held, _ in together) == ["good", "killer"]
     assert sorted(held.message.id for held, _ in beside) == ["good", "killer"]
-    assert child.ids == []
+    assert executor.ids == []
     assert slots.assign([delivery("killer", is_suspect=True)]) == []
-    assert child.ids == ["killer"]
+    assert executor.ids == ["killer"]
 
 
 def test_of_those_beside_a_run_that_its_executor_was_killed_for_none_is_suspect() -> None:
-    slots, (child,) = make(3, 1)
+    slots, (executor,) = make(3, 1)
     slots.assign([delivery(name) for name in "abc"])
-    guilty = next(number for number, held in child.running.items() if held.message.id == "b")
+    guilty = next(number for number, held in executor.running.items() if held.message.id == "b")
     verdict = Dead("failed", "too long")
 
-    child.verdicts = {guilty: verdict}
+    executor.verdicts = {guilty: verdict}
 
-    ended = {held.message.id: outcome for held, outcome in bury(slots, child)}
+    ended = {held.message.id: outcome for held, outcome in bury(slots, executor)}
     assert ended == {"a": Released(), "b": verdict, "c": Released()}
     assert slots.is_idle
 
@@ -328,8 +328,8 @@ def test_a_worn_executor_goes_on_until_its_successor_is_there() -> None:
 
     assert slots.lacks_executors
     assert retire(slots) == []
-    successor = FakeChild(2, is_ready=False)
-    slots.children.append(cast("Child", successor))
+    successor = FakeExecutor(2, is_ready=False)
+    slots.executors.append(cast("ExecutorHandle", successor))
     assert (slots.lacks_executors, retire(slots), slots.free) == (False, [], 2)
     successor.lifecycle.is_ready = True
     assert retire(slots) == [worn]
@@ -352,7 +352,7 @@ def test_of_one_executor_more_there_is_room_as_soon_as_it_is_there() -> None:
 def test_of_one_executor_fewer_an_idle_one_goes_first() -> None:
     slots, (busy, idle) = make(1, 2)
     slots.assign([delivery("a")])
-    busy, idle = sorted([busy, idle], key=lambda child: not child.running)
+    busy, idle = sorted([busy, idle], key=lambda executor: not executor.running)
 
     assert slots.resize(-1)
 
@@ -364,9 +364,9 @@ def test_of_one_executor_fewer_an_idle_one_goes_first() -> None:
 
 
 def test_where_all_are_busy_the_one_with_the_least_in_hand_gets_nothing_more() -> None:
-    slots, children = make(3, 2)
+    slots, executors = make(3, 2)
     slots.assign([delivery(name) for name in "abc"])
-    least = min(children, key=lambda child: len(child.running))
+    least = min(executors, key=lambda executor: len(executor.running))
 
     slots.resize(-1)
 
@@ -390,13 +390,13 @@ def test_worn_executors_are_replaced_one_after_the_other() -> None:
     slots, (one, two) = make(1, 2)
     one.lifecycle.worn_by = two.lifecycle.worn_by = "memory"
 
-    first = FakeChild(1)
-    slots.children.append(cast("Child", first))
+    first = FakeExecutor(1)
+    slots.executors.append(cast("ExecutorHandle", first))
 
     assert not slots.lacks_executors
     (retired,) = retire(slots)
-    second = FakeChild(1)
-    slots.children.append(cast("Child", second))
+    second = FakeExecutor(1)
+    slots.executors.append(cast("ExecutorHandle", second))
     assert [retired, *retire(slots)] == [one, two]
     assert not slots.lacks_executors
 
@@ -420,9 +420,9 @@ def test_a_suspect_that_finds_no_empty_executor_gets_one_more_and_holds_nobody_u
 
     assert slots.lacks_quarantine
     assert slots.lacks_executors
-    extra = FakeChild(3)
+    extra = FakeExecutor(3)
     extra.lifecycle.is_quarantine = True
-    slots.children.append(cast("Child", extra))
+    slots.executors.append(cast("ExecutorHandle", extra))
     slots.start_suspects()
     assert (busy.ids, extra.ids) == (["hours long"], ["killer"])
     assert (slots.lacks_executors, slots.free, retire(slots)) == (False, 2, [])
@@ -432,28 +432,28 @@ def test_a_suspect_that_finds_no_empty_executor_gets_one_more_and_holds_nobody_u
 
 
 def test_an_executor_that_runs_empty_takes_the_suspect() -> None:
-    slots, (child,) = make(2, 1)
+    slots, (executor,) = make(2, 1)
     slots.assign([delivery("good"), delivery("killer", crashes=1)])
 
-    finish(slots, child, "good")
+    finish(slots, executor, "good")
 
-    assert child.ids == ["killer"]
-    finish(slots, child, "killer")
+    assert executor.ids == ["killer"]
+    finish(slots, executor, "killer")
     assert slots.free == 2
 
 
 def test_where_each_job_runs_alone_anyway_nobody_waits() -> None:
-    slots, children = make(1, 2)
+    slots, executors = make(1, 2)
 
     slots.assign([delivery("killer", crashes=2), delivery("good")])
 
-    assert sorted(child.ids for child in children) == [["good"], ["killer"]]
+    assert sorted(executor.ids for executor in executors) == [["good"], ["killer"]]
 
 
 def test_clearing_returns_all_that_is_held() -> None:
-    slots, (child,) = make(2, 1)
+    slots, (executor,) = make(2, 1)
     slots.assign([delivery("a"), delivery("b")])
-    bury(slots, child)
+    bury(slots, executor)
     replace(slots)
 
     assert {held.message.id for held in slots.clear()} == {"a", "b"}
@@ -483,7 +483,7 @@ class AnyLife(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.slots, fakes = make(self.SLOTS, 2)
-        self.children = fakes
+        self.executors = fakes
         self.held: set[str] = set()
         self.made = 0
 
@@ -495,30 +495,30 @@ class AnyLife(RuleBasedStateMachine):
         self.held |= set(names)
         self.slots.assign([delivery(name, crashes=crashes) for name in names])
 
-    @precondition(lambda self: any(child.running for child in self.children))
+    @precondition(lambda self: any(executor.running for executor in self.executors))
     @rule(data=st.data())
     def end(self, data: st.DataObject) -> None:
-        child = data.draw(st.sampled_from([child for child in self.children if child.running]))
-        name = data.draw(st.sampled_from(child.ids))
-        self.held.remove(finish(self.slots, child, name).message.id)
+        executor = data.draw(st.sampled_from([executor for executor in self.executors if executor.running]))
+        name = data.draw(st.sampled_from(executor.ids))
+        self.held.remove(finish(self.slots, executor, name).message.id)
 
-    @precondition(lambda self: self.children)
+    @precondition(lambda self: self.executors)
     @rule(data=st.data())
     def die(self, data: st.DataObject) -> None:
-        child = data.draw(st.sampled_from(self.children))
-        self.children.remove(child)
-        was_alone = len(child.running) == 1
-        outcomes = bury(self.slots, child)
+        executor = data.draw(st.sampled_from(self.executors))
+        self.executors.remove(executor)
+        was_alone = len(executor.running) == 1
+        outcomes = bury(self.slots, executor)
         assert bool(outcomes) == was_alone
         self.held -= {held.message.id for held, _ in outcomes}
-        fresh = FakeChild(self.SLOTS, is_ready=False)
-        self.children.append(fresh)
-        self.slots.children.append(cast("Child", fresh))
+        fresh = FakeExecutor(self.SLOTS, is_ready=False)
+        self.executors.append(fresh)
+        self.slots.executors.append(cast("ExecutorHandle", fresh))
 
-    @precondition(lambda self: not all(child.lifecycle.is_ready for child in self.children))
+    @precondition(lambda self: not all(executor.lifecycle.is_ready for executor in self.executors))
     @rule()
     def become_ready(self) -> None:
-        next(child for child in self.children if not child.lifecycle.is_ready).lifecycle.mark_ready()
+        next(executor for executor in self.executors if not executor.lifecycle.is_ready).lifecycle.mark_ready()
         self.slots.start_suspects()
 
     @invariant()
@@ -529,29 +529,29 @@ class AnyLife(RuleBasedStateMachine):
 
     @invariant()
     def no_executor_has_more_than_its_slots(self) -> None:
-        assert all(len(child.running) <= self.SLOTS for child in self.children)
+        assert all(len(executor.running) <= self.SLOTS for executor in self.executors)
         room = sum(
             self.SLOTS - len(c.running)
-            for c in self.children
+            for c in self.executors
             if c.lifecycle.is_ready and not c.lifecycle.is_quarantine
         )
         assert 0 <= self.slots.free <= room
 
     @invariant()
     def a_job_that_killed_before_is_alone(self) -> None:
-        for child in self.children:
-            if any(held.message.crashes for held in child.running.values()):
-                assert len(child.running) == 1
+        for executor in self.executors:
+            if any(held.message.crashes for held in executor.running.values()):
+                assert len(executor.running) == 1
 
     def teardown(self) -> None:
         """All that waits gets its turn in the end."""
-        while not all(child.lifecycle.is_ready for child in self.children):
+        while not all(executor.lifecycle.is_ready for executor in self.executors):
             self.become_ready()
         for _ in range(len(self.held)):
-            child = next(child for child in self.children if child.running)
-            self.held.remove(finish(self.slots, child, child.ids[0]).message.id)
+            executor = next(executor for executor in self.executors if executor.running)
+            self.held.remove(finish(self.slots, executor, executor.ids[0]).message.id)
         assert self.slots.is_idle
-        assert self.slots.free == self.SLOTS * len(self.children)
+        assert self.slots.free == self.SLOTS * len(self.executors)
 
 
 TestAnyLife = AnyLife.TestCase
@@ -559,11 +559,11 @@ TestAnyLife.settings = settings(max_examples=60, stateful_step_count=30, deadlin
 
 
 def test_a_suspect_with_a_rate_goes_back_to_the_broker_and_finds_a_free_executor_at_its_next_start(monkeypatch):
-    slots, (child,) = make(4, 1)
+    slots, (executor,) = make(4, 1)
     limited, hourly = {"limit": "api", "running": 2}, {"limit": "web", "rate": 1, "per": 3_600_000}
     slots.assign([delivery("a", headers={KEYS: limited}), delivery("b", headers={KEYS: hourly})])
 
-    ((held, outcome),) = bury(slots, child)
+    ((held, outcome),) = bury(slots, executor)
 
     again = outcome.message
     assert (held.message.id, again.attempt, again.crashes, again.is_suspect) == ("b", 1, 0, True)
@@ -578,10 +578,10 @@ def test_a_suspect_with_a_rate_goes_back_to_the_broker_and_finds_a_free_executor
 
 
 def test_each_executor_gets_its_share_of_a_batch_at_once(monkeypatch):
-    slots, children = make(2, 3)
+    slots, executors = make(2, 3)
     shares = []
-    monkeypatch.setattr(FakeChild, "start", lambda _, __, share: shares.append([each.receipt for each in share]))
-    children[0].running[0] = delivery("old")
+    monkeypatch.setattr(FakeExecutor, "start", lambda _, __, share: shares.append([each.receipt for each in share]))
+    executors[0].running[0] = delivery("old")
 
     slots.assign([delivery(name) for name in "abcde"])
 
@@ -601,24 +601,24 @@ def test_a_large_batch_is_shared_in_pieces_that_fit_the_room():
 
 @pytest.mark.parametrize(("limits", "started"), [(OF_DEATHS, 1), (OF_ANY_CAUSE, 100)])
 def test_the_jobs_of_a_dead_worker_are_not_prefetched(limits, started):
-    slots, (child,) = make(1, 1)
-    slots.returns, child.window.size = limits, 100
+    slots, (executor,) = make(1, 1)
+    slots.returns, executor.window.size = limits, 100
     returned = [Delivery(message=delivery(str(number)).message, receipt=number, returns=1) for number in range(100)]
 
     ended = slots.assign(returned)
 
-    assert list(child.running.values()) == returned[:started]
+    assert list(executor.running.values()) == returned[:started]
     assert ended == [(each, Released()) for each in returned[started:]]
-    assert child.window.size == started
+    assert executor.window.size == started
 
 
 def test_after_a_recall_the_first_jobs_of_a_backlog_go_to_different_executors():
     slots, (stalled, *others) = make(1, 4)
     slots.assign([delivery("long")])
-    for child in others:
-        child.window.size = 100
+    for executor in others:
+        executor.window.size = 100
 
     slots.assign([delivery(str(number)) for number in range(200)])
 
     assert stalled.ids == ["long"]
-    assert [child.ids[0] for child in others] == ["0", "1", "2"]
+    assert [executor.ids[0] for executor in others] == ["0", "1", "2"]

@@ -15,7 +15,7 @@ from dibs.model.privacy import PrivateTasks
 from dibs.outcome import Done, Outcome, RetryIn
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.broker_client import BrokerClient
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.executors.lifecycle import Lifecycle
 from dibs.worker.supervisor.features.progress import NoteCollector
 from dibs.worker.supervisor.monitoring.snapshots import SnapshotPublisher
@@ -41,7 +41,7 @@ class FakeClient:
         self.shown.append(snapshot)
 
 
-class FakeChild:
+class FakeExecutor:
     """An executor with so many jobs."""
 
     process = SimpleNamespace(pid=7, started=5, memory_bytes=1000)
@@ -59,15 +59,15 @@ class FakeChild:
         self.since = {number: 10 + number for number in range(count)}
 
 
-def make(count: int) -> tuple[SnapshotPublisher, FakeClient, NoteCollector, FakeChild]:
-    client, slots, child = FakeClient(), Slots(2, 3), FakeChild(count)
-    slots.children.append(cast("Child", child))
+def make(count: int) -> tuple[SnapshotPublisher, FakeClient, NoteCollector, FakeExecutor]:
+    client, slots, executor = FakeClient(), Slots(2, 3), FakeExecutor(count)
+    slots.executors.append(cast("ExecutorHandle", executor))
     collector = NoteCollector(cast("BrokerClient", client))
     return (
         SnapshotPublisher(WorkerOptions(app="shop:app"), slots, cast("BrokerClient", client), collector),
         client,
         collector,
-        child,
+        executor,
     )
 
 
@@ -75,7 +75,7 @@ def test_what_is_shown_says_who_runs_what_and_how_much_ended() -> None:
     snapshots, client, collector, _ = make(120)
     collector.progress[1] = Progress(3, 4)
 
-    snapshots.look(100.0, is_ending=True)
+    snapshots.publish_if_due(100.0, is_ending=True)
 
     (shown,) = client.shown
     assert (shown.app, shown.queues, shown.slots, shown.is_ending) == ("shop:app", ["mail"], 6, True)
@@ -93,8 +93,8 @@ def test_nothing_is_shown_twice_and_an_idle_worker_is_not_woken_for_it() -> None
     snapshots, client, _, _ = make(0)
 
     assert snapshots.timeout(100.0) == 0.0
-    snapshots.look(100.0, is_ending=False)
-    snapshots.look(200.0, is_ending=False)
+    snapshots.publish_if_due(100.0, is_ending=False)
+    snapshots.publish_if_due(200.0, is_ending=False)
 
     assert len(client.shown) == 1
     assert snapshots.timeout(200.0) is None
@@ -102,26 +102,26 @@ def test_nothing_is_shown_twice_and_an_idle_worker_is_not_woken_for_it() -> None
 
 def test_what_changes_is_shown_a_second_later_and_the_end_at_once() -> None:
     snapshots, client, _, _ = make(0)
-    snapshots.look(100.0, is_ending=False)
+    snapshots.publish_if_due(100.0, is_ending=False)
 
     snapshots.is_stale = True
-    snapshots.look(100.4, is_ending=False)
+    snapshots.publish_if_due(100.4, is_ending=False)
     assert len(client.shown) == 1
     assert snapshots.timeout(100.5) == 0.5
     snapshots.hurry()
-    snapshots.look(100.6, is_ending=True)
+    snapshots.publish_if_due(100.6, is_ending=True)
 
     assert [shown.is_ending for shown in client.shown] == [False, True]
 
 
 def test_what_changes_after_a_while_is_not_shown_before_the_next_job_can_have_come() -> None:
     snapshots, client, _, _ = make(0)
-    snapshots.look(100.0, is_ending=False)
+    snapshots.publish_if_due(100.0, is_ending=False)
 
     snapshots.is_stale = True
-    snapshots.look(200.0, is_ending=False)
+    snapshots.publish_if_due(200.0, is_ending=False)
     assert len(client.shown) == 1
-    snapshots.look(200.1, is_ending=False)
+    snapshots.publish_if_due(200.1, is_ending=False)
 
     assert len(client.shown) == 2
 
@@ -130,21 +130,21 @@ def test_a_worker_without_a_broker_shows_nothing() -> None:
     snapshots, client, _, _ = make(0)
     client.is_connected = False
 
-    snapshots.look(100.0, is_ending=False)
+    snapshots.publish_if_due(100.0, is_ending=False)
 
     assert client.shown == []
     assert snapshots.timeout(100.0) is None
 
 
 def test_the_state_of_an_executor_is_told() -> None:
-    snapshots, client, _, child = make(0)
+    snapshots, client, _, executor = make(0)
 
     states: list[ExecutorInfo] = []
     for changes in ({"is_ready": False}, {"is_ready": True, "is_quarantine": True}, {"is_retired": True}):
         for name, value in changes.items():
-            setattr(child.lifecycle, name, value)
+            setattr(executor.lifecycle, name, value)
         snapshots.hurry()
-        snapshots.look(1.0, is_ending=False)
+        snapshots.publish_if_due(1.0, is_ending=False)
         states += client.shown[-1].executors
 
     assert [state.state for state in states] == ["starting", "quarantine", "retired"]

@@ -8,7 +8,7 @@ import pytest
 from dibs.model.message import Delivery, Message
 from dibs.worker.frames import Setup, TimerStarted
 from dibs.worker.options import WorkerOptions
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.supervisor import Supervisor
 from tests.support.tracing import tracing
 
@@ -18,8 +18,8 @@ APP = "tests.crash.tasks:app"
 
 
 @pytest.fixture
-def child():
-    made = Child(Setup(APP, "memory://", 1))
+def executor():
+    made = ExecutorHandle(Setup(APP, "memory://", 1))
     made.process.kill()
     made.lifecycle.mark_ready()
     yield made
@@ -28,17 +28,17 @@ def child():
 
 
 @pytest.fixture
-def supervisor(child, monkeypatch):
+def supervisor(executor, monkeypatch):
     made = Supervisor(WorkerOptions(app=APP, processes=1))
-    made._slots.children.append(child)
+    made._slots.executors.append(executor)
     monkeypatch.setattr(made._client, "timeout", lambda: 0.0)
     with made._signals, made._selector:
         yield made
 
 
-def assign(child, count):
+def assign(executor, count):
     message = Message(body=b"", queue="q", id="a", task="t")
-    child.start(itertools.count(), [Delivery(message=message, receipt=number) for number in range(count)])
+    executor.start(itertools.count(), [Delivery(message=message, receipt=number) for number in range(count)])
 
 
 def steps_of_a_turn(supervisor):
@@ -55,24 +55,24 @@ def steps_of_a_turn(supervisor):
     return next(steps)
 
 
-def test_a_slow_broker_does_not_make_prefetched_jobs_stale(supervisor, child, monkeypatch):
+def test_a_slow_broker_does_not_make_prefetched_jobs_stale(supervisor, executor, monkeypatch):
     now = [1000.0]
     monkeypatch.setattr(time, "monotonic", lambda: now[0])
     monkeypatch.setattr(supervisor._client, "record", lambda: now.insert(0, now[0] + 1))
-    assign(child, 3)
+    assign(executor, 3)
 
     supervisor._turn()
-    after_the_slow_turn = len(child.running)
+    after_the_slow_turn = len(executor.running)
     supervisor._turn()
 
     assert after_the_slow_turn == 3
-    assert not child.running  # the next turn has read the socket, and no job has ended
+    assert not executor.running  # the next turn has read the socket, and no job has ended
 
 
-def test_a_turn_does_not_search_the_time_limits_of_running_jobs(supervisor, child, monkeypatch):
-    monkeypatch.setattr(child, "slots", 1000)
-    assign(child, 1000)
-    supervisor._on_batch(child, [], [TimerStarted(number, 3600.0, None, "failed") for number in child.running])
+def test_a_turn_does_not_search_the_time_limits_of_running_jobs(supervisor, executor, monkeypatch):
+    monkeypatch.setattr(executor, "slots", 1000)
+    assign(executor, 1000)
+    supervisor._on_batch(executor, [], [TimerStarted(number, 3600.0, None, "failed") for number in executor.running])
 
     assert steps_of_a_turn(supervisor) < 1000
 
@@ -88,12 +88,14 @@ def test_a_turn_looks_for_no_replacement_while_all_executors_work(supervisor, mo
 
 
 @pytest.mark.parametrize(("held", "expected"), [(0, []), (1, []), (4, []), (5, [0.002]), (200, [0.002])])
-def test_outcomes_accumulate_only_while_several_jobs_are_prefetched(supervisor, child, monkeypatch, held, expected):
+def test_outcomes_accumulate_only_while_several_jobs_are_prefetched(
+    supervisor, executor, monkeypatch, held, expected
+):
     waits = []
     monkeypatch.setattr(time, "monotonic", lambda: 1000.0)
     monkeypatch.setattr(time, "sleep", waits.append)
-    assign(child, held)
-    child.link.flush()
+    assign(executor, held)
+    executor.link.flush()
 
     supervisor._turn()
 

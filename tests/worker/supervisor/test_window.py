@@ -6,7 +6,7 @@ import pytest
 
 from dibs.model.message import Delivery, Message
 from dibs.worker.frames import Setup
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.prefetch import MOST, RECALL_AFTER, PrefetchWindow, most_held
 
 pytestmark = pytest.mark.core
@@ -30,7 +30,7 @@ def test_it_grows_while_jobs_are_short() -> None:
     assert window.size == MOST
 
 
-def test_jobs_that_are_told_of_together_have_the_pace_at_which_they_ended() -> None:
+def test_jobs_that_are_reported_together_have_the_rate_at_which_they_ended() -> None:
     window = PrefetchWindow(1)
     end_jobs(window, 3000, gap=0.00001)
 
@@ -57,7 +57,7 @@ def test_one_long_job_ends_it() -> None:
     assert window.size == 2
 
 
-def test_jobs_whose_ends_were_heard_of_late_and_together_were_not_long() -> None:
+def test_jobs_whose_ends_were_reported_late_and_together_were_not_long() -> None:
     window = PrefetchWindow(2)
     end_jobs(window, 1000, gap=0.00002)
 
@@ -69,7 +69,7 @@ def test_jobs_whose_ends_were_heard_of_late_and_together_were_not_long() -> None
     assert window.size == 2
 
 
-def test_ends_that_are_heard_of_together_prove_what_each_of_them_does() -> None:
+def test_ends_that_are_reported_together_prove_what_each_of_them_does() -> None:
     alone, together = PrefetchWindow(1), PrefetchWindow(1)
 
     for _ in range(6):
@@ -110,19 +110,19 @@ def test_what_is_ahead_of_a_long_job_is_stale_and_what_fills_the_slots_is_not() 
 
 
 def test_an_idle_slot_beside_a_long_job_does_not_count_as_a_slow_job():
-    child = Child(Setup("tests.crash.tasks:app", "memory://", 2))
+    executor = ExecutorHandle(Setup("tests.crash.tasks:app", "memory://", 2))
     delivery = Delivery(message=Message(body=b"", queue="q", id="a", task="t"), receipt="a")
     try:
-        child.start(iter([1]), [delivery])
-        child.window.progress = long_ago = child.window.progress - 60
+        executor.start(iter([1]), [delivery])
+        executor.window.progress = long_ago = executor.window.progress - 60
 
-        child.start(iter([2]), [delivery])
+        executor.start(iter([2]), [delivery])
 
-        assert child.window.progress > long_ago
+        assert executor.window.progress > long_ago
     finally:
-        child.process.kill()
-        child.process.reap(is_waiting=True)
-        child.close()
+        executor.process.kill()
+        executor.process.reap(is_waiting=True)
+        executor.close()
 
 
 def test_outcomes_accumulate_until_a_quarter_of_the_prefetched_jobs_have_ended():

@@ -12,10 +12,10 @@ from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn, Run
 from dibs.worker.frames import TimerStarted
 from dibs.worker.options import INTERRUPT_TIMEOUT
 from dibs.worker.supervisor.broker_client import BrokerClient
-from dibs.worker.supervisor.cancelling import Canceller, final
+from dibs.worker.supervisor.cancelling import HeldJobCanceller, final
 from dibs.worker.supervisor.executors.deadlines import Cancels, TimeLimits
 from dibs.worker.supervisor.executors.executor_process import ExecutorExit
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.executors.lifecycle import Lifecycle
 from dibs.worker.supervisor.slots import Slots
 from dibs.worker.supervisor.watchdog import Watchdog
@@ -41,10 +41,10 @@ class FakeClient:
         self.released += [delivery.message.id for delivery in deliveries]
 
 
-class FakeChild:
+class FakeExecutor:
     """An executor with so many slots, of which what is behind them can be recalled."""
 
-    kill_with, take_all = Child.kill_with, Child.take_all
+    kill_with, take_all = ExecutorHandle.kill_with, ExecutorHandle.take_all
 
     def __init__(self, slots: int, *names: str) -> None:
         self._slots = slots
@@ -77,17 +77,17 @@ def delivery(name: str) -> Delivery:
     return Delivery(message=Message(body=b"", queue="q", id=name, task="t"), receipt=name)
 
 
-def make(*children: FakeChild) -> tuple[Canceller, Slots, FakeClient]:
+def make(*executors: FakeExecutor) -> tuple[HeldJobCanceller, Slots, FakeClient]:
     slots, client = Slots(1, 1), FakeClient()
-    slots.children.extend(cast("list[Child]", children))
-    return Canceller(slots, cast("BrokerClient", client)), slots, client
+    slots.executors.extend(cast("list[ExecutorHandle]", executors))
+    return HeldJobCanceller(slots, cast("BrokerClient", client)), slots, client
 
 
 def test_where_nothing_is_to_be_cancelled_everything_passes() -> None:
-    cancelling, _, client = make(FakeChild(1, "a"))
+    cancelling, _, client = make(FakeExecutor(1, "a"))
     received = [delivery("b")]
 
-    assert cancelling.sift(received) is received
+    assert cancelling.filter_cancelled(received) is received
 
     assert client.ended == {}
 
@@ -96,43 +96,43 @@ def test_what_was_only_just_received_is_cancelled_and_the_rest_passes() -> None:
     cancelling, _, client = make()
     client.asked = frozenset("b")
 
-    assert [held.message.id for held in cancelling.sift([delivery(name) for name in "abc"])] == ["a", "c"]
+    assert [held.message.id for held in cancelling.filter_cancelled([delivery(name) for name in "abc"])] == ["a", "c"]
 
     assert client.ended == {"b": Cancelled()}
 
 
 def test_what_is_held_ahead_is_taken_back_and_what_was_beside_it_goes_to_others() -> None:
-    child = FakeChild(1, "running", "ahead", "other")
-    cancelling, _, client = make(child)
+    executor = FakeExecutor(1, "running", "ahead", "other")
+    cancelling, _, client = make(executor)
     client.asked = frozenset(["ahead"])
 
-    cancelling.sift([])
+    cancelling.filter_cancelled([])
 
     assert client.ended == {"ahead": Cancelled()}
     assert client.released == ["other"]
-    assert child.posted == []
+    assert executor.posted == []
 
 
 def test_what_runs_is_asked_to_end_once_however_often_it_is_named() -> None:
-    child = FakeChild(2, "one", "two", "ahead")
-    cancelling, _, client = make(child)
+    executor = FakeExecutor(2, "one", "two", "ahead")
+    cancelling, _, client = make(executor)
 
     for asked in (["one"], ["one"], ["one", "two"], ["two"], ["two"]):
         client.asked = frozenset(asked)
-        cancelling.sift([])
+        cancelling.filter_cancelled([])
 
-    assert child.posted == [[0], [0, 1]]  # each frame names all cancelled runs
+    assert executor.posted == [[0], [0, 1]]  # each frame names all cancelled runs
     assert client.ended == {}
     assert client.released == []
 
 
 def test_a_suspect_that_waits_to_run_alone_is_cancelled() -> None:
-    child = FakeChild(2, "one", "two")
-    cancelling, slots, client = make(child)
-    slots.bury(cast("Child", child), ExecutorExit(-9, 0))
+    executor = FakeExecutor(2, "one", "two")
+    cancelling, slots, client = make(executor)
+    slots.bury(cast("ExecutorHandle", executor), ExecutorExit(-9, 0))
     client.asked = frozenset(["two"])
 
-    cancelling.sift([])
+    cancelling.filter_cancelled([])
 
     assert client.ended == {"two": Cancelled()}
     assert [held.message.id for held in slots.running] == ["one"]
@@ -147,48 +147,50 @@ def test_what_fails_though_it_was_to_be_cancelled_does_not_come_again() -> None:
 
 
 def test_an_executor_that_dies_with_a_job_that_was_to_be_cancelled_is_no_crash_of_it() -> None:
-    child = FakeChild(1, "one")
-    _, slots, _ = make(child)
-    child.cancels.deadlines[0] = 0.0
+    executor = FakeExecutor(1, "one")
+    _, slots, _ = make(executor)
+    executor.cancels.deadlines[0] = 0.0
 
-    assert slots.bury(cast("Child", child), ExecutorExit(-11, 0)) == [(delivery("one"), Cancelled(Run(0, 0)))]
+    assert slots.bury(cast("ExecutorHandle", executor), ExecutorExit(-11, 0)) == [
+        (delivery("one"), Cancelled(Run(0, 0)))
+    ]
 
     assert slots.is_idle
 
 
 def test_an_executor_in_which_a_cancel_is_ignored_is_killed_for_it_and_no_sooner() -> None:
-    child = FakeChild(2, "stubborn", "innocent")
-    child.cancels.deadlines[0] = INTERRUPT_TIMEOUT
+    executor = FakeExecutor(2, "stubborn", "innocent")
+    executor.cancels.deadlines[0] = INTERRUPT_TIMEOUT
     watchdog = Watchdog()
 
-    assert not watchdog.condemn(cast("Child", child), INTERRUPT_TIMEOUT - 0.01)
-    assert watchdog.condemn(cast("Child", child), INTERRUPT_TIMEOUT)
+    assert not watchdog.kill_if_overdue(cast("ExecutorHandle", executor), INTERRUPT_TIMEOUT - 0.01)
+    assert watchdog.kill_if_overdue(cast("ExecutorHandle", executor), INTERRUPT_TIMEOUT)
 
-    assert child.is_killed
-    assert child.verdicts == {0: Cancelled(Run(0, 0))}
-    assert not watchdog.condemn(cast("Child", child), INTERRUPT_TIMEOUT + 1)
+    assert executor.is_killed
+    assert executor.verdicts == {0: Cancelled(Run(0, 0))}
+    assert not watchdog.kill_if_overdue(cast("ExecutorHandle", executor), INTERRUPT_TIMEOUT + 1)
 
 
 def test_one_that_is_overdue_and_cancelled_is_cancelled() -> None:
-    child = FakeChild(1, "stubborn")
-    child.cancels.deadlines[0] = 100.0
-    child.time_limits.deadlines[0] = 0.0, TimerStarted(0, 0.1, 1.0, "failed")
+    executor = FakeExecutor(1, "stubborn")
+    executor.cancels.deadlines[0] = 100.0
+    executor.time_limits.deadlines[0] = 0.0, TimerStarted(0, 0.1, 1.0, "failed")
     watchdog = Watchdog()
 
-    assert watchdog.condemn(cast("Child", child), 1.0)
+    assert watchdog.kill_if_overdue(cast("ExecutorHandle", executor), 1.0)
 
-    assert child.verdicts == {0: Cancelled(Run(0, 0))}
+    assert executor.verdicts == {0: Cancelled(Run(0, 0))}
 
 
 def test_while_a_cancel_is_open_the_worker_waits_for_its_end_and_else_for_nothing() -> None:
-    child = FakeChild(1, "one")
-    cancelling, _, _ = make(child)
+    executor = FakeExecutor(1, "one")
+    cancelling, _, _ = make(executor)
 
     assert cancelling.timeout(0.0) is None
-    child.cancels.deadlines[0] = 5.0
+    executor.cancels.deadlines[0] = 5.0
     assert cancelling.timeout(0.0) == 5.0
-    child.link.has_unsent = False
-    child.cancels.wake(0.0)
+    executor.link.has_unsent = False
+    executor.cancels.wake(0.0)
     assert cancelling.timeout(0.5) == 0.5
-    child.verdicts = {}
+    executor.verdicts = {}
     assert cancelling.timeout(0.5) is None

@@ -30,7 +30,7 @@ from dibs.task import AnyTask, Task
 from dibs.worker.executor import stacks
 from dibs.worker.executor.greenlets import find_gevent, start_new_thread
 from dibs.worker.executor.importing import absolute_url
-from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.logins import serve_logins
 from dibs.worker.executor.logs.log_setup import listen
 from dibs.worker.executor.own_code import OwnCode
@@ -59,7 +59,7 @@ def _find_wrapper_above(task: AnyTask) -> object:
     return found if inspect.unwrap(found, stop=lambda inner: inner is task) is task else None
 
 
-def _hide_handovers(gevent: Any) -> None:
+def _hide_interruptions(gevent: Any) -> None:
     """Print no traceback when `JobInterrupted` ends a thread or a greenlet that a task has started."""
     report = threading.excepthook
     threading.excepthook = lambda raised: None if raised.exc_type is JobInterrupted else report(raised)
@@ -80,9 +80,9 @@ class Executor:
     """The state and the steps that `pools/thread_pool.py` and `pools/asyncio_pool.py` share."""
 
     def __init__(
-        self, line: SupervisorLine, app: Dibs, setup: Setup, isolation: Isolation, leftovers: Leftovers
+        self, link: SupervisorLink, app: Dibs, setup: Setup, isolation: Isolation, leftovers: Leftovers
     ) -> None:
-        self.line = line
+        self.link = link
         self.slots = setup.slots
         self.isolation = isolation
         self.leftovers = leftovers
@@ -90,7 +90,7 @@ class Executor:
         #: The gevent module, if the slots are greenlets.
         self.gevent: Any = None
         self.alarms = Alarms()
-        self.sender = ProgressSender(line, self.alarms)
+        self.sender = ProgressSender(link, self.alarms)
         self.lifespan = Lifespan(*app.hooks)
         self.runner = app._runner()  # noqa: SLF001 -- not part of the public interface
         self._schedules = app.schedules._pack()  # noqa: SLF001
@@ -114,32 +114,32 @@ class Executor:
         except BaseException as error:  # noqa: BLE001 -- any error of a hook must reach the supervisor
             if (cause := self.find_async()) is not None:
                 explain_loop(error, cause)
-            self.line.send(StartFailed(clip_error(f"An on_start hook failed.\n{mask(traceback.format_exc())}")))
+            self.link.send(StartFailed(clip_error(f"An on_start hook failed.\n{mask(traceback.format_exc())}")))
             sys.exit(1)
         after_hooks()
         if has_green_threads():
             self.gevent = find_gevent()
             if self.gevent is None and self.slots > 1 and self.find_async() is None:
-                self.line.send(StartFailed(_GREEN_THREADS))
+                self.link.send(StartFailed(_GREEN_THREADS))
                 sys.exit(1)
-        _hide_handovers(self.gevent)
+        _hide_interruptions(self.gevent)
         self.leftovers.trace_imported()
-        inspection.listen(lambda: stacks.report(self.line, self.isolation.running))
-        if (dumps := self.line.take_dump_pipe()) is not None:
+        inspection.listen(lambda: stacks.report(self.link, self.isolation.running))
+        if (dumps := self.link.take_dump_pipe()) is not None:
             inspection.dump_to(dumps)
         logs_outcomes = has_handlers()  # before `listen` adds those of dibs
         listen(
-            self._own_code, self.line.warn, as_json=self._logs_json
+            self._own_code, self.link.warn, as_json=self._logs_json
         )  # after the hooks, which may configure logging
         for warning in app._hooks.check_integrations():  # noqa: SLF001
-            self.line.warn(warning)
+            self.link.warn(warning)
         for task in app.tasks.values():
             self._check_task(task)
         address = app._connection.locate()  # noqa: SLF001
         if address.login is not None:
-            serve_logins(self.line, address.login)
-        self.line.on_reconcile = functools.partial(self._on_reconcile, copy_context())
-        self.line.send(
+            serve_logins(self.link, address.login)
+        self.link.on_reconcile = functools.partial(self._on_reconcile, copy_context())
+        self.link.send(
             Ready(
                 url=absolute_url(app),
                 namespace=app.namespace,
@@ -161,14 +161,14 @@ class Executor:
 
     def _on_load(self, task: AnyTask) -> None:
         self._own_code.add(task.__module__)
-        self.line.send(TasksLoaded({task.name: describe_late(task)}))
+        self.link.send(TasksLoaded({task.name: describe_late(task)}))
         self._check_task(task)
 
     def _check_task(self, task: AnyTask) -> None:
         for found in task.signature.find_bad_annotations():
-            self.line.warn("%s %s %s", *found)
+            self.link.warn("%s %s %s", *found)
         if (wrapper := _find_wrapper_above(task)) is not None:
-            self.line.warn(_ABOVE, name_decorator(wrapper), task.name)
+            self.link.warn(_ABOVE, name_decorator(wrapper), task.name)
 
     def _on_reconcile(self, context: Context, frame: Revise | Overruled) -> None:
         if isinstance(frame, Overruled):
@@ -181,19 +181,19 @@ class Executor:
         try:
             revised = self.runner.revise_waiting(frame.messages, frame.missing)
         finally:
-            self.line.send(Revised(frame.number, revised))
+            self.link.send(Revised(frame.number, revised))
 
     async def stop(self) -> None:
         """Run the stop hooks, and close the broker that the tasks used."""
-        for delay in self.line.outcome_log.delays():  # a stop hook may close what a log handler needs
+        for delay in self.link.outcome_log.delays():  # a stop hook may close what a log handler needs
             time.sleep(delay)
         await self.lifespan.stop()
         self._app.close()
 
     def run(self, start: Start, interrupter: Interrupter) -> Outcome:
         """Run a job on this thread."""
-        if self.line.outcome_log.pending:
-            for delay in self.line.outcome_log.delays():
+        if self.link.outcome_log.pending:
+            for delay in self.link.outcome_log.delays():
                 time.sleep(delay)
         begun = self.runner.begin(start.message)
         if type(begun) is not Call or begun.is_async or begun.policy.on_crash == "bury":
@@ -205,15 +205,15 @@ class Executor:
     def _prepare(self, start: Start, begun: Call | Outcome) -> Call | Outcome:
         """Wait for a job's start mark if it needs one, and make its function a plain one."""
         if self.runner.needs_start_mark(start.message, begun):
-            wait = StartWait(self.line, start.number)
+            wait = StartWait(self.link, start.number)
             for delay in wait.delays():
                 time.sleep(delay)
-                self.line.look()
+                self.link.poll()
             begun = wait.instead or begun
         if isinstance(begun, Call) and begun.is_async:  # `find_task` has loaded the app's first coroutine function
-            from dibs.execution.async_as_sync import as_plain  # noqa: PLC0415 -- asyncio costs 10 MB
+            from dibs.execution.async_as_sync import as_sync  # noqa: PLC0415 -- asyncio costs 10 MB
 
-            return as_plain(begun)
+            return as_sync(begun)
         return begun
 
     def call(self, number: int, call: Call, interrupter: Interrupter) -> Outcome:
@@ -221,7 +221,7 @@ class Executor:
         timeout, message = call.policy.timeout, call.message
         if timeout is not None:
             self.announce(number, call, timeout)
-        watch = FunctionWatch(self.line, self.sender, number, message, timeout, interrupter=interrupter)
+        watch = FunctionWatch(self.link, self.sender, number, message, timeout, interrupter=interrupter)
         if self.gevent is not None:
             watch.greenlet = self.gevent.getcurrent()
         self.isolation.running[watch] = message.task or "none"
@@ -242,7 +242,7 @@ class Executor:
         if known is None or known[0] != (call.policy, attempt):
             known = self._overtimes[task] = (call.policy, attempt), judge_timeout(call.message, call.policy)
         delay, reason = known[1]
-        self.line.start_timer(TimerStarted(number, timeout, delay, reason))
+        self.link.start_timer(TimerStarted(number, timeout, delay, reason))
 
 
 def end_with(error: BaseException | None) -> NoReturn:

@@ -14,7 +14,7 @@ from dibs.current import IMPORT_WARNING
 from dibs.errors import BadURL
 from dibs.system.thread_stacks import calls, innermost_frames
 from dibs.worker.django_advice import USE_MANAGE, lacks_setup
-from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.frames import Setup
 from dibs.worker.loading import load_app
 from dibs.worker.other_apps import find_other_apps
@@ -26,12 +26,12 @@ _ENQUEUES = (
 )
 
 
-def import_app(setup: Setup, line: SupervisorLine) -> Dibs:
+def import_app(setup: Setup, link: SupervisorLink) -> Dibs:
     """Import the app and bind it to one broker, whatever directory or environment its jobs set later."""
     url = setup.url and absolute_url(Dibs(setup.url))  # the import may change the directory
     if setup.path:
         sys.path[:] = map(os.fsdecode, setup.path)
-    warn = functools.cache(line.warn)
+    warn = functools.cache(link.warn)
     is_importing = True
     # A thread that the module starts may keep a copy of the context, so resetting the variable is not enough.
     token = IMPORT_WARNING.set(lambda: warn(_ENQUEUES, _importing_line()) if is_importing else None)

@@ -36,7 +36,7 @@ from dibs.worker.frames import (
     Finished,
     Frame,
     FrameReader,
-    HandOver,
+    InterruptAtCheckpoint,
     Keep,
     LoginSocket,
     LogOutcome,
@@ -69,7 +69,7 @@ _Socket = socket.socket
 HOLD_SECONDS = 0.007
 
 
-class SupervisorLine:
+class SupervisorLink:
     """Exchanges frames with the supervisor, for one reader at a time.
 
     If the supervisor is gone, the executor exits at once, because other workers already have its jobs.
@@ -110,7 +110,7 @@ class SupervisorLine:
         #: The serial number of the last stored save, by run number. Infinite if the run must wait no more.
         self.save_answers: dict[int, float] = {}
         #: Reads the frames for a run that waits for one. An event loop replaces it, because that run may block it.
-        self.look_while_waiting: Callable[[], None] = self.look
+        self.poll_while_waiting: Callable[[], None] = self.poll
         #: Called on the thread that reads a `CancelRuns` frame.
         self.on_cancel: Callable[[], None] = _leave
         #: Called on the thread that reads one of these frames, which may be inside a signal handler.
@@ -120,8 +120,8 @@ class SupervisorLine:
         self._frames_and_permits = poll_with_permits(descriptor, permits)
         #: Whether the supervisor has sent `Stop`.
         self.is_stopped = False
-        #: Whether it has sent `HandOver`.
-        self.must_hand_over = False
+        #: Whether it has sent `InterruptAtCheckpoint`.
+        self.must_interrupt = False
         self._memory_limit: MemoryLimit | None = None
         #: The limit applies after the first job. Otherwise an app that is too large by itself would run nothing.
         self._has_finished = False
@@ -173,7 +173,7 @@ class SupervisorLine:
                     self.read()
         return bool(ready)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Read any waiting frames, unless another thread is waiting for them or this is a forked child."""
         if self._socket.fileno() >= 0 and self.reading.acquire(blocking=False):
             try:
@@ -200,8 +200,8 @@ class SupervisorLine:
                     self.save_answers[number] = max(serial or math.inf, self.save_answers.get(number, 0))
                 case Stop():
                     self.is_stopped = True
-                case HandOver():
-                    self.must_hand_over = True
+                case InterruptAtCheckpoint():
+                    self.must_interrupt = True
                 case Lost(numbers=numbers):
                     self.lost = frozenset(numbers)
                 case CancelRuns(numbers=numbers):

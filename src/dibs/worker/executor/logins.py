@@ -12,18 +12,18 @@ from contextlib import suppress
 from dibs.errors import BrokerError
 from dibs.model.url import Login
 from dibs.system.sockets import connected_pair
-from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.frames import LoginAnswer, LoginBegun, pack
 
 #: Bound before gevent can patch it.
 _Socket = socket.socket
 
 
-def serve_logins(line: SupervisorLine, login: Login) -> None:
+def serve_logins(link: SupervisorLink, login: Login) -> None:
     """Give the supervisor a socket, and answer each byte from it with a login until this process exits."""
     ours, theirs = (_Socket(fileno=end.detach()) for end in connected_pair())
     ours.setblocking(True)
-    line.send_login_socket(theirs)
+    link.send_login_socket(theirs)
     start_new_thread(_serve, (login, ours, theirs))
 
 

@@ -50,9 +50,9 @@ def _find_siblings(packages: frozenset[str]) -> frozenset[str]:
         return packages
     from importlib.metadata import packages_distributions  # noqa: PLC0415 -- slow import
 
-    owners = packages_distributions()
-    own = {name for package in packages for name in owners.get(package, ())}
-    return frozenset(package for package, names in owners.items() if own.intersection(names))
+    distributions = packages_distributions()
+    own = {name for package in packages for name in distributions.get(package, ())}
+    return frozenset(package for package, names in distributions.items() if own.intersection(names))
 
 
 @functools.lru_cache(4096)

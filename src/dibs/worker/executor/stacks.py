@@ -8,17 +8,17 @@ from typing import Any
 
 from dibs.ledger.stack import StackFrame
 from dibs.system.thread_stacks import innermost_frames, read_attribute
-from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.frames import Stacks
 
 
-def report(line: SupervisorLine, running: Mapping[Any, str]) -> None:
+def report(link: SupervisorLink, running: Mapping[Any, str]) -> None:
     """Send the stacks of the runs whose watches are the keys of `running`. Any thread may call this."""
     watches = list(running)
     tops = innermost_frames()
     stacks = {watch: _describe(watch.frames(tops)) for watch in watches}
     # The thread of a run that has ended meanwhile may already run another job.
-    line.send(Stacks({watch.number: frames for watch, frames in stacks.items() if watch in running}))
+    link.send(Stacks({watch.number: frames for watch, frames in stacks.items() if watch in running}))
 
 
 def awaits(awaited: Any) -> Iterator[FrameType]:

@@ -32,9 +32,9 @@ from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.backoff import RetryPause
 from dibs.worker.supervisor.consuming import consume
 from dibs.worker.supervisor.crashes import OF_ANY_CAUSE, OF_DEATHS
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.features.reconciling import Reconciling
-from dibs.worker.supervisor.features.rerouting import Passing
+from dibs.worker.supervisor.features.rerouting import Rerouter
 from dibs.worker.supervisor.features.scheduling import Scheduling
 from dibs.worker.supervisor.monitoring.outcome_sender import OutcomeSender
 from dibs.worker.supervisor.monitoring.worker_log import ids, report
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("dibs.worker")
 
 #: Seconds between two warnings about progress or status that could not be stored.
-_COMPLAINT_INTERVAL = 60.0
+_WARNING_INTERVAL = 60.0
 #: Seconds between checks of the remaining grace period.
 _TIMEOUT_INTERVAL = 0.25
 #: Seconds between checks whether an error has lasted or ended.
@@ -62,7 +62,7 @@ class BrokerClient:
         self._consumer: Consumer | None = None
         self._drain_check: DrainCheck | None = None
         #: Whether the consumer is registered with the selector.
-        self._is_heard = False
+        self._is_listening = False
         #: The outcomes that wait to be stored, in lists and groups.
         self._outcomes: list[Sequence[Ended]] = []
         self._interrupted: list[tuple[Delivery, Note]] = []
@@ -70,8 +70,8 @@ class BrokerClient:
         self.ended: Counter[type[Outcome]] = Counter()
         #: Counts the stored outcomes if metrics are served.
         self.tally: OutcomeCounters | None = None
-        self._complaint_due = 0.0
-        self._passing = Passing()
+        self._warning_due = 0.0
+        self._rerouter = Rerouter()
         #: The consumer's, after `connect`.
         self.faults = Faults()
         #: The backoff after a broker error. While it lasts, nothing is received, and outcomes are kept.
@@ -109,27 +109,27 @@ class BrokerClient:
         if not self._broker.capabilities.counts_deaths:
             self.returns = OF_ANY_CAUSE
         self._listen(self._consumer)
-        member = Registration(
+        registration = Registration(
             started=now_ms(),
             queues=self.queues,
             declared=ready.schedules,
             catalog=ready.catalog,
             is_burst=options.is_burst,
         )
-        self.scheduling.start(self._consumer.schedule(member), is_burst=options.is_burst)
-        self.reconciling = Reconciling(self._consumer.reconcile(member), member, ready)
+        self.scheduling.start(self._consumer.schedule(registration), is_burst=options.is_burst)
+        self.reconciling = Reconciling(self._consumer.reconcile(registration), registration, ready)
         if ready.keep_dead is not None:
             from dibs.worker.supervisor.features.dead_pruner import DeadPruner  # noqa: PLC0415 -- most apps do not need it
 
             own = connect(address, namespace=ready.namespace, may_declare=ready.may_declare, may_create=False)
             self._pruner = DeadPruner(own, self.queues, ready.keep_dead, is_burst=options.is_burst)
 
-    def hear(self, frame: Revised | TasksLoaded) -> None:
+    def on_frame(self, frame: Revised | TasksLoaded) -> None:
         """Accept an executor's revised jobs, or the tasks that it has loaded after its start."""
         for name, task in frame.tasks.items() if isinstance(frame, TasksLoaded) else ():
             self.private_tasks.declare(name, is_private=task.is_private)
         if self.reconciling is not None:
-            self.reconciling.hear(frame)
+            self.reconciling.on_frame(frame)
 
     def withdraw(self) -> None:
         """Leave the schedules, the waiting jobs and the dead letters to other workers."""
@@ -183,8 +183,8 @@ class BrokerClient:
         due = self.scheduling.due
         if self.reconciling is not None and self.reconciling.due < due:
             due = self.reconciling.due
-        if self._passing.pause_end:
-            due = min(due, self._passing.pause_end)
+        if self._rerouter.pause_end:
+            due = min(due, self._rerouter.pause_end)
         timeout, until_poll = self._consumer.timeout(), due - time.monotonic()
         if self.faults.has_any:
             until_poll = min(until_poll, _FAULT_INTERVAL)
@@ -198,7 +198,7 @@ class BrokerClient:
     def end(self, delivery: Delivery, outcome: Outcome) -> None:
         """Log an outcome and keep it for `record`. A dead letter gets its `on_dead` jobs."""
         if type(outcome) is not Done and self.reconciling is not None:
-            outcome = self.reconciling.judge_unknown_task(delivery.message, outcome, self._passing)
+            outcome = self.reconciling.judge_unknown_task(delivery.message, outcome, self._rerouter)
         if type(outcome) is Dead:
             outcome = with_follow_ups(outcome, self.private_tasks.mark(delivery.message), self.faults.on_dead)
         if self.private_tasks.names:
@@ -239,7 +239,7 @@ class BrokerClient:
         try:
             if self._interrupted:
                 self._store_interrupted(consumer)
-            if self._passing.pause_end:
+            if self._rerouter.pause_end:
                 consumer.receive(0)  # withdraws this worker's room before the job is ready again
             if outcomes:
                 consumer.settle(outcomes)
@@ -263,7 +263,7 @@ class BrokerClient:
         try:
             consumer.note(self._interrupted)
         except Rejected as error:
-            self._complain("interrupted runs could not be stored: %s", error)
+            self._warn("interrupted runs could not be stored: %s", error)
         self._interrupted = []
 
     def _report_buried(self) -> None:
@@ -275,22 +275,22 @@ class BrokerClient:
             if self.tally is not None:
                 self.tally.count([(delivery, dead)])
 
-    def receive(self, limit: int, children: Sequence[Child] = ()) -> Sequence[Delivery]:
+    def receive(self, limit: int, executors: Sequence[ExecutorHandle] = ()) -> Sequence[Delivery]:
         """Do as `record`, and return at most `limit` deliveries. An executor may get waiting jobs to revise."""
         deliveries = self._exchange(limit) if self._outcomes else None
         if deliveries is None:
             self.record()
         if self._consumer is None or self.pause.is_on:
             return []
-        if not self._is_heard:
+        if not self._is_listening:
             self._listen(self._consumer)
-        if self._passing.pause_end and self._passing.is_paused(time.monotonic()):
+        if self._rerouter.pause_end and self._rerouter.is_paused(time.monotonic()):
             limit = 0
         try:
             if time.monotonic() >= self.scheduling.due:
                 self.scheduling.poll()
             if self.reconciling is not None:
-                self.reconciling.poll(children)
+                self.reconciling.poll(executors)
             if deliveries is None:
                 deliveries = self._consumer.receive(limit)
         except BrokerError as error:
@@ -300,12 +300,12 @@ class BrokerClient:
             if self.faults.has_any:
                 self.faults.succeed("receive")
         if self.reconciling is not None:
-            self.reconciling.follow_standing(children)
+            self.reconciling.follow_standing(executors)
         return deliveries
 
     def _exchange(self, limit: int) -> Sequence[Delivery] | None:
         """Store the outcomes and receive in one step. None: neither was done."""
-        if self._consumer is None or self.pause.is_on or self._interrupted or self._passing.pause_end:
+        if self._consumer is None or self.pause.is_on or self._interrupted or self._rerouter.pause_end:
             return None
         outcomes = join(*self._outcomes)
         try:
@@ -357,7 +357,7 @@ class BrokerClient:
         try:
             self._consumer.note(notes)
         except BrokerError as error:
-            self._complain("progress and logs of running jobs could not be stored: %s", error)
+            self._warn("progress and logs of running jobs could not be stored: %s", error)
             return False
         return True
 
@@ -368,7 +368,7 @@ class BrokerClient:
         try:
             return self._consumer.save(delivery)
         except BrokerError as error:
-            self._complain("checkpoints of running jobs could not be stored: %s", error)
+            self._warn("checkpoints of running jobs could not be stored: %s", error)
             return None
 
     def show(self, snapshot: WorkerInfo) -> None:
@@ -378,12 +378,12 @@ class BrokerClient:
         try:
             self._consumer.show(snapshot)
         except BrokerError as error:
-            self._complain("worker status could not be published: %s", error)
+            self._warn("worker status could not be published: %s", error)
 
-    def _complain(self, text: str, error: BrokerError) -> None:
+    def _warn(self, text: str, error: BrokerError) -> None:
         now = time.monotonic()
-        if now >= self._complaint_due:
-            self._complaint_due = now + _COMPLAINT_INTERVAL
+        if now >= self._warning_due:
+            self._warning_due = now + _WARNING_INTERVAL
             log.warning(text, error)
 
     def is_drained(self) -> bool:
@@ -424,7 +424,7 @@ class BrokerClient:
             self._broker.close()
 
     def _listen(self, consumer: Consumer) -> None:
-        self._is_heard = True
+        self._is_listening = True
         self._selector.register(consumer, selectors.EVENT_READ, self)
 
     def _begin_pause(self, step: str, error: BrokerError) -> None:
@@ -433,7 +433,7 @@ class BrokerClient:
         if isinstance(error, StoreGone):
             self.failure = error
             return
-        if self._consumer is not None and self._is_heard:
-            self._is_heard = False
+        if self._consumer is not None and self._is_listening:
+            self._is_listening = False
             self._selector.unregister(self._consumer)  # it is not read during the pause, so it may stay readable
         log.error("the broker refuses; trying again in %.1f s: %s", self.pause.seconds, error)

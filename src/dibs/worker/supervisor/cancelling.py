@@ -14,11 +14,11 @@ from dibs.model.message import Delivery
 from dibs.outcome import Cancelled, FannedOut, Outcome, Released, RetryIn
 from dibs.worker.options import INTERRUPT_TIMEOUT
 from dibs.worker.supervisor.broker_client import BrokerClient
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.slots import Slots
 
 
-class Canceller:
+class HeldJobCanceller:
     """Applies the cancel requests that the broker reports."""
 
     def __init__(self, slots: Slots, client: BrokerClient) -> None:
@@ -27,7 +27,7 @@ class Canceller:
         #: The receipts that had a cancel request at the last check. The broker reports them repeatedly.
         self._asked: frozenset[object] = frozenset()
 
-    def sift(self, deliveries: Sequence[Delivery]) -> Sequence[Delivery]:
+    def filter_cancelled(self, deliveries: Sequence[Delivery]) -> Sequence[Delivery]:
         """Apply the cancel requests, and return the newly received deliveries that are not cancelled."""
         asked = self._client.cancelled()
         if not asked:
@@ -40,37 +40,37 @@ class Canceller:
             self._asked = asked
             for delivery in self._slots.take_suspects(asked):
                 self._client.end(delivery, Cancelled())
-            for child in self._slots.children:
-                self._cancel_in(child)
+            for executor in self._slots.executors:
+                self._cancel_in(executor)
         return [delivery for delivery in deliveries if delivery.receipt not in asked]
 
-    def _cancel_in(self, child: Child) -> None:
+    def _cancel_in(self, executor: ExecutorHandle) -> None:
         numbers = [
             number
-            for number, delivery in child.running.items()
-            if delivery.receipt in self._asked and number not in child.cancels.deadlines
+            for number, delivery in executor.running.items()
+            if delivery.receipt in self._asked and number not in executor.cancels.deadlines
         ]
-        if not child.unstarted.isdisjoint(numbers):
-            for delivery in child.recall():
+        if not executor.unstarted.isdisjoint(numbers):
+            for delivery in executor.recall():
                 if delivery.receipt in self._asked:
                     self._client.end(delivery, Cancelled())
                 else:
                     self._client.release([as_unstarted(delivery)])
-        if begun := [number for number in numbers if number in child.running]:
-            child.cancels.request(begun, time.monotonic() + INTERRUPT_TIMEOUT)
+        if begun := [number for number in numbers if number in executor.running]:
+            executor.cancels.request(begun, time.monotonic() + INTERRUPT_TIMEOUT)
 
     def wake(self, now: float) -> None:
         """Signal the executors to read their cancel requests."""
-        for child in self._slots.children:
-            if child.cancels.deadlines:
-                child.cancels.wake(now)
+        for executor in self._slots.executors:
+            if executor.cancels.deadlines:
+                executor.cancels.wake(now)
 
     def timeout(self, now: float) -> float | None:
         """Return the seconds until the next signal or cancel deadline, or None if there is none."""
         waits = [
-            min(child.cancels.wake_at, *child.cancels.deadlines.values()) - now
-            for child in self._slots.children
-            if child.cancels.deadlines and child.verdicts is None
+            min(executor.cancels.wake_at, *executor.cancels.deadlines.values()) - now
+            for executor in self._slots.executors
+            if executor.cancels.deadlines and executor.verdicts is None
         ]
         return max(0.0, min(waits)) if waits else None
 

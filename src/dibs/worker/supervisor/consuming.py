@@ -28,8 +28,8 @@ def consume(address: Address, ready: Ready, options: WorkerOptions) -> tuple[Bro
     declared = {queue.name: queue for queue in ready.queues}
     names = sorted(name for name in declared if not is_family(name))
     chosen = tuple(dict.fromkeys(name if name in names else name.strip() for name in options.queues))
-    members = _find_members([name for name in chosen if name not in names], declared)
-    undeclared = set(chosen).difference(names, (member.name for member in members))
+    of_families = _find_in_families([name for name in chosen if name not in names], declared)
+    undeclared = set(chosen).difference(names, (queue.name for queue in of_families))
     if unknown := sorted(undeclared - _find_stranded(address, ready, undeclared)):
         raise UnknownQueue(
             f"The app has no queue {unknown[0]!r}; it has: {', '.join(sorted(declared)) or 'none'}. "
@@ -50,7 +50,7 @@ def consume(address: Address, ready: Ready, options: WorkerOptions) -> tuple[Bro
             f"{broker.location} can't be reached from other processes, so a worker would wait forever. "
             "Use app.drain() in the process itself, or a broker that is shared, such as sqlite:///dibs.db."
         )
-    broker.declare([*ready.queues, *members])
+    broker.declare([*ready.queues, *of_families])
     for name in sorted(undeclared):
         log.warning("the app no longer declares this queue; running the jobs that are left in it queue=%s", name)
     queues = chosen or tuple(names)
@@ -62,7 +62,7 @@ def consume(address: Address, ready: Ready, options: WorkerOptions) -> tuple[Bro
     return broker, consumer, queues
 
 
-def _find_members(names: list[str], declared: dict[str, Queue]) -> list[Queue]:
+def _find_in_families(names: list[str], declared: dict[str, Queue]) -> list[Queue]:
     """Return the queues among `names` that belong to a family, each with the family's type."""
     if patterns := [name for name in names if is_family(name)]:
         raise UnknownQueue(

@@ -105,7 +105,7 @@ def rate_interval(delivery: Delivery) -> float:
     return 0.0 if keys is None else interval_us(keys.own_terms) / 1e6
 
 
-def put_off(delivery: Delivery) -> Outcome:
+def postpone(delivery: Delivery) -> Outcome:
     """Return the outcome that postpones a suspect which cannot start at once as the only one in its worker.
 
     If the worker held it unstarted and then died, the suspect would be blamed.

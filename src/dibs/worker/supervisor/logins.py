@@ -22,7 +22,7 @@ _ANSWER_TIMEOUT = 30.0
 _log = logging.getLogger("dibs.worker")
 
 
-class LoginLine:
+class LoginChannel:
     """The socket on which one executor answers. One thread asks at a time."""
 
     def __init__(self, channel: socket.socket) -> None:
@@ -62,8 +62,8 @@ class ExecutorLogin:
         lines: returns those of the present executors.
     """
 
-    def __init__(self, lines: Callable[[], list[LoginLine]]) -> None:
-        self._lines = lines
+    def __init__(self, channels: Callable[[], list[LoginChannel]]) -> None:
+        self._channels = channels
         self._lock = threading.Lock()
         self._last: Mapping[str, str] | None = None
         self._calls = 0
@@ -72,12 +72,12 @@ class ExecutorLogin:
     def __call__(self) -> Mapping[str, str]:
         """Ask the executors in turn, one for each call."""
         with self._lock:
-            lines = self._lines()
+            channels = self._channels()
             self._calls += 1
             try:
-                if lines:
+                if channels:
                     timeout = _ANSWER_TIMEOUT if self._last is None else _BEGIN_TIMEOUT
-                    self._take(lines[self._calls % len(lines)].ask(timeout))
+                    self._take(channels[self._calls % len(channels)].ask(timeout))
             except OSError:
                 pass  # the last answer may still be valid, and the next call asks another executor
             if self._last is None:

@@ -12,7 +12,7 @@ from dibs.brokers.url import scheme_of
 #: The seconds of work that may be prefetched.
 AHEAD = 0.02
 #: The assumed seconds between the ends of two jobs, until an executor's pace has been measured.
-_FIRST_PACE = 0.005
+_FIRST_GAP = 0.005
 #: Prefetched jobs are requeued after this many seconds without a job ending: half of the 50 ms that P5 allows.
 RECALL_AFTER = 0.025
 #: The minimum number of consecutive short jobs before the window grows. The pace is their exponential moving average.
@@ -42,8 +42,8 @@ class PrefetchWindow:
         #: See `most_held`.
         self.most = MOST
         self._slots = slots
-        self._row = 0
-        self._pace = _FIRST_PACE
+        self._streak = 0
+        self._mean_gap = _FIRST_GAP
         #: When a job last ended, or was assigned to a free slot.
         self.progress = 0.0
         self._assigned = 0.0
@@ -68,27 +68,27 @@ class PrefetchWindow:
         # A gap of a few milliseconds may be caused by the machine and not the job, so it only slows the pace.
         ahead = self.size - self._slots
         fading = 1 - 1 / (2 * ahead if ahead > _WIDE else EVIDENCE)
-        self._pace += (gap - self._pace) * (1 - fading**ends)
-        self._row += ends
-        if ahead * self._pace > AHEAD:
-            self.size, self._row = self._most, 0
+        self._mean_gap += (gap - self._mean_gap) * (1 - fading**ends)
+        self._streak += ends
+        if ahead * self._mean_gap > AHEAD:
+            self.size, self._streak = self._most, 0
         elif ahead > _WIDE:
             self.size = min(self.size + ends, self._most)
-        while self._row >= (proof := max(EVIDENCE, self.size)):
-            self.size, self._row = min(self.size * 2, self._most), self._row - proof
+        while self._streak >= (proof := max(EVIDENCE, self.size)):
+            self.size, self._streak = min(self.size * 2, self._most), self._streak - proof
 
     @property
     def _most(self) -> int:
         """The slots, plus the number of jobs that end within `AHEAD` seconds at the recent pace."""
-        return max(self._slots, min(self.most, self._slots + int(AHEAD / max(self._pace, 1e-6))))
+        return max(self._slots, min(self.most, self._slots + int(AHEAD / max(self._mean_gap, 1e-6))))
 
     def fall_back(self) -> None:
         """Stop prefetching until short jobs show again that it delays nothing."""
-        self.size, self._row, self._pace = self._slots, 0, _FIRST_PACE
+        self.size, self._streak, self._mean_gap = self._slots, 0, _FIRST_GAP
 
     def slack(self, held: int, now: float) -> float:
         """Return the seconds for which an executor with `held` jobs needs no attention: 0 without prefetched jobs."""
-        return self.progress + min(max(0, held - self._slots) // BATCHES * self._pace, _LONGEST_SLACK) - now
+        return self.progress + min(max(0, held - self._slots) // BATCHES * self._mean_gap, _LONGEST_SLACK) - now
 
     def is_stale(self, held: int, now: float) -> bool:
         """Return whether an executor with `held` jobs has prefetched jobs that wait behind long ones."""

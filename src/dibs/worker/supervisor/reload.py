@@ -39,23 +39,23 @@ class FileWatcher:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._seen = self._look()
-        self._looked = time.monotonic()
+        self._seen = self._scan()
+        self._scanned = time.monotonic()
 
     def has_changed(self) -> bool:
         """Return whether a file has changed since this watcher was created. Scan at most twice a second."""
         now = time.monotonic()
-        if now - self._looked < _INTERVAL:
+        if now - self._scanned < _INTERVAL:
             return False
-        self._looked = now
-        return self._look() != self._seen
+        self._scanned = now
+        return self._scan() != self._seen
 
     def wait(self) -> None:
         """Wait for a change."""
         while not self.has_changed():
             time.sleep(_INTERVAL)
 
-    def _look(self) -> dict[str, int]:
+    def _scan(self) -> dict[str, int]:
         times: dict[str, int] = {}
         for folder, folders, files in os.walk(self._folder):
             folders[:] = [name for name in folders if name not in _FOREIGN and not name.startswith(".")]

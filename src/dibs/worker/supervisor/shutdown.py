@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import time
 
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.signals import Signals
 
 log = logging.getLogger("dibs.worker")
@@ -32,7 +32,7 @@ class Shutdown:
         self._is_to_restart = is_to_restart
         self._deadline = None if grace is None else time.monotonic() + grace
 
-    def heed_signals(self) -> bool:
+    def begin_if_signalled(self) -> bool:
         """Begin if a signal has arrived, and return whether this call began the shutdown."""
         if self._is_asked or not self._signals.stops:
             return False
@@ -61,30 +61,31 @@ class Shutdown:
             self._deadline = time.monotonic() + self._grace
         return max(0.0, self._deadline - time.monotonic())
 
-    def is_there(self, *, is_idle: bool) -> bool:
+    def must_exit(self, *, is_idle: bool) -> bool:
         """Return whether the worker must exit: it is idle, the grace period is over, or a second signal arrived."""
         if not self.is_begun:
             return False
         return is_idle or self._signals.stops > 1 or (self.left is not None and self.left <= 0)
 
 
-def end_executors(children: list[Child]) -> None:
+def end_executors(executors: list[ExecutorHandle]) -> None:
     """Let executors run their stop hooks and exit. Kill those that take too long."""
-    for child in children:
-        if child.lifecycle.is_ready:
-            child.stop()
+    for executor in executors:
+        if executor.lifecycle.is_ready:
+            executor.stop()
         else:
-            child.process.kill()  # it is still importing, which is not worth waiting for
+            executor.process.kill()  # it is still importing, which is not worth waiting for
     deadline = time.monotonic() + STOP_TIMEOUT
-    while children:
-        children = [child for child in children if child.process.reap() is None]
-        if children and time.monotonic() > deadline:
+    while executors:
+        executors = [executor for executor in executors if executor.process.reap() is None]
+        if executors and time.monotonic() > deadline:
             log.warning(
-                "executors did not end in time and were killed pids=%s", [child.process.pid for child in children]
+                "executors did not end in time and were killed pids=%s",
+                [executor.process.pid for executor in executors],
             )
-            for child in children:
-                child.process.kill()
-                child.process.reap(is_waiting=True)
+            for executor in executors:
+                executor.process.kill()
+                executor.process.reap(is_waiting=True)
             return
-        if children:
+        if executors:
             time.sleep(0.005)

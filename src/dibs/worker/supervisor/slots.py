@@ -19,12 +19,12 @@ from dibs.worker.supervisor.crashes import (
     judge_interruption,
     judge_return,
     mark_suspect,
+    postpone,
     prepare_rerun,
-    put_off,
     rate_interval,
 )
 from dibs.worker.supervisor.executors.executor_process import ExecutorExit
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 
 #: A backlog is cut into about this many pieces for each executor, so that its groups stay large. A batch is a backlog
 #: if it has over `_FEW` jobs more than the worker has slots.
@@ -36,11 +36,11 @@ class Slots:
 
     def __init__(self, slots: int, executors: int) -> None:
         self._slots = slots
-        self._executors = executors
+        self._wanted = executors
         #: How many executors must be retired even though they are busy.
         self._surplus = 0
         self._numbers = itertools.count(1)
-        self.children: list[Child] = []
+        self.executors: list[ExecutorHandle] = []
         #: The numbers of redeliveries at which a job is blamed.
         self.returns = OF_DEATHS
         #: See `Capabilities`.
@@ -52,13 +52,13 @@ class Slots:
     @property
     def total(self) -> int:
         """How many jobs the worker can run at a time."""
-        return self._slots * self._executors
+        return self._slots * self._wanted
 
     def resize(self, change: int) -> bool:
         """Add or remove one executor, and return whether that is possible."""
-        if self._executors + change < 1:
+        if self._wanted + change < 1:
             return False
-        self._executors += change
+        self._wanted += change
         self._surplus = max(0, self._surplus - change)
         return True
 
@@ -70,37 +70,39 @@ class Slots:
     @property
     def running(self) -> list[Delivery]:
         """All held deliveries: those in executors, and those that wait to run alone."""
-        return [delivery for child in self.children for delivery in child.running.values()] + list(self._suspects)
+        return [delivery for executor in self.executors for delivery in executor.running.values()] + list(
+            self._suspects
+        )
 
     @property
     def is_idle(self) -> bool:
         """Whether no job is held."""
-        for child in self.children:
-            if child.running:
+        for executor in self.executors:
+            if executor.running:
                 return False
         return not self._suspects
 
     @property
     def is_steady(self) -> bool:
         """Whether no executor must be started or stopped, and no suspect is held or expected."""
-        for child in self.children:
-            if child.lifecycle.is_retired or child.lifecycle.is_quarantine or child.lifecycle.worn_by:
+        for executor in self.executors:
+            if executor.lifecycle.is_retired or executor.lifecycle.is_quarantine or executor.lifecycle.worn_by:
                 return False
-        is_complete = len(self.children) == self._executors
+        is_complete = len(self.executors) == self._wanted
         return is_complete and not self._suspects and time.monotonic() >= self._kept_until
 
     @property
     def has_executor(self) -> bool:
         """Whether any executor has imported the app and is not retired."""
-        return any(child.lifecycle.is_ready and not child.lifecycle.is_retired for child in self.children)
+        return any(executor.lifecycle.is_ready and not executor.lifecycle.is_retired for executor in self.executors)
 
     @property
     def free(self) -> int:
         """How many more deliveries fit. Waiting suspects reduce this only beyond one executor's number of slots."""
         room = 0
-        for child in self.children:
-            if _is_open(child):
-                room += child.room
+        for executor in self.executors:
+            if _is_open(executor):
+                room += executor.room
         return max(0, room - max(0, len(self._suspects) - self._slots)) if self._suspects else room
 
     def assign(self, deliveries: Sequence[Delivery]) -> list[Ended]:
@@ -116,13 +118,13 @@ class Slots:
             if type(part) is Group:
                 parts.append(part)
                 continue
-            plain: list[Delivery] = []
-            parts.append(plain)
+            ordinary: list[Delivery] = []
+            parts.append(ordinary)
             for delivery in part:
                 if delivery.returns == 0 and not (delivery.message.crashes or delivery.message.is_suspect):
-                    plain.append(delivery)
+                    ordinary.append(delivery)
                 else:
-                    plain += self._sift(delivery, ended, marked)
+                    ordinary += self._route_returned(delivery, ended, marked)
                     follows_death |= delivery.returns != 0 and self.returns == OF_DEATHS
         starting = join(*parts)
         if follows_death:
@@ -134,13 +136,13 @@ class Slots:
         is_crowd = not self.has_atomic_settle and len(marked) + len(ended) > 1
         for delivery in marked:  # last, because a suspect takes a whole executor
             if is_crowd or not self._start_alone(delivery):
-                ended.append((delivery, put_off(delivery)))
+                ended.append((delivery, postpone(delivery)))
                 self._keep_free(delivery)
         if not self.is_steady:
             self.start_suspects()
         return ended
 
-    def _sift(self, received: Delivery, ended: list[Ended], marked: list[Delivery]) -> list[Delivery]:
+    def _route_returned(self, received: Delivery, ended: list[Ended], marked: list[Delivery]) -> list[Delivery]:
         """Return a job that came back, if it can start beside others. Otherwise add it to the suspects or a list."""
         if received.returns != 0 and (outcome := judge_return(received, self.returns)) is not None:
             ended.append((received, outcome))
@@ -159,37 +161,39 @@ class Slots:
 
         One of them may have killed its last worker. If it kills this one too, all that are held become suspects.
         """
-        for child in self.children:
-            child.window.fall_back()
-        room = sum(child.room for child in self.children if _is_open(child))
+        for executor in self.executors:
+            executor.window.fall_back()
+        room = sum(executor.room for executor in self.executors if _is_open(executor))
         ended += [(delivery, Released()) for delivery in deliveries[room:]]
         return deliveries[:room]
 
     def _spread(self, deliveries: Sequence[Delivery]) -> None:
         """Start each delivery, or each piece of a backlog, in the executor that has room and the fewest jobs."""
-        children = list(filter(_is_open, self.children))
-        if len(children) == 1:
-            children[0].start(self._numbers, deliveries)
+        executors = list(filter(_is_open, self.executors))
+        if len(executors) == 1:
+            executors[0].start(self._numbers, deliveries)
             return
-        most = len(deliveries) // (_PIECES * len(children)) if len(deliveries) > self.total + _FEW else 1
-        shares: list[list[Sequence[Delivery]]] = [[] for _ in children]
-        rooms = [child.room for child in children]
+        most = len(deliveries) // (_PIECES * len(executors)) if len(deliveries) > self.total + _FEW else 1
+        shares: list[list[Sequence[Delivery]]] = [[] for _ in executors]
+        rooms = [executor.room for executor in executors]
         place = 0
-        if most > 1 and any(child.window.size == child.slots for child in children):
+        if most > 1 and any(executor.window.size == executor.slots for executor in executors):
             # A recall has requeued the first jobs, which may all be long. So they must not share a piece again.
             for index in [index for index, room in enumerate(rooms) if room]:
                 shares[index].append(deliveries[place : place + 1])
                 place, rooms[index] = place + 1, rooms[index] - 1
-        crowding = sorted((rooms[index] == 0, len(child.running), index) for index, child in enumerate(children))
+        crowding = sorted(
+            (rooms[index] == 0, len(executor.running), index) for index, executor in enumerate(executors)
+        )
         while place < len(deliveries):
             _, held, index = crowding[0]
             count = max(1, min(most, rooms[index]))
             shares[index].append(deliveries[place : place + count])
             place, rooms[index] = place + count, rooms[index] - count
             heapq.heapreplace(crowding, (rooms[index] <= 0, held + count, index))
-        for child, share in zip(children, shares, strict=True):
+        for executor, share in zip(executors, shares, strict=True):
             if share:
-                child.start(self._numbers, join(*share))
+                executor.start(self._numbers, join(*share))
 
     def _keep_free(self, suspect: Delivery) -> None:
         """Keep an executor free until a requeued suspect is back, which its rate may delay."""
@@ -199,43 +203,50 @@ class Slots:
         """Start a marked suspect in an empty executor, if there is one and no other marked suspect is held."""
         if any(held.message.is_suspect for held in self.running):
             return False
-        working = [child for child in self.children if child.lifecycle.is_ready and not child.lifecycle.is_retired]
-        empty = [child for child in working if not child.running]
+        working = [
+            executor
+            for executor in self.executors
+            if executor.lifecycle.is_ready and not executor.lifecycle.is_retired
+        ]
+        empty = [executor for executor in working if not executor.running]
         if not empty:
             return False
-        child = max(empty, key=lambda child: child.lifecycle.is_quarantine)
-        child.lifecycle.set_quarantine(is_on=True)
-        child.start(self._numbers, [delivery])
+        executor = max(empty, key=lambda executor: executor.lifecycle.is_quarantine)
+        executor.lifecycle.set_quarantine(is_on=True)
+        executor.start(self._numbers, [delivery])
         return True
 
-    def finish(self, child: Child, *numbers: int) -> Sequence[Delivery]:
+    def finish(self, executor: ExecutorHandle, *numbers: int) -> Sequence[Delivery]:
         """Free the slots of finished runs, and return their deliveries."""
-        deliveries = child.finish(*numbers)
-        if self._suspects or child.lifecycle.is_quarantine:
+        deliveries = executor.finish(*numbers)
+        if self._suspects or executor.lifecycle.is_quarantine:
             self.start_suspects()
         return deliveries
 
-    def bury(self, child: Child, death: ExecutorExit) -> list[Ended]:
+    def bury(self, executor: ExecutorHandle, death: ExecutorExit) -> list[Ended]:
         """Remove a dead executor, and return the outcomes of its jobs as far as they are known.
 
         A job that ran alone has killed it. If several ran, all are suspects, and each then runs alone. A job with a
         cancel request is always cancelled. Any other job with a start mark is buried. A suspect with a rate is
         requeued, because only the broker can grant another start.
         """
-        self.children.remove(child)
-        held = child.take_all()
-        if child.verdicts is not None:  # it was killed because of some jobs; the others are innocent
+        self.executors.remove(executor)
+        held = executor.take_all()
+        if executor.verdicts is not None:  # it was killed because of some jobs; the others are innocent
             cause = "The executor was killed because another job ignored its time limit or its cancellation."
             return [
-                (delivery, child.verdicts.get(number) or judge_interruption(delivery, cause, child.run_of(number)))
+                (
+                    delivery,
+                    executor.verdicts.get(number) or judge_interruption(delivery, cause, executor.run_of(number)),
+                )
                 for number, delivery in held.items()
             ]
         ended: list[Ended] = []
         for number, delivery in held.items():
-            if number in child.cancels.deadlines:
-                ended.append((delivery, Cancelled(child.run_of(number))))
+            if number in executor.cancels.deadlines:
+                ended.append((delivery, Cancelled(executor.run_of(number))))
             elif len(held) == 1 or has_start_mark(delivery.message):
-                ended.append((delivery, judge_death(delivery, death, child.run_of(number))))
+                ended.append((delivery, judge_death(delivery, death, executor.run_of(number))))
             elif rate_interval(delivery):
                 ended.append((delivery, mark_suspect(delivery)))
                 self._keep_free(delivery)
@@ -260,8 +271,8 @@ class Slots:
         """Remove and return all held deliveries."""
         held = self.running
         self._suspects.clear()
-        for child in self.children:
-            child.take_all()
+        for executor in self.executors:
+            executor.take_all()
         return held
 
     @property
@@ -272,55 +283,65 @@ class Slots:
         and all executors are busy, which may last for hours.
         """
         present = [
-            child for child in self.children if not child.lifecycle.is_retired and not child.lifecycle.is_quarantine
+            executor
+            for executor in self.executors
+            if not executor.lifecycle.is_retired and not executor.lifecycle.is_quarantine
         ]
-        if len(present) < self._executors or self.lacks_quarantine:
+        if len(present) < self._wanted or self.lacks_quarantine:
             return True
-        return len(present) == self._executors and any(child.lifecycle.worn_by for child in present)
+        return len(present) == self._wanted and any(executor.lifecycle.worn_by for executor in present)
 
     @property
     def lacks_quarantine(self) -> bool:
         """Whether an executor must be started for a suspect."""
-        kept = [child for child in self.children if child.lifecycle.is_quarantine and not child.lifecycle.is_retired]
-        empty = sum(not child.running for child in kept)
+        kept = [
+            executor
+            for executor in self.executors
+            if executor.lifecycle.is_quarantine and not executor.lifecycle.is_retired
+        ]
+        empty = sum(not executor.running for executor in kept)
         wanted = max(len(self._suspects), int(time.monotonic() < self._kept_until))
-        return wanted > empty and len(kept) < self._executors
+        return wanted > empty and len(kept) < self._wanted
 
     def start_suspects(self) -> None:
         """Start each suspect alone: in a quarantine executor, or in an empty one, which then becomes one."""
-        for child in [child for child in self.children if child.lifecycle.is_quarantine and not child.running]:
-            if child.lifecycle.is_retired or (not self._suspects and time.monotonic() >= self._kept_until):
-                child.lifecycle.set_quarantine(is_on=False)
+        for executor in [
+            executor for executor in self.executors if executor.lifecycle.is_quarantine and not executor.running
+        ]:
+            if executor.lifecycle.is_retired or (not self._suspects and time.monotonic() >= self._kept_until):
+                executor.lifecycle.set_quarantine(is_on=False)
             elif not self._suspects:
                 continue
-            elif child.lifecycle.is_ready:
-                child.start(self._numbers, [self._suspects.popleft()])
+            elif executor.lifecycle.is_ready:
+                executor.start(self._numbers, [self._suspects.popleft()])
         while self._suspects and self.lacks_quarantine:
-            empty = next((child for child in self.children if _is_open(child) and not child.running), None)
+            empty = next(
+                (executor for executor in self.executors if _is_open(executor) and not executor.running), None
+            )
             if empty is None:
                 return
             empty.lifecycle.set_quarantine(is_on=True)
             empty.start(self._numbers, [self._suspects.popleft()])
 
-    def retire(self) -> list[Child]:
+    def retire(self) -> list[ExecutorHandle]:
         """Retire and return the surplus executors: worn ones first, then idle ones.
 
         Busy executors stay until they are idle. But if the worker was resized down, the least busy ones are retired.
         """
-        ready = [child for child in self.children if _is_open(child)]
-        surplus = len(ready) - self._executors
-        worn = [child for child in ready if child.lifecycle.worn_by]
-        idle = [child for child in ready if not child.lifecycle.worn_by and not child.running]
+        ready = [executor for executor in self.executors if _is_open(executor)]
+        surplus = len(ready) - self._wanted
+        worn = [executor for executor in ready if executor.lifecycle.worn_by]
+        idle = [executor for executor in ready if not executor.lifecycle.worn_by and not executor.running]
         chosen = worn + idle
         if self._surplus:
-            busy = [child for child in ready if not child.lifecycle.worn_by and child.running]
-            chosen += sorted(busy, key=lambda child: len(child.running))[: self._surplus]
+            busy = [executor for executor in ready if not executor.lifecycle.worn_by and executor.running]
+            chosen += sorted(busy, key=lambda executor: len(executor.running))[: self._surplus]
         chosen = chosen[: max(0, surplus)]
-        for child in chosen:
-            child.lifecycle.retire()
+        for executor in chosen:
+            executor.lifecycle.retire()
         self._surplus = max(0, self._surplus - len(chosen))
         return chosen
 
 
-def _is_open(child: Child) -> bool:
-    return child.lifecycle.is_ready and not child.lifecycle.is_quarantine and not child.lifecycle.is_retired
+def _is_open(executor: ExecutorHandle) -> bool:
+    return executor.lifecycle.is_ready and not executor.lifecycle.is_quarantine and not executor.lifecycle.is_retired

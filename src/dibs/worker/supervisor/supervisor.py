@@ -56,14 +56,14 @@ from dibs.worker.frames import (
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.backoff import RetryPause
 from dibs.worker.supervisor.broker_client import BrokerClient
-from dibs.worker.supervisor.cancelling import Canceller, final
+from dibs.worker.supervisor.cancelling import HeldJobCanceller, final
 from dibs.worker.supervisor.executors.executor_process import ExecutorExit, make_room_for
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.executors.slow_starts import SlowStarts
-from dibs.worker.supervisor.executors.template import Template
+from dibs.worker.supervisor.executors.template import TemplateHandle
 from dibs.worker.supervisor.features.progress import AwaitedSaves, NoteCollector
-from dibs.worker.supervisor.features.start_marks import StartMarker
-from dibs.worker.supervisor.logins import ExecutorLogin, LoginLine
+from dibs.worker.supervisor.features.start_marks import StartMarks
+from dibs.worker.supervisor.logins import ExecutorLogin, LoginChannel
 from dibs.worker.supervisor.monitoring.snapshots import SnapshotPublisher
 from dibs.worker.supervisor.monitoring.stacks import StackTaker
 from dibs.worker.supervisor.monitoring.worker_log import Activity, ids, suggest_cancel
@@ -111,16 +111,16 @@ class Supervisor:
         self._slots = Slots(options.slots, options.executors)
         self._client = BrokerClient(self._selector)
         self._starts = SlowStarts()
-        self._template = Template(self._selector, self._on_frame, self._starts) if options.preloads else None
+        self._template = TemplateHandle(self._selector, self._on_frame, self._starts) if options.preloads else None
         self._watchdog = Watchdog()
-        self._canceller = Canceller(self._slots, self._client)
+        self._canceller = HeldJobCanceller(self._slots, self._client)
         self._collector = NoteCollector(self._client)
         self._saves = AwaitedSaves(self._client)
-        self._marker = StartMarker(self._client)
+        self._marks = StartMarks(self._client)
         self._snapshots = SnapshotPublisher(options, self._slots, self._client, self._collector)
         self._stacks = StackTaker(self._slots, self._client, self._snapshots)
         #: Executors that are expected to exit, each with the deadline at which it is killed.
-        self._leaving: dict[Child, float] = {}
+        self._leaving: dict[ExecutorHandle, float] = {}
         #: The lost receipts that the executors have been notified of.
         self._lost: frozenset[object] = frozenset()
         #: Delays new executors while executors die without a job. The others keep working.
@@ -163,7 +163,7 @@ class Supervisor:
             gc.set_threshold(_COLLECT_AFTER)
             try:
                 self._replace()
-                while not (self._shutdown.is_begun and self._shutdown.is_there(is_idle=self._is_idle)):
+                while not (self._shutdown.is_begun and self._shutdown.must_exit(is_idle=self._is_idle)):
                     self._turn()
             finally:
                 gc.set_threshold(*thresholds)
@@ -183,8 +183,8 @@ class Supervisor:
     @property
     def _is_idle(self) -> bool:
         client = self._client
-        is_empty = self._slots.is_idle and not self._marker.orphans
-        return is_empty and not client.has_outcomes and not client.outcome_log.is_busy(self._slots.children)
+        is_empty = self._slots.is_idle and not self._marks.orphans
+        return is_empty and not client.has_outcomes and not client.outcome_log.is_busy(self._slots.executors)
 
     # A turn
 
@@ -196,9 +196,9 @@ class Supervisor:
         for key, events in news:
             if key.data is None:
                 has_signal = True
-            elif isinstance(key.data, Child):
-                self._on_child(key.data, events)
-            elif isinstance(key.data, Template):
+            elif isinstance(key.data, ExecutorHandle):
+                self._on_socket(key.data, events)
+            elif isinstance(key.data, TemplateHandle):
                 self._on_template(key.data)
                 has_signal = True  # the new executor may have died already
         if has_signal:  # last, because it closes the sockets of dead executors, which this turn's events may name
@@ -206,16 +206,16 @@ class Supervisor:
             self._snapshots.is_stale = True
             self._resize()
             self._reap()
-        for child in self._slots.children:
-            if len(child.running) > child.slots or heard >= child.mirror_due:
-                self._look_at_backlog(child, heard)
+        for executor in self._slots.executors:
+            if len(executor.running) > executor.slots or heard >= executor.mirror_due:
+                self._look_at_backlog(executor, heard)
         if self._has_upkeep():
-            self._client.outcome_log.send(self._slots.children, self._options.slots)  # before an executor is stopped
+            self._client.outcome_log.send(self._slots.executors, self._options.slots)  # before an executor is stopped
             self._replace()
-            self._collector.tell()
+            self._collector.flush()
         self._hand_out()
         now = time.monotonic()
-        self._stacks.look(now)
+        self._stacks.poll(now)
         if self._activity is not None:
             self._activity.tick(now)
         self._is_routine = not self._has_upkeep()
@@ -225,17 +225,17 @@ class Supervisor:
         if self._client.failure is not None:
             self._fail(self._client.failure)
 
-    def _look_at_backlog(self, child: Child, heard: float) -> None:
+    def _look_at_backlog(self, executor: ExecutorHandle, heard: float) -> None:
         """Keep a long job from delaying the outcomes before it and the jobs behind it.
 
         Jobs may have ended since `heard`. Judged by a later time, a slow broker would look like a long job.
         """
-        if heard >= child.mirror_due:
-            held = len(child.running)
-            self._read(child, with_mirror=True)
-            self._snapshots.is_stale |= len(child.running) < held
-        if child.window.is_stale(len(child.running), heard):
-            self._recall(child)
+        if heard >= executor.mirror_due:
+            held = len(executor.running)
+            self._read(executor, with_mirror=True)
+            self._snapshots.is_stale |= len(executor.running) < held
+        if executor.window.is_stale(len(executor.running), heard):
+            self._recall(executor)
 
     def _has_upkeep(self) -> bool:
         """Return whether anything needs attention, apart from jobs that begin and end.
@@ -243,8 +243,8 @@ class Supervisor:
         Usually nothing does. Calling each part to find that out would be slow, because the processor's caches are
         cold after a wait. So a part with a timer must be listed here, and in `_upkeep_timeouts`.
         """
-        for child in self._slots.children:
-            if child.time_limits.deadlines or child.cancels.deadlines:
+        for executor in self._slots.executors:
+            if executor.time_limits.deadlines or executor.cancels.deadlines:
                 return True
         snapshots = self._snapshots
         return bool(
@@ -269,13 +269,13 @@ class Supervisor:
         with small batches.
         """
         now, slack = time.monotonic(), math.inf
-        for child in self._slots.children:
-            if len(child.running) < child.slots + BATCHES:
+        for executor in self._slots.executors:
+            if len(executor.running) < executor.slots + BATCHES:
                 return
-            slack = min(slack, child.window.slack(len(child.running), now))
-            if slack <= 0 or child.link.is_clogged:
+            slack = min(slack, executor.window.slack(len(executor.running), now))
+            if slack <= 0 or executor.link.is_clogged:
                 return
-        if self._slots.children:
+        if self._slots.executors:
             time.sleep(slack)
 
     def _timeout(self) -> float:
@@ -286,10 +286,10 @@ class Supervisor:
             waits += self._upkeep_timeouts(now)
         elif self._snapshots.due is not None:
             waits.append(self._snapshots.due - now)
-        for child in self._slots.children:
-            waits.append(child.mirror_due - now)
-            if len(child.running) > child.slots:
-                waits.append(child.window.timeout(len(child.running), now))
+        for executor in self._slots.executors:
+            waits.append(executor.mirror_due - now)
+            if len(executor.running) > executor.slots:
+                waits.append(executor.window.timeout(len(executor.running), now))
         if self._health is not None:
             self._health.turn()
             self._health.has_executor = self._slots.has_executor
@@ -305,7 +305,11 @@ class Supervisor:
     def _upkeep_timeouts(self, now: float) -> list[float | None]:
         waits = [self._spawn_pause.left, self._shutdown.left, self._starts.timeout(now), self._canceller.timeout(now)]
         waits += [self._collector.timeout(now), self._snapshots.timeout(now), self._client.outcome_log.timeout(now)]
-        waits += [self._watchdog.timeout(child, now) for child in self._slots.children if child.time_limits.deadlines]
+        waits += [
+            self._watchdog.timeout(executor, now)
+            for executor in self._slots.executors
+            if executor.time_limits.deadlines
+        ]
         if self._leaving:
             waits.append(min(self._leaving.values()) - now)
         if self._options.is_burst and self._client.is_connected:
@@ -314,24 +318,24 @@ class Supervisor:
             waits.append(0.5)
         return waits
 
-    def _on_child(self, child: Child, events: int) -> None:
+    def _on_socket(self, executor: ExecutorHandle, events: int) -> None:
         if events & selectors.EVENT_WRITE:
-            self._flush(child)
+            self._flush(executor)
         if events & selectors.EVENT_READ:
             self._snapshots.is_stale = True
-            self._read(child)
-            if child.link.is_silent:
+            self._read(executor)
+            if executor.link.is_silent:
                 # Either it is exiting and SIGCHLD follows, or a task closed descriptors that it does not own.
-                self._selector.unregister(child.link)
-                self._leaving[child] = time.monotonic() + _SILENT_TIMEOUT
+                self._selector.unregister(executor.link)
+                self._leaving[executor] = time.monotonic() + _SILENT_TIMEOUT
 
-    def _read(self, child: Child, *, with_mirror: bool = False) -> None:
+    def _read(self, executor: ExecutorHandle, *, with_mirror: bool = False) -> None:
         """Handle an executor's frames in order, but the runs that have returned as one batch."""
         try:
-            frames = child.link.read(is_ready=child.lifecycle.is_ready, with_mirror=with_mirror)
+            frames = executor.link.read(is_ready=executor.lifecycle.is_ready, with_mirror=with_mirror)
         except msgspec.DecodeError as error:
-            log.error("executor killed: invalid message pid=%d error=%s", child.process.pid, error)
-            child.process.kill()
+            log.error("executor killed: invalid message pid=%d error=%s", executor.process.pid, error)
+            executor.process.kill()
             frames = []
         returned: list[Returned] = []
         timers: list[TimerStarted] = []
@@ -341,69 +345,73 @@ class Supervisor:
             elif type(frame) is TimerStarted:
                 timers.append(frame)
             elif type(frame) is Finished:
-                self._on_finished(child, frame.number, frame.outcome)
+                self._on_finished(executor, frame.number, frame.outcome)
             else:
-                self._on_batch(child, returned, timers)
+                self._on_batch(executor, returned, timers)
                 returned, timers = [], []
-                self._on_frame(child, frame)
+                self._on_frame(executor, frame)
         if returned or timers:
-            self._on_batch(child, returned, timers)
+            self._on_batch(executor, returned, timers)
         pause = self._spawn_pause
-        if child.advance() and pause.seconds and child.process.started >= pause.began:  # older ones prove nothing
+        if (
+            executor.advance() and pause.seconds and executor.process.started >= pause.began
+        ):  # older ones prove nothing
             pause.reset()
 
-    def _on_frame(self, child: Child, frame: Frame) -> None:
+    def _on_frame(self, executor: ExecutorHandle, frame: Frame) -> None:
         match frame:
             case ProgressFrame() | SaveRequest():
-                self._on_note(child, frame)
+                self._on_note(executor, frame)
             case Overdue(number=number):
-                self._on_overdue(child, number)
+                self._on_overdue(executor, number)
             case Lingering(number=number, outcome=outcome):
-                child.mark_lingering(number, outcome)
+                executor.mark_lingering(number, outcome)
             case OutcomeLogged(number=number):
-                self._client.outcome_log.confirm(child, number)
+                self._client.outcome_log.confirm(executor, number)
             case RecycleRequest():
-                child.lifecycle.wear_out("a thread was interrupted")
+                executor.lifecycle.wear_out("a thread was interrupted")
             case OverMemory(used_bytes=used):
-                child.lifecycle.retire_at_limit(f"{used / 1e6:.0f} MB in use")
-                self._recall(child)
+                executor.lifecycle.retire_at_limit(f"{used / 1e6:.0f} MB in use")
+                self._recall(executor)
             case Stacks(stacks=stacks):
-                self._stacks.hear(child, stacks, time.monotonic())
+                self._stacks.on_frame(executor, stacks, time.monotonic())
             case Warned():
                 self._on_warned(frame)
             case Revised() | TasksLoaded():
-                self._client.hear(frame)
+                self._client.on_frame(frame)
             case _:
-                self._on_start_frame(child, frame)
+                self._on_start_frame(executor, frame)
 
-    def _on_start_frame(self, child: Child, frame: Frame) -> None:
+    def _on_start_frame(self, executor: ExecutorHandle, frame: Frame) -> None:
         match frame:
             case LoginSocket(shared=shared):
-                child.link.accept_login_socket(shared)
+                executor.link.accept_login_socket(shared)
             case Ready():
-                self._on_ready(child, frame)
+                self._on_ready(executor, frame)
             case StartFailed(error=error):
-                self._on_refused(child, error)
+                self._on_refused(executor, error)
             case StartRequest(number=number):
-                self._marker.hear(child, number)
+                self._marks.on_frame(executor, number)
             case Starting(number=number):
-                self._marker.confirm(child, number)
+                self._marks.confirm(executor, number)
             case _:
                 raise TypeError(f"An executor sent a {type(frame).__name__}.")
 
-    def _on_note(self, child: Child, frame: ProgressFrame | SaveRequest) -> None:
+    def _on_note(self, executor: ExecutorHandle, frame: ProgressFrame | SaveRequest) -> None:
         if isinstance(frame, ProgressFrame):
-            self._collector.hear(child, frame.number, frame.note)
+            self._collector.on_frame(executor, frame.number, frame.note)
         else:
-            self._collector.hear(child, frame.number, Note(checkpoint=frame.header))
-            self._saves.hear(child, frame.number, frame.serial)
+            self._collector.on_frame(executor, frame.number, Note(checkpoint=frame.header))
+            self._saves.on_frame(executor, frame.number, frame.serial)
 
-    def _on_batch(self, child: Child, returned: Sequence[Returned], timers: Sequence[TimerStarted]) -> None:
+    def _on_batch(
+        self, executor: ExecutorHandle, returned: Sequence[Returned], timers: Sequence[TimerStarted]
+    ) -> None:
         """Finish the runs that have returned, and watch the time limits of those that still run."""
         numbers: Sequence[int] = ()
         if returned:
             numbers, *values = zip(*sorted(map(astuple, returned)), strict=True)
-            ended = with_outcomes(self._slots.finish(child, *numbers), *values)
+            ended = with_outcomes(self._slots.finish(executor, *numbers), *values)
             self._client.end_done(ended)
             for number in self._collector.runs.intersection(numbers):
                 self._collector.end(number)
@@ -412,16 +420,16 @@ class Supervisor:
         finished = set(numbers) if timers else ()
         for began in timers:
             if began.number not in finished:
-                self._watchdog.begin(child, began)
-                self._stacks.expect(child, began)
+                self._watchdog.begin(executor, began)
+                self._stacks.expect(executor, began)
 
-    def _on_finished(self, child: Child, number: int, outcome: Outcome) -> None:
-        if number in child.cancels.deadlines:
+    def _on_finished(self, executor: ExecutorHandle, number: int, outcome: Outcome) -> None:
+        if number in executor.cancels.deadlines:
             outcome = final(outcome)
-        if type(outcome) is Released and CHECKPOINT in child.running[number].message.headers:
-            self._client.interrupt(child.running[number], child.run_of(number))
-            log.info("job handed over at its checkpoint job=%s", ids([child.running[number]]))
-        (delivery,) = self._slots.finish(child, number)
+        if type(outcome) is Released and CHECKPOINT in executor.running[number].message.headers:
+            self._client.interrupt(executor.running[number], executor.run_of(number))
+            log.info("job handed over at its checkpoint job=%s", ids([executor.running[number]]))
+        (delivery,) = self._slots.finish(executor, number)
         self._client.end(delivery, outcome)
         if number in self._collector.runs:
             self._collector.end(number)
@@ -433,10 +441,10 @@ class Supervisor:
             self._warnings.add(warning)
             log.warning(warning.text, *warning.values)
 
-    def _on_ready(self, child: Child, ready: Ready) -> None:
+    def _on_ready(self, executor: ExecutorHandle, ready: Ready) -> None:
         self._failed_starts = 0
-        self._starts.end(child.process.pid)
-        child.lifecycle.mark_ready()  # even if connecting fails, its stop hooks must run
+        self._starts.end(executor.process.pid)
+        executor.lifecycle.mark_ready()  # even if connecting fails, its stop hooks must run
         if not self._client.is_connected and self._failure is None:
             try:
                 self._connect(ready)
@@ -445,15 +453,15 @@ class Supervisor:
             except DibsError as error:
                 self._fail(error)
                 return
-        child.window.most = most_held(ready.url)
+        executor.window.most = most_held(ready.url)
         if descriptors := self._client.descriptors:
-            child.process.keep_open(descriptors)
+            executor.process.keep_open(descriptors)
         if self._client.reconciling is not None:
-            self._client.reconciling.greet(child)
+            self._client.reconciling.on_ready(executor)
         self._slots.start_suspects()
 
-    def _on_refused(self, child: Child, error: str) -> None:
-        child.lifecycle.mark_refused()
+    def _on_refused(self, executor: ExecutorHandle, error: str) -> None:
+        executor.lifecycle.mark_refused()
         if not self._client.is_connected:
             self._fail(AppNotFound(error))
         elif self._slots.has_executor:
@@ -461,18 +469,18 @@ class Supervisor:
         else:
             log.error("an executor could not be replaced; no executor is left to take jobs\n%s", error)
 
-    def _on_overdue(self, child: Child, number: int) -> None:
+    def _on_overdue(self, executor: ExecutorHandle, number: int) -> None:
         """Send no more jobs to an executor in which a run ignores its time limit. Its other runs may finish."""
-        if number in child.time_limits.deadlines:
-            child.time_limits.mark_overdue(number)
-            child.lifecycle.retire()
-            self._recall(child)
+        if number in executor.time_limits.deadlines:
+            executor.time_limits.mark_overdue(number)
+            executor.lifecycle.retire()
+            self._recall(executor)
 
     def _connect(self, ready: Ready) -> None:
         options = self._options
         if self._report_import is not None:
             self._report_import(ready)
-        login = ExecutorLogin(self._login_lines) if self._login_lines() else None
+        login = ExecutorLogin(self._login_channels) if self._login_channels() else None
         address = msgspec.structs.replace(read(ready.url), login=login, setting=ready.setting)
         with self._signals.interrupting():
             self._client.connect(address, ready, options)
@@ -482,7 +490,7 @@ class Supervisor:
         self._slots.has_atomic_settle = self._client.has_atomic_settle
         if self._health is not None:
             self._health.has_executor = True
-            self._health.know(address, ready)
+            self._health.on_connect(address, ready)
         self._replace()  # the executors that `_may_spawn` has held back
         log.info(
             "worker ready worker=%s broker=%s queues=%s slots=%d tasks=%d",
@@ -495,40 +503,40 @@ class Supervisor:
         if self._report_ready is not None:
             self._report_ready(ready)
 
-    def _login_lines(self) -> list[LoginLine]:
+    def _login_channels(self) -> list[LoginChannel]:
         """Any thread may call this."""
-        links = [child.link for child in self._slots.children.copy()]
-        return [link.login_line for link in links if link.login_line is not None]
+        links = [executor.link for executor in self._slots.executors.copy()]
+        return [link.login_channel for link in links if link.login_channel is not None]
 
     def _hand_out(self) -> None:
         """Store the outcomes, receive jobs for the free slots, and start them."""
         free = 0 if self._shutdown.is_begun else self._slots.free
-        deliveries = self._canceller.sift(self._client.receive(free, self._slots.children))
+        deliveries = self._canceller.filter_cancelled(self._client.receive(free, self._slots.executors))
         if deliveries and (ended := self._slots.assign(deliveries)):
             for delivery, outcome in ended:
                 self._client.end(delivery, outcome)
             self._client.record()  # before any assigned job starts, because it may kill this worker
-            self._client.outcome_log.send(self._slots.children, self._options.slots)
+            self._client.outcome_log.send(self._slots.executors, self._options.slots)
         if deliveries:
             self._snapshots.is_stale = True
         if self._options.is_burst and (deliveries or not self._slots.is_idle):
             self._quiet_since = time.monotonic()
-        if self._marker.requests or self._marker.orphans:
-            self._marker.serve()
+        if self._marks.requests or self._marks.orphans:
+            self._marks.serve()
         if self._saves.requests:
             self._saves.serve()
         known, self._lost = self._lost, self._client.lost()
-        for child in self._slots.children:
+        for executor in self._slots.executors:
             if self._lost != known:
-                child.tell_lost(self._lost)
-            if child.link.flush() != child.link.is_clogged:  # `_flush` without a call
-                self._toggle_clogged(child)
+                executor.notify_lost(self._lost)
+            if executor.link.flush() != executor.link.is_clogged:  # `_flush` without a call
+                self._toggle_clogged(executor)
         if deliveries and self._options.max_jobs is not None:
             self._replace()  # an executor may have received its last job
 
-    def _recall(self, child: Child) -> None:
+    def _recall(self, executor: ExecutorHandle) -> None:
         """Requeue the jobs that an executor has not started."""
-        self._client.release(map(as_unstarted, child.recall()))
+        self._client.release(map(as_unstarted, executor.recall()))
 
     # Executors
 
@@ -538,19 +546,19 @@ class Supervisor:
             return
         self._slots.start_suspects()
         if self._shutdown.is_begun:
-            if self._client.outcome_log.asks_for_executor(self._slots.children) and self._may_spawn():
+            if self._client.outcome_log.asks_for_executor(self._slots.executors) and self._may_spawn():
                 self._spawn()
             return
         while self._slots.lacks_executors and self._may_spawn():
             self._spawn()
-        for child in self._slots.retire():
-            self._recall(child)
-        for child in self._slots.children:
-            if self._client.reconciling is not None and self._client.reconciling.waits_for(child):
+        for executor in self._slots.retire():
+            self._recall(executor)
+        for executor in self._slots.executors:
+            if self._client.reconciling is not None and self._client.reconciling.waits_for(executor):
                 continue
-            if child.lifecycle.is_retired and not child.running and not child.lifecycle.is_stopped:
-                child.stop()
-                self._leaving.setdefault(child, time.monotonic() + STOP_TIMEOUT)
+            if executor.lifecycle.is_retired and not executor.running and not executor.lifecycle.is_stopped:
+                executor.stop()
+                self._leaving.setdefault(executor, time.monotonic() + STOP_TIMEOUT)
 
     def _resize(self) -> None:
         """Add or remove executors as signals requested."""
@@ -566,11 +574,11 @@ class Supervisor:
             return False
         if self._template is not None:
             return self._template.may_ask(is_worker_ready=self._client.is_connected)
-        return self._client.is_connected or len(self._slots.children) < usable_cpus()
+        return self._client.is_connected or len(self._slots.executors) < usable_cpus()
 
     def _spawn(self) -> None:
         options = self._options
-        make_room_for(len(self._slots.children) + 1)
+        make_room_for(len(self._slots.executors) + 1)
         setup = Setup(
             options.app,
             self._url,
@@ -582,7 +590,7 @@ class Supervisor:
         )
         try:
             if self._template is None:
-                self._add(Child(setup, options.max_jobs))
+                self._add(ExecutorHandle(setup, options.max_jobs))
             else:
                 self._template.ask(setup)
         except OSError as error:
@@ -590,10 +598,10 @@ class Supervisor:
                 raise
             self._on_not_started(error)
 
-    def _on_template(self, template: Template) -> None:
+    def _on_template(self, template: TemplateHandle) -> None:
         try:
-            if (child := template.receive(self._options.max_jobs)) is not None:
-                self._add(child)
+            if (executor := template.receive(self._options.max_jobs)) is not None:
+                self._add(executor)
         except OSError as error:
             self._on_not_started(error)
 
@@ -602,30 +610,30 @@ class Supervisor:
         if not self._shutdown.is_begun:
             log.error("executor not started; trying again in %.1f s: %s", self._spawn_pause.seconds, error)
 
-    def _add(self, child: Child) -> None:
-        child.lifecycle.set_quarantine(is_on=self._slots.lacks_quarantine)
-        self._slots.children.append(child)
-        self._starts.begin("executor", child.process.pid)
-        self._selector.register(child.link, selectors.EVENT_READ, child)
+    def _add(self, executor: ExecutorHandle) -> None:
+        executor.lifecycle.set_quarantine(is_on=self._slots.lacks_quarantine)
+        self._slots.executors.append(executor)
+        self._starts.begin("executor", executor.process.pid)
+        self._selector.register(executor.link, selectors.EVENT_READ, executor)
 
-    def _flush(self, child: Child) -> None:
-        if child.link.flush() != child.link.is_clogged:
-            self._toggle_clogged(child)
+    def _flush(self, executor: ExecutorHandle) -> None:
+        if executor.link.flush() != executor.link.is_clogged:
+            self._toggle_clogged(executor)
 
-    def _toggle_clogged(self, child: Child) -> None:
+    def _toggle_clogged(self, executor: ExecutorHandle) -> None:
         """Begin or stop waiting for an executor's socket to accept more frames."""
-        link = child.link
+        link = executor.link
         is_clogged = not link.is_clogged
         link.set_clogged(is_on=is_clogged)
         if link in self._selector.get_map():
-            self._selector.modify(link, selectors.EVENT_READ | (selectors.EVENT_WRITE if is_clogged else 0), child)
+            self._selector.modify(link, selectors.EVENT_READ | (selectors.EVENT_WRITE if is_clogged else 0), executor)
 
     def _reap(self) -> None:
         """Reap the dead executors, and decide the outcomes of their jobs."""
-        for child in list(self._slots.children):
-            if (death := child.process.reap()) is not None:
-                self._bury(child, death)
-        pids = [child.process.pid for child in self._slots.children]
+        for executor in list(self._slots.executors):
+            if (death := executor.process.reap()) is not None:
+                self._bury(executor, death)
+        pids = [executor.process.pid for executor in self._slots.executors]
         if (template := self._template) is None:
             reap_orphans(pids)
             return
@@ -634,19 +642,19 @@ class Supervisor:
         if not template.is_asked:  # until it has answered, the new executor looks like an orphan
             reap_orphans(pids + template.pids, is_adopting=True)
 
-    def _bury(self, child: Child, death: ExecutorExit) -> None:
-        self._read_last(child)
-        if child.link in self._selector.get_map():
-            self._selector.unregister(child.link)
-        self._leaving.pop(child, None)
-        self._starts.end(child.process.pid)
-        self._recall(child)  # jobs that it never started are not to blame
-        child.close()
-        held = list(child.running.values())
-        for number in child.running:
+    def _bury(self, executor: ExecutorHandle, death: ExecutorExit) -> None:
+        self._read_last(executor)
+        if executor.link in self._selector.get_map():
+            self._selector.unregister(executor.link)
+        self._leaving.pop(executor, None)
+        self._starts.end(executor.process.pid)
+        self._recall(executor)  # jobs that it never started are not to blame
+        executor.close()
+        held = list(executor.running.values())
+        for number in executor.running:
             self._collector.end(number)
-        runs = [child.run_of(number) for number in child.running]
-        ended = self._slots.bury(child, death)
+        runs = [executor.run_of(number) for number in executor.running]
+        ended = self._slots.bury(executor, death)
         judged = {
             delivery.receipt for delivery, outcome in ended if not isinstance(outcome, Released) and outcome.run
         }
@@ -657,28 +665,28 @@ class Supervisor:
             self._client.end(delivery, outcome)
         if self._shutdown.is_begun:
             self._client.release(self._slots.release_suspects())
-        if child.lifecycle.is_retired and not held:
+        if executor.lifecycle.is_retired and not held:
             return
-        if not child.lifecycle.is_refused:
-            log.warning("executor died pid=%d cause=%s jobs=%s", child.process.pid, death, ids(held))
-        if not child.lifecycle.is_ready and not self._client.is_connected:
+        if not executor.lifecycle.is_refused:
+            log.warning("executor died pid=%d cause=%s jobs=%s", executor.process.pid, death, ids(held))
+        if not executor.lifecycle.is_ready and not self._client.is_connected:
             self._fail(AppNotFound(f"The executor died while it imported {self._options.app}: {death}."))
         if not held and not self._spawn_pause.is_on:  # several that die together are one failure
             self._note_failed_start()
 
-    def _read_last(self, child: Child) -> None:
+    def _read_last(self, executor: ExecutorHandle) -> None:
         """Read a dead executor's last frames, and finish the runs whose leftovers have died with it."""
-        self._read(child, with_mirror=True)
-        if child.lingering and child.verdicts is not None:
-            child.lifecycle.retire()  # its death is not a failed start
-        for number, outcome in list(child.lingering.items()):
-            self._on_finished(child, number, outcome)
-        self._marker.adopt(child)
+        self._read(executor, with_mirror=True)
+        if executor.lingering and executor.verdicts is not None:
+            executor.lifecycle.retire()  # its death is not a failed start
+        for number, outcome in list(executor.lingering.items()):
+            self._on_finished(executor, number, outcome)
+        self._marks.adopt(executor)
 
     def _note_failed_start(self) -> None:
         """Wait before the next start. Give up if no executor works, so that a service manager can step in."""
         self._spawn_pause.begin()
-        if self._shutdown.is_begun or any(child.lifecycle.is_ready for child in self._slots.children):
+        if self._shutdown.is_begun or any(executor.lifecycle.is_ready for executor in self._slots.executors):
             return
         self._failed_starts += 1
         if self._failed_starts >= _MOST_FAILED_STARTS:
@@ -692,23 +700,23 @@ class Supervisor:
     # Timers and shutdown
 
     def _look_at_the_clock(self, now: float) -> None:
-        for child in self._slots.children:
-            self._watchdog.condemn(child, now)
+        for executor in self._slots.executors:
+            self._watchdog.kill_if_overdue(executor, now)
         self._canceller.wake(now)
         self._starts.warn(now)
-        for child, deadline in self._leaving.items():
+        for executor, deadline in self._leaving.items():
             if now >= deadline:
-                child.process.kill()
-                self._leaving[child] = now + STOP_TIMEOUT
+                executor.process.kill()
+                self._leaving[executor] = now + STOP_TIMEOUT
         was_ending = self._shutdown.is_begun
         self._look_for_the_end(now)
         if self._shutdown.is_begun and not was_ending:
             self._client.withdraw()
             self._snapshots.hurry()
-        self._snapshots.look(now, is_ending=self._shutdown.is_begun)
+        self._snapshots.publish_if_due(now, is_ending=self._shutdown.is_begun)
 
     def _look_for_the_end(self, now: float) -> None:
-        if self._shutdown.heed_signals():
+        if self._shutdown.begin_if_signalled():
             log.info("stopping; running jobs have %.0f s to finish jobs=%d", self._options.grace, self._slots.held)
             self._hand_back_unstarted()
         if self._shutdown.is_begun:
@@ -717,7 +725,7 @@ class Supervisor:
             log.info("a file changed; restarting when running jobs have finished jobs=%d", self._slots.held)
             self._shutdown.begin(grace=None, is_to_restart=True)
             self._hand_back_unstarted()
-            running = [delivery for child in self._slots.children for delivery in child.running.values()]
+            running = [delivery for executor in self._slots.executors for delivery in executor.running.values()]
             suggest_cancel(running, self._options.app, self._options.url)
         elif self._options.is_burst and now - self._quiet_since >= _BURST_SILENCE:
             self._quiet_since = now
@@ -726,10 +734,10 @@ class Supervisor:
 
     def _hand_back_unstarted(self) -> None:
         """Requeue the jobs that no executor has started (guarantee P5, fair dispatch), and those that save."""
-        for child in self._slots.children:
-            self._recall(child)
-            child.request_handover()
-            self._flush(child)
+        for executor in self._slots.executors:
+            self._recall(executor)
+            executor.interrupt_at_checkpoints()
+            self._flush(executor)
         self._client.release(self._slots.release_suspects())
 
     def _fail(self, error: Exception) -> None:
@@ -738,10 +746,10 @@ class Supervisor:
 
     def _clean_up(self) -> None:
         """Kill the busy executors, requeue their jobs without using an attempt, and stop the idle ones gracefully."""
-        busy = [child for child in self._slots.children if child.running]
-        for child in busy:
-            self._kill_busy(child)
-        self._marker.serve()
+        busy = [executor for executor in self._slots.executors if executor.running]
+        for executor in busy:
+            self._kill_busy(executor)
+        self._marks.serve()
         if self._activity is not None:
             self._activity.flush()
         held = self._slots.clear()
@@ -751,31 +759,33 @@ class Supervisor:
         try:
             self._client.close(self._shutdown.timeout)
         finally:
-            end_executors([child for child in self._slots.children if child not in busy])
+            end_executors([executor for executor in self._slots.executors if executor not in busy])
             if self._template is not None:
                 self._template.close()
             self._client.disconnect()
             self._selector.close()
-            for child in self._slots.children:
-                child.close()
+            for executor in self._slots.executors:
+                executor.close()
 
-    def _kill_busy(self, child: Child) -> None:
+    def _kill_busy(self, executor: ExecutorHandle) -> None:
         """Kill an executor at the end of the grace period, and bury its jobs that have a start mark."""
-        child.process.kill()
-        child.process.reap(is_waiting=True)
-        self._read_last(child)
-        self._recall(child)
-        for number, delivery in list(child.running.items()):
-            run, is_cancelled = child.run_of(number), number in child.cancels.deadlines
+        executor.process.kill()
+        executor.process.reap(is_waiting=True)
+        self._read_last(executor)
+        self._recall(executor)
+        for number, delivery in list(executor.running.items()):
+            run, is_cancelled = executor.run_of(number), number in executor.cancels.deadlines
             if has_start_mark(delivery.message):
                 dead = bury_lost_run("The worker was stopped, and this job did not end within the grace period.", run)
-                self._client.end(child.finish(number)[0], Cancelled(run) if is_cancelled else dead)
+                self._client.end(executor.finish(number)[0], Cancelled(run) if is_cancelled else dead)
                 continue
             self._client.interrupt(delivery, run)
             if CHECKPOINT in delivery.message.headers:
-                self._warn_of_late_save(child, number)
+                self._warn_of_late_save(executor, number)
 
-    def _warn_of_late_save(self, child: Child, number: int) -> None:
+    def _warn_of_late_save(self, executor: ExecutorHandle, number: int) -> None:
         saved = self._collector.saved.get(number)
         age = "never in this run" if saved is None else f"{time.monotonic() - saved:.1f} s ago"
-        log.warning("job was stopped before its next checkpoint job=%s saved=%s", ids([child.running[number]]), age)
+        log.warning(
+            "job was stopped before its next checkpoint job=%s saved=%s", ids([executor.running[number]]), age
+        )

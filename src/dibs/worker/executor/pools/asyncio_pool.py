@@ -48,7 +48,7 @@ def serve_on_loop(executor: Executor) -> None:
     """Run jobs until the supervisor sends `Stop`."""
     main_thread = MainThread()
     # Only the loop reads the socket. A plain function must not consume the loop's frames.
-    with executor.line.reading, asyncio.Runner() as runner:
+    with executor.link.reading, asyncio.Runner() as runner:
         loop = runner.get_loop()
         run_loop = functools.partial(_run_until_stopped, loop, _ForkGuard(loop))
         # In older Pythons, a child of `multiprocessing` would join the slot's thread, which is itself, and fail.
@@ -104,8 +104,8 @@ class _Loop:
     def __init__(self, executor: Executor, main_thread: MainThread) -> None:
         self._executor = executor
         self._main_thread = main_thread
-        self._run_plain: Callable[[Callable[[], _Last]], Awaitable[_Last]] = self._on_thread
-        self._line = executor.line
+        self._run_sync: Callable[[Callable[[], _Last]], Awaitable[_Last]] = self._on_thread
+        self._link = executor.link
         self._threads = ThreadPoolExecutor(executor.slots, thread_name_prefix="dibs-slot")
         #: Whether a plain job's work has kept the loop on the spare thread, and no async job has come since.
         self._may_return = False
@@ -116,7 +116,7 @@ class _Loop:
         self._coroutines: dict[int, _CoroutineWatch] = {}
         self._stop = asyncio.Event()
         #: The tasks whose plain functions have run here.
-        self._plain_tasks: set[str | None] = set()
+        self._sync_tasks: set[str | None] = set()
         #: The jobs that a thread has taken and left to the loop. Each begins when the task that had its slot ends.
         self._handed_back: list[Start] = []
         #: Held while the loop or a thread takes a job.
@@ -132,20 +132,20 @@ class _Loop:
         self._context = copy_context()
         save: Callable[[], None] = self._executor.isolation.save
         if self._executor.gevent is not None:  # the pool's threads are greenlets of this thread
-            self._interrupter = MainThreadInterrupter(self._line, self._executor.alarms)
+            self._interrupter = MainThreadInterrupter(self._link, self._executor.alarms)
             # Python 3.14 does not wake the loop for a future that another greenlet of its own thread completes.
             vars(self._loop)["call_soon"] = self._loop.call_soon_threadsafe
         elif cause := self._why_threads():
             self._interrupter.why_threads = cause
         else:
-            self._interrupter = MainThreadInterrupter(self._line, self._executor.alarms)
-            self._run_plain = self._on_main_thread
-            save = functools.partial(self._main_thread.call_as_plain, save)
+            self._interrupter = MainThreadInterrupter(self._link, self._executor.alarms)
+            self._run_sync = self._on_main_thread
+            save = functools.partial(self._main_thread.call_as_sync, save)
         save()
         self._interrupter.why_loop = self._executor.find_async() or ""
-        self._line.on_cancel = self._cancel
-        self._line.look_while_waiting = functools.partial(self._read_early, copy_context())
-        with watching(self._line.fileno(), self._read):
+        self._link.on_cancel = self._cancel
+        self._link.poll_while_waiting = functools.partial(self._read_early, copy_context())
+        with watching(self._link.fileno(), self._read):
             await self._stop.wait()
         if self._main_thread.is_free:  # the stop hooks close what the start hooks have made on the main thread
             may_await_tasks = self._executor.lifespan.find_async() is not None
@@ -170,9 +170,9 @@ class _Loop:
         return ""
 
     def _read(self) -> None:
-        if not self._has_read_early or self._line.has_frames():
-            self._line.read()
-        if self._line.is_stopped:
+        if not self._has_read_early or self._link.has_frames():
+            self._link.read()
+        if self._link.is_stopped:
             self._stop.set()
         self._take()
 
@@ -182,9 +182,9 @@ class _Loop:
             is_blocked = asyncio.get_running_loop() is self._loop
         except RuntimeError:
             return
-        if is_blocked and self._line.has_frames():
+        if is_blocked and self._link.has_frames():
             self._has_read_early = True
-            self._line.read()
+            self._link.read()
             self._loop.call_soon(self._read, context=context)
 
     def _take(self) -> None:
@@ -194,7 +194,7 @@ class _Loop:
         """
         while len(self._running) < self._executor.slots:
             with self._taking:
-                start = self._line.take()
+                start = self._link.take()
             if start is None:
                 return
             self._begin(start)
@@ -221,15 +221,15 @@ class _Loop:
             return
         if type(outcome) not in (Done, FannedOut) and self._serving is not None and self._serving.cancelling():
             end_with(RuntimeError(_ALL_CANCELLED))  # unlike a failure, a crash costs the other jobs no attempt
-        self._line.finish(start.number, outcome)
+        self._link.finish(start.number, outcome)
 
     async def _run_from(self, start: Start) -> _Last:
-        if self._line.outcome_log.pending:
-            for delay in self._line.outcome_log.delays():
+        if self._link.outcome_log.pending:
+            for delay in self._link.outcome_log.delays():
                 await asyncio.sleep(delay)
         begun = self._executor.runner.begin(start.message)
         if self._executor.runner.needs_start_mark(start.message, begun):
-            wait = StartWait(self._line, start.number)
+            wait = StartWait(self._link, start.number)
             for delay in wait.delays():
                 await asyncio.sleep(delay)
             begun = wait.instead or begun
@@ -237,7 +237,7 @@ class _Loop:
             return start, begun
         if not begun.is_async:
             context = copy_context()  # a thread does not inherit the variables that the start hooks set
-            return await self._run_plain(lambda: context.run(self._call_plain, start, begun))
+            return await self._run_sync(lambda: context.run(self._call_sync, start, begun))
         if self._may_return:
             await self._return_to_main_thread()
         self._work.has_run_job = True
@@ -247,23 +247,23 @@ class _Loop:
                 await self._on_thread(flush)
         return start, outcome
 
-    def _call_plain(self, start: Start, call: Call) -> _Last:
+    def _call_sync(self, start: Start, call: Call) -> _Last:
         """Run a plain job, and in a backlog the plain jobs after it. A return to the loop costs ten short jobs."""
-        executor, line = self._executor, self._line
+        executor, link = self._executor, self._link
         outcome = executor.call(start.number, call, self._interrupter)
         may_chain = call.signature is not None and call.policy.on_crash != "bury"  # only the loop reads a start mark
         if type(outcome) is Done and may_chain and executor.gevent is None:
-            self._plain_tasks.add(start.message.task)
+            self._sync_tasks.add(start.message.task)
         if self._loop.get_task_factory() is not None:  # it may give each job something of its own
             return start, outcome
-        while type(outcome) is Done and line.has_backlog and self._plain_tasks:
+        while type(outcome) is Done and link.has_backlog and self._sync_tasks:
             with self._taking:
-                following = line.take()
+                following = link.take()
             if following is None:
                 break
-            line.finish(start.number, outcome)
+            link.finish(start.number, outcome)
             start = following
-            if start.message.task not in self._plain_tasks:
+            if start.message.task not in self._sync_tasks:
                 return start, None
             outcome = self._context.copy().run(executor.run, start, self._interrupter)
         return start, outcome
@@ -275,14 +275,14 @@ class _Loop:
             return await self._on_thread(call)
         outcome = await self._main_thread.submit(call)
         if await self._main_thread.move_loop(self._find_work):
-            self._run_plain, self._may_return = self._main_thread.submit, True
+            self._run_sync, self._may_return = self._main_thread.submit, True
         return outcome
 
     async def _return_to_main_thread(self) -> None:
         """Give async jobs the main thread back, unless a task that a plain job has submitted is under way."""
         self._may_return = False
         if work := await self._main_thread.move_loop(self._find_task):
-            self._line.warn(_LOOP_STAYS, work)
+            self._link.warn(_LOOP_STAYS, work)
         else:
             self._use_threads("work that a plain job has submitted")
 
@@ -290,7 +290,7 @@ class _Loop:
         self._interrupter = ThreadInterrupter(self._executor.alarms)
         self._interrupter.why_threads = f"the event loop keeps the main thread for {work}"
         self._interrupter.why_loop = self._executor.find_async() or ""
-        self._run_plain = self._on_thread
+        self._run_sync = self._on_thread
 
     def _find_task(self) -> str:
         return self._work.find_task({self._serving, *self._running})
@@ -323,13 +323,13 @@ class _Loop:
         if timeout is not None:
             self._executor.announce(number, call, timeout)
         task = asyncio.current_task(self._loop)
-        watch = _CoroutineWatch(self._line, self._executor.sender, number, call.message, timeout, task=task)
+        watch = _CoroutineWatch(self._link, self._executor.sender, number, call.message, timeout, task=task)
         if timeout is not None:
             watch.start_timer(timeout)
         self._coroutines[number] = watch
         self._executor.isolation.running[watch] = call.message.task or "none"
         try:
-            if number in self._line.cancelled:
+            if number in self._link.cancelled:
                 return Cancelled()  # cancelled before it started
             outcome = await call.arun(watch)
             if task is not None and task.cancelling():
@@ -345,8 +345,8 @@ class _Loop:
             self._executor.isolation.end(watch)
 
     def _cancel(self) -> None:
-        cancel(self._interrupter.watches, self._line.cancelled)
-        for number in self._line.cancelled:
+        cancel(self._interrupter.watches, self._link.cancelled)
+        for number in self._link.cancelled:
             if (watch := self._coroutines.get(number)) is not None:
                 watch.cancel()
 
@@ -404,4 +404,4 @@ class _CoroutineWatch(ExecutorWatch):
         if self.task is not None:
             self.task.cancel()
         overdue = Overdue(self._number)
-        self._timer = asyncio.get_running_loop().call_later(INTERRUPT_TIMEOUT, self._line.send, overdue)
+        self._timer = asyncio.get_running_loop().call_later(INTERRUPT_TIMEOUT, self._link.send, overdue)

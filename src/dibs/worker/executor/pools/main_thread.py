@@ -55,7 +55,7 @@ class MainThread:
             self._lent.put(None)
             while (submitted := self._calls.get()) is not None:
                 try:
-                    result = self.call_as_plain(submitted[0])
+                    result = self.call_as_sync(submitted[0])
                 except BaseException as error:  # noqa: BLE001 -- the slot would hold its job forever
                     end_with(error)
                 loop.call_soon_threadsafe(_resolve, submitted[1], result)
@@ -82,7 +82,7 @@ class MainThread:
         self._calls.put((call, outcome))
         return outcome
 
-    def call_as_plain(self, call: Callable[[], _T]) -> _T:
+    def call_as_sync(self, call: Callable[[], _T]) -> _T:
         """Make a call that does not see the executor's loop. Loops that such calls set stay hidden from the rest."""
         self._swap_views()
         try:

@@ -14,7 +14,7 @@ from dibs.system.forks import at_fork
 from dibs.system.waits import slices
 from dibs.worker.executor.executor import Executor, end_with
 from dibs.worker.executor.greenlets import suspend_others
-from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.runs.interrupters import MainThreadInterrupter, ThreadInterrupter
 from dibs.worker.frames import Start
 
@@ -51,29 +51,29 @@ def serve(executor: Executor) -> None:
 
 def _serve_alone(executor: Executor) -> None:
     """Run one job at a time, on the main thread."""
-    line = executor.line
-    interrupter = MainThreadInterrupter(line, executor.alarms)
+    link = executor.link
+    interrupter = MainThreadInterrupter(link, executor.alarms)
     executor.isolation.save()
-    while not line.is_stopped:
-        start = line.take()
+    while not link.is_stopped:
+        start = link.take()
         if start is None:
-            line.wait()
+            link.wait()
         else:
-            line.finish(start.number, executor.run(start, interrupter))
+            link.finish(start.number, executor.run(start, interrupter))
 
 
 def _serve_on_greenlets(executor: Executor) -> None:
     """Run each job in a greenlet. The main greenlet waits in gevent's hub, so that it never blocks them."""
-    line, gevent = executor.line, executor.gevent
-    interrupter = MainThreadInterrupter(line, executor.alarms)
+    link, gevent = executor.link, executor.gevent
+    interrupter = MainThreadInterrupter(link, executor.alarms)
     executor.isolation.save()
     busy: set[Any] = set()
 
     def work(start: Start | None) -> None:
         try:
             while start is not None:
-                line.finish(start.number, executor.run(start, interrupter))
-                start = line.take()
+                link.finish(start.number, executor.run(start, interrupter))
+                start = link.take()
         except BaseException as error:  # noqa: BLE001 -- a slot without its greenlet would hold its job forever
             end_with(error)
         busy.remove(gevent.getcurrent())
@@ -83,29 +83,29 @@ def _serve_on_greenlets(executor: Executor) -> None:
         suspend_others(busy)
 
     hub = gevent.get_hub()
-    readable = hub.loop.io(line.fileno(), _GEVENT_READ)
+    readable = hub.loop.io(link.fileno(), _GEVENT_READ)
     at_fork(after_in_child=stop_serving)  # unlike threads, greenlets survive a fork
-    with line.reading:  # the signal handler must not take the frames that this greenlet waits for
-        while not line.is_stopped:
+    with link.reading:  # the signal handler must not take the frames that this greenlet waits for
+        while not link.is_stopped:
             hub.wait(readable)
-            line.read()
-            while len(busy) < executor.slots and (start := line.take()) is not None:
+            link.read()
+            while len(busy) < executor.slots and (start := link.take()) is not None:
                 busy.add(gevent.spawn(copy_context().run, work, start))
 
 
 def _serve_on_threads(executor: Executor) -> None:
     """Run one thread per slot. Each thread takes its next job itself, so no job is passed between threads."""
-    line = executor.line
-    relay = Relay(line)
+    link = executor.link
+    relay = Relay(link)
     interrupter = ThreadInterrupter(executor.alarms)
-    interrupter.listen(executor.line)
+    interrupter.listen(executor.link)
     executor.isolation.save()
 
     def work() -> None:
         try:
             runner = SlotThread(relay)
             while (start := runner.take()) is not None:
-                line.finish(start.number, executor.run(start, interrupter))
+                link.finish(start.number, executor.run(start, interrupter))
         except BaseException as error:  # noqa: BLE001 -- a slot without its thread would hold its job forever
             end_with(error)
 
@@ -133,8 +133,8 @@ class Relay:
     other threads. So a thread periodically tries to keep the baton again.
     """
 
-    def __init__(self, line: SupervisorLine) -> None:
-        self.line = line
+    def __init__(self, link: SupervisorLink) -> None:
+        self.link = link
         #: Held by the thread that takes a job. It may keep the baton while it runs the job.
         self.baton = threading.Lock()
         #: Held by the watcher, the thread that waits for the baton. The other threads wait for this lock.
@@ -201,8 +201,8 @@ class SlotThread:
             relay.judge(now - self.begun, now)
         else:
             relay.wait_for_baton()
-        while not relay.line.is_stopped:
-            if (start := relay.line.take()) is not None:
+        while not relay.link.is_stopped:
+            if (start := relay.link.take()) is not None:
                 self.begun = time.monotonic()
                 if relay.is_idle or not relay.trusts(self.begun):
                     relay.is_idle = False
@@ -211,9 +211,9 @@ class SlotThread:
                     relay.keeper = self
                     self._kept.append(None)
                 return start
-            if relay.is_idle or not relay.line.wait(_LULL):
+            if relay.is_idle or not relay.link.wait(_LULL):
                 relay.is_idle = True
-                relay.line.wait()
+                relay.link.wait()
         relay.baton.release()
         return None
 

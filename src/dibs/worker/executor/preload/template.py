@@ -22,7 +22,7 @@ from typing import Any, NoReturn
 from dibs.app import Dibs
 from dibs.system.forking import NO_FORK, PID, fork_sibling, rename_process
 from dibs.system.inheritance import NewDescriptors, sever
-from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.own_code import OwnCode
 from dibs.worker.executor.preload import seeds, sharing
 from dibs.worker.executor.preload.experiments import SecondImport, try_hooks
@@ -59,11 +59,11 @@ _NOT_FORKED = "the template cannot fork error=%s"
 _BUFFERED = io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom
 
 
-class Template:
+class TemplateProcess:
     """Create it before the app is imported."""
 
-    def __init__(self, line: SupervisorLine, setup: Setup) -> None:
-        self._line = line
+    def __init__(self, link: SupervisorLink, setup: Setup) -> None:
+        self._link = link
         self._executor_name = rename_process(_NAME)
         self._poll = vars(select)["poll"]
         #: Whether this process is an executor that a template has forked.
@@ -85,7 +85,7 @@ class Template:
         self._second_import.note_end_of_first()
         warnings = self._prepare(app)
         while True:
-            descriptor, permits = self._line.wait_for_descriptors(2)
+            descriptor, permits = self._link.wait_for_descriptors(2)
             sharing.disconnect_log_handlers(self._log_handlers)
             # Each time, because a thread may have opened one.
             channels = self._descriptors.find_channels(without=(descriptor, permits))
@@ -93,7 +93,7 @@ class Template:
                 self._become_executor(descriptor, permits)
                 return
             while warnings:
-                self._line.warn(*warnings.pop())
+                self._link.warn(*warnings.pop())
             if self._fork():
                 if channels:
                     sever(channels)
@@ -139,15 +139,15 @@ class Template:
         if not self._import_error and self._descriptors.has_exclusive():
             self._import_error = self._second_import.find_error()
         if not self._import_error:
-            self._line.warn(*((_CONNECTIONS, connections) if connections else (_SEEDED, ",".join(self._generators))))
+            self._link.warn(*((_CONNECTIONS, connections) if connections else (_SEEDED, ",".join(self._generators))))
             return False
         if connections:
             _flush(self._files)
             # One that appears after the first fork belongs to a thread, which executors lack.
             if not self._has_forked and (left := try_hooks(app, channels, self._databases)):
-                self._line.warn(_NOT_DROPPED, connections, self._import_error, left)
+                self._link.warn(_NOT_DROPPED, connections, self._import_error, left)
                 return False
-            self._line.warn(_SEVERED, connections, self._import_error)
+            self._link.warn(_SEVERED, connections, self._import_error)
         return True
 
     def _become_executor(self, descriptor: int, permits: int) -> None:
@@ -157,7 +157,7 @@ class Template:
         _answer(descriptor, NO_FORK)
         close(descriptor)
         close(permits)
-        self._line.set_up()
+        self._link.set_up()
 
     def _begin_executor(self, descriptor: int, permits: int) -> None:
         """Give a forked executor its own state and its own line."""
@@ -168,9 +168,9 @@ class Template:
         # The line needs the original `poll`, as without a template. gevent's works only on its own thread.
         names: Any = vars(select)
         patched, names["poll"] = names.get("poll", self._poll), self._poll
-        self._line.connect(descriptor, permits)
+        self._link.connect(descriptor, permits)
         names["poll"] = patched
-        self._line.set_up()
+        self._link.set_up()
 
     def _fork(self) -> bool:
         """Fork an executor, and return whether this is it."""
@@ -179,7 +179,7 @@ class Template:
             try:
                 return fork_sibling(self._executor_name)
             except OSError as error:
-                self._line.warn(_NOT_FORKED, str(error))
+                self._link.warn(_NOT_FORKED, str(error))
                 return False
 
 

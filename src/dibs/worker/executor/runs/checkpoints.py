@@ -16,14 +16,14 @@ from functools import partial
 
 from dibs.ledger.job_info import Note
 from dibs.model.checkpoints import SURVIVAL
-from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.runs.alarms import Alarm, Alarms
 from dibs.worker.frames import ProgressFrame, SaveRequest
 
 #: The fewest seconds between two frames of one run.
 _SEND_INTERVAL = 0.1
 #: The fewest seconds between two checks of the socket. Each releases the GIL, which can cost milliseconds.
-_LOOK_INTERVAL = 0.01
+_POLL_INTERVAL = 0.01
 #: Seconds of work, from a run's first save, in which it waits. A death loses the saves of at most this time.
 _CATCHING_UP = 6.0
 #: Whenever the waits add up to so many seconds, `_THINNING` times fewer saves wait.
@@ -41,8 +41,8 @@ _SHORTEST, _LONGEST, _SHARE = 0.0001, 0.02, 0.1
 class SaveSender:
     """Thread-safe. Only `add` may be interrupted."""
 
-    def __init__(self, line: SupervisorLine, alarms: Alarms, number: int, *, is_in_doubt: bool = False) -> None:
-        self._line = line
+    def __init__(self, link: SupervisorLink, alarms: Alarms, number: int, *, is_in_doubt: bool = False) -> None:
+        self._link = link
         self._alarms = alarms
         self._number = number
         #: Returns the unsent header. `pop` is atomic, so no save is lost.
@@ -53,7 +53,7 @@ class SaveSender:
         #: See `Saved.is_in_doubt`. The first frame is then repeated, because the run may not save again for hours.
         self._must_repeat = is_in_doubt
         self._repetition: Alarm | None = None
-        self._send_due = self._look_due = 0.0
+        self._send_due = self._poll_due = 0.0
 
     def add(self, header: Callable[[], str] | None) -> bool:
         """Note a save, and return whether `attend` has work."""
@@ -61,7 +61,7 @@ class SaveSender:
             self._unsent.append(header)
             if not self._is_planned:
                 return True
-        return time.monotonic() >= self._look_due
+        return time.monotonic() >= self._poll_due
 
     def attend(self) -> None:
         """Send the newest save or plan that, and read the supervisor's frames."""
@@ -77,9 +77,9 @@ class SaveSender:
             except BaseException:
                 self._is_planned = False
                 raise
-        if now >= self._look_due:
-            self._look_due = now + _LOOK_INTERVAL
-            self._line.look()
+        if now >= self._poll_due:
+            self._poll_due = now + _POLL_INTERVAL
+            self._link.poll()
 
     def flush(self) -> None:
         """Send the newest save now, if it is unsent."""
@@ -87,7 +87,7 @@ class SaveSender:
             if self._unsent:
                 self._send_due = time.monotonic() + _SEND_INTERVAL
                 header = self._unsent.pop()
-                self._line.send(ProgressFrame(self._number, Note(checkpoint=header())))
+                self._link.send(ProgressFrame(self._number, Note(checkpoint=header())))
                 if self._must_repeat:
                     self._must_repeat = False
                     with suppress(RuntimeError):  # no thread is available
@@ -103,7 +103,7 @@ class SaveSender:
     def request(self, serial: int, header: Callable[[], str]) -> None:
         """Send a save now, and ask for an answer when it is stored."""
         with self._sending:
-            self._line.send(SaveRequest(self._number, serial, header()))
+            self._link.send(SaveRequest(self._number, serial, header()))
 
     def _repeat(self, header: Callable[[], str]) -> None:
         self._unsent.append(header)
@@ -122,8 +122,8 @@ class SaveWait:
     runs alone, so no other job waits with it. A race between the run's threads costs at most one wait.
     """
 
-    def __init__(self, line: SupervisorLine, number: int, time_limit: float | None, crashes: int) -> None:
-        self._line = line
+    def __init__(self, link: SupervisorLink, number: int, time_limit: float | None, crashes: int) -> None:
+        self._link = link
         self._number = number
         self._period = _PERIOD if time_limit is None else min(_PERIOD, time_limit * _OF_TIME_LIMIT)
         self._timeout = min(_TIMEOUT, self._period)
@@ -155,7 +155,7 @@ class SaveWait:
 
     def end(self) -> None:
         """Forget the run's answers."""
-        self._line.save_answers.pop(self._number, None)
+        self._link.save_answers.pop(self._number, None)
 
     def _is_answered(self, serial: int) -> bool:
-        return self._line.save_answers.get(self._number, 0) >= serial
+        return self._link.save_answers.get(self._number, 0) >= serial

@@ -12,7 +12,7 @@ from typing import Any
 from dibs.outcome import JobCancelled
 from dibs.system.signals import WAKING, wake_thread
 from dibs.worker.executor.greenlets import find_gevent
-from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.runs.alarms import Alarms
 from dibs.worker.executor.runs.run_wrapper import FunctionWatch
 
@@ -24,11 +24,11 @@ class MainThreadInterrupter:
     why_threads = ""
     why_loop = ""
 
-    def __init__(self, line: SupervisorLine, alarms: Alarms) -> None:
+    def __init__(self, link: SupervisorLink, alarms: Alarms) -> None:
         self.alarms = alarms
         self.watches: dict[int, FunctionWatch] = {}
-        self._line = line
-        line.on_cancel = lambda: cancel(self.watches, line.cancelled)
+        self._link = link
+        link.on_cancel = lambda: cancel(self.watches, link.cancelled)
         self._main = get_ident()
         signal.signal(WAKING, self._on_signal)
 
@@ -48,7 +48,7 @@ class MainThreadInterrupter:
         """
         del number, frame
         opened = [watch for watch in list(self.watches.values()) if watch.take()]
-        self._line.look()
+        self._link.poll()
         if (gevent := find_gevent()) is not None:
             opened = _interrupt_waiting_greenlets(gevent, opened)
         for watch in opened:
@@ -85,10 +85,10 @@ class ThreadInterrupter:
         self.alarms = alarms
         self.watches: dict[int, FunctionWatch] = {}
 
-    def listen(self, line: SupervisorLine) -> None:
+    def listen(self, link: SupervisorLink) -> None:
         """Read frames on the supervisor's signal, because no thread reads them while all threads run functions."""
-        line.on_cancel = lambda: cancel(self.watches, line.cancelled)
-        signal.signal(WAKING, lambda number, frame: line.look())  # noqa: ARG005
+        link.on_cancel = lambda: cancel(self.watches, link.cancelled)
+        signal.signal(WAKING, lambda number, frame: link.poll())  # noqa: ARG005
 
     def interrupt(self, watch: FunctionWatch) -> None:
         """Raise the run's pending exception in it, if the run is open."""

@@ -79,13 +79,13 @@ class Isolation:
         self._get_ident = threading.get_ident
         self._streams = SavedStreams()
         self._logging = SavedLogging()
-        self._seen = self._look()
+        self._seen = self._snapshot()
 
     def end(self, watch: object) -> None:
         """Clean up after a run, on the thread that it ran on."""
         if "asyncio" in sys.modules and (slot := loop_slot()) is not None:
             self._restore_loop(slot)
-        if not self._changes and self._look() == self._seen:
+        if not self._changes and self._snapshot() == self._seen:
             del self.running[watch]
             return
         with self._lock:
@@ -95,7 +95,7 @@ class Isolation:
             finally:
                 self._is_restoring = False
 
-    def _look(self) -> tuple[object, ...]:
+    def _snapshot(self) -> tuple[object, ...]:
         """Return the state that a job can change by assignment. This runs after every job, so it calls nothing."""
         out, error, root = sys.stdout, sys.stderr, logging.root
         try:
@@ -115,12 +115,12 @@ class Isolation:
         )
 
     def _clean_up(self, watch: object) -> None:
-        if self._look() != self._seen:
+        if self._snapshot() != self._seen:
             self._changes[self._restore_interpreter, None] = self.running.copy()
             # These repairs cannot disturb a job that is still running.
             self._streams.reopen()
             self._logging.reattach()
-            self._seen = self._look()
+            self._seen = self._snapshot()
         del self.running[watch]
         for (restore, argument), runs in list(self._changes.items()):
             if not any(run in self.running for run in runs):
@@ -201,7 +201,7 @@ class Isolation:
             findings.append((_PATCHED, "threading"))
             if (gevent := find_gevent()) is not None:
                 gevent.get_hub()  # threads that create the first hub at the same time deadlock in its imports
-        self._seen = self._look()
+        self._seen = self._snapshot()
         return findings
 
     def _check_limits(self, _: str) -> Findings:

@@ -25,7 +25,7 @@ from dibs.system.processes import GroupProcess, find_group, is_listed, ticks_sin
 from dibs.system.state import SPAWNERS, rebind_spawners, spawned_pid
 from dibs.system.thread_stacks import calls, innermost_frames, read_attribute
 from dibs.text.logformat import one_line
-from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.runs.isolation import Traced
 from dibs.worker.frames import Lingering
 
@@ -54,12 +54,12 @@ class _Started:
 class Leftovers:
     """Shared by an executor's threads. Create it before the app is imported, which may bind `os.system` to a name."""
 
-    def __init__(self, line: SupervisorLine) -> None:
-        self._line = line
+    def __init__(self, link: SupervisorLink) -> None:
+        self._link = link
         self._runs: WeakKeyDictionary[object, _Started] = WeakKeyDictionary()
         #: The executor's child processes by pid, each with the run that started it, if one did.
-        self._owners: dict[int, _Started | None] = {}
-        self._most_owners = _FEW
+        self._starters: dict[int, _Started | None] = {}
+        self._most_starters = _FEW
         #: The classes to track once the app has imported them, by module and name.
         self._untraced = {
             ("concurrent.futures.thread", "ThreadPoolExecutor"): self._trace_pool,
@@ -88,8 +88,8 @@ class Leftovers:
         yield _INTERVAL  # a process that the task has just killed needs a moment
         if (work := self._find(watch)) is None:
             return
-        self._line.send(Lingering(number, outcome))
-        self._line.warn(_LEFT, task, work)
+        self._link.send(Lingering(number, outcome))
+        self._link.warn(_LEFT, task, work)
         while self._find(watch) is not None:
             yield _INTERVAL
 
@@ -106,16 +106,16 @@ class Leftovers:
             return "thread"
         if started.first_process is not None:
             group = find_group(os.getpid())
-            for pid, member in group.items():
-                if member.started >= started.first_process and self._may_own(started, pid, group):
-                    return f"process {one_line(member.program)}"
+            for pid, process in group.items():
+                if process.started >= started.first_process and self._may_own(started, pid, group):
+                    return f"process {one_line(process.program)}"
         return None
 
     def _may_own(self, started: _Started, pid: int, group: dict[int, GroupProcess]) -> bool:
         """Return whether a process may belong to this run. An orphan may belong to any run."""
-        while pid in group and pid not in self._owners:
+        while pid in group and pid not in self._starters:
             pid = group[pid].parent
-        return self._owners.get(pid, started) is started
+        return self._starters.get(pid, started) is started
 
     def _here(self) -> _Started | None:
         watch = watch_here()
@@ -128,12 +128,12 @@ class Leftovers:
             started.first_process = ticks_since_boot()
         result = start()
         if returns_pid and result:
-            self._owners[spawned_pid(result)] = started
-            if len(self._owners) > self._most_owners:
-                for pid in list(self._owners):
+            self._starters[spawned_pid(result)] = started
+            if len(self._starters) > self._most_starters:
+                for pid in list(self._starters):
                     if not is_listed(pid):
-                        self._owners.pop(pid, None)
-                self._most_owners = 2 * len(self._owners) + _FEW
+                        self._starters.pop(pid, None)
+                self._most_starters = 2 * len(self._starters) + _FEW
         return result
 
     def _trace_threads(self) -> None:

@@ -15,7 +15,7 @@ from dibs.ledger.job_info import Note, Progress
 from dibs.outcome import LOG_LINES
 from dibs.system.forks import PID, PerProcess
 from dibs.text.logformat import one_line
-from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.runs.alarms import Alarms
 from dibs.worker.frames import ProgressFrame
 
@@ -76,46 +76,46 @@ class Notes:
 class ProgressSender:
     """Sends the progress and logs of all runs to the supervisor, on the alarm thread. Thread-safe."""
 
-    def __init__(self, line: SupervisorLine, alarms: Alarms) -> None:
-        self._line = line
+    def __init__(self, link: SupervisorLink, alarms: Alarms) -> None:
+        self._link = link
         self.alarms = alarms
-        self._speaking: set[Notes] = set()
+        self._changed: set[Notes] = set()
         self._is_planned = False
-        self._told = 0.0
+        self._last_sent = 0.0
         #: Held while a thread creates a run's `Notes` or `SaveSender`.
         self.opening = PerProcess(allocate_lock)
         #: The tasks for which the warning about waiting for other jobs has been logged.
         self.waiting: set[str] = set()
         self._pid = PID.get()
 
-    def hears(self, notes: Notes) -> bool:
-        """Return whether `hear` is unnecessary: the run is already in the next batch, or this is a forked child."""
-        return notes in self._speaking or PID.get() != self._pid
+    def has(self, notes: Notes) -> bool:
+        """Return whether `add` is unnecessary: the run is already in the next batch, or this is a forked child."""
+        return notes in self._changed or PID.get() != self._pid
 
-    def hear(self, notes: Notes) -> None:
+    def add(self, notes: Notes) -> None:
         """Add a run's updates to the next batch."""
-        self._speaking.add(notes)
+        self._changed.add(notes)
         if not self._is_planned:
             try:
                 self._is_planned = True
-                self.alarms.set(max(0.0, self._told + _INTERVAL - time.monotonic()), self._tell)
+                self.alarms.set(max(0.0, self._last_sent + _INTERVAL - time.monotonic()), self._send)
             except BaseException:  # the other runs would wait for this batch for ever
                 self._is_planned = False
                 raise
 
     def end(self, notes: Notes) -> Progress | None:
         """Remove a finished run, and return its latest progress if that is unsent."""
-        self._speaking.discard(notes)
+        self._changed.discard(notes)
         return notes.take_progress()
 
-    def _tell(self) -> None:
+    def _send(self) -> None:
         self._is_planned = False  # reset first, so that any later update schedules another batch
-        self._told = now = time.monotonic()
-        speaking = list(self._speaking)
-        told = [said for notes in speaking if (said := notes.take(now)) is not None]
-        for notes in speaking:
-            self._speaking.discard(notes)
+        self._last_sent = now = time.monotonic()
+        changed = list(self._changed)
+        frames = [frame for notes in changed if (frame := notes.take(now)) is not None]
+        for notes in changed:
+            self._changed.discard(notes)
             if notes.has_news:
-                self.hear(notes)
-        if told:
-            self._line.send(*told)
+                self.add(notes)
+        if frames:
+            self._link.send(*frames)

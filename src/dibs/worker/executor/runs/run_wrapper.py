@@ -29,7 +29,7 @@ from dibs.model.message import Message
 from dibs.outcome import JobCancelled, JobTimeout
 from dibs.system.thread_stacks import calls, read_attribute
 from dibs.worker.django_advice import log_missing_setup
-from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.runs.alarms import Alarm, Alarms
 from dibs.worker.executor.runs.checkpoints import SaveSender, SaveWait
 from dibs.worker.executor.runs.explanations import explain_busy_loop, explain_debugger, explain_thread
@@ -46,7 +46,7 @@ _LONGEST_MASK = 0.4 * INTERRUPT_TIMEOUT
 #: Seconds for a blocking call to end by itself after an interrupt.
 _BLOCKED_AFTER = 0.25
 #: Seconds between two checks for a cancel, if its signal may not be handled.
-_LOOK_EVERY = 0.5
+_POLL_INTERVAL = 0.5
 #: The warning for a run that may never end.
 _AWAITS = "a job waits for another without a timeout, which can deadlock the worker task=%s queue=%s awaited=%s"
 
@@ -54,7 +54,7 @@ _AWAITS = "a job waits for another without a timeout, which can deadlock the wor
 class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
     """Wraps a run of any kind. Each job gets one, and a struct needs no constructor in Python."""
 
-    _line: SupervisorLine
+    _link: SupervisorLink
     _sender: ProgressSender
     _number: int
     _message: Message
@@ -80,7 +80,7 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
     @property
     def worker(self) -> str:
         """The worker's name, `host:pid`."""
-        return self._line.worker
+        return self._link.worker
 
     @property
     def number(self) -> int:
@@ -114,8 +114,8 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
     def is_lost(self) -> bool:
         """Return whether the broker has taken the job back."""
         with self._masked():
-            self._line.look()
-        return self._number in self._line.lost
+            self._link.poll()
+        return self._number in self._link.lost
 
     def save(self, header: Callable[[], str] | None) -> bool:
         """Send the checkpoints soon, and return whether the worker is stopping or has lost the job."""
@@ -126,17 +126,17 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
             for delay in self._save_wait.delays(serial):
                 time.sleep(delay)
                 with self._masked():
-                    self._line.look_while_waiting()
+                    self._link.poll_while_waiting()
         elif saves.add(header):
             with self._masked():
                 saves.attend()
-        return self._line.must_hand_over or self._number in self._line.lost
+        return self._link.must_interrupt or self._number in self._link.lost
 
     def progress(self, done: float, total: float | None, note: str) -> None:
         """Record the job's progress."""
         notes = self._notes or self._open_notes()
         notes.progress(done, total, note)
-        self._tell(notes)
+        self._schedule(notes)
 
     def wait_for(self, id: str, ending: Future[Any]) -> None:  # noqa: A002 -- the API uses this name
         """Log, once per task, that its runs wait for other jobs."""
@@ -152,7 +152,7 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
         """Store lines that the run logged."""
         notes = self._notes or self._open_notes()
         notes.log(lines)
-        self._tell(notes)
+        self._schedule(notes)
 
     def lines(self) -> list[str]:
         """Return the last log lines of the finished run, and send its latest checkpoints and progress."""
@@ -164,7 +164,7 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
         if notes is None:
             return []
         if (progress := self._sender.end(notes)) is not None:
-            self._line.send(ProgressFrame(self._number, Note(progress)))
+            self._link.send(ProgressFrame(self._number, Note(progress)))
         return notes.lines
 
     def _unblock(self) -> None:
@@ -182,15 +182,15 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
         with self._masked(), self._sender.opening.get():
             if self._saves is None:
                 if follows_death(self._message):
-                    self._save_wait = SaveWait(self._line, self._number, self._timeout, self._message.crashes)
+                    self._save_wait = SaveWait(self._link, self._number, self._timeout, self._message.crashes)
                 is_in_doubt = read_saved(self._message.headers).is_in_doubt
-                self._saves = SaveSender(self._line, self._sender.alarms, self._number, is_in_doubt=is_in_doubt)
+                self._saves = SaveSender(self._link, self._sender.alarms, self._number, is_in_doubt=is_in_doubt)
             return self._saves
 
-    def _tell(self, notes: Notes) -> None:
-        if not self._sender.hears(notes):
+    def _schedule(self, notes: Notes) -> None:
+        if not self._sender.has(notes):
             with self._masked():
-                self._sender.hear(notes)
+                self._sender.add(notes)
 
     @contextmanager
     def _masked(self) -> Iterator[None]:
@@ -205,7 +205,7 @@ class FunctionWatch(ExecutorWatch, kw_only=True):
     #: The thread on which the function runs, and its greenlet if the slots are greenlets.
     thread: int = msgspec.field(default_factory=get_ident)
     greenlet: Any = None
-    _next_look: Alarm | None = None
+    _next_poll: Alarm | None = None
     #: Has one item while the run is open to an interrupt. `pop` is atomic, so either the run closes or one
     #: interrupt is raised, never both.
     _open: list[None] = []
@@ -229,7 +229,7 @@ class FunctionWatch(ExecutorWatch, kw_only=True):
         interrupter, number = self.interrupter, self._number
         alarm = None if self._timeout is None else interrupter.alarms.set(self._timeout, self._expire)
         interrupter.watches[number] = self
-        if number in self._line.cancelled:  # checked after registering, so that a later cancel finds the watch
+        if number in self._link.cancelled:  # checked after registering, so that a later cancel finds the watch
             self._wanted = JobCancelled
         try:
             try:
@@ -248,19 +248,19 @@ class FunctionWatch(ExecutorWatch, kw_only=True):
             del interrupter.watches[number]
             if alarm is not None:
                 alarm.cancel()
-            if self._next_look is not None:
-                self._next_look.cancel()
+            if self._next_poll is not None:
+                self._next_poll.cancel()
             if self.sent is not None:
                 self.is_cancelled = self.sent is JobCancelled
                 if interrupter.wears_out:
-                    self._line.send(RecycleRequest())
+                    self._link.send(RecycleRequest())
 
     def end_with_interrupt(self, blocking: BlockingCalls) -> None:
         """End these calls too if the run is interrupted."""
         self._blocking = blocking
         if blocking.blocks_signals:
             with self._masked():
-                self._look_later()
+                self._poll_later()
 
     def frames(self, tops: Mapping[int, FrameType]) -> list[FrameType]:
         """Return the run's stack, given the innermost frame of each thread. A greenlet that waits has its own."""
@@ -347,19 +347,19 @@ class FunctionWatch(ExecutorWatch, kw_only=True):
             self.reopen()
             self.interrupter.interrupt(self)
 
-    def _look_later(self) -> None:
-        self._next_look = self.interrupter.alarms.set(_LOOK_EVERY, self._look)
+    def _poll_later(self) -> None:
+        self._next_poll = self.interrupter.alarms.set(_POLL_INTERVAL, self._poll)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         if self._number in self.interrupter.watches:
-            self._line.look()
-            self._look_later()
+            self._link.poll()
+            self._poll_later()
 
     def _expire(self) -> None:
         """Interrupt the run from the alarm thread, and report it as overdue if it keeps running."""
         self.interrupt(JobTimeout)
         # This alarm is never cancelled: the supervisor knows which runs have ended.
-        self.interrupter.alarms.set(INTERRUPT_TIMEOUT, lambda: self._line.send(Overdue(self._number)))
+        self.interrupter.alarms.set(INTERRUPT_TIMEOUT, lambda: self._link.send(Overdue(self._number)))
 
 
 class Interrupter(Protocol):

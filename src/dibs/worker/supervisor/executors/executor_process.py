@@ -124,11 +124,11 @@ class ExecutorProcess:
         self._is_killed = True
         if not self._group.kill():
             return
-        for pid, member in others.items():
+        for pid, process in others.items():
             log.warning(
                 _BACKGROUND_KILLED,
                 pid,
-                one_line(member.program),
+                one_line(process.program),
                 self.pid,
             )
 

@@ -20,7 +20,7 @@ from dibs.model.message import Delivery, now_ms
 from dibs.model.start_marks import with_start_mark
 from dibs.outcome import Outcome, Run
 from dibs.system import inspection
-from dibs.worker.frames import HandOver, Lost, Setup, Stop
+from dibs.worker.frames import InterruptAtCheckpoint, Lost, Setup, Stop
 from dibs.worker.supervisor.executors.deadlines import Cancels, TimeLimits
 from dibs.worker.supervisor.executors.executor_process import ExecutorProcess
 from dibs.worker.supervisor.executors.lifecycle import Lifecycle
@@ -33,10 +33,10 @@ _AHEAD_BYTES = 8 * 1024 * 1024
 #: From this many prefetched jobs on, an executor may send its reports in batches.
 _BACKLOG = 8
 #: Seconds of silence after which its mirror is read. The pause then doubles, up to the second value.
-_FIRST_LOOK, _LONGEST_LOOK = 0.012, 1.0
+_FIRST_READ, _LONGEST_READ = 0.012, 1.0
 
 
-class Child:
+class ExecutorHandle:
     """One executor. Other modules read its fields and those of its parts, but change them only through methods.
 
     Args:
@@ -105,7 +105,7 @@ class Child:
         self.window.begin(now, has_free_slot=held < self.slots)
         may_hold = held + len(deliveries) >= self.slots + _BACKLOG
         if may_hold:
-            self.mirror_due = min(self.mirror_due, now + _FIRST_LOOK)
+            self.mirror_due = min(self.mirror_due, now + _FIRST_READ)
         for part in parts_of(deliveries):
             if part:
                 own = list(islice(numbers, len(part)))
@@ -148,7 +148,7 @@ class Child:
             self.window.advance(now, ends)
         if self.mirror_due < math.inf:
             silence = now - self.window.progress
-            self.mirror_due = now + min(max(_FIRST_LOOK, silence), _LONGEST_LOOK) if self.running else math.inf
+            self.mirror_due = now + min(max(_FIRST_READ, silence), _LONGEST_READ) if self.running else math.inf
         return ends > 0
 
     def run_of(self, number: int) -> Run:
@@ -175,12 +175,12 @@ class Child:
         held = self.running[number]
         self.running[number] = replace(held, message=with_start_mark(held.message))
 
-    def request_handover(self) -> None:
+    def interrupt_at_checkpoints(self) -> None:
         """Ask its runs to end at their next checkpoint."""
         if any(CHECKPOINT in held.message.headers for held in self.running.values()):
-            self.link.post(HandOver())
+            self.link.post(InterruptAtCheckpoint())
 
-    def tell_lost(self, receipts: Collection[object]) -> None:
+    def notify_lost(self, receipts: Collection[object]) -> None:
         """Notify it of the jobs that the broker has taken back, given their receipts."""
         self.link.post(Lost([number for number, held in self.running.items() if held.receipt in receipts]))
 

@@ -15,7 +15,7 @@ from dibs.system.parent import receive_descriptors
 from dibs.system.sockets import connected_pair, open_sent
 from dibs.worker.frames import Frame, FrameReader, Reports, Starts, pack
 from dibs.worker.report_mirror import Mirror
-from dibs.worker.supervisor.logins import LoginLine
+from dibs.worker.supervisor.logins import LoginChannel
 
 #: The maximum bytes per read from the socket.
 _READ_BYTES = 64 * 1024
@@ -55,7 +55,7 @@ class Link:
         #: Whether the executor has closed its end of the socket.
         self.is_silent = False
         #: Set before the executor is ready, if its app supplies the broker's login.
-        self.login_line: LoginLine | None = None
+        self.login_channel: LoginChannel | None = None
         self._received: list[int] = []
         #: Set before the executor's first frame, if the system has shared memory.
         self.mirror: Mirror | None = None
@@ -160,7 +160,7 @@ class Link:
 
     def accept_login_socket(self, shared: bytes) -> None:
         """Open the socket that came with a `LoginSocket`."""
-        self.login_line = LoginLine(open_sent(shared, self._received))
+        self.login_channel = LoginChannel(open_sent(shared, self._received))
 
     def close(self) -> None:
         """Close the sockets, the pipe of permits and the mirror."""
@@ -168,5 +168,5 @@ class Link:
         if self.mirror is not None:
             self.mirror.close()
             self.mirror = None
-        if self.login_line is not None:
-            self.login_line.close()
+        if self.login_channel is not None:
+            self.login_channel.close()

@@ -16,23 +16,23 @@ import msgspec
 from dibs.system.forking import NO_FORK, PID, adopt_orphans
 from dibs.worker.frames import Frame, Setup
 from dibs.worker.supervisor.executors.executor_process import ExecutorExit
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.executors.link import Channels
 from dibs.worker.supervisor.executors.slow_starts import SlowStarts
 
 log = logging.getLogger("dibs.worker")
 
 
-class Template:
+class TemplateHandle:
     """Asks for one executor at a time. It registers its sockets in the selector, with itself as their data."""
 
     def __init__(
-        self, selector: selectors.BaseSelector, on_frame: Callable[[Child, Frame], None], starts: SlowStarts
+        self, selector: selectors.BaseSelector, on_frame: Callable[[ExecutorHandle, Frame], None], starts: SlowStarts
     ) -> None:
         self._selector = selector
         self._on_frame = on_frame
         self._starts = starts
-        self._child: Child | None = None
+        self._handle: ExecutorHandle | None = None
         #: The channels and the first frame of the executor that was requested.
         self._request: tuple[Channels, Setup] | None = None
         #: Whether a template has become an executor, so that the app is imported more than once.
@@ -41,7 +41,7 @@ class Template:
     @property
     def pids(self) -> list[int]:
         """The template's process id, if it runs."""
-        return [] if self._child is None else [self._child.process.pid]
+        return [] if self._handle is None else [self._handle.process.pid]
 
     @property
     def is_asked(self) -> bool:
@@ -57,22 +57,22 @@ class Template:
 
     def ask(self, setup: Setup) -> None:
         """Request an executor, and start the template if there is none."""
-        if self._child is None:
+        if self._handle is None:
             adopt_orphans()
-            self._child = Child(setup, is_template=True)
-            self._selector.register(self._child.link, selectors.EVENT_READ, self)
+            self._handle = ExecutorHandle(setup, is_template=True)
+            self._selector.register(self._handle.link, selectors.EVENT_READ, self)
         channels = Channels()
         try:
-            self._child.process.keep_open([channels.theirs.fileno(), channels.permits])
+            self._handle.process.keep_open([channels.theirs.fileno(), channels.permits])
         except OSError:
             channels.close()
             raise
         channels.theirs.close()
         self._request = channels, setup
-        self._starts.begin("template", self._child.process.pid)
+        self._starts.begin("template", self._handle.process.pid)
         self._selector.register(channels.socket, selectors.EVENT_READ, self)
 
-    def receive(self, max_jobs: int | None) -> Child | None:
+    def receive(self, max_jobs: int | None) -> ExecutorHandle | None:
         """Handle the template's frames, and return the requested executor if it has answered.
 
         Raises:
@@ -89,57 +89,57 @@ class Template:
         except ConnectionError:
             answer = b""
         self._request = None
-        if self._child is not None:
-            self._starts.end(self._child.process.pid)
+        if self._handle is not None:
+            self._starts.end(self._handle.process.pid)
         self._selector.unregister(channels.socket)
         if len(answer) == PID.size and answer != NO_FORK:
-            return Child(setup, max_jobs, forked=(channels, PID.unpack(answer)[0]))
+            return ExecutorHandle(setup, max_jobs, forked=(channels, PID.unpack(answer)[0]))
         channels.close()
-        child = self._child
-        if answer != NO_FORK or child is None or child.link not in self._selector.get_map():
+        handle = self._handle
+        if answer != NO_FORK or handle is None or handle.link not in self._selector.get_map():
             raise ChildProcessError("the template did not fork it")
-        self._child = None
+        self._handle = None
         self._has_become_executor = True
-        self._selector.unregister(child.link)
-        child.become_executor(setup, max_jobs)
-        return child
+        self._selector.unregister(handle.link)
+        handle.become_executor(setup, max_jobs)
+        return handle
 
     def _read(self) -> None:
-        child = self._child
-        if child is None or child.link not in self._selector.get_map():
+        handle = self._handle
+        if handle is None or handle.link not in self._selector.get_map():
             return
         try:
-            for frame in child.link.read(is_ready=child.lifecycle.is_ready):
-                self._on_frame(child, frame)
+            for frame in handle.link.read(is_ready=handle.lifecycle.is_ready):
+                self._on_frame(handle, frame)
         except msgspec.DecodeError as error:
-            log.error("template killed: invalid message pid=%d error=%s", child.process.pid, error)
+            log.error("template killed: invalid message pid=%d error=%s", handle.process.pid, error)
         else:
-            if not child.link.is_silent and not child.lifecycle.is_refused:
+            if not handle.link.is_silent and not handle.lifecycle.is_refused:
                 return
-        self._selector.unregister(child.link)
-        child.process.kill()  # a thread of the import could keep it from exiting
+        self._selector.unregister(handle.link)
+        handle.process.kill()  # a thread of the import could keep it from exiting
 
     def reap(self) -> ExecutorExit | None:
         """Return how the template died, unless it is alive or has reported that it cannot import the app."""
-        child = self._child
-        if child is None or (death := child.process.reap()) is None:
+        handle = self._handle
+        if handle is None or (death := handle.process.reap()) is None:
             return None
         self._read()
-        if child.link in self._selector.get_map():
-            self._selector.unregister(child.link)
-        child.close()
-        self._child = None
-        self._starts.end(child.process.pid)
-        if child.lifecycle.is_refused:
+        if handle.link in self._selector.get_map():
+            self._selector.unregister(handle.link)
+        handle.close()
+        self._handle = None
+        self._starts.end(handle.process.pid)
+        if handle.lifecycle.is_refused:
             return None
-        log.warning("template died; the next executor needs a new import pid=%d cause=%s", child.process.pid, death)
+        log.warning("template died; the next executor needs a new import pid=%d cause=%s", handle.process.pid, death)
         return death
 
     def close(self) -> None:
         """Kill the template. A requested executor exits when its socket closes."""
-        if self._child is not None:
-            self._child.process.kill()
-            self._child.process.reap(is_waiting=True)
-            self._child.close()
+        if self._handle is not None:
+            self._handle.process.kill()
+            self._handle.process.reap(is_waiting=True)
+            self._handle.close()
         if self._request is not None:
             self._request[0].close()

@@ -22,7 +22,7 @@ _SHORTEST_INTERVAL, _LONGEST_INTERVAL = 1.0, 1800.0
 #: The most seconds for which a queue is left alone if reading it is costly.
 _LONGEST_REST = 86_400.0
 #: Seconds between two warnings.
-_COMPLAINT_INTERVAL = 3600.0
+_WARNING_INTERVAL = 3600.0
 #: Seconds that a stopping worker waits for the current batch and its record in the audit.
 _STOP_TIMEOUT = 2.0
 
@@ -36,7 +36,7 @@ class DeadPruner:
         self._keep_dead = keep_dead
         self._is_burst = is_burst
         self._stopping = threading.Event()
-        self._complaint_due = 0.0
+        self._warning_due = 0.0
         self._thread = threading.Thread(target=self._run, name="dibs-dead-pruner", daemon=True)
         self._thread.start()
 
@@ -73,10 +73,10 @@ class DeadPruner:
                         age = keep_dead + (0 if rounding is None else time.time() % rounding)
                         drop_older(broker, queue, age, keep_dead=keep_dead, is_stopping=self._stopping.is_set)
                 except DibsError as error:
-                    self._complain(queue, error)
+                    self._warn(queue, error)
 
-    def _complain(self, queue: str, error: DibsError) -> None:
+    def _warn(self, queue: str, error: DibsError) -> None:
         now = time.monotonic()
-        if now >= self._complaint_due and not self._stopping.is_set():
-            self._complaint_due = now + _COMPLAINT_INTERVAL
+        if now >= self._warning_due and not self._stopping.is_set():
+            self._warning_due = now + _WARNING_INTERVAL
             log.warning("keep_dead could not drop dead letters; trying again later queue=%s error=%s", queue, error)

@@ -18,8 +18,8 @@ from dibs.outcome import Outcome, RetryIn
 from dibs.schedules.registrations import Registration
 from dibs.text.logformat import one_line
 from dibs.worker.frames import Overruled, Ready, Revise, Revised, TasksLoaded
-from dibs.worker.supervisor.executors.handle import Child
-from dibs.worker.supervisor.features.rerouting import Passing
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
+from dibs.worker.supervisor.features.rerouting import Rerouter
 
 log = logging.getLogger("dibs.worker")
 
@@ -34,7 +34,7 @@ _LOG_INTERVAL = 10.0
 @dataclass(slots=True)
 class _Request:
     frame: Revise
-    child: Child | None = None
+    executor: ExecutorHandle | None = None
     sent: float = 0.0
     deaths: int = 0
     answer: Sequence[Message] | None = None
@@ -43,11 +43,11 @@ class _Request:
 class Reconciling:
     """One worker's exchange with its reconciler. One request is under way at a time."""
 
-    def __init__(self, reconciler: Reconciler, member: Registration, ready: Ready) -> None:
+    def __init__(self, reconciler: Reconciler, registration: Registration, ready: Ready) -> None:
         self._reconciler = reconciler
-        self._member = member
+        self._registration = registration
         self._standing = Standing()
-        self._guard = MergeGuard(member.started)
+        self._guard = MergeGuard(registration.started)
         #: The missing tasks that `find_task` has not been asked for yet.
         self._to_find: set[str] = set()
         self._request: _Request | None = None
@@ -63,20 +63,20 @@ class Reconciling:
         """Whether the waiting jobs follow this worker's code, as far as that is its task."""
         return self._request is None and not self._to_find and self._reconciler.is_caught_up
 
-    def judge_unknown_task(self, message: Message, outcome: Outcome, passing: Passing) -> Outcome:
+    def judge_unknown_task(self, message: Message, outcome: Outcome, rerouter: Rerouter) -> Outcome:
         """Return the outcome to store. A job whose task this worker lacks may be passed on, or be out of time."""
         if unknown_since(message, outcome) is None:
             return outcome
         is_served_elsewhere = message.queue in self._standing.elsewhere.get(message.task or "", ())
         if is_served_elsewhere and isinstance(outcome, RetryIn):
-            return replace(outcome, delay=passing.choose_delay(message.id, outcome.delay, time.monotonic()))
+            return replace(outcome, delay=rerouter.choose_delay(message.id, outcome.delay, time.monotonic()))
         return self._unknown_tasks.judge(message, outcome, now_ms())
 
-    def waits_for(self, child: Child) -> bool:
+    def waits_for(self, executor: ExecutorHandle) -> bool:
         """Return whether this executor owes an answer."""
-        return self._request is not None and self._request.child is child
+        return self._request is not None and self._request.executor is executor
 
-    def poll(self, children: Sequence[Child]) -> None:
+    def poll(self, executors: Sequence[ExecutorHandle]) -> None:
         """Store an answer, and send the next batch. Can raise `BrokerError`."""
         if self._request is not None and self._request.answer is not None:
             self._store(self._request.frame, self._request.answer)
@@ -87,11 +87,11 @@ class Reconciling:
             elif batch := self._reconciler.take():
                 self._ask([each for each in batch if each.queue in self._reconciler.standing.queues], [])
         if self._request is not None:
-            self._pursue(self._request, children)
+            self._pursue(self._request, executors)
         if self._counts and (self.is_caught_up or time.monotonic() >= self._log_due):
             self._report()
 
-    def follow_standing(self, children: Sequence[Child]) -> None:
+    def follow_standing(self, executors: Sequence[ExecutorHandle]) -> None:
         """Tell the executors whose declarations count. Call this before they get the jobs that were received."""
         before, self._standing = self._standing, self._reconciler.standing
         if self._standing is before:
@@ -102,24 +102,24 @@ class Reconciling:
         if self._to_find:
             self.due = 0.0
         if self._standing.overruled != before.overruled:
-            for child in children:
-                if child.lifecycle.is_ready:
-                    child.link.post(Overruled(self._standing.overruled))
+            for executor in executors:
+                if executor.lifecycle.is_ready:
+                    executor.link.post(Overruled(self._standing.overruled))
 
-    def greet(self, child: Child) -> None:
+    def on_ready(self, executor: ExecutorHandle) -> None:
         """Tell a new executor what the others know."""
         if self._standing.overruled:
-            child.link.post(Overruled(self._standing.overruled))
+            executor.link.post(Overruled(self._standing.overruled))
 
-    def hear(self, frame: Revised | TasksLoaded) -> None:
+    def on_frame(self, frame: Revised | TasksLoaded) -> None:
         """Declare the tasks that an executor has loaded, or keep its answer for the next `poll`."""
         if isinstance(frame, TasksLoaded):
-            member = with_tasks(self._member, frame.tasks)
-            if member != self._member:
-                self._member = member
-                self._reconciler.update(member)
+            registration = with_tasks(self._registration, frame.tasks)
+            if registration != self._registration:
+                self._registration = registration
+                self._reconciler.update(registration)
         elif self._request is not None and self._request.frame.number == frame.number:
-            self._request.answer, self._request.child = frame.messages, None
+            self._request.answer, self._request.executor = frame.messages, None
 
     def close(self) -> None:
         """Leave the rest to other workers."""
@@ -130,26 +130,26 @@ class Reconciling:
         self._number += 1
         self._request = _Request(Revise(self._number, messages, missing))
 
-    def _pursue(self, request: _Request, children: Sequence[Child]) -> None:
+    def _pursue(self, request: _Request, executors: Sequence[ExecutorHandle]) -> None:
         now = time.monotonic()
-        if request.child is not None and request.child not in children:
-            request.child = None
+        if request.executor is not None and request.executor not in executors:
+            request.executor = None
             request.deaths += 1
         if request.deaths >= _MOST_DEATHS:
             text = "executors died while they updated waiting jobs; these are updated at their turn jobs=%d"
             log.warning(text, len(request.frame.messages))
             request.answer, self.due = (), 0.0
             return
-        others = [child for child in children if child is not request.child and _can_revise(child)]
-        if others and (request.child is None or now - request.sent >= _TIMEOUT):
-            request.child, request.sent = min(others, key=lambda child: len(child.running)), now
-            request.child.link.post(request.frame)
+        others = [executor for executor in executors if executor is not request.executor and _can_revise(executor)]
+        if others and (request.executor is None or now - request.sent >= _TIMEOUT):
+            request.executor, request.sent = min(others, key=lambda executor: len(executor.running)), now
+            request.executor.link.post(request.frame)
             self.due = now + _WAKE_DELAY
-        elif request.child is None:
+        elif request.executor is None:
             self.due = math.inf  # until an executor is ready
         elif now >= self.due:
-            if request.child.running:  # it may read nothing until a job ends
-                request.child.process.wake()
+            if request.executor.running:  # it may read nothing until a job ends
+                request.executor.process.wake()
             self.due = now + min(max(now - request.sent, _WAKE_DELAY), _TIMEOUT)
 
     def _store(self, asked: Revise, revised: Sequence[Message]) -> None:
@@ -168,7 +168,7 @@ class Reconciling:
         self._counts.clear()
 
 
-def _can_revise(child: Child) -> bool:
+def _can_revise(executor: ExecutorHandle) -> bool:
     """A death in quarantine would be blamed on the suspect."""
-    lifecycle = child.lifecycle
+    lifecycle = executor.lifecycle
     return lifecycle.is_ready and not (lifecycle.is_retired or lifecycle.is_quarantine)

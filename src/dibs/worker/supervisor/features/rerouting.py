@@ -18,7 +18,7 @@ _DELAY = 1.0
 _SPACING = 0.1
 
 
-class Passing:
+class Rerouter:
     """One worker's pauses and delays. Its times are monotonic."""
 
     def __init__(self) -> None:

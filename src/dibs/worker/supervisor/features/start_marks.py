@@ -17,7 +17,7 @@ from dibs.model.start_marks import MarkAnswer, bury_lost_run, with_start_mark, w
 from dibs.outcome import Dead, Outcome, Released, RetryIn, clip_error
 from dibs.worker.frames import StartAnswer
 from dibs.worker.supervisor.broker_client import BrokerClient
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 
 #: Seconds for which a job is delayed if the broker refuses its mark.
 _DELAY = 5.0
@@ -25,14 +25,14 @@ _DELAY = 5.0
 
 @dataclass(slots=True)
 class _Request:
-    child: Child
+    executor: ExecutorHandle
     delivery: Delivery
     #: None until the broker is asked.
     answer: Future[MarkAnswer] | None = None
     is_passed_on: bool = False
 
 
-class StartMarker:
+class StartMarks:
     """The runs that have asked for a mark, and have not started yet."""
 
     def __init__(self, client: BrokerClient) -> None:
@@ -42,26 +42,26 @@ class StartMarker:
         #: The jobs of dead executors whose marks are on their way.
         self.orphans: list[tuple[Delivery, Future[MarkAnswer]]] = []
 
-    def hear(self, child: Child, number: int) -> None:
+    def on_frame(self, executor: ExecutorHandle, number: int) -> None:
         """Accept a request. The broker is asked later, because this may be the last frame of a dead executor."""
-        self.requests[number] = _Request(child, child.running[number])
+        self.requests[number] = _Request(executor, executor.running[number])
 
-    def confirm(self, child: Child, number: int) -> None:
+    def confirm(self, executor: ExecutorHandle, number: int) -> None:
         """Record that a run has started."""
         del self.requests[number]
-        child.keep_start_mark(number)
+        executor.keep_start_mark(number)
 
-    def adopt(self, child: Child) -> None:
+    def adopt(self, executor: ExecutorHandle) -> None:
         """Take from a dead executor the jobs that may have a mark, and have neither started nor been cancelled."""
-        for number in self.requests.keys() & child.running.keys():
+        for number in self.requests.keys() & executor.running.keys():
             answer = self.requests.pop(number).answer
-            if answer is not None and number not in child.cancels.deadlines:
-                self.orphans.append((child.finish(number)[0], answer))
+            if answer is not None and number not in executor.cancels.deadlines:
+                self.orphans.append((executor.finish(number)[0], answer))
 
     def serve(self) -> None:
         """Pass on the new requests and answers. Call it after `receive`, which consumes the wake-up of an answer."""
         for number, request in list(self.requests.items()):
-            if number not in request.child.running:
+            if number not in request.executor.running:
                 del self.requests[number]
             elif not request.is_passed_on:
                 self._pursue(number, request)
@@ -75,8 +75,8 @@ class StartMarker:
         if request.answer.done():
             instead = _instead_of_run(request.delivery, request.answer)
             if isinstance(instead, Dead):
-                request.child.keep_start_mark(number)
-            request.child.link.post(StartAnswer(number, instead))
+                request.executor.keep_start_mark(number)
+            request.executor.link.post(StartAnswer(number, instead))
             request.is_passed_on = True
 
     def _end_orphan(self, delivery: Delivery, answer: Future[MarkAnswer]) -> None:

@@ -53,7 +53,7 @@ class Health:
         #: Whether an executor has imported the app and accepts jobs.
         self.has_executor = False
 
-    def know(self, address: Address, ready: Ready) -> None:
+    def on_connect(self, address: Address, ready: Ready) -> None:
         """Set up the queue counts and the outcome counters for the app that has just connected."""
         self._depths = QueueCounts(address, ready, self._client.queues)
         self._client.tally = OutcomeCounters(ready.tasks)
@@ -68,25 +68,25 @@ class Health:
         return STUCK_AFTER / 3
 
     @property
-    def is_well(self) -> bool:
+    def is_responsive(self) -> bool:
         """Whether the supervisor's loop is responsive."""
         return time.monotonic() - self._turned < STUCK_AFTER
 
     @property
     def is_ready(self) -> bool:
         """Whether the worker takes jobs: it has an executor and a connection, and is not shutting down."""
-        if not self.is_well or self._depths is None or not self._client.is_consuming or self._shutdown.is_begun:
+        if not self.is_responsive or self._depths is None or not self._client.is_consuming or self._shutdown.is_begun:
             return False
         return self.has_executor and self._client.faults.lasting() is None
 
-    def find_illness(self) -> str | None:
+    def why_unhealthy(self) -> str | None:
         """Return why the worker should be restarted, for a client without authentication; None if it should not."""
-        if not self.is_well:
+        if not self.is_responsive:
             return "the supervisor is not responding"
         fault = self._client.faults.lasting()
         return _FAILING if fault is not None and fault.calls_for_restart else None
 
-    def find_obstacle(self) -> str | None:
+    def why_not_ready(self) -> str | None:
         """Return why the worker is not ready, for a client without authentication; None if it is ready."""
         if self._client.faults.lasting() is not None or self._client.pause.is_on:
             return _FAILING

@@ -16,7 +16,7 @@ from dibs.execution.outcome_log import describe_failure
 from dibs.model.message import Message, now_ms
 from dibs.outcome import Outcome
 from dibs.worker.frames import LogOutcome
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 
 log = logging.getLogger("dibs.worker")
 
@@ -48,7 +48,7 @@ class OutcomeSender:
         self._numbers = itertools.count()
         self._waiting: list[_Record] = []
         self._waiting_since = 0
-        self._sent: dict[Child, dict[int, _Record]] = {}
+        self._sent: dict[ExecutorHandle, dict[int, _Record]] = {}
         #: The number of unconfirmed records.
         self.count = 0
         self._is_full = False
@@ -68,13 +68,13 @@ class OutcomeSender:
             self._is_full = True
             log.warning(_DROPPED, f"{_MOST} are waiting")
 
-    def send(self, children: Sequence[Child], slots: int) -> None:
+    def send(self, executors: Sequence[ExecutorHandle], slots: int) -> None:
         """Post the waiting records to an executor that will read them soon, if there is one."""
         if not self.count:
             return
-        for dead in [child for child in self._sent if child not in children]:
+        for dead in [executor for executor in self._sent if executor not in executors]:
             self._take_back(dead)
-        if self._waiting and (readers := self._readers(children, slots)):
+        if self._waiting and (readers := self._readers(executors, slots)):
             for record in self._waiting:
                 record.sends += 1
                 readers[0].link.post(record.frame)
@@ -82,20 +82,20 @@ class OutcomeSender:
             self._waiting = []
             self._deadline = time.monotonic() + _TIMEOUT
 
-    def _readers(self, children: Sequence[Child], slots: int) -> list[Child]:
+    def _readers(self, executors: Sequence[ExecutorHandle], slots: int) -> list[ExecutorHandle]:
         """Return the executors with a free slot, or as a last resort those that short jobs keep full.
 
         A full executor reads nothing until a job ends, and that job may take hours or crash.
         """
-        ready = [child for child in children if child.lifecycle.is_ready]
-        able = [child for child in ready if not (child.lifecycle.is_stopped or child.time_limits.overdue)]
-        free = [child for child in able if len(child.running) < slots]
+        ready = [executor for executor in executors if executor.lifecycle.is_ready]
+        able = [executor for executor in ready if not (executor.lifecycle.is_stopped or executor.time_limits.overdue)]
+        free = [executor for executor in able if len(executor.running) < slots]
         now = now_ms()
-        if free or now - self._waiting_since < _PATIENCE_MS or len(ready) < len(children):
+        if free or now - self._waiting_since < _PATIENCE_MS or len(ready) < len(executors):
             return free
-        return [child for child in able if max(child.since.values(), default=0) > now - _RECENT_MS]
+        return [executor for executor in able if max(executor.since.values(), default=0) > now - _RECENT_MS]
 
-    def _take_back(self, dead: Child) -> None:
+    def _take_back(self, dead: ExecutorHandle) -> None:
         records = self._sent.pop(dead).values()
         again = [record for record in records if record.sends < _MOST_SENDS]
         if again:
@@ -105,25 +105,25 @@ class OutcomeSender:
             self.count -= len(records) - len(again)
             log.warning(_DROPPED, f"{_MOST_SENDS} executors ended before they had logged them")
 
-    def confirm(self, child: Child, number: int) -> None:
+    def confirm(self, executor: ExecutorHandle, number: int) -> None:
         """Forget a record that an executor has logged."""
-        del self._sent[child][number]
+        del self._sent[executor][number]
         self.count -= 1
         self._is_full = self._is_full and self.count > 0
         self._deadline = time.monotonic() + _TIMEOUT
 
-    def asks_for_executor(self, children: Sequence[Child]) -> bool:
+    def asks_for_executor(self, executors: Sequence[ExecutorHandle]) -> bool:
         """Return whether a stopping worker has records and no executor left for them."""
-        if not self._waiting or any(map(_may_log, children)):
+        if not self._waiting or any(map(_may_log, executors)):
             return False
         if not self._has_asked_for_executor:
             self._has_asked_for_executor = True
             self._deadline = time.monotonic() + _TIMEOUT  # the supervisor may be unable to start one at once
         return time.monotonic() < self._deadline
 
-    def is_busy(self, children: Sequence[Child]) -> bool:
+    def is_busy(self, executors: Sequence[ExecutorHandle]) -> bool:
         """Return whether a stopping worker must wait for records."""
-        if self._waiting and any(map(_may_log, children)):
+        if self._waiting and any(map(_may_log, executors)):
             return True
         return self.count > 0 and time.monotonic() < self._deadline
 
@@ -132,5 +132,5 @@ class OutcomeSender:
         return self._deadline - now if self.count and now < self._deadline else None
 
 
-def _may_log(child: Child) -> bool:
-    return not (child.lifecycle.is_stopped or child.lifecycle.is_refused)
+def _may_log(executor: ExecutorHandle) -> bool:
+    return not (executor.lifecycle.is_stopped or executor.lifecycle.is_refused)

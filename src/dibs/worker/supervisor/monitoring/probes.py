@@ -28,7 +28,7 @@ log = logging.getLogger("dibs.worker")
 #: The maximum duration of a connection, in seconds.
 _LONGEST = 10.0
 #: Seconds between two checks for connections that exceed it.
-_LOOK = 2.0
+_CHECK_INTERVAL = 2.0
 #: The maximum number of concurrent connections.
 _MOST = 32
 _LOOPBACK = "127.0.0.1"
@@ -56,7 +56,7 @@ def serving(address: str, health: Health) -> Iterator[None]:
         yield
     finally:
         server.end()
-        thread.join(_LOOK)  # a restarted worker listens on the same address
+        thread.join(_CHECK_INTERVAL)  # a restarted worker listens on the same address
         health.close()
 
 
@@ -97,7 +97,7 @@ class _Server(socketserver.ThreadingTCPServer):
 
     @property
     def _timeout(self) -> float | None:
-        return _LOOK if self._open else None
+        return _CHECK_INTERVAL if self._open else None
 
     def process_request(self, request: socket.socket | tuple[bytes, socket.socket], client_address: object) -> None:
         """Handle a request on a new thread, unless there are too many connections."""
@@ -141,11 +141,11 @@ class _Handler(BaseHTTPRequestHandler):
             case "/metrics":
                 self._answer(200, health.page(), CONTENT_TYPE)
             case "/healthz":
-                illness = health.find_illness()
-                self._answer(503 if illness else 200, f"{illness or 'ok'}\n")
+                problem = health.why_unhealthy()
+                self._answer(503 if problem else 200, f"{problem or 'ok'}\n")
             case "/readyz":
-                obstacle = health.find_obstacle()
-                self._answer(503 if obstacle else 200, f"{obstacle or 'ready'}\n")
+                problem = health.why_not_ready()
+                self._answer(503 if problem else 200, f"{problem or 'ready'}\n")
             case _:
                 self._answer(404, "Not found. The paths are /metrics, /healthz and /readyz.\n")
 

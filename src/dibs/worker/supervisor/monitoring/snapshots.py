@@ -16,7 +16,7 @@ from dibs.system.processes import resident_bytes
 from dibs.version import VERSION
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.broker_client import BrokerClient
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.features.progress import NoteCollector
 from dibs.worker.supervisor.slots import Slots
 
@@ -68,7 +68,7 @@ class SnapshotPublisher:
             self.due = max(self._shown + _INTERVAL, now + _SETTLED)
         return max(0.0, self.due - now)
 
-    def look(self, now: float, *, is_ending: bool) -> None:
+    def publish_if_due(self, now: float, *, is_ending: bool) -> None:
         """Publish a snapshot if one is due."""
         if self.last is not None and self.last.errors != self._client.errors:
             self.is_stale = True
@@ -90,7 +90,7 @@ class SnapshotPublisher:
             queues=list(self._client.queues),
             tasks=list(self._client.tasks),
             slots=self._slots.total,
-            executors=[self._executor(child) for child in self._slots.children],
+            executors=[self._executor(executor) for executor in self._slots.executors],
             ended={kind: count for kind, outcome in _KINDS.items() if (count := self._client.ended[outcome])},
             memory_bytes=resident_bytes(os.getpid()),
             is_ending=is_ending,
@@ -99,34 +99,34 @@ class SnapshotPublisher:
             _private=self._find_private_notes() or msgspec.UNSET,
         )
 
-    def _executor(self, child: Child) -> ExecutorInfo:
-        shown = islice(child.running.items(), MOST_RUNNING)
+    def _executor(self, executor: ExecutorHandle) -> ExecutorInfo:
+        shown = islice(executor.running.items(), MOST_RUNNING)
         return ExecutorInfo(
-            pid=child.process.pid,
-            started=child.process.started,
-            memory_bytes=child.process.memory_bytes,
-            finished=child.finished,
-            state=_state(child),
+            pid=executor.process.pid,
+            started=executor.process.started,
+            memory_bytes=executor.process.memory_bytes,
+            finished=executor.finished,
+            state=_state(executor),
             running=[
                 Running(
                     id=delivery.message.id,
                     task=delivery.message.task,
                     queue=delivery.message.queue,
                     attempt=delivery.message.attempt,
-                    since=child.since[number],
+                    since=executor.since[number],
                     progress=self._collector.progress.get(number),
                 )
                 for number, delivery in shown
             ],
-            held=len(child.running),
+            held=len(executor.running),
         )
 
     def _find_private_notes(self) -> list[str]:
         progress, private = self._collector.progress, self._client.private_tasks
         return [
             delivery.message.id
-            for child in self._slots.children
-            for number, delivery in islice(child.running.items(), MOST_RUNNING)
+            for executor in self._slots.executors
+            for number, delivery in islice(executor.running.items(), MOST_RUNNING)
             if number in progress and progress[number].note and private.mark(delivery.message).is_private
         ]
 
@@ -136,9 +136,9 @@ def _read_release() -> str | None:
     return release.encode(errors="replace").decode() or None  # the environment may have bytes that are not text
 
 
-def _state(child: Child) -> str:
-    if child.lifecycle.is_retired:
+def _state(executor: ExecutorHandle) -> str:
+    if executor.lifecycle.is_retired:
         return "retired"
-    if not child.lifecycle.is_ready:
+    if not executor.lifecycle.is_ready:
         return "starting"
-    return "quarantine" if child.lifecycle.is_quarantine else "ready"
+    return "quarantine" if executor.lifecycle.is_quarantine else "ready"

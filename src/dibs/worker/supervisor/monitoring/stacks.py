@@ -21,7 +21,7 @@ from dibs.model.message import now_ms
 from dibs.worker.frames import TimerStarted
 from dibs.worker.options import INTERRUPT_TIMEOUT
 from dibs.worker.supervisor.broker_client import BrokerClient
-from dibs.worker.supervisor.executors.handle import Child
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.monitoring.snapshots import SnapshotPublisher
 from dibs.worker.supervisor.slots import Slots
 
@@ -55,7 +55,7 @@ class _Question(msgspec.Struct):
     """The runs of one executor whose stacks are awaited."""
 
     asked: float
-    #: When to look at it again.
+    #: When to check it again.
     due: float
     #: For each run, whether an operator waits for it.
     runs: dict[int, bool] = {}
@@ -70,19 +70,19 @@ class StackTaker:
         self._slots = slots
         self._client = client
         self._snapshots = snapshots
-        self._questions: dict[Child, _Question] = {}
+        self._questions: dict[ExecutorHandle, _Question] = {}
         #: When the next run may be ignoring its time limit, and when the answers leave the status.
         self._next_overrun = self._shown_until = math.inf
-        #: The monotonic time at which `look` has work to do.
+        #: The monotonic time at which `poll` has work to do.
         self.due = math.inf
 
-    def expect(self, child: Child, began: TimerStarted) -> None:
+    def expect(self, executor: ExecutorHandle, began: TimerStarted) -> None:
         """Plan to take the stack of a run whose time limit the watchdog has just recorded."""
-        if began.number in child.time_limits.deadlines:
-            self._next_overrun = min(self._next_overrun, _overrun_at(child, began.number))
+        if began.number in executor.time_limits.deadlines:
+            self._next_overrun = min(self._next_overrun, _overrun_at(executor, began.number))
             self.due = min(self.due, self._next_overrun)
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Handle the operators' requests, and the steps that are due."""
         if not (requested := self._client.take_stack_requests()) and now < self.due:
             return
@@ -90,79 +90,88 @@ class StackTaker:
             self._request(job_id, now)
         if now >= self._next_overrun:
             self._ask_about_overruns(now)
-        for child, question in list(self._questions.items()):
+        for executor, question in list(self._questions.items()):
             if now >= question.due:
-                self._follow_up(child, question, now)
+                self._follow_up(executor, question, now)
         if now >= self._shown_until:
             self._snapshots.stacks, self._snapshots.is_stale, self._shown_until = {}, True, math.inf
         self.due = min(self._next_overrun, self._shown_until, *(each.due for each in self._questions.values()))
 
-    def hear(self, child: Child, stacks: dict[int, list[StackFrame]], now: float) -> None:
+    def on_frame(self, executor: ExecutorHandle, stacks: dict[int, list[StackFrame]], now: float) -> None:
         """Accept an executor's report. Even a late one serves the runs that ignore their time limit."""
-        runs = dict.fromkeys(child.time_limits.stacks, False)
-        if (question := self._questions.pop(child, None)) is not None:
+        runs = dict.fromkeys(executor.time_limits.stacks, False)
+        if (question := self._questions.pop(executor, None)) is not None:
             runs |= question.runs
         for number, is_requested in runs.items():
             frames = task_frames(stacks.get(number, []))
-            self._answer(child, number, frames, "" if frames else _OUTSIDE, now, is_requested=is_requested)
+            self._answer(executor, number, frames, "" if frames else _OUTSIDE, now, is_requested=is_requested)
 
     def _request(self, job_id: str, now: float) -> None:
-        for child in self._slots.children:
-            for number, delivery in child.running.items():
+        for executor in self._slots.executors:
+            for number, delivery in executor.running.items():
                 if delivery.message.id != job_id:
                     continue
                 if self._client.private_tasks.mark(delivery.message).is_private:
-                    self._answer(child, number, [], _PRIVATE, now, is_requested=True)
+                    self._answer(executor, number, [], _PRIVATE, now, is_requested=True)
                 else:
-                    self._ask(child, now).runs[number] = True
+                    self._ask(executor, now).runs[number] = True
 
     def _ask_about_overruns(self, now: float) -> None:
         self._next_overrun = math.inf
-        for child in self._slots.children:
-            for number in child.time_limits.deadlines.keys() & child.running.keys() - child.time_limits.stacks.keys():
-                if (at := _overrun_at(child, number)) > now:
+        for executor in self._slots.executors:
+            for number in (
+                executor.time_limits.deadlines.keys() & executor.running.keys() - executor.time_limits.stacks.keys()
+            ):
+                if (at := _overrun_at(executor, number)) > now:
                     self._next_overrun = min(self._next_overrun, at)
-                elif not self._client.private_tasks.mark(child.running[number].message).is_private:
-                    child.time_limits.keep_stack(number, [])
-                    self._ask(child, now).runs.setdefault(number, False)
+                elif not self._client.private_tasks.mark(executor.running[number].message).is_private:
+                    executor.time_limits.keep_stack(number, [])
+                    self._ask(executor, now).runs.setdefault(number, False)
 
-    def _ask(self, child: Child, now: float) -> _Question:
-        if child not in self._questions:
-            self._questions[child] = _Question(now, now + _DUMP_AFTER)
-            child.process.ask_for_stacks()
-        return self._questions[child]
+    def _ask(self, executor: ExecutorHandle, now: float) -> _Question:
+        if executor not in self._questions:
+            self._questions[executor] = _Question(now, now + _DUMP_AFTER)
+            executor.process.ask_for_stacks()
+        return self._questions[executor]
 
-    def _follow_up(self, child: Child, question: _Question, now: float) -> None:
+    def _follow_up(self, executor: ExecutorHandle, question: _Question, now: float) -> None:
         question.due = now + _READ_EVERY
-        if child not in self._slots.children:
+        if executor not in self._slots.executors:
             question.runs.clear()
         elif now >= question.asked + _TIMEOUT:
             for number, is_requested in question.runs.items():
-                self._answer(child, number, [], _STUCK, now, is_requested=is_requested)
+                self._answer(executor, number, [], _STUCK, now, is_requested=is_requested)
             question.runs.clear()
         elif question.dump is None:
             question.dump = b""
-            child.process.ask_for_dump()
-        elif more := child.process.read_dump():
+            executor.process.ask_for_dump()
+        elif more := executor.process.read_dump():
             question.dump += more
         elif question.dump:
-            unstarted = child.unstarted
-            tasks = {run: each.message.task or "" for run, each in child.running.items() if run not in unstarted}
+            unstarted = executor.unstarted
+            tasks = {run: each.message.task or "" for run, each in executor.running.items() if run not in unstarted}
             for number, frames in find_in_dump(question.dump.decode("ascii", "replace"), tasks).items():
                 if number in question.runs:
-                    self._answer(child, number, frames, _IN_C, now, is_requested=question.runs.pop(number))
+                    self._answer(executor, number, frames, _IN_C, now, is_requested=question.runs.pop(number))
             question.dump = b""
         if not question.runs:
-            del self._questions[child]
+            del self._questions[executor]
 
     def _answer(
-        self, child: Child, number: int, frames: list[StackFrame], note: str, now: float, *, is_requested: bool
+        self,
+        executor: ExecutorHandle,
+        number: int,
+        frames: list[StackFrame],
+        note: str,
+        now: float,
+        *,
+        is_requested: bool,
     ) -> None:
-        if (delivery := child.running.get(number)) is None or (worker := self._snapshots.last) is None:
+        if (delivery := executor.running.get(number)) is None or (worker := self._snapshots.last) is None:
             return  # the operator sees in the ledger that the job has ended
         frames = with_code(frames)
-        if frames and number in child.time_limits.stacks:
-            child.time_limits.keep_stack(number, frames)
+        if frames and number in executor.time_limits.stacks:
+            executor.time_limits.keep_stack(number, frames)
         if not is_requested:
             return
         message = delivery.message
@@ -170,7 +179,7 @@ class StackTaker:
             id=message.id,
             task=message.task,
             worker=worker.worker,
-            started=child.since[number],
+            started=executor.since[number],
             at=now_ms(),
             frames=frames,
             note=note,
@@ -182,9 +191,9 @@ class StackTaker:
         self.due = min(self.due, self._shown_until)
 
 
-def _overrun_at(child: Child, number: int) -> float:
+def _overrun_at(executor: ExecutorHandle, number: int) -> float:
     """Return when a run has ignored its interrupt for a while, and there is still time for a dump before the kill."""
-    deadline, _ = child.time_limits.deadlines[number]
+    deadline, _ = executor.time_limits.deadlines[number]
     return deadline - INTERRUPT_TIMEOUT
 
 
