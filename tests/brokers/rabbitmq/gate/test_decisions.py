@@ -9,7 +9,7 @@ from dibs.brokers.rabbitmq.gate.decisions.barriers import Markers, Orphans
 from dibs.brokers.rabbitmq.gate.decisions.cancelling import GateCanceller
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.debouncing import Debouncer
-from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
+from dibs.brokers.rabbitmq.gate.decisions.lifecycle import Lineup
 from dibs.brokers.rabbitmq.gate.decisions.merging import Merger
 from dibs.brokers.rabbitmq.gate.decisions.renewals import RENEW_AFTER, Renewals
 from dibs.brokers.rabbitmq.gate.decisions.reports import ReportHandler

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from dibs.brokers.rabbitmq.gate.decisions.barriers import Change, Markers
-from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
+from dibs.brokers.rabbitmq.gate.decisions.lifecycle import Lineup
 from dibs.brokers.rabbitmq.gate.flows.state import FlowState
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer
 from dibs.model.covering import FREED, find_kept_above, without_key

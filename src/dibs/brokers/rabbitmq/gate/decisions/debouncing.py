@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from functools import partial
 
 from dibs.brokers.rabbitmq.gate.decisions.barriers import Change, Markers
-from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
+from dibs.brokers.rabbitmq.gate.decisions.lifecycle import Lineup
 from dibs.brokers.rabbitmq.gate.decisions.takeover import Takeover
 from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer

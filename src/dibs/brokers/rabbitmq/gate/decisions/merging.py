@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from dibs.brokers.rabbitmq.gate.decisions.cancelling import GateCanceller
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.debouncing import Debouncer
-from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup, remember
+from dibs.brokers.rabbitmq.gate.decisions.lifecycle import Lineup, remember
 from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob
 from dibs.brokers.rabbitmq.gate.leader.dispatch import STEP_BYTES
 from dibs.brokers.rabbitmq.gate.protocol import CancelNotice

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from dibs.brokers.flows.table import HoldingFlowTable
 from dibs.brokers.rabbitmq.gate.decisions.barriers import Markers
 from dibs.brokers.rabbitmq.gate.decisions.declarations import Declarations, Pair
-from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
+from dibs.brokers.rabbitmq.gate.decisions.lifecycle import Lineup
 from dibs.brokers.rabbitmq.gate.decisions.plain_backlog import PlainBacklog
 from dibs.brokers.rabbitmq.gate.decisions.rewriting import Rewriter
 from dibs.brokers.rabbitmq.gate.flows.names import id_of

@@ -6,7 +6,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
+from dibs.brokers.rabbitmq.gate.decisions.lifecycle import Lineup
 from dibs.brokers.rabbitmq.gate.decisions.takeover import Takeover
 from dibs.brokers.rabbitmq.gate.flows.releases import is_member_token
 from dibs.brokers.rabbitmq.gate.flows.state import FlowState

@@ -9,7 +9,7 @@ from collections import deque
 
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.debouncing import Debouncer
-from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
+from dibs.brokers.rabbitmq.gate.decisions.lifecycle import Lineup
 from dibs.brokers.rabbitmq.gate.decisions.merging import Merger
 from dibs.brokers.rabbitmq.gate.decisions.renewals import Renewals
 from dibs.brokers.rabbitmq.gate.decisions.takeover import Takeover

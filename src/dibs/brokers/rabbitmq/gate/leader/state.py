@@ -12,7 +12,7 @@ from dibs.brokers.rabbitmq.gate.decisions.barriers import Asked, Change, Drainin
 from dibs.brokers.rabbitmq.gate.decisions.cancelling import GateCanceller
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.debouncing import Debouncer
-from dibs.brokers.rabbitmq.gate.decisions.lineup import Lineup
+from dibs.brokers.rabbitmq.gate.decisions.lifecycle import Lineup
 from dibs.brokers.rabbitmq.gate.decisions.merging import Merger
 from dibs.brokers.rabbitmq.gate.decisions.reconciling import Passes, UnreleasedMembers
 from dibs.brokers.rabbitmq.gate.decisions.renewals import Renewals
