@@ -130,7 +130,7 @@ def test_a_queue_that_is_not_there_is_told_in_one_line(rabbit_shell: Shell, comm
 
 
 @pytest.mark.long
-def test_a_job_from_its_hand_over_to_its_result(rabbit_shell: Shell) -> None:
+def test_a_job_from_its_enqueue_to_its_result(rabbit_shell: Shell) -> None:
     shell = rabbit_shell
     done = shell.ok("enqueue", "tasks:app.add", "1").out.strip()
     failed = shell.ok("enqueue", "tasks:app.fail", '"boom"').out.strip()
@@ -177,7 +177,7 @@ def test_a_pause_is_shown_and_ended(rabbit_shell: Shell) -> None:
     assert "paused" not in shell.ok("queues").out
 
 
-def test_workers_answer_the_roll(rabbit_shell: Shell) -> None:
+def test_workers_answer_a_ping(rabbit_shell: Shell) -> None:
     shell = rabbit_shell
     shell.ok("queues")
     assert shell.ok("workers", "--json").json() == []
@@ -234,7 +234,7 @@ def test_without_a_ledger_whoever_asks_is_told_so(rabbit_shell: Shell) -> None:
 
 
 @pytest.mark.everyday
-def test_a_move_says_that_it_cannot_list_the_members_of_a_family(rabbit_shell: Shell) -> None:
+def test_a_move_says_that_it_cannot_list_the_queues_of_a_family(rabbit_shell: Shell) -> None:
     shell = rabbit_shell
     with (shell.directory / "tasks.py").open("a") as file:
         file.write('\napp.queue("export-*")\n')

@@ -1,4 +1,4 @@
-"""Flows on RabbitMQ beside older workers. 0.2.0 runs no member, and does not read the log as the owner."""
+"""Flows on RabbitMQ beside older workers. 0.2.0 runs no member, and does not read the log as the leader."""
 
 import runpy
 from contextlib import ExitStack, closing
@@ -38,7 +38,7 @@ def sync(shop: int, number: int) -> list[int]:
 
 
 @pytest.mark.parametrize("shared_world", ["rabbitmq"], indirect=True)
-def test_a_flow_waits_for_an_old_owner_to_leave_and_never_runs_on_an_old_worker(shared_world, tmp_path):
+def test_a_flow_waits_for_an_old_leader_to_leave_and_never_runs_on_an_old_worker(shared_world, tmp_path):
     (tmp_path / "traced.py").write_text(PROGRAM)
     namespace = f"t{new_id()[-12:]}"
     variables = {"DIBS_URL": shared_world.url, "DIBS_TEST_NAMESPACE": namespace, "PYTHONPATH": str(tmp_path)}

@@ -30,7 +30,7 @@ def work(key: int) -> str:
 
 
 @pytest.mark.parametrize("shared_world", ["rabbitmq"], indirect=True)
-def test_an_old_owner_runs_all_jobs_and_leaves_the_stored_starts_and_rates(shared_world, tmp_path):
+def test_an_old_leader_runs_all_jobs_and_leaves_the_stored_starts_and_rates(shared_world, tmp_path):
     (tmp_path / "paced.py").write_text(PROGRAM)
     namespace = f"t{new_id()[-12:]}"
     variables = {"DIBS_URL": shared_world.url, "DIBS_TEST_NAMESPACE": namespace, "PYTHONPATH": str(tmp_path)}

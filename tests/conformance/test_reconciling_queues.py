@@ -49,7 +49,7 @@ def waiting(shop, *limits):
     return [shop.counts(name)[1] for name in limits]
 
 
-def handed_over(*workers):
+def enqueue_entry(*workers):
     return [job.id for worker in workers for batch in worker.batches for job in batch]
 
 
@@ -58,21 +58,21 @@ def test_each_queue_follows_its_own_worker_also_if_that_starts_later(shop):
     first, second, unserved = enqueue(shop, *"abc", limit=OLD)
 
     a = deploy(shop, "a", limit=A).catch_up()
-    assert (handed_over(a), waiting(shop, "old", "a")) == ([first.id], [2, 1])
+    assert (enqueue_entry(a), waiting(shop, "old", "a")) == ([first.id], [2, 1])
     b = deploy(shop, "b", limit=B)
     settle(a, b)
-    assert (handed_over(a, b), waiting(shop, "old", "a", "b")) == ([first.id, second.id], [1, 1, 1])
+    assert (enqueue_entry(a, b), waiting(shop, "old", "a", "b")) == ([first.id, second.id], [1, 1, 1])
     c = deploy(shop, "c", limit=B, tags="key")
     settle(a, b, c)
 
-    assert handed_over(a, b, c) == [first.id, second.id, unserved.id]
+    assert enqueue_entry(a, b, c) == [first.id, second.id, unserved.id]
     assert [worker.reconciler.standing.overruled for worker in (a, b, c)] == [{}] * 3
 
 
 def test_a_queue_gets_the_tags_that_another_queue_got_before_its_worker_started(shop):
     jobs = enqueue(shop, *"ab", limit=OLD)
     first = deploy(shop, "a", limit=OLD, tags="key").catch_up()
-    assert handed_over(first) == [jobs[0].id]
+    assert enqueue_entry(first) == [jobs[0].id]
 
     second = deploy(shop, "b", limit=OLD, tags="key")
     settle(first, second)
@@ -108,7 +108,7 @@ def test_a_restart_of_one_machine_repeats_no_pass(shop):
         workers[name] = deploy(shop, name, limit=limit)
         settle(*workers.values())
 
-        assert handed_over(*workers.values()) == []
+        assert enqueue_entry(*workers.values()) == []
 
 
 def test_a_new_order_holds_only_its_own_machine(shop):

@@ -1,4 +1,4 @@
-"""Unique and limited jobs on a real server: killed owners, workers and servers, and what operators do to it."""
+"""Unique and limited jobs on a real server: killed leaders, workers and servers, and what operators do to it."""
 
 import asyncio
 import os
@@ -64,7 +64,7 @@ def finish(consumer, messages):
 
 
 @pytest.mark.parametrize("end", ["kill", "close"])
-def test_the_end_of_the_owner_frees_its_own_keys_and_no_others(world, end):
+def test_the_end_of_the_leader_frees_its_own_keys_and_no_others(world, end):
     broker, jobs = world.open(), [limited("a"), limited("b"), limited("b")]
     broker.send(jobs)
     first = RemoteConsumer(world.url, world.namespace, ["q"], limit=1)
@@ -204,7 +204,7 @@ def test_jobs_are_counted_purged_and_moved_without_a_worker(world, tmp_path):
 
 
 @pytest.mark.long
-def test_an_owner_may_connect_before_its_constructor_has_returned(world, monkeypatch, caplog):
+def test_a_leader_may_connect_before_its_constructor_has_returned(world, monkeypatch, caplog):
     candidate = leader.Candidate
 
     def late(*arguments):
@@ -269,7 +269,7 @@ def test_a_call_after_the_result_is_not_skipped_although_reports_lag(shop, monke
 
 @pytest.mark.everyday
 @pytest.mark.parametrize("is_closing", [False, True])
-def test_the_result_of_a_skipping_job_is_stored_without_an_owner(shop, monkeypatch, is_closing):
+def test_the_result_of_a_skipping_job_is_stored_without_a_leader(shop, monkeypatch, is_closing):
     monkeypatch.setattr(participant, "_OVER_TIMEOUT", 3600 if is_closing else 0.01)
     shop.start(running := shop.skipping.enqueue(7))
     shop.consumer._participant._leader.close()
@@ -282,7 +282,7 @@ def test_the_result_of_a_skipping_job_is_stored_without_an_owner(shop, monkeypat
 
 
 @pytest.mark.everyday
-def test_a_busy_server_that_counts_no_job_or_owner_is_asked_again(shop, monkeypatch):
+def test_a_busy_server_that_counts_no_job_or_leader_is_asked_again(shop, monkeypatch):
     shop.limited.enqueue(1)
     shop.plain.using(queue="other").enqueue(1)
     shop.has("api", waiting=1)
@@ -364,7 +364,7 @@ def test_slow_jobs_of_both_kinds_take_turns(shop):
 
 
 @pytest.mark.long
-def test_the_owner_grows_to_its_capacity_and_renews_its_jobs(world, monkeypatch):
+def test_the_leader_grows_to_its_capacity_and_renews_its_jobs(world, monkeypatch):
     monkeypatch.setattr(backlog, "MAX_JOBS", 20)
     monkeypatch.setattr(intake, "_WINDOW", 5)
     broker, jobs = world.open(), [limited() for _ in range(30)]

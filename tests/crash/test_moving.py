@@ -506,14 +506,14 @@ def test_a_header_that_is_too_deep_stays_whole_despite_a_delivery_limit(down, ra
 
 def test_a_queue_that_the_server_wrongly_counts_as_empty_is_moved(down, monkeypatch):
     down.origin.send([job("mail", task="t", delay=3600) for _ in range(200)])
-    look = Channel.look
+    inspect = Channel.inspect
 
     async def count_nothing(channel, queue):
-        declared = await look(channel, queue)
+        declared = await inspect(channel, queue)
         declared.message_count = 0
         return declared
 
-    monkeypatch.setattr(Channel, "look", count_nothing)
+    monkeypatch.setattr(Channel, "inspect", count_nothing)
     monkeypatch.setattr(
         "dibs.brokers.rabbitmq.admin.move_reader._AHEAD", 10
     )  # so that they cannot all arrive at once

@@ -92,7 +92,7 @@ def test_limits_and_unique_keys_hold_if_the_node_that_leads_the_gate_is_killed(c
 
 
 @pytest.mark.timeout(600)
-def test_flows_end_rightly_if_the_owner_and_its_node_are_killed(cluster, tmp_path):
+def test_flows_end_rightly_if_the_leader_and_its_node_are_killed(cluster, tmp_path):
     cluster.start()
     # The node may die while the operator reads dead letters through it. See the next test.
     free_letters = partial(cluster.restart_leader, f"{NAMESPACE}.{PLAIN}.dead")
@@ -180,7 +180,7 @@ def test_queues_on_a_dead_node_do_not_stop_the_others(stage, cluster, caplog):
 
 
 @pytest.mark.parametrize("handover_timeout", [60.0])
-def test_keys_pass_to_other_workers_when_the_node_of_the_gates_owner_is_killed(stage, cluster):
+def test_keys_pass_to_other_workers_when_the_node_of_the_gates_leader_is_killed(stage, cluster):
     jobs = [with_keys(job("q"), Keys(limit="api", by=key)) for key in "abb"]
     with ExitStack() as stack:
         doomed, surviving = (

@@ -1,4 +1,4 @@
-"""The log, the owner and its crash points on RabbitMQ."""
+"""The log, the leader and its crash points on RabbitMQ."""
 
 import asyncio
 import math
@@ -51,7 +51,7 @@ def count_calls(monkeypatch, target, name):
 
 @pytest.mark.releases
 @pytest.mark.parametrize("copies", [[], ["dibs.schedules", "default"], ["dibs.schedules"]], ids=len)
-def test_a_successor_finishes_a_tick_wherever_the_owner_or_the_server_died(stage, copies):
+def test_a_successor_finishes_a_tick_wherever_the_leader_or_the_server_died(stage, copies):
     if len(copies) == 1:
         stage.search_quickly()
     app = stage.app()
@@ -91,7 +91,7 @@ def test_a_job_that_is_confirmed_during_a_search_has_not_vanished(stage, quick_s
 
 
 @pytest.mark.long
-def test_the_decisions_of_a_replaced_owner_do_not_count(stage, caplog):
+def test_the_decisions_of_a_replaced_leader_do_not_count(stage, caplog):
     app = stage.app(schedule=OVERLAPPING)
     stage.start(app)
     until(lambda: stored(app))

@@ -123,7 +123,7 @@ def test_a_redelivered_job_that_does_not_run_keeps_its_values_and_leaves_no_queu
         assert values(take(broker)[1].message) == {"last": 1}
 
 
-def test_a_redelivered_job_of_a_paused_task_is_set_aside_with_its_values(world, monkeypatch):
+def test_a_redelivered_job_of_a_paused_task_is_delayed_with_its_values(world, monkeypatch):
     monkeypatch.setattr("dibs.brokers.rabbitmq.gate.consumer.consumer._PAUSE_DELAY", 0.2)
     broker, consumer, published = start(world)
     store(consumer, published, last=1)
@@ -220,7 +220,7 @@ def test_a_job_that_waits_for_its_read_keeps_a_burst_worker_and_holds_up_no_othe
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_cancel_reaches_the_copy_of_a_handover(world, kind):
+def test_a_cancel_reaches_the_copy_of_an_interrupted_job(world, kind):
     broker, consumer, delivery = start(world, kind, id="j")
     broker.cancel(["j"])
     until(consumer.cancelled)
@@ -291,7 +291,7 @@ def test_many_long_jobs_leave_no_queue(world, caplog, count):
 
 
 def assert_falls_back(broker, caplog):
-    """Two jobs cannot keep their values in queues. A kill repeats the run, and a handover does not."""
+    """Two jobs cannot keep their values in queues. A kill repeats the run, and a stop at a save does not."""
     broker.send([new_job(), new_job()])
     consumer, *held = take(broker, 2)
     for delivery in held:

@@ -111,7 +111,7 @@ def test_a_worker_that_gave_back_takes_jobs_again_when_a_slot_falls_free(world: 
     assert [queue.ready for queue in broker.queues()] == [0, 0, 0]
 
 
-def test_an_owner_is_woken_behind_a_giving_back(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_leader_is_woken_behind_a_giving_back(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     broker = world.open()
     broker.send([job("a")])
     consumer = broker.consume(["a"], limit=1)
@@ -130,7 +130,7 @@ def test_an_owner_is_woken_behind_a_giving_back(world: RabbitWorld, monkeypatch:
     until(lambda: rung == [(1, 1), (0, 0)])
 
 
-def test_an_owner_is_woken_when_it_released_something(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_leader_is_woken_when_it_released_something(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     broker = world.open()
     broker.send([job("a")])
     consumer = broker.consume(["a"], limit=1)
@@ -330,7 +330,7 @@ def test_channels_that_are_opened_anew_leave_none_behind(world: RabbitWorld) -> 
     consumer = world.open().consume(["a"], limit=1)
     assert isinstance(consumer, RabbitConsumer)
     receiver = consumer._receiver
-    until(lambda: receiver.roll is not None and receiver.roll._counting is not None)
+    until(lambda: receiver.presence is not None and receiver.presence._counting is not None)
     receive_nothing(consumer)
     connection = receiver.link._connection
     assert connection is not None
@@ -397,7 +397,7 @@ def test_all_comes_back_by_itself_when_the_server_is_killed(
     assert not [record for record in caplog.records if record.name.startswith("pika")]
 
 
-def test_a_handover_that_finds_no_server_in_time_says_that_nothing_is_stored(world, rabbit_node):
+def test_an_enqueue_that_finds_no_server_in_time_says_that_nothing_is_stored(world, rabbit_node):
     with (
         Proxy(rabbit_node.port) as proxy,
         contextlib.closing(connect(proxy.url(), namespace=world.namespace)) as broker,

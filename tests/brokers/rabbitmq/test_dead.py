@@ -104,7 +104,7 @@ def test_one_that_is_killed_while_it_changes_loses_nothing(world: RabbitWorld, v
     assert broker.replay("a") == len(dead)
 
 
-def test_two_who_look_at_once_both_see_all(world: RabbitWorld) -> None:
+def test_two_who_read_at_once_both_see_all(world: RabbitWorld) -> None:
     broker = open_empty(world)
     ids = lay(world, 2000)
     lists: list[list[str]] = []
@@ -131,7 +131,7 @@ def test_who_waits_too_long_for_another_one_is_told(world: RabbitWorld) -> None:
     assert seen(world.open()) == ids
 
 
-def test_an_operator_without_the_right_to_declare_can_look_and_replay(world: RabbitWorld, rabbit_node: Node) -> None:
+def test_an_operator_without_the_right_to_declare_can_list_and_replay(world: RabbitWorld, rabbit_node: Node) -> None:
     open_empty(world)
     ids = lay(world, 3)
     exchange = f"^{world.stored('dibs')}$".replace(".", r"\.")

@@ -1,4 +1,4 @@
-"""Handing over to RabbitMQ: routing, confirms, refusals and limits."""
+"""Enqueueing on RabbitMQ: routing, confirms, refusals and limits."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def declare_small(world: RabbitWorld) -> None:
         stranger.queue_declare(world.stored("small"), durable=True, arguments=arguments)
 
 
-def test_threads_that_hand_over_for_the_first_time_at_once_declare_each_thing_once(
+def test_threads_that_enqueue_for_the_first_time_at_once_declare_each_thing_once(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     broker = world.open()
@@ -100,7 +100,7 @@ def noted(method: Callable[..., Any], calls: list[object]) -> Callable[..., Any]
     return note
 
 
-def test_a_handover_that_is_never_answered_holds_up_no_other(
+def test_an_enqueue_that_is_never_answered_holds_up_no_other(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("dibs.brokers.rabbitmq.queues.producer._LAST_ANSWERS", 3600.0)
@@ -485,7 +485,7 @@ def test_an_alarm_blocks_producers_and_not_consumers(world: RabbitWorld, rabbit_
     assert {delivery.message.body for delivery in got} == {b"first", b"third"}
 
 
-def test_a_handover_that_is_interrupted_is_given_up(world: RabbitWorld, rabbit_node: Node) -> None:
+def test_an_enqueue_that_is_interrupted_is_given_up(world: RabbitWorld, rabbit_node: Node) -> None:
     broker = world.open(handover_timeout=TIMEOUT)
     assert isinstance(broker, RabbitBroker)
     broker.send([job("a", b"before")])
@@ -505,7 +505,7 @@ def test_a_handover_that_is_interrupted_is_given_up(world: RabbitWorld, rabbit_n
 
 
 def ids_of(publisher: RabbitProducer) -> set[str]:
-    """Return what is being handed over."""
+    """Return what is being enqueued."""
     return {letter.id for batch in tuple(publisher._batches.values()) for letter in batch.envelopes}
 
 
@@ -541,7 +541,7 @@ def test_who_is_interrupted_while_handing_over_holds_up_no_other(
     broker.send([job("a")])
 
 
-def test_closing_ends_a_handover_that_waits(world: RabbitWorld, rabbit_node: Node) -> None:
+def test_closing_ends_an_enqueue_that_waits(world: RabbitWorld, rabbit_node: Node) -> None:
     broker = world.open(handover_timeout=60.0)
     broker.send([job("a")])
     wait_for_confirms(broker)
@@ -808,7 +808,7 @@ def test_under_gevent_who_needs_a_second_loop_is_told_to_use_threads(
     broker = connect(f"amqp://127.0.0.1:{closed_port}/", handover_timeout=0.1)
 
     async def ask() -> None:
-        broker.ledger.job("1")  # where a loop runs, as all do there once something was handed over
+        broker.ledger.job("1")  # where a loop runs, as all do there once something was enqueued
 
     with contextlib.closing(broker), pytest.raises(UsageError, match="gthread"):
         asyncio.run(ask())

@@ -10,7 +10,7 @@ from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Dropped, FanOut, Purg
 from dibs.brokers.rabbitmq.ledger.index.index import Index
 from dibs.ledger.job_info import Progress
 from tests.support.indexes import info, tell
-from tests.support.rabbitmq.entries import NOW, handed_over, over
+from tests.support.rabbitmq.entries import NOW, enqueue_entry, over
 
 GATED = '{"dibs-gated":true}'
 LATER = NOW + 3_600_000
@@ -43,15 +43,15 @@ def in_any_order(tmp_path):
 
 def test_a_pending_job_shows_its_newest_progress_and_survives_a_purge(in_any_order):
     def make(job):
-        return [handed_over(job, headers=GATED), pending(job, 0, at=0), pending(job, 1, at=NOW), Purged("a", LATER)]
+        return [enqueue_entry(job, headers=GATED), pending(job, 0, at=0), pending(job, 1, at=NOW), Purged("a", LATER)]
 
     assert in_any_order(make, lambda job: (job.status, job.progress, job.due)) == ("pending", Progress(1, 2), None)
 
 
 def test_a_released_job_shows_its_arguments_and_its_time(in_any_order):
     def make(job):
-        released = Awaiting(job, 1, NOW - 5000, False, due=LATER, body=b"filled")  # the owner's clock is behind
-        return [handed_over(job, headers=GATED), pending(job, 0, at=0), released]
+        released = Awaiting(job, 1, NOW - 5000, False, due=LATER, body=b"filled")  # the leader's clock is behind
+        return [enqueue_entry(job, headers=GATED), pending(job, 0, at=0), released]
 
     shown = in_any_order(make, lambda job: (job.status, job.due, job.body, job.progress))
 
@@ -61,7 +61,7 @@ def test_a_released_job_shows_its_arguments_and_its_time(in_any_order):
 def test_a_stalled_job_is_pending_again_after_a_replay(in_any_order):
     def make(job):
         again = [Replayed([job], "a", NOW + 9), pending(job, 1, at=NOW + 9)]
-        return [handed_over(job, headers=GATED), stalled(job, NOW + 5), *again]
+        return [enqueue_entry(job, headers=GATED), stalled(job, NOW + 5), *again]
 
     assert in_any_order(make, lambda job: (job.status, job.reason, job.error)) == ("pending", None, None)
 
@@ -76,7 +76,7 @@ def test_a_release_voids_a_stall_without_a_replay_entry(in_any_order):
 
 def test_a_stalled_job_stays_when_the_dead_letters_of_its_queue_are_dropped(in_any_order):
     def make(job):
-        return [handed_over(job, headers=GATED), stalled(job, NOW + 5), Dropped(None, "a", NOW + 9)]
+        return [enqueue_entry(job, headers=GATED), stalled(job, NOW + 5), Dropped(None, "a", NOW + 9)]
 
     assert in_any_order(make, lambda job: (job.status, job.reason)) == ("dead", "dependency")
 
@@ -84,7 +84,7 @@ def test_a_stalled_job_stays_when_the_dead_letters_of_its_queue_are_dropped(in_a
 def test_a_job_that_fanned_out_is_pending_and_keeps_its_run(in_any_order):
     def make(job):
         fanned_out = FanOut(*msgspec.structs.astuple(over(job, "fan-out", headers=GATED)))
-        return [handed_over(job), Awaiting(job, 1, NOW, False), fanned_out, pending(job, 0, at=0, version=2)]
+        return [enqueue_entry(job), Awaiting(job, 1, NOW, False), fanned_out, pending(job, 0, at=0, version=2)]
 
     shown = in_any_order(make, lambda job: (job.status, job.attempt, [run.outcome for run in job.runs]))
 

@@ -13,7 +13,7 @@ from dibs.brokers.rabbitmq.ledger.index.index import Index
 from dibs.model.message import new_id, now_ms
 from dibs.operations.reports.errors import find_errors
 from tests.support.rabbitmq.entries import HOUR, ended, enqueued
-from tests.support.rabbitmq.ledgers import handed_over, ids, ledger_of, open_at, write
+from tests.support.rabbitmq.ledgers import enqueue_entry, ids, ledger_of, open_at, write
 from tests.support.waiting import until
 from tests.support.worlds_rabbitmq import RabbitWorld
 from tests.tools.doctor.looking import found, look
@@ -42,7 +42,7 @@ def push_out(world, url, tmp_path, job):
     """Write large entries until a new machine no longer finds the job."""
 
     def is_deleted():
-        write(world, [handed_over(body=b"x" * 300_000)])
+        write(world, [enqueue_entry(body=b"x" * 300_000)])
         with closing(open_at(world, f"{url}&index={tmp_path}/{new_id()}")) as fresh:
             return job.id not in ids(fresh)
 
@@ -55,7 +55,7 @@ def test_a_job_that_ended_in_a_gap_is_neither_ready_nor_lost(world, url, tmp_pat
     write(world, [job])
     world._opened[0].close()
     read_once(world, url)
-    write(world, [handed_over(body=b"x" * 300_000), handed_over(), ended(job, "done", now_ms())])
+    write(world, [enqueue_entry(body=b"x" * 300_000), enqueue_entry(), ended(job, "done", now_ms())])
     push_out(world, url, tmp_path, job)
 
     told = found(look(url, [Queue(name="a")], namespace=world.namespace))
@@ -70,11 +70,13 @@ def test_a_job_that_ended_in_a_gap_is_neither_ready_nor_lost(world, url, tmp_pat
 def test_a_restart_after_a_gap_is_not_taken_for_the_release_or_the_cause_of_an_error(
     world, url, tmp_path, has_old_index
 ):
-    now, marker, failing = now_ms(), handed_over(), handed_over()
+    now, marker, failing = now_ms(), enqueue_entry(), enqueue_entry()
     write(world, [ReleaseSeen("v1", "a", now - 9 * HOUR)])
     assert [release.name for release in world._opened[0].ledger.releases()] == ["v1"]
     world._opened[0].close()
-    write(world, [handed_over(body=b"x" * 300_000), handed_over(), ReleaseSeen("v2", "a", now - 8 * HOUR), marker])
+    write(
+        world, [enqueue_entry(body=b"x" * 300_000), enqueue_entry(), ReleaseSeen("v2", "a", now - 8 * HOUR), marker]
+    )
     push_out(world, url, tmp_path, marker)
     death = ended(failing, "dead", now - HOUR + 1, reason="failed", error="ValueError: no")
     write(world, [ReleaseSeen("v2", "a", now - HOUR), death, ReleaseSeen("v3", "a", now)])

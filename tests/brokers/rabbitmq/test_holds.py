@@ -179,7 +179,7 @@ def test_an_acknowledgement_that_never_arrived_is_made_good(world, rabbit_node, 
     assert has_none_left(world)
 
 
-def test_the_owner_is_told_what_is_lost_and_what_came_back(world: RabbitWorld) -> None:
+def test_the_leader_is_told_what_is_lost_and_what_came_back(world: RabbitWorld) -> None:
     broker = world.open()
     broker.send([job("a")])
     consumer = broker.consume(["a"], limit=1)

@@ -22,7 +22,7 @@ from dibs.brokers.tables import queries
 from dibs.model.message import new_id
 from tests.support.histories import History
 from tests.support.indexes import content, info, tell
-from tests.support.rabbitmq.entries import NOW, handed_over, over
+from tests.support.rabbitmq.entries import NOW, enqueue_entry, over
 
 
 def told(path: Path, history: History) -> dict[str, tuple[str, int, list[tuple[int, str]], bytes | None]]:
@@ -91,7 +91,7 @@ def test_a_job_whose_beginning_is_not_known_is_told_by_its_end(made: Index) -> N
 
 @pytest.mark.parametrize("is_told_first", [True, False])
 def test_a_job_that_was_not_stored_is_not_told_though_it_was_to_wait(made: Index, is_told_first: bool) -> None:
-    said: list[Entry] = [handed_over("1", due=NOW + 9_000_000), Dropped(["1"], "a", NOW + 5)]
+    said: list[Entry] = [enqueue_entry("1", due=NOW + 9_000_000), Dropped(["1"], "a", NOW + 5)]
 
     tell(made, said if is_told_first else said[::-1], at_a_time=1)
 
@@ -100,7 +100,8 @@ def test_a_job_that_was_not_stored_is_not_told_though_it_was_to_wait(made: Index
 
 def test_the_first_end_of_a_life_counts(made: Index) -> None:
     tell(
-        made, [handed_over("1"), over("1", "cancelled"), over("1", "done", at=NOW + 6), over("1", "dead", at=NOW + 4)]
+        made,
+        [enqueue_entry("1"), over("1", "cancelled"), over("1", "done", at=NOW + 6), over("1", "dead", at=NOW + 4)],
     )
 
     found = info(made, "1")
@@ -109,8 +110,8 @@ def test_the_first_end_of_a_life_counts(made: Index) -> None:
     assert found.status == "cancelled"
 
 
-def test_a_job_that_is_handed_over_again_under_its_id_begins_anew(made: Index) -> None:
-    tell(made, [handed_over("1"), over("1", result=b"1"), handed_over("1", at=NOW + 2000, body=b"new")])
+def test_a_job_that_is_enqueued_again_under_its_id_begins_anew(made: Index) -> None:
+    tell(made, [enqueue_entry("1"), over("1", result=b"1"), enqueue_entry("1", at=NOW + 2000, body=b"new")])
 
     found = info(made, "1")
 
@@ -132,7 +133,7 @@ def test_a_stranger_that_does_not_say_when_is_understood(made: Index) -> None:
 
 
 def test_after_a_crash_the_same_attempt_comes_again(made: Index) -> None:
-    tell(made, [handed_over("1"), over("1", "retry", crashes=1, error="killed", again=1)])
+    tell(made, [enqueue_entry("1"), over("1", "retry", crashes=1, error="killed", again=1)])
 
     found = info(made, "1")
 
@@ -156,7 +157,7 @@ def test_a_run_that_began_is_lost_when_another_worker_has_the_job(made: Index) -
     first, second = began("1", "host:1", started=NOW + 10), began("1", "host:2", started=NOW + 5000)
     end = over("1", at=NOW + 9000, worker="host:2", started=NOW + 5003)
 
-    tell(made, [handed_over("1"), first])
+    tell(made, [enqueue_entry("1"), first])
     alone = runs(made, "1")
     tell(made, [second])
     beside = runs(made, "1")
@@ -176,7 +177,7 @@ def test_a_run_that_began_and_ended_is_told_once(made: Index, is_told_late: bool
     end = over("1", at=NOW + 9000, attempt=2, started=NOW + 5003)
 
     said: list[Entry] = [retry, first, end, second] if is_told_late else [first, retry, second, end]
-    tell(made, [handed_over("1"), *said])
+    tell(made, [enqueue_entry("1"), *said])
 
     assert runs(made, "1") == [(1, "retry", "host:1"), (2, "done", "host:1")]
     with closing(sqlite3.connect(made.path)) as connection:
@@ -217,7 +218,7 @@ def test_a_run_that_began_and_ended_is_told_once(made: Index, is_told_late: bool
             [
                 began("1", "host:1", started=NOW),
                 over("1", "dead", at=NOW + 2000),
-                handed_over("1", at=NOW + 5000),
+                enqueue_entry("1", at=NOW + 5000),
                 Replayed(["1"], "a", NOW + 9000),
             ],
             [],
@@ -249,13 +250,13 @@ def test_an_outcome_replaces_the_interruption_of_the_same_run(made, outcome, ste
 def test_a_lost_run_is_kept_when_the_restarted_worker_has_the_same_name(made):
     first, second = began("1", "host:1", started=NOW), began("1", "host:1", started=NOW + 5000)
 
-    tell(made, [first, second, over("1", at=NOW + 9000, started=NOW + 5003), handed_over("1")], at_a_time=1)
+    tell(made, [first, second, over("1", at=NOW + 9000, started=NOW + 5003), enqueue_entry("1")], at_a_time=1)
 
     assert runs(made, "1") == [(1, "lost", "host:1"), (1, "done", "host:1")]
 
 
 def test_late_words_of_what_was_forgotten_bring_nothing_back(made: Index, monkeypatch: pytest.MonkeyPatch) -> None:
-    forgotten: list[Entry] = [handed_over("1", keep=0), over("1", keep=0)]
+    forgotten: list[Entry] = [enqueue_entry("1", keep=0), over("1", keep=0)]
     tell(made, [*forgotten, *forgotten])
     assert info(made, "1") is None
 
@@ -265,7 +266,7 @@ def test_late_words_of_what_was_forgotten_bring_nothing_back(made: Index, monkey
         [
             entry
             for number in range(1000)
-            for entry in (handed_over(f"n{number}", keep=0), over(f"n{number}", keep=0))
+            for entry in (enqueue_entry(f"n{number}", keep=0), over(f"n{number}", keep=0))
         ],
     )
 
@@ -281,7 +282,7 @@ def test_what_is_past_its_keep_is_forgotten_as_more_is_read(made: Index) -> None
     tell(made, old)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(index, "now_ms", lambda: NOW + 2 * day)
-        tell(made, [handed_over(f"new{number}") for number in range(600)], at_a_time=600)
+        tell(made, [enqueue_entry(f"new{number}") for number in range(600)], at_a_time=600)
 
     with closing(sqlite3.connect(made.path)) as connection:
         ids = {job_id for (job_id,) in connection.execute("SELECT id FROM dibs_jobs")}
@@ -289,14 +290,14 @@ def test_what_is_past_its_keep_is_forgotten_as_more_is_read(made: Index) -> None
 
 
 def test_numbers_that_can_not_be_stored_cost_their_own_entry_only(made: Index) -> None:
-    tell(made, [handed_over("1"), handed_over("2", due=2**63), over("3", crashes=2**64 - 1), over("1")])
+    tell(made, [enqueue_entry("1"), enqueue_entry("2", due=2**63), over("3", crashes=2**64 - 1), over("1")])
 
     assert (info(made, "1") is not None, info(made, "2"), info(made, "3")) == (True, None, None)
 
 
 @pytest.mark.parametrize("job_id", ["", "a\0b", '"quo\\te', "\u2028\U0001f600\ufffe", "x" * 100_000])
 def test_an_id_may_be_any_text_and_costs_nobody_else_anything(made: Index, job_id: str) -> None:
-    tell(made, [handed_over(job_id), handed_over("1")])
+    tell(made, [enqueue_entry(job_id), enqueue_entry("1")])
     tell(made, [over(job_id), over("1")])
 
     found, other = info(made, job_id), info(made, "1")
@@ -308,7 +309,7 @@ def test_an_id_may_be_any_text_and_costs_nobody_else_anything(made: Index, job_i
 
 def test_what_is_no_entry_or_of_another_version_is_passed_over(made: Index) -> None:
     later = msgspec.msgpack.encode(
-        [[99, "what"], msgspec.msgpack.decode(msgspec.msgpack.encode(handed_over("1"))), "text"]
+        [[99, "what"], msgspec.msgpack.decode(msgspec.msgpack.encode(enqueue_entry("1"))), "text"]
     )
 
     made.apply([(0, b""), (1, b"\xff\x00"), (2, later), (3, msgspec.msgpack.encode({"no": "list"}))])
@@ -354,12 +355,12 @@ def test_a_file_that_can_not_be_used_is_made_anew_and_that_is_said(
 ) -> None:
     path = tmp_path / "index.db"
     with closing(Index(path, "s")) as first:
-        tell(first, [handed_over(str(number)) for number in range(100)])
+        tell(first, [enqueue_entry(str(number)) for number in range(100)])
     spoil(path)
 
     with caplog.at_level("INFO", "dibs.rabbitmq"), closing(Index(path, "s")) as again:
         assert again.next == 0
-        tell(again, [handed_over("1")])
+        tell(again, [enqueue_entry("1")])
         assert info(again, "1") is not None
 
     assert "rebuilding" in caplog.text
@@ -380,20 +381,20 @@ def test_another_database_is_left_alone(tmp_path: Path) -> None:
 
 def test_an_index_is_opened_where_it_ended(tmp_path: Path) -> None:
     with closing(Index(tmp_path / "index.db", "s")) as first:
-        first.apply([(41, entries.encode([handed_over("1", keep=0), over("1", keep=0), Purged("a", NOW - 1)]))])
+        first.apply([(41, entries.encode([enqueue_entry("1", keep=0), over("1", keep=0), Purged("a", NOW - 1)]))])
 
     with closing(Index(tmp_path / "index.db", "s")) as again:
         assert again.next == 42
-        tell(again, [handed_over("1", keep=0), handed_over("2", at=NOW - 2)])
+        tell(again, [enqueue_entry("1", keep=0), enqueue_entry("2", at=NOW - 2)])
         assert (info(again, "1"), info(again, "2")) == (None, None)
 
 
 def test_who_was_overtaken_writes_nothing(tmp_path: Path) -> None:
     with closing(Index(tmp_path / "index.db", "s")) as slow, closing(Index(tmp_path / "index.db", "s")) as fast:
-        tell(fast, [handed_over("1")])
+        tell(fast, [enqueue_entry("1")])
 
         with pytest.raises(Overtaken):
-            tell(slow, [handed_over("2")])
+            tell(slow, [enqueue_entry("2")])
 
         assert info(fast, "2") is None
 
@@ -402,4 +403,4 @@ def test_who_lost_its_file_writes_nothing(tmp_path: Path) -> None:
     with closing(Index(tmp_path / "index.db", "s")) as slow:
         (tmp_path / "index.db").unlink()
         with closing(Index(tmp_path / "index.db", "s")), pytest.raises(Overtaken):
-            tell(slow, [handed_over("1")])
+            tell(slow, [enqueue_entry("1")])

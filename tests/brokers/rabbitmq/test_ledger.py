@@ -132,7 +132,7 @@ class Calls:
 # What stands in it
 
 
-def test_what_is_handed_over_is_recorded_with_all_that_a_list_shows(world: RabbitWorld) -> None:
+def test_what_is_enqueued_is_recorded_with_all_that_a_list_shows(world: RabbitWorld) -> None:
     broker = world.open()
     due = now_ms() + 60_000
     message = job(
@@ -273,7 +273,7 @@ def test_replay_drop_and_purge_are_recorded(world: RabbitWorld) -> None:
 
 
 @pytest.mark.everyday
-def test_a_job_that_was_not_stored_is_told_no_more_until_it_is_handed_over_again(world: RabbitWorld) -> None:
+def test_a_job_that_was_not_stored_is_told_no_more_until_it_is_enqueued_again(world: RabbitWorld) -> None:
     world.open().send([job("there")])
     of_kind(world, Enqueued)  # while the stream is being created, a record can be sent twice
     broker = world.open(may_declare=False)
@@ -308,7 +308,7 @@ def test_one_job_goes_with_its_record_in_one_write(world: RabbitWorld, monkeypat
     assert calls.of("write") == [2]
 
 
-def test_jobs_that_are_handed_over_one_by_one_share_a_record_that_is_there_for_who_asks(
+def test_jobs_that_are_enqueued_one_by_one_share_a_record_that_is_there_for_who_asks(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     broker = world.open()
@@ -350,7 +350,7 @@ def test_much_that_is_told_waits_for_no_company(world: RabbitWorld, monkeypatch:
 
 
 @pytest.mark.everyday
-def test_threads_that_hand_over_together_share_one_wake_up_and_one_write(
+def test_threads_that_enqueue_together_share_one_wake_up_and_one_write(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     broker = world.open()
@@ -921,7 +921,7 @@ def test_a_worker_that_is_asked_answers_with_what_it_last_said(world: RabbitWorl
 # Orders
 
 
-def test_a_job_that_is_handed_over_after_a_cancel_of_its_id_is_not_meant(world: RabbitWorld) -> None:
+def test_a_job_that_is_enqueued_after_a_cancel_of_its_id_is_not_meant(world: RabbitWorld) -> None:
     broker = world.open()
     broker.cancel(["mine"])
     consumer, by_id = held(

@@ -1,4 +1,4 @@
-"""The roll call of RabbitMQ's workers: for whom it waits, and for whom not."""
+"""The ping of RabbitMQ's workers: for whom it waits, and for whom not."""
 
 from __future__ import annotations
 
@@ -13,8 +13,7 @@ import pytest
 from dibs.brokers import connect
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
-from dibs.brokers.rabbitmq.ledger import presence as roll
-from dibs.brokers.rabbitmq.ledger import replies
+from dibs.brokers.rabbitmq.ledger import presence, replies
 from dibs.brokers.rabbitmq.ledger.presence import Presence
 from dibs.errors import BrokerBusy
 from dibs.ledger.job_info import JobSelection
@@ -25,7 +24,7 @@ from tests.support.rabbitmq.ledgers import named
 from tests.support.waiting import job, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 
-#: Longer than anybody waits for a roll call.
+#: Longer than anybody waits for a ping.
 _LONG = 60.0
 
 
@@ -39,7 +38,7 @@ def world(rabbit_node: Node) -> Iterator[RabbitWorld]:
 
 @pytest.fixture
 def heard(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """How many answers had come to a roll call, with each that came."""
+    """How many answers had come to a ping, with each that came."""
     counts: list[int] = []
     take = replies._Ping.take
 
@@ -71,7 +70,7 @@ def present(world: RabbitWorld) -> int:
     return 0
 
 
-def test_a_roll_call_is_over_when_all_have_answered(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_ping_is_over_when_all_have_answered(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     for worker in ("host:1", "host:2", "host:3"):
         world.open().consume(["a"], limit=1).show(snapshot(worker))
     broker = world.open()
@@ -145,7 +144,7 @@ def test_workers_answer_while_the_queue_that_counts_them_does_not(world, monkeyp
         return await call(self, method, **arguments)
 
     monkeypatch.setattr(Channel, "call", on_a_dead_node)
-    monkeypatch.setattr(roll, "_COUNT_TIMEOUT", 0.1)
+    monkeypatch.setattr(presence, "_COUNT_TIMEOUT", 0.1)
     monkeypatch.setattr(replies, "_LONGEST_CALL", 0.1)
     world.open().consume(["a"], limit=1).show(snapshot("host:1"))
     broker = world.open()

@@ -113,14 +113,14 @@ def test_the_cancel_of_an_older_job_is_found_after_that_of_a_newer_one(world):
 @pytest.mark.parametrize(("room", "reuses"), [(1_000_000, True), (0, False)])
 def test_a_wait_for_the_job_of_another_process_misses_no_outcome(world, opened, monkeypatch, room, reuses):
     monkeypatch.setattr(results, "_RECENT_BYTES", room)
-    broker, look_for = world.open(), results.ResultWatcher.look_for
+    broker, search_for = world.open(), results.ResultWatcher.search_for
     broker.ledger.refresh()
     jobs = {}
 
     def end_first(watcher, job_id, **where):
         """Let the job end between the look into the index and the search."""
         write(world, [ended(jobs[job_id], "done", now_ms(), result=b"7")])
-        asyncio.get_running_loop().call_later(0.02, lambda: look_for(watcher, job_id, **where))
+        asyncio.get_running_loop().call_later(0.02, lambda: search_for(watcher, job_id, **where))
 
     def step():
         job = enqueued(now_ms())
@@ -128,7 +128,7 @@ def test_a_wait_for_the_job_of_another_process_misses_no_outcome(world, opened, 
         write(world, [job])
         assert broker.ledger.watch(job.id, is_ours=False).result(TIMEOUT).result == b"7"
 
-    monkeypatch.setattr(results.ResultWatcher, "look_for", end_first)
+    monkeypatch.setattr(results.ResultWatcher, "search_for", end_first)
 
     assert (repeat(opened, step) == []) == reuses
 

@@ -27,7 +27,7 @@ from dibs.model.message import new_id, now_ms
 from tests.support.histories import History
 from tests.support.indexes import content
 from tests.support.rabbit_node import Node
-from tests.support.rabbitmq.ledgers import handed_over, ids, ledger_of, open_at, write, writes
+from tests.support.rabbitmq.ledgers import enqueue_entry, ids, ledger_of, open_at, write, writes
 from tests.support.waiting import TIMEOUT, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 from tests.support.worlds_sqlite import Process
@@ -62,13 +62,13 @@ def place(path: Path) -> int:
 
 
 @pytest.mark.everyday
-def test_the_few_jobs_of_a_task_are_found_without_a_look_at_all_others(
+def test_the_few_jobs_of_a_task_are_found_without_reading_all_others(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     broker = world.open()
     broker.ledger.refresh()
     rare = Enqueued(new_id(), "a", "rare", now_ms(), None, None, 4, 86_400_000, False, b"{}")
-    write(world, [rare, *(handed_over() for _ in range(3000))], at_a_time=500)
+    write(world, [rare, *(enqueue_entry() for _ in range(3000))], at_a_time=500)
     monkeypatch.setattr(ledger, "_BUDGET", 0.0)  # of others it would see a few
 
     found, none, cut, unknown = (
@@ -114,7 +114,7 @@ def test_a_reader_that_is_killed_twenty_times_comes_to_the_truth(world: RabbitWo
 
 def test_two_readers_of_one_index_both_see_everything_and_one_writes(world: RabbitWorld) -> None:
     first, second = world.open(), world.open()
-    job = handed_over()
+    job = enqueue_entry()
     first.ledger.refresh()
 
     write(world, [job])
@@ -127,7 +127,7 @@ def test_two_readers_of_one_index_both_see_everything_and_one_writes(world: Rabb
 
 def test_the_other_reader_takes_over_when_the_first_one_goes(world: RabbitWorld) -> None:
     first, second = world.open(), world.open()
-    before, after = handed_over(), handed_over()
+    before, after = enqueue_entry(), enqueue_entry()
     first.ledger.refresh()
     write(world, [before])
     assert ids(second) == {before.id}
@@ -166,7 +166,7 @@ def test_a_reader_that_is_stopped_holds_up_no_other_and_harms_nothing_when_it_go
     with Process(world.url, script) as other:
         assert other.heard() == "read"
         os.kill(other.pid, signal.SIGSTOP)
-        job = handed_over()
+        job = enqueue_entry()
         write(world, [job])
 
         assert ids(mine) == {job.id}
@@ -175,7 +175,7 @@ def test_a_reader_that_is_stopped_holds_up_no_other_and_harms_nothing_when_it_go
         os.kill(other.pid, signal.SIGCONT)
         other.tell("\n")
         assert other.heard() == "1"
-        write(world, [handed_over()])
+        write(world, [enqueue_entry()])
         other.tell("\n")
         assert other.heard() == "2"
     assert len(ids(mine)) == 2
@@ -185,12 +185,12 @@ def test_a_reader_that_is_stopped_holds_up_no_other_and_harms_nothing_when_it_go
 def test_a_stream_that_is_made_anew_is_read_from_its_beginning(world: RabbitWorld) -> None:
     broker = world.open()
     broker.ledger.refresh()
-    write(world, [handed_over() for _ in range(5)])
+    write(world, [enqueue_entry() for _ in range(5)])
     assert len(ids(broker)) == 5
     with world.channel() as channel:
         channel.queue_delete(world.stored("dibs.ledger"))
     until(lambda: ids(broker) == set())  # the server may confirm the deletion before it cancels the readers
-    job = handed_over()
+    job = enqueue_entry()
 
     write(world, [job])
 
@@ -201,13 +201,13 @@ def test_a_stream_that_is_made_anew_is_read_from_its_beginning(world: RabbitWorl
 def test_a_stream_that_was_made_anew_meanwhile_is_told_by_what_stands_in_it(world: RabbitWorld) -> None:
     broker = world.open()
     broker.ledger.refresh()
-    write(world, [handed_over() for _ in range(5)])
+    write(world, [enqueue_entry() for _ in range(5)])
     assert len(ids(broker)) == 5
     broker.close()
     with world.channel() as channel:
         channel.queue_delete(world.stored("dibs.ledger"))
     again = world.open()
-    others = [handed_over() for _ in range(7)]
+    others = [enqueue_entry() for _ in range(7)]
     with world.channel() as channel:
         arguments = {"x-queue-type": "stream"}
         channel.queue_declare(world.stored("dibs.ledger"), durable=True, arguments=arguments)
@@ -232,12 +232,12 @@ def test_what_the_server_deleted_before_it_was_read_is_told(
         channel.queue_declare(name, durable=True, arguments=arguments)
         channel.queue_bind(name, name)
     broker = world.open()
-    write(world, [handed_over()])
+    write(world, [enqueue_entry()])
     broker.ledger.refresh()
     broker.close()
     for _ in range(10):
-        write(world, [handed_over(body=b"x" * 500) for _ in range(100)])
-    last = handed_over()
+        write(world, [enqueue_entry(body=b"x" * 500) for _ in range(100)])
+    last = enqueue_entry()
     write(world, [last])
 
     again = world.open()
@@ -265,10 +265,10 @@ def test_a_forked_child_reads_by_a_connection_of_its_own(world: RabbitWorld) -> 
     world.open().ledger.refresh()
     with Process(world.url, script) as process:
         assert process.heard() == "0"
-        write(world, [handed_over()])
+        write(world, [enqueue_entry()])
         process.tell("\n")
         assert (process.heard(), process.heard()) == ("1", "1")
-        write(world, [handed_over()])
+        write(world, [enqueue_entry()])
         process.tell("\n")
         assert process.heard() == "2"
 
@@ -296,7 +296,7 @@ def test_a_fork_waits_for_a_thread_that_reads_the_index(world: RabbitWorld) -> N
 def test_progress_is_told_up_to_the_end(world: RabbitWorld) -> None:
     broker = world.open()
     broker.ledger.refresh()
-    write(world, [handed_over() for _ in range(3000)])
+    write(world, [enqueue_entry() for _ in range(3000)])
     broker.close()
     Path(index_of(world.open())).unlink()
     told: list[tuple[int, int]] = []
@@ -338,7 +338,7 @@ def test_an_index_that_can_not_be_written_is_told_with_its_place(world: RabbitWo
         broker.ledger.refresh()
 
 
-def test_the_index_is_its_owners_alone_and_its_name_tells_no_password(world: RabbitWorld) -> None:
+def test_the_index_is_its_leaders_alone_and_its_name_tells_no_password(world: RabbitWorld) -> None:
     broker = world.open()
 
     broker.ledger.refresh()
@@ -354,7 +354,7 @@ def test_the_index_is_its_owners_alone_and_its_name_tells_no_password(world: Rab
 def test_what_was_kept_for_long_enough_is_forgotten_though_nothing_more_is_recorded(world, monkeypatch):
     broker = world.open()
     broker.ledger.refresh()
-    job, at = handed_over(), now_ms()
+    job, at = enqueue_entry(), now_ms()
     write(world, [job, Settled(job.id, "a", "t", at, "done", at, "host:1", 1, 0, _HOUR, False, at, at)])
     assert ids(broker) == {job.id}
 
@@ -367,7 +367,7 @@ def test_what_was_kept_for_long_enough_is_forgotten_though_nothing_more_is_recor
 def test_an_index_that_is_damaged_under_its_reader_is_made_anew(world: RabbitWorld) -> None:
     broker = world.open()
     broker.ledger.refresh()
-    job, other = handed_over(), handed_over()
+    job, other = enqueue_entry(), enqueue_entry()
     write(world, [job])
     assert ids(broker) == {job.id}
     broker.close()
@@ -381,7 +381,7 @@ def test_an_index_that_is_damaged_under_its_reader_is_made_anew(world: RabbitWor
 
 
 def test_an_index_that_is_found_damaged_only_when_it_is_asked_is_made_anew(world: RabbitWorld) -> None:
-    wanted = [handed_over(body=b"x" * 900) for _ in range(300)]
+    wanted = [enqueue_entry(body=b"x" * 900) for _ in range(300)]
     broker = world.open()
     broker.ledger.refresh()
     write(world, wanted)
@@ -402,7 +402,7 @@ def test_what_the_reader_of_a_damaged_index_still_brings_is_not_for_the_new_one(
     first = world.open()
     first.ledger.refresh()
     first.close()
-    wanted = [handed_over() for _ in range(5)]
+    wanted = [enqueue_entry() for _ in range(5)]
     write(world, wanted)
     brought: list[Callable[[Batch], None]] = []
     open_reader = StreamReader.open
@@ -429,7 +429,7 @@ def test_what_the_reader_of_a_damaged_index_still_brings_is_not_for_the_new_one(
 
 @pytest.mark.everyday
 def test_an_index_that_is_removed_under_its_reader_is_made_anew(world: RabbitWorld) -> None:
-    job = handed_over()
+    job = enqueue_entry()
     broker = world.open()
     broker.ledger.refresh()
     write(world, [job])

@@ -221,7 +221,7 @@ def end_without_a_word(consumer: RabbitConsumer) -> None:
 
 
 @pytest.mark.long
-def test_copies_that_take_long_on_a_slow_line_do_not_go_back_meanwhile(
+def test_copies_that_take_long_on_a_slow_network_do_not_go_back_meanwhile(
     world: RabbitWorld, rabbit_node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(renewal, "_TTL", 500)

@@ -28,15 +28,15 @@ def broker(rabbit_node):
         yield made
 
 
-def watch_closely(owner, seconds=0.5):
+def watch_closely(part, seconds=0.5):
     """Shorten the watchdog's timeout."""
-    owner._watchdog = ConfirmWatchdog(owner._on_silent, Backoff(first=seconds, limit=10.0, jitter=False))
+    part._watchdog = ConfirmWatchdog(part._on_silent, Backoff(first=seconds, limit=10.0, jitter=False))
 
 
 @contextmanager
-def silenced(node, owner):
+def silenced(node, part):
     """Suspend the server's process for the confirm channel of a producer or a journal."""
-    wanted = f"[{{number, {owner._publisher.channel.raw.channel_number}}}, {{confirm, true}}]"
+    wanted = f"[{{number, {part._publisher.channel.raw.channel_number}}}, {{confirm, true}}]"
     found = f"[P || P <- rabbit_channel:list_local(), (catch rabbit_channel:info(P, [number, confirm])) == {wanted}]"
     node.eval(f"Found = [_ | _] = {found}, persistent_term:put(silenced, Found), [sys:suspend(P) || P <- Found].")
     try:

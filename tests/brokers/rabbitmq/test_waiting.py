@@ -46,7 +46,7 @@ def ledger_of(broker: Broker) -> RabbitLedger:
 
 
 def replies_of(broker: Broker) -> Replies:
-    """Return the broker's reply queue, made by now: it is told of all that is handed over from this ms on."""
+    """Return the broker's reply queue, made by now: it is told of all that is enqueued from this ms on."""
     assert isinstance(broker, RabbitBroker)
     made = ledger_of(broker)._replies()
     until(lambda: broker.reply_queue is not None and made._channel is not None)
@@ -119,8 +119,8 @@ def test_a_loop_over_finished_jobs_shares_its_searches(world, monkeypatch, room,
     messages = [job("a", b"%d" % number) for number in range(10)]
     broker.send(messages)
     finish(world, 10)
-    search, rounds = results.ResultWatcher._look_through, []
-    monkeypatch.setattr(results.ResultWatcher, "_look_through", lambda *each: rounds.append(each) or search(*each))
+    search, rounds = results.ResultWatcher._search_stream, []
+    monkeypatch.setattr(results.ResultWatcher, "_search_stream", lambda *each: rounds.append(each) or search(*each))
     monkeypatch.setattr(results, "_PASSED_BYTES", room)
 
     found = [result(broker.ledger.watch(message.id, is_ours=True)) for message in messages]
@@ -289,7 +289,7 @@ def test_a_job_with_an_id_of_the_caller_that_is_over_and_forgotten_is_told_so(wo
     assert ending == Ending(status="forgotten")
 
 
-def test_a_forked_child_that_waited_before_it_handed_over_is_told(world: RabbitWorld) -> None:
+def test_a_forked_child_that_waited_before_it_enqueued_is_told(world: RabbitWorld) -> None:
     script = f"""
 from tests.conformance.asking import a_run
 b = connect({world.url!r}, namespace={world.namespace!r})
@@ -354,7 +354,7 @@ def test_who_asks_for_a_job_that_was_replayed_is_told_of_its_new_end(world: Rabb
     assert result(future) == b"1"
 
 
-@pytest.mark.parametrize("is_early", [False, True], ids=["handed over before", "handed over behind"])
+@pytest.mark.parametrize("is_early", [False, True], ids=["enqueued before", "handed over behind"])
 def test_jobs_with_ids_of_the_caller_are_waited_for_too(world: RabbitWorld, is_early: bool) -> None:
     broker = world.open()
     if is_early:
@@ -536,7 +536,7 @@ def test_who_still_waits_when_the_broker_is_closed_is_told_so(world: RabbitWorld
         future.result(TIMEOUT)
 
 
-def test_nobody_answers_a_roll_call_where_there_is_no_worker(world: RabbitWorld) -> None:
+def test_nobody_answers_a_ping_where_there_is_no_worker(world: RabbitWorld) -> None:
     assert world.open().ledger.workers() == []
 
 

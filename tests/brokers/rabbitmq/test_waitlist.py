@@ -1,4 +1,4 @@
-"""The waitlist against a search of all its tickets."""
+"""The waitlist against a search of all its entries."""
 
 import random
 from collections import Counter
@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from dibs.brokers.rabbitmq.gate.leader import waitlist
-from dibs.brokers.rabbitmq.gate.leader.wait_queues import LANE, Ticket
+from dibs.brokers.rabbitmq.gate.leader.wait_queues import LANE, WaitEntry
 from dibs.brokers.rabbitmq.gate.leader.waitlist import Limits, Waitlist
 from dibs.model.keys import Keys
 
@@ -15,10 +15,10 @@ def always_open(_keys, _terms, now):
     return now
 
 
-def make_ticket(choice, now):
+def make_entry(choice, now):
     unique = choice(["", "", "a", "b", "c"])
     queues = choice([(), ("x", "y")]) if unique else ()
-    return Ticket(
+    return WaitEntry(
         token=str(choice(range(60))),
         queue=choice("xy"),
         keys=Keys(unique=unique, limit=choice(["", "api"]) if unique else "api", by=choice("12"), queues=queues),
@@ -29,57 +29,59 @@ def make_ticket(choice, now):
     )
 
 
-def search(tickets, held, numbers, now):
-    if expired := [each for each in tickets if each.is_expired(now)]:
+def search(entries, held, numbers, now):
+    if expired := [each for each in entries if each.is_expired(now)]:
         return min(expired, key=lambda each: each.expires)
     used = Counter(key for keys in held for key in keys.capacities({}))
-    free = [each for each in tickets if all(used[key] < most for key, most in each.keys.capacities(numbers).items())]
+    free = [each for each in entries if all(used[key] < most for key, most in each.keys.capacities(numbers).items())]
     due = [each for each in free if (each.due or 0) <= now]
     return min(due, key=lambda each: (-each.priority, each.place), default=None)
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_it_offers_the_best_ticket_that_may_start(seed, monkeypatch):
+def test_it_offers_the_best_entry_that_may_start(seed, monkeypatch):
     monkeypatch.setattr(waitlist, "_SLACK", 10)
-    choice, line, tickets, held, numbers = random.Random(seed).choice, Waitlist(always_open), {}, [], {}
+    choice, line, entries, held, numbers = random.Random(seed).choice, Waitlist(always_open), {}, [], {}
 
     for now in range(5000):
         match choice(["add", "start", "free"] * 4 + ["remove", "set"]):
             case "add":
-                ticket = make_ticket(choice, now)
-                tickets[ticket.token] = ticket
-                line.add(ticket)
+                entry = make_entry(choice, now)
+                entries[entry.token] = entry
+                line.add(entry)
             case "free" if held:
                 line.free(held.pop(choice(range(len(held)))))
-            case "remove" if tickets:
-                line.remove(tickets.pop(choice(list(tickets))).token)
+            case "remove" if entries:
+                line.remove(entries.pop(choice(list(entries))).token)
             case "set":
                 line.set_limits(Limits(numbers := {"api": choice([1, 2, 4])}, {}, {}))
             case _:
                 queue = choice("xy")
-                waiting = [each for each in tickets.values() if queue in (each.queue, *each.keys.queues)]
+                waiting = [each for each in entries.values() if queue in (each.queue, *each.keys.queues)]
                 best = search(waiting, held, numbers, now)
                 assert line.peek(queue, now) == best
                 if best:
                     held.append(best.keys)
                     line.hold(best.keys)
-                    line.remove(tickets.pop(best.token).token)
+                    line.remove(entries.pop(best.token).token)
 
 
 def add_fair(line, tenants, *, first=0, queue="x", **keys):
     for place, tenant in enumerate(tenants, first):
         fair = "" if tenant == "-" else tenant
-        line.add(Ticket(token=f"{tenant}{place}", queue=queue, keys=Keys(fair=fair, **keys), priority=4, place=place))
+        line.add(
+            WaitEntry(token=f"{tenant}{place}", queue=queue, keys=Keys(fair=fair, **keys), priority=4, place=place)
+        )
 
 
 def start(line, count, lanes=("x",)):
-    """Run tickets one by one, and return their tenants."""
+    """Run entries one by one, and return their tenants."""
     tenants = ""
     for _ in range(count):
-        ticket = line.peek_any(lanes, 0)
-        line.rotation.start(ticket, ticket.queue)
-        line.remove(ticket.token)
-        tenants += ticket.token[0]
+        entry = line.peek_any(lanes, 0)
+        line.rotation.start(entry, entry.queue)
+        line.remove(entry.token)
+        tenants += entry.token[0]
     return tenants
 
 

@@ -63,7 +63,7 @@ def test_headers_at_their_default_are_left_out() -> None:
     assert headers_of(MESSAGE) == {"dibs-put": "nonce-0"}
 
 
-def test_when_it_was_handed_over_is_said_to_the_ms_where_the_id_may_have_been_used_before(
+def test_when_it_was_enqueued_is_said_to_the_ms_where_the_id_may_have_been_used_before(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     now = 1_700_000_000_005
@@ -130,7 +130,7 @@ def test_a_time_beyond_the_calendar_is_read_as_a_number(kind_and_value: bytes) -
     assert headers == {"when": struct.unpack(">Q", kind_and_value[1:])[0]}
 
 
-def test_strangers_types_become_plain_values() -> None:
+def test_strangers_types_become_builtin_values() -> None:
     table = (
         b"\x01tT" + struct.pack(">Q", 0)
         + b"\x01dD" + struct.pack(">Bi", 2, 314)

@@ -27,8 +27,8 @@ def ended(job, outcome, at, **fields):
     return Settled(id=job.id, queue="a", task="t", at=at, outcome=outcome, worker="w", attempt=1, **fields)
 
 
-def handed_over(job_id: str, *, at: int = NOW, **fields: Any) -> Enqueued:
-    """Return the entry for a job that was handed over."""
+def enqueue_entry(job_id: str, *, at: int = NOW, **fields: Any) -> Enqueued:
+    """Return the entry for a job that was enqueued."""
     plain = Enqueued(job_id, "a", "t", at, None, None, 4, 86_400_000, False, b"{}")
     return msgspec.structs.replace(plain, **fields)
 

@@ -45,8 +45,8 @@ def write(world: RabbitWorld, said: Sequence[Entry], *, at_a_time: int = 1) -> N
             channel.basic_publish(world.stored("dibs.ledger"), "", entries.encode(said[start : start + at_a_time]))
 
 
-def handed_over(*, body: bytes = b"{}") -> Enqueued:
-    """Return the entry for a job that was handed over just now."""
+def enqueue_entry(*, body: bytes = b"{}") -> Enqueued:
+    """Return the entry for a job that was enqueued just now."""
     return Enqueued(new_id(), "a", "t", now_ms(), None, None, 4, 86_400_000, False, body)
 
 

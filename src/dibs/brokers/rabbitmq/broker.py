@@ -326,7 +326,7 @@ class RabbitBroker:
 
     @property
     def flows(self) -> RabbitFlows:
-        """What the gate's owner knows about flows. See `Broker.flows`."""
+        """What the gate's leader knows about flows. See `Broker.flows`."""
         from dibs.brokers.rabbitmq.gate.flows.report import RabbitFlows  # noqa: PLC0415
 
         return RabbitFlows(self.gate)
@@ -370,7 +370,7 @@ class RabbitBroker:
         from dibs.brokers.rabbitmq.admin import diagnosis  # noqa: PLC0415
 
         streams = self._streams.arguments() if self._has_ledger else {}
-        server = diagnosis.Diagnosis(self._address, self._names, queues, streams=streams).look(self._timeout)
+        server = diagnosis.Diagnosis(self._address, self._names, queues, streams=streams).collect(self._timeout)
         not_asked = []
         if streams and not server.is_fresh and server.missing_exchanges:
             missing = " and ".join(server.missing_exchanges)

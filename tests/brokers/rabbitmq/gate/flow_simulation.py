@@ -93,7 +93,7 @@ class FlowServer(Server):
         self.control._next += 1
 
     def shown(self, job_id):
-        """Return the status that the owners' entries give a job."""
+        """Return the status that the leaders' entries give a job."""
         history = JobHistory(job_id)
         for entry in self.ledger:
             if isinstance(entry, Replayed) and job_id in entry.ids:
@@ -104,40 +104,40 @@ class FlowServer(Server):
         statuses = {state: outcome for outcome, state in ENDS.items()}
         return "pending" if history.is_pending else statuses.get(history.outcomes.state, "ready")
 
-    def replace_owner(self):
+    def replace_leader(self):
         self.log.requeue()
-        super().replace_owner()
-        self.owner.flows.log.is_expected = True
+        super().replace_leader()
+        self.leader.flows.log.is_expected = True
         self._is_subscribed = False
 
     def step(self, crash_after=None):
-        flows, owner_step, count = self.owner.flows, self.owner.step, 0
+        flows, leader_step, count = self.leader.flows, self.leader.step, 0
         self.now += 1
-        if self.owner.takeover.reads_jobs and not self._is_subscribed:
+        if self.leader.takeover.reads_jobs and not self._is_subscribed:
             self._is_subscribed = True
-            flows.log.request_marker()
+            flows.log.request_barrier()
         while self._is_subscribed and self.log.ready and not self.log.is_slow and len(self.log.held) < self.prefetch:
             content, (_, tag) = self.log.deliver()
             flows.on_log(tag + 1, content if isinstance(content, bytes) else transmit(content))
 
         def step_with_flows(now, is_full):
             nonlocal count
-            step, effects = owner_step(now, is_full=is_full), self._effects(flows.take_step(now))
+            step, effects = leader_step(now, is_full=is_full), self._effects(flows.take_step(now))
             count = len(effects)
             for apply, item in effects[:crash_after]:
                 apply(item)
             return step if crash_after is None or crash_after >= count else type(step)()
 
-        owner = self.owner
-        owner.step = step_with_flows
+        leader = self.leader
+        leader.step = step_with_flows
         try:
             return super().step(crash_after) or bool(count)
         finally:
-            del owner.step
+            del leader.step
 
     def _effects(self, step):
-        flows, log = self.owner.flows, self.log
-        marker = flows.log.take_marker() if self._is_subscribed else None
+        flows, log = self.leader.flows, self.log
+        barrier = flows.log.take_barrier() if self._is_subscribed else None
         phases = [
             (self.request_cancel, step.cancels),
             (self.ledger.append, [entry for entry, _ in step.entries]),
@@ -145,7 +145,7 @@ class FlowServer(Server):
             (self._acknowledge_up_to, [step.snapshot.tag] if step.snapshot else []),
             (lambda tag: log.held.pop(tag - 1), step.spent),  # the server refuses a second acknowledgement
             (lambda size: flows.releases.on_size(size, self.size_limit), filter(None, [step.untried_bytes])),
-            (log.ready.append, filter(None, [marker])),
+            (log.ready.append, filter(None, [barrier])),
             (bool, [None] * (step.next_at is not None)),
         ]
         return [(apply, item) for apply, items in phases for item in items]

@@ -1,4 +1,4 @@
-"""The real owner and workers' states around a simulated server, so that a test decides what happens when."""
+"""The real leader and workers' states around a simulated server, so that a test decides what happens when."""
 
 import itertools
 from collections import deque
@@ -124,7 +124,7 @@ class Server:
         self.numbers = itertools.count(1)
         self.now = 1_000_000
         self.backlog = backlog.GateBacklog()
-        self.replace_owner()
+        self.replace_leader()
 
     @property
     def merges(self):
@@ -149,23 +149,23 @@ class Server:
         self.run()
         return self.answers.pop()
 
-    def replace_owner(self):
+    def replace_leader(self):
         self.jobs.requeue()
         self.reports.requeue()
         self.backlog.close()
         self.backlog = backlog.GateBacklog()
-        self.owner = LeaderState(self.backlog, self.control, worker="owner", max_silence=MAX_SILENCE)
+        self.leader = LeaderState(self.backlog, self.control, worker="leader", max_silence=MAX_SILENCE)
 
     def step(self, crash_after=None):
         """Deliver all messages and carry out one step, or only its first effects. Return whether it did anything."""
-        owner = self.owner
+        leader = self.leader
         while self.reports.ready:
-            owner.on_report(*self.reports.deliver())
-        reads_jobs = owner.takeover.reads_jobs and not self.jobs.is_slow
+            leader.on_report(*self.reports.deliver())
+        reads_jobs = leader.takeover.reads_jobs and not self.jobs.is_slow
         while self.jobs.ready and reads_jobs and len(self.jobs.held) < backlog.MAX_JOBS:
             message, receipt = self.jobs.deliver()
-            owner.on_job(*message, receipt) if isinstance(message, tuple) else owner.on_notice(message, receipt)
-        step = owner.step(self.now, is_full=len(self.jobs.held) >= backlog.MAX_JOBS)
+            leader.on_job(*message, receipt) if isinstance(message, tuple) else leader.on_notice(message, receipt)
+        step = leader.step(self.now, is_full=len(self.jobs.held) >= backlog.MAX_JOBS)
         phases = [
             (lambda record: self.ledger.append(record[0]), step.records),
             (self.jobs.ready.append, step.copies),
@@ -179,21 +179,21 @@ class Server:
         for apply, item in effects[:crash_after]:
             apply(item)
         if crash_after is not None:
-            self.replace_owner()
+            self.replace_leader()
         return bool(effects) or step.next_at == self.now
 
     def run(self, ticks=0):
         """Run until nothing happens, at first and after each tick."""
         for tick in range(ticks + 1):
             if tick:
-                self.owner.tick()
+                self.leader.tick()
             for _ in range(1000):
                 for worker in self.workers.values():
                     worker.read()
                 if not self.step():
                     break
             else:
-                raise AssertionError("the owner never comes to rest")
+                raise AssertionError("the leader never comes to rest")
 
     def wait(self, duration):
         self.now += duration
@@ -215,4 +215,4 @@ class Server:
         elif inbox in self.workers:
             self.workers[inbox].inbox.append(signal)
         else:
-            self.owner.registry.on_undelivered(inbox, is_returned=True)
+            self.leader.registry.on_undelivered(inbox, is_returned=True)

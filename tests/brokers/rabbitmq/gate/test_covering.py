@@ -46,14 +46,14 @@ def catch_up(server):
 def test_the_key_is_held_without_a_gap_until_the_job_ends(server, keys, is_reported, is_replaced):
     fan_out(server, keys, is_reported=is_reported)
     if is_replaced:
-        server.replace_owner()
+        server.replace_leader()
     server.run(1)
 
     server.enqueue("next", keys)
     server.worker(9)
     catch_up(server)
     server.run(11)
-    server.replace_owner()
+    server.replace_leader()
     server.run(1)
     assert server.starts == ["parent", "child"]
     server.drain()
@@ -66,7 +66,7 @@ def test_calls_are_skipped_exactly_until_the_job_ends(server):
     server.enqueue("unread", SKIPPING)
     catch_up(server)
     server.log.is_slow = True
-    server.replace_owner()
+    server.replace_leader()
     server.enqueue("takeover", SKIPPING)
     catch_up(server)
 
@@ -90,13 +90,13 @@ def test_a_cancelled_job_takes_no_call_and_holds_its_key_until_its_child_has_sto
     server.run(11)
     assert (worker.ids, server.shown("parent")) == (["child"], "pending")
     worker.finish()
-    server.replace_owner()
+    server.replace_leader()
     server.run(1)
 
     assert (worker.ids, server.shown("parent")) == (["next"], "cancelled")
 
 
-def test_a_call_that_waits_behind_a_cancelled_job_is_not_skipped_by_the_next_owner(server):
+def test_a_call_that_waits_behind_a_cancelled_job_is_not_skipped_by_the_next_leader(server):
     fan_out(server, SKIPPING)
     server.worker(9)
     catch_up(server)
@@ -105,7 +105,7 @@ def test_a_call_that_waits_behind_a_cancelled_job_is_not_skipped_by_the_next_own
     server.enqueue("next", SKIPPING)
     server.run()
 
-    server.replace_owner()
+    server.replace_leader()
     server.drain()
 
     assert server.done == ["child", "next"]

@@ -1,4 +1,4 @@
-"""Debounced calls through the death of the owner, around a simulated server."""
+"""Debounced calls through the death of the leader, around a simulated server."""
 
 from contextlib import closing
 
@@ -31,7 +31,7 @@ def running(server):
 
 
 @pytest.mark.parametrize("effects", range(10))
-def test_the_last_call_wins_wherever_the_owner_dies(server, effects):
+def test_the_last_call_wins_wherever_the_leader_dies(server, effects):
     call(server, "first")
     server.run()
     call(server, "second")
@@ -55,7 +55,7 @@ def test_a_call_whose_acknowledgement_was_lost_does_not_replace_a_later_one(serv
     call(server, "last")
     server.run()
 
-    server.replace_owner()
+    server.replace_leader()
     server.jobs.ready.appendleft(second)
     server.wait(WAIT)
 
@@ -84,7 +84,7 @@ def finish_all(server):
 
 @pytest.mark.parametrize("steps", range(2))
 @pytest.mark.parametrize("effects", range(6))
-def test_a_retry_gets_the_newer_arguments_wherever_the_owner_dies(server, steps, effects):
+def test_a_retry_gets_the_newer_arguments_wherever_the_leader_dies(server, steps, effects):
     start_with_follow_up(server).retry()
 
     for _ in range(steps):
@@ -95,7 +95,7 @@ def test_a_retry_gets_the_newer_arguments_wherever_the_owner_dies(server, steps,
 
 
 @pytest.mark.parametrize("is_lost", [False, True])
-def test_the_following_job_waits_until_the_owner_has_read_the_retry(server, is_lost):
+def test_the_following_job_waits_until_the_leader_has_read_the_retry(server, is_lost):
     worker = start_with_follow_up(server)
     server.jobs.is_slow = True
 

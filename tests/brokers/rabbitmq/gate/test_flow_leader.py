@@ -1,4 +1,4 @@
-"""The owner's decisions about flows, around a simulated server."""
+"""The leader's decisions about flows, around a simulated server."""
 
 import random
 from contextlib import closing
@@ -11,7 +11,7 @@ from dibs.brokers.flows.records import Record
 from dibs.brokers.rabbitmq.gate.flows import reader as flow_reader
 from dibs.brokers.rabbitmq.gate.flows import releases as flow_releases
 from dibs.brokers.rabbitmq.gate.flows import state as flow_state
-from dibs.brokers.rabbitmq.gate.protocol import LogPart, Marker
+from dibs.brokers.rabbitmq.gate.protocol import Barrier, LogPart
 from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Dropped, Settled
 from dibs.ledger.job_info import Progress
 from dibs.model.flows import problem_of
@@ -51,14 +51,14 @@ def test_a_callback_starts_after_its_inputs_with_their_results(server):
     assert server.shown("flow") == "ready"
 
 
-def test_a_new_owner_starts_no_member_that_runs_or_has_ended(server):
+def test_a_new_leader_starts_no_member_that_runs_or_has_ended(server):
     first = server.worker(2)
     server.send(*batch(5))
     server.run()
     first.finish()
     server.run(3)
 
-    server.replace_owner()
+    server.replace_leader()
     second = server.worker(9)
     server.run(1)
 
@@ -81,14 +81,14 @@ def test_a_member_whose_worker_died_after_its_record_does_not_run_again(server):
     assert server.starts == ["a"]
 
 
-def test_lost_workers_are_counted_across_snapshots_and_owners(server):
+def test_lost_workers_are_counted_across_snapshots_and_leaders(server):
     server.send(member("a"))
     for ticks in (3, 12, 3):
         worker = server.worker()
         server.run(1)
         kill(server, worker)
         server.run(ticks)
-        server.replace_owner()
+        server.replace_leader()
 
     worker = server.worker()
     server.run(1)
@@ -125,7 +125,7 @@ def test_a_unique_member_shares_its_key_but_no_call_is_merged_into_it(server, is
     assert (len(held), sorted(server.done), server.merges) == (1, ["a", "call"], {})
 
 
-def test_a_delay_counts_from_the_last_input_whatever_the_owner(server):
+def test_a_delay_counts_from_the_last_input_whatever_the_leader(server):
     worker = server.worker()
     server.send(member("a"), member("b", ["a"], delay=60_000))
     server.run()
@@ -134,7 +134,7 @@ def test_a_delay_counts_from_the_last_input_whatever_the_owner(server):
     server.run()
 
     server.now += 50_000
-    server.replace_owner()
+    server.replace_leader()
     server.run(1)
     early = worker.ids
     server.now += 10_000
@@ -195,7 +195,7 @@ def test_a_cancel_ends_the_waiting_inputs_and_asks_for_the_running_one_to_stop(s
     server.run()
     assert set(server.control.cancels) == {"flow", "flow0"}
     assert [token for order in worker.orders for token in order.cancelled][:1] == list(worker.jobs)
-    server.replace_owner()
+    server.replace_leader()
     kill(server, worker)
     server.worker()
     server.drain()
@@ -230,7 +230,7 @@ def test_the_ledger_shows_what_became_of_a_stalled_job(server, monkeypatch, is_r
 
     server.replay(letter) if action == "replay" else server.write(records.ended(letter, "cancelled", server.now))
     if is_replaced:
-        server.replace_owner()
+        server.replace_leader()
     server.run(1)
 
     assert server.shown("flow") == wanted
@@ -265,7 +265,7 @@ def test_a_job_that_cannot_get_its_arguments_tells_its_worker_why(server, result
 
     worker.finish(result=result)
     server.run()
-    server.replace_owner()
+    server.replace_leader()
     server.run(1)
 
     assert worker.ids == ["flow"]
@@ -292,7 +292,7 @@ def test_a_snapshot_replaces_the_log_in_parts_that_are_smaller_than_one_job(serv
 
     server.run(11)
     assert all(isinstance(part, LogPart) and len(part.data) <= 500 for part in server.log.held.values())
-    server.replace_owner()
+    server.replace_leader()
     worker = server.worker()
     server.run(1)
 
@@ -310,14 +310,14 @@ def test_a_finished_flow_recognises_a_resend_and_is_forgotten_later(server):
     assert len(server.starts) == 3
 
     server.now += flow_state.REMEMBER
-    server.replace_owner()
+    server.replace_leader()
     server.run(11)
 
-    assert (len(server.log), server.owner.flows.table.count_steps(), len(server.backlog.jobs)) == (0, 0, 0)
+    assert (len(server.log), server.leader.flows.table.count_steps(), len(server.backlog.jobs)) == (0, 0, 0)
 
 
 @pytest.mark.parametrize("has_ended", [False, True])
-def test_an_id_of_another_flow_is_a_new_job_across_snapshots_and_owners(server, has_ended):
+def test_an_id_of_another_flow_is_a_new_job_across_snapshots_and_leaders(server, has_ended):
     monday = server.worker()
     server.send(member("a", flow="monday"), member("monday", ["a"], flow="monday"))
     server.run()
@@ -328,7 +328,7 @@ def test_an_id_of_another_flow_is_a_new_job_across_snapshots_and_owners(server, 
     tuesday = server.worker()
     server.send(member("a", flow="tuesday"), member("tuesday", ["a"], flow="tuesday"))
     server.run(11)
-    server.replace_owner()
+    server.replace_leader()
     server.run(1)
     tuesday.finish(result=b"2")
     server.run()
@@ -340,12 +340,12 @@ def test_an_id_of_another_flow_is_a_new_job_across_snapshots_and_owners(server, 
     assert server.starts.count("a") == 2
 
 
-def test_a_fan_out_that_repeats_an_id_of_its_flow_is_refused_by_every_owner(server):
+def test_a_fan_out_that_repeats_an_id_of_its_flow_is_refused_by_every_leader(server):
     server.send(member("taken"), member("parent"))
     server.fan_out("parent", member("taken"), member("fresh"))
     server.run()
 
-    server.replace_owner()
+    server.replace_leader()
     worker = server.worker(9)
     server.run(1)
 
@@ -360,7 +360,7 @@ def test_nested_fan_outs_end_without_a_worker(server):
 
     server.write(records.ended(member("250"), "done", server.now, result=b"7"))
     server.run()
-    server.replace_owner()
+    server.replace_leader()
     server.run()
 
     results = [each.result for each in server.ledger if isinstance(each, Settled) and each.id == "0"]
@@ -399,7 +399,7 @@ def test_a_cancel_in_batches_starts_no_member_and_lets_other_flows_pass(server, 
     for _ in range(steps):
         worker.read()
         server.step()
-    server.replace_owner()
+    server.replace_leader()
     server.run(1)
 
     assert server.starts == ["other"]
@@ -427,7 +427,7 @@ def test_a_released_cleanup_keeps_its_arguments_after_a_replay_and_a_takeover(se
     server.run()
 
     server.replay(member("a"))
-    server.replace_owner()
+    server.replace_leader()
     second = server.worker(2)
     kill(server, first)
 
@@ -441,14 +441,14 @@ def test_a_cancel_travels_down_a_long_chain_in_several_steps(server):
 
     server.request_cancel("0")
     server.step()
-    assert server.owner.flows.summary().pending_jobs > 10
+    assert server.leader.flows.summary().pending_jobs > 10
     server.run()
 
     assert {server.shown(str(number)) for number in range(31)} == {"cancelled"}
 
 
 @pytest.mark.parametrize("ticks", [0, 11])
-def test_a_replay_clears_the_expiry_of_dependents_for_every_owner(server, ticks):
+def test_a_replay_clears_the_expiry_of_dependents_for_every_leader(server, ticks):
     worker = server.worker()
     server.send(member("a"), member("b", ["a"], expires=server.now))
     server.run()
@@ -457,7 +457,7 @@ def test_a_replay_clears_the_expiry_of_dependents_for_every_owner(server, ticks)
 
     server.replay(member("a"))
     server.run(ticks)
-    server.replace_owner()
+    server.replace_leader()
     server.run(1)
     worker.finish()
     server.run()
@@ -479,19 +479,19 @@ def test_a_log_that_is_longer_than_the_prefetch_is_read_before_a_job_starts(serv
         server.write(records.ended(each, "done", server.now))
     monkeypatch.setattr(flow_reader, "PART_BYTES", 10_000)
 
-    server.replace_owner()
+    server.replace_leader()
     server.worker(20)
     server.drain()
 
     assert server.starts == ["flow0", "flow"]
 
 
-def test_a_marker_that_a_snapshot_replaces_is_not_acknowledged_again(server):
+def test_a_barrier_that_a_snapshot_replaces_is_not_acknowledged_again(server):
     server.run()
-    flows = server.owner.flows
-    flows.on_log(97, Marker("former"))
+    flows = server.leader.flows
+    flows.on_log(97, Barrier("former"))
     flows.on_log(98, records.encode([]))
-    flows.on_log(99, Marker("former"))
+    flows.on_log(99, Barrier("former"))
     flows.read(server.now)
     for _ in range(flow_state.SNAPSHOT_AFTER):
         flows.tick()
@@ -504,7 +504,7 @@ def test_a_marker_that_a_snapshot_replaces_is_not_acknowledged_again(server):
 def test_redeliveries_cause_a_snapshot_before_a_policys_delivery_limit(server):
     server.send(member("a"))
     server.run()
-    flows = server.owner.flows
+    flows = server.leader.flows
 
     flows.on_log(99, records.encode([]), redeliveries=5)
 
@@ -531,7 +531,7 @@ def test_flows_survive_crashes_at_any_point_and_no_recorded_job_runs_again(serve
         elif roll < 0.04:
             server.step(crash_after=chance.randrange(6))
         else:
-            chance.choices([server.step, worker.read, worker.finish, server.owner.tick], [20, 20, 4, 1])[0]()
+            chance.choices([server.step, worker.read, worker.finish, server.leader.tick], [20, 20, 4, 1])[0]()
         assert all(job not in done and inputs[job] <= done for job in server.starts[started:])
 
     server.run(3)

@@ -1,4 +1,4 @@
-"""The log of flows on a real server: snapshots, the server's limits, and an owner that cannot read the log."""
+"""The log of flows on a real server: snapshots, the server's limits, and a leader that cannot read the log."""
 
 import os
 from contextlib import closing
@@ -78,7 +78,7 @@ def test_a_table_above_the_servers_limit_is_replaced_and_then_forgotten(mill, sn
         until(lambda: snapshots[-1] == 0)
 
     monkeypatch.setattr(flow_state, "REMEMBER", 600_000)
-    with mill.holding():  # an owner that is slow to close leaves its last marker, which only a successor removes
+    with mill.holding():  # a leader that is slow to close leaves its last barrier, which only a successor removes
         until(lambda: flows.summary() == FlowSummary())
         assert flows.links(job.id) is None
 
@@ -97,7 +97,7 @@ def test_arguments_above_the_servers_limit_make_a_dead_letter(mill):
     assert f"at most {SIZE}" in letter.error
 
 
-def test_a_flow_outlives_more_owners_than_a_policys_delivery_limit(mill, world, rabbit_node, monkeypatch):
+def test_a_flow_outlives_more_leaders_than_a_policys_delivery_limit(mill, world, rabbit_node, monkeypatch):
     monkeypatch.setattr(flow_state, "_MAX_REDELIVERIES", 1)
     with rabbit_node.policy(f"^{world.stored(LOG)}$", {"delivery-limit": 2}):
         member = mill.number.prepare(1)
@@ -122,7 +122,7 @@ def test_a_purge_without_a_worker_cancels_members_beyond_the_window(mill, monkey
 
 
 @pytest.mark.everyday
-def test_without_an_owner_the_summary_and_the_links_say_so(mill):
+def test_without_a_leader_the_summary_and_the_links_say_so(mill):
     flows = mill.app.broker.flows
     assert (flows.summary(), flows.links("unknown")) == (FlowSummary(), None)
 
@@ -134,7 +134,7 @@ def test_without_an_owner_the_summary_and_the_links_say_so(mill):
 
 
 @pytest.mark.everyday
-def test_an_owner_that_may_not_read_the_log_says_so_and_serves_limited_jobs(
+def test_a_leader_that_may_not_read_the_log_says_so_and_serves_limited_jobs(
     mill, world, rabbit_node, caplog, monkeypatch
 ):
     monkeypatch.setattr(flow_link, "_REOPEN", Backoff(first=0.05, limit=0.05))

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from dibs.brokers.rabbitmq.gate.consumer.consumer import Reservation
-from dibs.brokers.rabbitmq.gate.decisions import lineup, renewals, takeover
+from dibs.brokers.rabbitmq.gate.decisions import lifecycle, renewals, takeover
 from dibs.brokers.rabbitmq.gate.leader import backlog
 from dibs.brokers.rabbitmq.gate.leader.intake import Intake
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry
@@ -38,10 +38,10 @@ def holder(server):
     return worker
 
 
-def test_a_new_owner_counts_the_jobs_that_still_run(server, holder):
+def test_a_new_leader_counts_the_jobs_that_still_run(server, holder):
     other = server.worker()
 
-    server.replace_owner()
+    server.replace_leader()
     server.run(3)
 
     assert other.ids == []
@@ -49,7 +49,7 @@ def test_a_new_owner_counts_the_jobs_that_still_run(server, holder):
     assert (server.starts, len(server.jobs)) == (["a", "b"], 0)
 
 
-def test_nothing_starts_until_every_worker_has_answered_the_roll_call(server):
+def test_nothing_starts_until_every_worker_has_reported_the_term(server):
     slow = server.worker()
     server.run()
     slow.is_frozen = True
@@ -65,7 +65,7 @@ def test_nothing_starts_until_every_worker_has_answered_the_roll_call(server):
     assert (slow.ids, other.ids) == (["a"], [])
 
 
-def test_a_late_order_of_a_former_owner_is_ignored(server):
+def test_a_late_order_of_a_former_leader_is_ignored(server):
     worker = server.worker(2)
     server.run()
     server.enqueue("a")
@@ -97,10 +97,10 @@ def test_each_death_of_a_worker_counts_once(server, holder, takeovers):
     for deaths in (1, 2, 3):
         holder.disconnect()
         for _ in range(takeovers):
-            server.replace_owner()
+            server.replace_leader()
             server.run()
         server.run(5)
-        server.replace_owner()
+        server.replace_leader()
         holder = server.worker()
         server.run()
 
@@ -113,8 +113,8 @@ def test_the_last_report_of_a_dead_worker_counts_even_if_its_death_is_noticed_fi
     holder.finish()
     holder.disconnect()
 
-    server.owner.registry.on_undelivered(holder.worker_state.inbox, is_returned=True)
-    step = server.owner.step(server.now)
+    server.leader.registry.on_undelivered(holder.worker_state.inbox, is_returned=True)
+    step = server.leader.step(server.now)
     server.reports.ready.extend(step.to_reports)
     server.run()
 
@@ -134,7 +134,7 @@ def test_a_stored_retry_ends_its_attempt_and_exists_once(server, holder):
 
 
 @pytest.mark.parametrize("effects", range(3))
-def test_an_ended_job_does_not_run_again_after_a_crash_of_the_owner(server, holder, effects):
+def test_an_ended_job_does_not_run_again_after_a_crash_of_the_leader(server, holder, effects):
     holder.finish()
     holder.report()
 
@@ -167,7 +167,7 @@ def test_a_renewal_survives_a_crash_at_any_point_and_keeps_the_order(server, mon
     server.run(1)
     server.enqueue("b")
     server.run()
-    server.owner.tick()
+    server.leader.tick()
 
     server.step(crash_after=effects)
     monkeypatch.undo()
@@ -192,9 +192,9 @@ def test_a_job_is_renewed_before_takeovers_use_up_a_delivery_limit(server):
     server.enqueue("a")
     message, stamp = server.jobs.ready.pop()
 
-    server.owner.on_job(message, stamp, "receipt", redeliveries=10)
+    server.leader.on_job(message, stamp, "receipt", redeliveries=10)
 
-    assert [copy.token for _, copy in server.owner.step(server.now).copies] == [stamp.token]
+    assert [copy.token for _, copy in server.leader.step(server.now).copies] == [stamp.token]
 
 
 def test_the_run_of_a_disconnected_worker_does_not_swallow_a_later_call(server):
@@ -239,12 +239,12 @@ def test_a_call_is_merged_into_a_job_that_a_full_worker_declines(server):
 
 
 def test_a_flood_of_calls_leaves_one_small_message(server):
-    for number in range(lineup.MAX_REPLACES + 10):
+    for number in range(lifecycle.MAX_REPLACES + 10):
         server.enqueue(str(number), UNIQUE)
 
     server.run()
 
-    assert [len(stamp.replaces) for _, stamp in server.jobs.held.values()] == [lineup.MAX_REPLACES]
+    assert [len(stamp.replaces) for _, stamp in server.jobs.held.values()] == [lifecycle.MAX_REPLACES]
 
 
 @pytest.mark.parametrize("state", ["running", "over", "cancelled"])
@@ -271,7 +271,7 @@ def test_a_cancel_applies_to_earlier_calls_and_not_to_later_ones(server, cancell
     server.cancel(cancelled)
     server.enqueue("later", UNIQUE)
 
-    server.replace_owner()
+    server.replace_leader()
     server.worker()
     server.drain()
 
@@ -303,44 +303,44 @@ def test_a_silent_worker_is_gone_even_if_a_cluster_keeps_its_inbox(server, holde
     assert other.ids == []
 
     if is_refused:
-        server.owner.registry.on_undelivered(holder.worker_state.inbox, is_returned=False)
+        server.leader.registry.on_undelivered(holder.worker_state.inbox, is_returned=False)
     server.run(1)
 
     assert other.ids == ["a"]
 
 
-def test_an_owner_resigns_if_a_worker_has_seen_a_higher_term(server, holder):
+def test_a_leader_resigns_if_a_worker_has_seen_a_higher_term(server, holder):
     holder.inbox.append(WorkOrder((7, 1)))
 
     with pytest.raises(BrokerUnavailable, match="later owner"):
         server.run()
 
-    server.replace_owner()
+    server.replace_leader()
     server.run()
     assert holder.worker_state.seen[0] == 8
 
 
-def test_an_owner_resigns_only_if_its_own_markers_do_not_come_back(server):
+def test_a_leader_resigns_only_if_its_own_barriers_do_not_come_back(server):
     server.run(2 * takeover.RESIGN_AFTER)
 
     for _ in range(takeover.RESIGN_AFTER + 1):
-        server.owner.tick()
+        server.leader.tick()
 
     with pytest.raises(BrokerUnavailable, match="no longer delivers"):
-        server.owner.step(server.now)
+        server.leader.step(server.now)
 
 
-def test_purged_markers_are_sent_again(server):
-    server.replace_owner()
+def test_purged_barriers_are_sent_again(server):
+    server.replace_leader()
     for queue in (server.reports, server.jobs):
         server.step()
         queue.ready.pop()
-        server.owner.tick()
+        server.leader.tick()
         server.step()
 
     server.run()
 
-    assert server.owner.takeover.is_complete
+    assert server.leader.takeover.is_complete
 
 
 def test_a_job_counts_as_ready_until_its_worker_has_it(server):
@@ -361,7 +361,7 @@ def test_jobs_beyond_the_capacity_are_run_or_taken_later(server, monkeypatch, ta
     monkeypatch.setattr(renewals, "RENEW_AFTER", 2)
     for number in range(20):
         server.enqueue(str(number))
-    server.replace_owner()
+    server.replace_leader()
     server.run(10)
     assert server.ask("report").report.is_full
     assert len(server.backlog.jobs) <= 10
@@ -372,7 +372,7 @@ def test_jobs_beyond_the_capacity_are_run_or_taken_later(server, monkeypatch, ta
     assert sorted(map(int, server.starts)) == list(range(20))
 
 
-def test_a_move_reads_on_behind_copies_of_ended_jobs_that_fill_the_owner(server, monkeypatch):
+def test_a_move_reads_on_behind_copies_of_ended_jobs_that_fill_the_leader(server, monkeypatch):
     monkeypatch.setattr(backlog, "MAX_JOBS", 5)
     server.enqueue("ended")
     copies = list(server.jobs.ready) * 20
@@ -404,7 +404,7 @@ def test_bodies_are_not_kept_as_objects_and_a_step_loads_only_some(server):
     tracemalloc.start()
     for number in range(20):
         server.enqueue(str(number), Keys(limit="api", running=99), body=bytes(1024**2))
-        server.owner.on_job(*server.jobs.ready.pop(), number)
+        server.leader.on_job(*server.jobs.ready.pop(), number)
     kept = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*gate*")])
     tracemalloc.stop()
     worker = server.worker(20)
@@ -417,7 +417,7 @@ def test_bodies_are_not_kept_as_objects_and_a_step_loads_only_some(server):
 
 @pytest.mark.parametrize(("channel_max", "largest"), [(2047, 500), (106, 1995)])
 def test_channels_hold_few_jobs_unless_the_capacity_needs_more(server, channel_max, largest):
-    intake = Intake("jobs", server.owner, server.backlog, bool)
+    intake = Intake("jobs", server.leader, server.backlog, bool)
 
     while window := intake._next_window(channel_max):
         intake.channels.append(window)
@@ -443,7 +443,7 @@ def run_with_crashes(seed):
             elif roll < 0.13:
                 server.step(crash_after=chance.randrange(8))
             else:
-                chance.choices([server.step, worker.read, worker.finish, server.owner.tick], [20, 10, 3, 1])[0]()
+                chance.choices([server.step, worker.read, worker.finish, server.leader.tick], [20, 10, 3, 1])[0]()
             most = max(most, 0, *Counter(job.hold.keys for each in workers for job in each.jobs.values()).values())
         server.drain()
         merges = server.merges
@@ -460,7 +460,7 @@ def test_random_crashes_exceed_no_limit_and_lose_no_call(seed):
     assert run_with_crashes(seed) == 1
 
 
-def test_random_crashes_exceed_a_limit_without_the_roll_call(monkeypatch):
+def test_random_crashes_exceed_a_limit_without_waiting_for_the_reports(monkeypatch):
     monkeypatch.setattr(WorkerRegistry, "has_all_answers", property(lambda registry: registry.term > 0))
 
     assert any(run_with_crashes(seed) > 1 for seed in range(20))

@@ -80,7 +80,7 @@ def test_a_job_does_not_overtake_its_predecessor_in_the_other_queue(server, as_m
     assert server.starts == ["a", "b"]
 
 
-def test_the_end_of_a_job_starts_the_next_without_a_marker(server):
+def test_the_end_of_a_job_starts_the_next_without_a_barrier(server):
     worker = server.worker()
     enqueue(server, "ab")
     server.run()
@@ -93,7 +93,7 @@ def test_the_end_of_a_job_starts_the_next_without_a_marker(server):
 
 
 @either_kind
-def test_renewals_and_snapshots_keep_the_order_for_the_next_owner(server, as_members, monkeypatch):
+def test_renewals_and_snapshots_keep_the_order_for_the_next_leader(server, as_members, monkeypatch):
     monkeypatch.setattr(renewals, "RENEW_AFTER", 10)
     worker = server.worker()
     enqueue(server, "dcba", as_members=as_members)
@@ -102,7 +102,7 @@ def test_renewals_and_snapshots_keep_the_order_for_the_next_owner(server, as_mem
     worker.retry()
 
     server.run(12)
-    server.replace_owner()
+    server.replace_leader()
     server.worker()
     server.drain()
 
@@ -181,7 +181,7 @@ def test_each_key_runs_in_order_whoever_fails_lags_or_dies(server, seed):
             case 6:
                 dice.choice(workers).finish()
             case 7:
-                server.owner.tick()
+                server.leader.tick()
             case _:
                 dice.choice(workers).read()
                 server.step()

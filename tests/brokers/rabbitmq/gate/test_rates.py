@@ -1,4 +1,4 @@
-"""Rates and pauses through the deaths of owners and workers, around a simulated server."""
+"""Rates and pauses through the deaths of leaders and workers, around a simulated server."""
 
 import itertools
 import random
@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from dibs.brokers.gate import KeyChoice
 from dibs.brokers.rabbitmq.gate.flows import state as flow_state
 from dibs.brokers.rabbitmq.gate.leader import rate_state
-from dibs.brokers.rabbitmq.gate.protocol import Paces, Question
+from dibs.brokers.rabbitmq.gate.protocol import LoggedRates, Question
 from dibs.model.keys import MAX_RUNNING, Keys, RateOverride
 from tests.brokers.rabbitmq.gate.flow_simulation import FlowServer
 from tests.brokers.rabbitmq.gate.simulation import LIMITED, UNIQUE, Server
@@ -34,11 +34,11 @@ def enqueue(server, ids, keys):
 
 
 def stored(server):
-    return [each for each in (*server.log.held.values(), *server.log.ready) if isinstance(each, Paces)]
+    return [each for each in (*server.log.held.values(), *server.log.ready) if isinstance(each, LoggedRates)]
 
 
 @pytest.mark.parametrize("ticks", [0, 25], ids=["record", "snapshot"])
-def test_a_slow_rate_continues_under_the_next_owners(server, ticks):
+def test_a_slow_rate_continues_under_the_next_leaders(server, ticks):
     worker = server.worker(9)
     enqueue(server, "ab", SLOW)
     server.drain()
@@ -46,7 +46,7 @@ def test_a_slow_rate_continues_under_the_next_owners(server, ticks):
     for _ in range(2):
         server.wait(29 * MINUTE)
         server.run(ticks)
-        server.replace_owner()
+        server.replace_leader()
         server.run()
 
     assert server.starts == ["a"]
@@ -68,13 +68,13 @@ def test_a_slow_start_is_stored_before_its_order(server, effects):
     assert server.starts
 
 
-def test_fast_starts_are_not_stored_and_the_next_owner_takes_their_limit_for_used_up(server):
+def test_fast_starts_are_not_stored_and_the_next_leader_takes_their_limit_for_used_up(server):
     worker = server.worker(9)
     enqueue(server, "abcde", FAST)
     server.run()
     assert (worker.ids, len(stored(server))) == (list("abc"), 1)
 
-    server.replace_owner()
+    server.replace_leader()
     server.enqueue("other key", replace(FAST, by="aa"))
     server.enqueue("other limit", replace(FAST, limit="unused"))
     server.run()
@@ -84,10 +84,10 @@ def test_fast_starts_are_not_stored_and_the_next_owner_takes_their_limit_for_use
     assert worker.ids[4:] == ["d", "other key"]
 
 
-def test_jobs_wait_until_a_new_owner_has_read_the_log(server):
+def test_jobs_wait_until_a_new_leader_has_read_the_log(server):
     worker = server.worker(9)
     server.log.is_slow = True
-    server.replace_owner()
+    server.replace_leader()
 
     server.enqueue("limited")
     server.enqueue("unique", UNIQUE)
@@ -99,7 +99,7 @@ def test_jobs_wait_until_a_new_owner_has_read_the_log(server):
     assert worker.ids == ["limited", "unique"]
 
 
-def test_an_owner_without_the_log_keeps_rates_and_warns_once(caplog):
+def test_a_leader_without_the_log_keeps_rates_and_warns_once(caplog):
     with closing(Server()) as server:
         worker = server.worker(9)
         enqueue(server, "ab", FAST)
@@ -115,13 +115,13 @@ def test_an_owner_without_the_log_keeps_rates_and_warns_once(caplog):
 
 @pytest.mark.parametrize("effects", range(4))
 @pytest.mark.parametrize("is_log_slow", [False, True])
-def test_a_pause_survives_its_worker_and_the_owner_and_is_not_prolonged(server, effects, is_log_slow):
+def test_a_pause_survives_its_worker_and_the_leader_and_is_not_prolonged(server, effects, is_log_slow):
     refused = server.worker()
     enqueue(server, "ab", LIMITED)
     server.run()
     if is_log_slow:
         server.log.is_slow = True
-        server.replace_owner()
+        server.replace_leader()
         server.run()
 
     refused.pause(HOUR)
@@ -131,7 +131,7 @@ def test_a_pause_survives_its_worker_and_the_owner_and_is_not_prolonged(server, 
     server.run(9)
     server.now += 58 * MINUTE
     server.log.is_slow = False
-    server.replace_owner()
+    server.replace_leader()
     worker = server.worker()
     server.run(9)
 
@@ -141,8 +141,8 @@ def test_a_pause_survives_its_worker_and_the_owner_and_is_not_prolonged(server, 
     assert worker.ids == ["b"]
 
 
-@pytest.mark.parametrize("is_owner_replaced", [False, True])
-def test_declined_jobs_give_their_starts_back(server, is_owner_replaced):
+@pytest.mark.parametrize("is_leader_replaced", [False, True])
+def test_declined_jobs_give_their_starts_back(server, is_leader_replaced):
     busy = server.worker(9)
     server.run()
     busy.slots = 0
@@ -150,8 +150,8 @@ def test_declined_jobs_give_their_starts_back(server, is_owner_replaced):
     server.run()
     assert [len(order.jobs) for order in busy.orders if order.jobs] == [2]
 
-    if is_owner_replaced:
-        server.replace_owner()
+    if is_leader_replaced:
+        server.replace_leader()
     worker = server.worker(9)
     server.run()
 
@@ -164,7 +164,7 @@ def test_declined_jobs_give_their_starts_back(server, is_owner_replaced):
 )
 def test_a_declined_job_gives_its_start_back_as_far_as_later_starts_allow(steps, opens):
     """A letter starts a job, a minus declines it, and a dot is half an hour."""
-    book, terms, now = rate_state.PaceBook("owner"), replace(SLOW.own_terms, burst=3), 0
+    book, terms, now = rate_state.RateLimiter("leader"), replace(SLOW.own_terms, burst=3), 0
     book.advance(now, is_log_read=True, is_log_expected=True)
 
     for step in steps.split():
@@ -190,7 +190,7 @@ def test_a_raised_rate_applies_to_a_key_that_waits(server):
     assert worker.ids == ["a", "b"]
 
 
-def test_an_outdated_limit_opens_its_key_also_for_the_next_owner(server):
+def test_an_outdated_limit_opens_its_key_also_for_the_next_leader(server):
     worker = server.worker(9)
     server.enqueue("a", SLOW)
     server.run()
@@ -198,7 +198,7 @@ def test_an_outdated_limit_opens_its_key_also_for_the_next_owner(server):
     worker.worker_state.drop_limit(*worker.jobs)
     server.drain()
     server.run(3)
-    server.replace_owner()
+    server.replace_leader()
     server.enqueue("b", SLOW)
     server.run()
 
@@ -224,13 +224,13 @@ def test_idle_keys_leave_the_memory_and_the_log(server, monkeypatch):
         server.enqueue(f"slow{number}", replace(SLOW, by=f"{number:x}"))
         server.enqueue(f"fast{number}", replace(FAST, limit=f"fast{number}"))
     server.drain()
-    assert len(server.owner.flows.paces) == 40
+    assert len(server.leader.flows.limiter) == 40
     assert sum(len(each.keys) + len(each.fast) for each in stored(server)) == 40
 
     server.wait(HOUR)
     server.run(12)
 
-    assert (len(server.owner.flows.paces), stored(server)) == (0, [])
+    assert (len(server.leader.flows.limiter), stored(server)) == (0, [])
 
 
 @pytest.mark.parametrize("interval", [1000, 6000], ids=["fast", "slow"])
@@ -262,7 +262,7 @@ def test_no_period_has_too_many_starts_whoever_dies(server, interval):
 
 
 @pytest.mark.parametrize("ticks", [0, 25], ids=["record", "snapshot"])
-def test_a_resumed_key_stays_open_although_the_next_owner_reads_the_report_of_its_pause(server, ticks):
+def test_a_resumed_key_stays_open_although_the_next_leader_reads_the_report_of_its_pause(server, ticks):
     worker = server.worker()
     server.enqueue("a", LIMITED)
     server.run()
@@ -272,7 +272,7 @@ def test_a_resumed_key_stays_open_although_the_next_owner_reads_the_report_of_it
     server.run(ticks)
     assert server.answers.pop().resumed == 1
 
-    server.replace_owner()
+    server.replace_leader()
 
     server.enqueue("b", LIMITED)
     server.run()

@@ -1,4 +1,4 @@
-"""Deployments, paused tasks and ended delays in the owner, around a simulated server."""
+"""Deployments, paused tasks and ended delays in the leader, around a simulated server."""
 
 from contextlib import closing
 
@@ -82,7 +82,7 @@ def limits(server):
 @pytest.mark.parametrize("effects", range(8))
 @pytest.mark.parametrize("steps", range(4))
 @pytest.mark.parametrize("keys", [None, ORDERED])
-def test_each_job_runs_once_and_in_order_wherever_the_owner_dies(server, keys, steps, effects):
+def test_each_job_runs_once_and_in_order_wherever_the_leader_dies(server, keys, steps, effects):
     enqueue(server, HOURLY)
     worker = Deployed(server, keys)
     for _ in range(steps):
@@ -104,7 +104,7 @@ def test_a_restart_without_a_change_checks_and_holds_nothing(server):
     server.run(2)
     worker.checked, worker.has_plain, worker.slots = [], True, 1
 
-    server.replace_owner()
+    server.replace_leader()
     server.run(2)
 
     assert (worker.checked, worker.ids) == ([], ["a"])
@@ -154,7 +154,7 @@ def test_duplicates_of_a_new_unique_key_merge_into_the_oldest(server):
 
     Deployed(server, UNIQUE)
     server.run(1)
-    server.replace_owner()
+    server.replace_leader()
     server.run(1)
 
     assert list(server.backlog.tokens) == ["a"]
@@ -252,7 +252,7 @@ def test_paused_members_leave_room_for_other_flows(server, monkeypatch, is_pause
     assert server.starts == ["other"]
 
 
-def test_an_ended_delay_outlasts_the_owner(server):
+def test_an_ended_delay_outlasts_the_leader(server):
     enqueue(server, LIMITED, "ab", due=server.now + 1000)
     enqueue(server, LIMITED, "c")
 
@@ -260,7 +260,7 @@ def test_an_ended_delay_outlasts_the_owner(server):
     server.run()
 
     assert server.answers.pop().retried == ["a"]
-    server.replace_owner()
+    server.replace_leader()
     server.worker()
     server.drain()
     assert server.starts == ["a", "c"]

@@ -145,8 +145,8 @@ class DeadScan(contextlib.AbstractContextManager["DeadScan"]):
     def _may_end(self) -> bool:
         """Tell whether ending now keeps the order.
 
-        The server keeps requeued messages in a separate line at the front and appends to it, so a scan must read that
-        whole line. Copies go to the end of the queue, so a scan that copies must read every letter.
+        The server keeps requeued messages in a separate list at the front and appends to it, so a scan must read that
+        whole list. Copies go to the end of the queue, so a scan that copies must read every letter.
         """
         return self._is_over or not self._browser.count or (self._browser.is_fresh and self._copier is None)
 

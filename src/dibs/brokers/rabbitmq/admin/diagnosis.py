@@ -60,27 +60,27 @@ class Diagnosis:
         self._queues = queues
         self._streams = streams
 
-    def look(self, timeout: float) -> RabbitDiagnostics:
+    def collect(self, timeout: float) -> RabbitDiagnostics:
         """Return the diagnostics. Raises a BrokerError if the server is unreachable or refuses the login."""
         link = AmqpLink(self._address, "doctor")
         try:
             link.run(Channel.open, timeout, "running diagnostics")
-            return link.run(self._look, _LONGEST, "running diagnostics")
+            return link.run(self._collect, _LONGEST, "running diagnostics")
         finally:
             link.close()
 
     # The methods below run on the I/O thread.
 
-    async def _look(self, connection: AmqpConnection) -> RabbitDiagnostics:
+    async def _collect(self, connection: AmqpConnection) -> RabbitDiagnostics:
         names = self._names
         depths, unavailable = await self._survey(connection)
-        has_exchange, has_reply, has_roll = await asyncio.gather(
+        has_exchange, has_reply, has_ping = await asyncio.gather(
             *(_has_exchange(connection, name) for name in (names.exchange, names.reply, names.roll))
         )
         streams = [name for name in self._streams if name in depths]
         there = [queue for queue in self._queues if names.stored(queue.name) in depths]
         is_fresh = not (has_exchange or depths or unavailable)
-        ways = {names.roll: has_roll, names.reply: has_reply}
+        ways = {names.roll: has_ping, names.reply: has_reply}
         denials = await self._denials(connection, there, streams, [way for way in ways if ways[way]])
         if names.gate_jobs in depths and await exists(connection, names.gate_jobs):
             denials += await _gate_denials(connection, names, has_log=names.flow_log in depths)
@@ -134,7 +134,7 @@ class Diagnosis:
     async def _denials(
         self, connection: AmqpConnection, there: Sequence[Queue], streams: Sequence[str], exchanges: Sequence[str]
     ) -> list[Denial]:
-        """Return the permissions that workers and roll calls need and this login lacks."""
+        """Return the permissions that workers and pings need and this login lacks."""
         names = self._names
         stored = [names.stored(queue.name) for queue in there]
         asked = [_denial(connection, "write", names.exchange)]

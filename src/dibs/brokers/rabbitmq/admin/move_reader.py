@@ -42,7 +42,7 @@ class MoveReader:
     async def open(cls, connection: AmqpConnection, name: str) -> MoveReader | None:
         """Start reading a queue. Return None if it does not exist."""
         channel = await Channel.open(connection)
-        declared = await channel.look(name)
+        declared = await channel.inspect(name)
         if declared is None:
             return None
         reader = cls(channel, name, declared.message_count)
@@ -59,13 +59,13 @@ class MoveReader:
         self.channel.check()
         if self.is_over:
             return self._next_batch()
-        await self._look_ahead()
+        await self._read_ahead()
         if len(self._browser.arrived) < BATCH:
             await self._browser.wait(self.channel, BATCH - len(self._browser.arrived))
         if len(self._browser.arrived) < BATCH and (
             self._browser.count >= self._expected or not self._browser.arrived
         ):
-            await self._look_if_over()
+            await self._check_end()
         return self._next_batch()
 
     async def let_go(self, tags: Collection[int]) -> None:
@@ -102,7 +102,7 @@ class MoveReader:
             batch.append(arrival)
         return batch
 
-    async def _look_ahead(self) -> None:
+    async def _read_ahead(self) -> None:
         """Add a consumer if the held messages leave too little prefetch."""
         ahead = max(1, min(_AHEAD, self._browser.fitting(_AHEAD_BYTES))) if self._browser.count else 0
         if self._browser.consumers < _ORDERED_CONSUMERS and self._room() < ahead:
@@ -121,7 +121,7 @@ class MoveReader:
         await self._browser.subscribe(self.channel, window)
         self._capacity += window
 
-    async def _look_if_over(self) -> None:
+    async def _check_end(self) -> None:
         """Stop consuming if the expected messages have arrived or the queue is empty."""
         browser, has_room = self._browser, self._room() > 0
         if browser.count < self._expected and await browser.has_more(self.channel, has_room=has_room):

@@ -58,7 +58,7 @@ class RabbitSink:
         self._timeout = timeout
 
     def is_at(self, place: str) -> bool:
-        """Tell whether the source's marker queue exists here, which means that source and target are the same."""
+        """Tell whether the source's barrier queue exists here, which means that source and target are the same."""
         protocol, kind, name = place.split(" ", 2)
         if protocol != "amqp" or kind == "url":
             return name == self._address.masked

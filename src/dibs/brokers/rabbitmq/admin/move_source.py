@@ -50,7 +50,7 @@ from dibs.outcome import DeadLetter
 from dibs.text.notices import warn
 
 _T = TypeVar("_T")
-#: Seconds between two checks whether an owner reads the log of flows.
+#: Seconds between two checks whether a leader reads the log of flows.
 _ELECTION_PAUSE = 0.05
 
 
@@ -132,7 +132,7 @@ class RabbitSource:
         return found
 
     def running(self, queues: Collection[str]) -> dict[str, int | None]:
-        """Count the running jobs by a roll call. The counts are None without a ledger."""
+        """Count the running jobs by a ping. The counts are None without a ledger."""
         try:
             snapshots = self._workers()
         except LedgerUnavailable:
@@ -301,7 +301,7 @@ class GateSource:
         self._gate = gate
         self._flows = RabbitFlows(gate)
         self._leader: GateLeader | None = None
-        self._has_owner = False
+        self._has_leader = False
         #: Set during `take`. The `hold` of each piece is its assignment.
         self.drainer: Drainer | None = None
 
@@ -324,7 +324,7 @@ class GateSource:
     def has_open_flows(self) -> bool:
         """Tell whether a flow has an unfinished or stalled job. This process reads their log if no worker does."""
         flows = self._flows.summary()
-        if not flows.has_reader and self._find_owner():
+        if not flows.has_reader and self._find_leader():
             flows = self._flows.summary()
         return bool(flows.unfinished_flows or flows.stalled_flows or flows.unread)
 
@@ -335,26 +335,26 @@ class GateSource:
 
     def is_in_open_flow(self, letter: Message) -> bool:
         """Tell whether the flow of this dead letter has an unfinished or stalled job."""
-        if membership_of(letter.headers) is None or not self._find_owner():
+        if membership_of(letter.headers) is None or not self._find_leader():
             return False
         links = self._flows.links(letter.id)
         if links is None:
             return False
-        # An owner of dibs 0.3.0 does not set `is_open`.
+        # A leader of dibs 0.3.0 does not set `is_open`.
         return links.is_open or any(count.status in {"pending", "dead"} for count in links.needed_by.counts)
 
     def close(self) -> None:
-        """Resign, if this process became the owner."""
+        """Resign, if this process became the leader."""
         if self._leader is not None:
             self._leader.close()
 
-    def _find_owner(self) -> bool:
+    def _find_leader(self) -> bool:
         """Wait until a worker or this process reads the log of flows. Return False if there is no gate."""
         self._leader = self._leader or self._gate.stand_by()
         if self._leader is None:
             return False
         deadline = time.monotonic() + self._gate.context.timeout
-        while not self._has_owner and time.monotonic() < deadline:
-            self._has_owner = self._flows.summary().has_reader
+        while not self._has_leader and time.monotonic() < deadline:
+            self._has_leader = self._flows.summary().has_reader
             time.sleep(_ELECTION_PAUSE)
         return True

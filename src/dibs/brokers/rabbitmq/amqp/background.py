@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine
 from contextvars import copy_context
 from typing import Any
 
-from dibs.brokers.rabbitmq.amqp.shared_loop import GUEST
+from dibs.brokers.rabbitmq.amqp.shared_loop import LOOP_SCOPE
 
 
 class BackgroundTasks:
@@ -28,15 +28,15 @@ class BackgroundTasks:
 def threadsafe_callback(function: Callable[..., None], *arguments: Any) -> Callable[[], None]:
     """Return a thread-safe callback that runs `function` on the current event loop."""
     loop, thread, context = asyncio.get_running_loop(), threading.get_ident(), copy_context()
-    guest = GUEST.get()
+    scope = LOOP_SCOPE.get()
 
     def call() -> None:
         try:
-            if guest is None:
+            if scope is None:
                 loop.call_soon_threadsafe(function, *arguments, context=context)
             else:
                 call_soon = loop.call_soon if threading.get_ident() == thread else loop.call_soon_threadsafe
-                call_soon(guest.call, function, *arguments, context=context)
+                call_soon(scope.call, function, *arguments, context=context)
         except RuntimeError:
             return  # closed meanwhile: the server has taken the deliveries back
 

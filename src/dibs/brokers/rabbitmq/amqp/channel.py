@@ -96,7 +96,7 @@ class Channel:
         for tag in known[-1:]:
             await self.call(self.raw.basic_cancel, consumer_tag=tag)
 
-    async def look(self, queue: str) -> Any | None:
+    async def inspect(self, queue: str) -> Any | None:
         """Return the server's counts for `queue`. If it does not exist, return None; the channel is then closed."""
         try:
             return await self.call(self.raw.queue_declare, queue=queue, passive=True)
@@ -179,7 +179,7 @@ class Channel:
 async def reach_queue(channel: Channel, queue: str) -> None:
     """Wait until the queue has the channel's acknowledgements. It defers them, so a close could overtake them."""
     for _ in range(2):
-        await channel.look(queue)
+        await channel.inspect(queue)
 
 
 async def request(connection: AmqpConnection, method: str, **arguments: Any) -> Any:

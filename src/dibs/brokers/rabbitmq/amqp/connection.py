@@ -27,7 +27,7 @@ from dibs.model.url import Login
 _READ_BYTES = 64 * 1024
 #: Seconds that ending an attempt to connect may take.
 _ABORT_TIMEOUT = 1.0
-#: Bodies up to this size are published without a trial. Amazon MQ allows twice as much by default.
+#: Bodies up to this size are published without a storage check. Amazon MQ allows twice as much by default.
 _SAFE_BYTES = 256 * 1024
 #: How the payloads of confirms begin.
 _ACK, _NACK = (struct.pack(">I", method.INDEX) for method in (spec.Basic.Ack, spec.Basic.Nack))
@@ -100,7 +100,7 @@ class AmqpConnection(AsyncioConnection):
         self.ended = asyncio.Event()
         #: Why the open connection has ended.
         self.reason: BaseException | None = None
-        #: The server's `max_message_size`, once it has refused a body, and the largest size that needs no trial.
+        #: The server's `max_message_size`, once it has refused a body, and the largest size that needs no check.
         self.size_limit: int | None = None
         self.tried_bytes = _SAFE_BYTES
         self.trying_size = asyncio.Lock()
@@ -119,7 +119,7 @@ class AmqpConnection(AsyncioConnection):
         return tuple(int(part) for part in re.findall(r"\d+", self.version)[:2])
 
     def knows_size(self, size_bytes: int) -> bool:
-        """Tell whether it is known if a body of this size fits. See `trial.try_size`."""
+        """Tell whether it is known if a body of this size fits. See `storage_check.try_size`."""
         return size_bytes <= self.tried_bytes or self.size_limit is not None
 
     async def open_another(self) -> AmqpConnection:

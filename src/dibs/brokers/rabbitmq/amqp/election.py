@@ -1,7 +1,7 @@
-"""Elects one owner among the workers: the single active consumer of a quorum queue.
+"""Elects one leader among the workers: the single active consumer of a quorum queue.
 
-A worker learns that it is the owner by receiving a message. The server chooses a successor only after it has closed
-the owner's channel, so a former owner cannot publish on that channel, and the successor first receives the messages
+A worker learns that it is the leader by receiving a message. The server chooses a successor only after it has closed
+the leader's channel, so a former leader cannot publish on that channel, and the successor first receives the messages
 that were held. Both guarantees fail if a consumer is cancelled, so a candidate only ever closes its socket.
 """
 
@@ -28,7 +28,7 @@ SINGLE_CONSUMER = {"x-single-active-consumer": True, "x-consumer-disconnected-ti
 
 
 class CandidateLink(AmqpLink):
-    """A connection that is used only for one election and for the owner's work."""
+    """A connection that is used only for one election and for the leader's work."""
 
     def __init__(
         self, address: Address, role: str, serve: Callable[[AmqpConnection], Coroutine[Any, Any, None]]

@@ -24,7 +24,7 @@ from dibs.brokers.rabbitmq.amqp import errors, login
 from dibs.brokers.rabbitmq.amqp.background import wait_at_most
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection, connect
 from dibs.brokers.rabbitmq.amqp.loop import WAKES, Loop
-from dibs.brokers.rabbitmq.amqp.shared_loop import GUEST, Guest
+from dibs.brokers.rabbitmq.amqp.shared_loop import LOOP_SCOPE, LoopScope
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, UsageError
 from dibs.model.backoff import Backoff
 from dibs.model.url import Address
@@ -83,20 +83,20 @@ class AmqpLink:
         self._is_closing = False
         self._task: asyncio.Task[Any] | None = None
         _quieten_pika()
-        shared = None if host is None else host.loop_for_guest()
+        shared = None if host is None else host.loop_to_share()
         self._loop: Loop = shared or Loop(_THREAD_PREFIX + role)
-        self._guest = None if shared is None else Guest()
+        self._scope = None if shared is None else LoopScope()
         #: All its work begins in this context. Only the I/O thread enters it; others use a copy.
         self._context = copy_context()
-        self._context.run(GUEST.set, self._guest)
+        self._context.run(LOOP_SCOPE.set, self._scope)
         #: Other threads must wait for the I/O thread through this: see `Loop.block`.
         self.block = self._loop.block
         self._news = asyncio.Event()
         self._asked = asyncio.Event()
-        if self._guest is None:
+        if self._scope is None:
             self._context.copy().run(self._loop.start, self._serve())
         else:
-            self.post(self._loop.admit, self._guest, self._serve)
+            self.post(self._loop.admit, self._scope, self._serve)
         close_at_exit(self)
 
     @property
@@ -104,8 +104,8 @@ class AmqpLink:
         """Whether it takes work. In a forked child it does not."""
         return self._loop.is_alive and not self._has_ended()
 
-    def loop_for_guest(self) -> Loop | None:
-        """Return its loop if that runs by itself."""
+    def loop_to_share(self) -> Loop | None:
+        """Return its loop if that has a thread."""
         return self._loop if self._loop.has_thread and self.is_alive and not self._is_closing else None
 
     def start_thread(self) -> bool:
@@ -128,7 +128,7 @@ class AmqpLink:
         """
         if self._has_ended():
             raise self._closed()
-        is_awake = GUEST.get() is not None and self._loop.is_current
+        is_awake = LOOP_SCOPE.get() is not None and self._loop.is_current
         call_soon = self._loop.call_soon if is_awake else self._loop.call_soon_threadsafe
         try:
             call_soon(function, *arguments, context=self._context)
@@ -220,13 +220,13 @@ class AmqpLink:
         if self._loop.is_alive:
             with contextlib.suppress(DibsError):  # another thread has just closed it
                 self.post(self._begin_close, _CLOSE_TIMEOUT if is_heard else 0.0)
-            if self._guest is None:
+            if self._scope is None:
                 self._loop.join(_JOIN_TIMEOUT)
             else:
-                self._guest.has_left.wait(_JOIN_TIMEOUT)
+                self._scope.is_closed.wait(_JOIN_TIMEOUT)
 
     def _has_ended(self) -> bool:
-        return not self._loop.has_owner if self._guest is None else self._guest.has_left.is_set()
+        return not self._loop.is_main_running if self._scope is None else self._scope.is_closed.is_set()
 
     def _count_received(self) -> int:
         connection = self._connection

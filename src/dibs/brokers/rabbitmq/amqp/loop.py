@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from contextvars import Context
 from typing import Any, TypeVarTuple
 
-from dibs.brokers.rabbitmq.amqp.shared_loop import GUEST, Guest
+from dibs.brokers.rabbitmq.amqp.shared_loop import LOOP_SCOPE, LoopScope
 from dibs.process.threads import Pool
 from dibs.process.uwsgi import is_uwsgi_master
 from dibs.system.forks import PID
@@ -33,7 +33,7 @@ _Ts = TypeVarTuple("_Ts")
 
 
 class Loop(asyncio.SelectorEventLoop):
-    """Runs one coroutine and those of its guests to their ends, then closes."""
+    """Runs one coroutine and those of its scopes to their ends, then closes."""
 
     _ssock: socket.socket
 
@@ -47,7 +47,7 @@ class Loop(asyncio.SelectorEventLoop):
         self._pid = PID.get()
         self._turn = threading.Lock()
         self._lookups = Pool("dibs-lookup", is_daemon=True)
-        self._stays: set[asyncio.Task[None]] = set()
+        self._scope_tasks: set[asyncio.Task[None]] = set()
 
     def start(self, main: Coroutine[Any, Any, None]) -> None:
         """Run `main` in the background.
@@ -63,25 +63,25 @@ class Loop(asyncio.SelectorEventLoop):
             self._abort()
             raise
 
-    def admit(self, guest: Guest, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Start a guest. Call this on the loop, in the guest's context."""
-        stay = self.create_task(guest.stay(main()))
-        self._stays.add(stay)
-        stay.add_done_callback(self._stays.discard)
+    def admit(self, scope: LoopScope, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Start a link that shares this loop. Call this on the loop, in the scope's context."""
+        task = self.create_task(scope.run(main()))
+        self._scope_tasks.add(task)
+        task.add_done_callback(self._scope_tasks.discard)
 
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
-        """Start a task. That of a guest is cancelled when the guest leaves."""
+        """Start a task. In a scope, it is cancelled when the scope closes."""
         task = super().create_task(coro, **options)
-        if (guest := GUEST.get()) is not None:
-            guest.adopt(task)
+        if (scope := LOOP_SCOPE.get()) is not None:
+            scope.adopt(task)
         return task
 
     def call_at(
         self, when: float, callback: Callable[[*_Ts], object], *args: *_Ts, context: Context | None = None
     ) -> asyncio.TimerHandle:
-        """Start a timer. That of a guest does nothing after the guest has left."""
-        if (guest := GUEST.get()) is not None:
-            return super().call_at(when, functools.partial(guest.call, callback, *args), context=context)
+        """Start a timer. In a scope, it does nothing after the scope has closed."""
+        if (scope := LOOP_SCOPE.get()) is not None:
+            return super().call_at(when, functools.partial(scope.call, callback, *args), context=context)
         return super().call_at(when, callback, *args, context=context)
 
     def start_thread(self) -> bool:
@@ -105,8 +105,8 @@ class Loop(asyncio.SelectorEventLoop):
         return self._io_thread.is_alive() if self.has_thread else not self.is_closed()
 
     @property
-    def has_owner(self) -> bool:
-        """False once the coroutine of `start` has ended. The thread stays for the guests."""
+    def is_main_running(self) -> bool:
+        """False once the coroutine of `start` has ended. The thread stays for the open scopes."""
         return not self._main.done()
 
     @property
@@ -170,12 +170,12 @@ class Loop(asyncio.SelectorEventLoop):
             try:
                 self.run_until_complete(self._main)
             finally:
-                while self._stays:
-                    self.run_until_complete(asyncio.wait(self._stays))
+                while self._scope_tasks:
+                    self.run_until_complete(asyncio.wait(self._scope_tasks))
 
     @contextlib.contextmanager
     def _on_this_thread(self) -> Iterator[None]:
-        """Set the caller's own loop aside, if it has one: asyncio allows one running loop per thread."""
+        """Suspend the caller's own loop, if it has one: asyncio allows one running loop per thread."""
         with self._turn:
             outer = asyncio._get_running_loop()  # noqa: SLF001 -- exported for implementers of loops
             asyncio._set_running_loop(None)  # noqa: SLF001

@@ -1,6 +1,6 @@
 """The work of a link that runs on another link's event loop. It ends as if that link had closed a loop of its own.
 
-asyncio passes a context on to all tasks, timers and readers that begin in it. So `GUEST` tells whose they are,
+asyncio passes a context on to all tasks, timers and readers that begin in it. So `LOOP_SCOPE` tells whose they are,
 as long as links call each other only through `AmqpLink` and `threadsafe_callback`, which switch the context.
 """
 
@@ -13,15 +13,15 @@ from contextvars import ContextVar
 from typing import Any
 
 
-class Guest:
-    """Only the loop's thread changes it."""
+class LoopScope:
+    """The tasks and timers of one link on a shared loop. Only the loop's thread changes it."""
 
     def __init__(self) -> None:
-        self.has_left = threading.Event()
+        self.is_closed = threading.Event()
         self._tasks: set[asyncio.Task[Any]] = set()
 
-    async def stay(self, main: Coroutine[Any, Any, None]) -> None:
-        """Run `main`. Then cancel the guest's other tasks, and wait for them."""
+    async def run(self, main: Coroutine[Any, Any, None]) -> None:
+        """Run `main`. Then cancel the scope's other tasks, and wait for them."""
         try:
             await main
         finally:
@@ -30,20 +30,20 @@ class Guest:
                 for task in others:
                     task.cancel()
                 await asyncio.wait(others)
-            self.has_left.set()
+            self.is_closed.set()
 
     def adopt(self, task: asyncio.Task[Any]) -> None:
-        """Let a task run until the guest leaves."""
+        """Let a task run until the scope closes."""
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        if self.has_left.is_set():
+        if self.is_closed.is_set():
             task.cancel()
 
     def call(self, function: Callable[..., object], *arguments: Any) -> None:
-        """Call a function, unless the guest has left."""
-        if not self.has_left.is_set():
+        """Call a function, unless the scope is closed."""
+        if not self.is_closed.is_set():
             function(*arguments)
 
 
 #: None for the link that owns the loop.
-GUEST = ContextVar[Guest | None]("dibs_guest", default=None)
+LOOP_SCOPE = ContextVar[LoopScope | None]("dibs_loop_scope", default=None)

@@ -1,7 +1,7 @@
 """Finds out whether the server accepts a message, without storing one. Runs on an I/O thread.
 
 The server does not announce its size limit or an alarm. It closes or blocks the channel of a publish instead, so
-trials have their own channels.
+checks have their own channels.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 
-#: A trial is up to twice as large as the message, but at most this much larger, so that few trials are needed.
+#: A check sends up to twice the message's size, but at most this much more, so that few checks are needed.
 _HEADROOM_BYTES = 1024 * 1024
 
 

@@ -1,6 +1,6 @@
 """Takes waiting jobs out of the gate, for a move or a purge.
 
-To the owner, a drainer is a worker whose jobs need no keys. If it dies, the jobs that it has not ended wait again.
+To the leader, a drainer is a worker whose jobs need no keys. If it dies, the jobs that it has not ended wait again.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from dibs.brokers.rabbitmq.gate.leader.leader import GateLeader
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Offer, WorkOrder
 from dibs.errors import BrokerError, BrokerUnavailable
 
-#: Seconds that a takeover may last while its owner keeps sending orders, and between checks for errors.
+#: Seconds that a takeover may last while its leader keeps sending orders, and between checks for errors.
 _TAKEOVER_TIMEOUT, _CHECK_INTERVAL = 300.0, 0.1
 _DOING = "taking unique and limited jobs"
 
@@ -41,13 +41,13 @@ class Drainer:
         *,
         flows: bool = False,
     ) -> None:
-        """Connect. `leader` becomes the owner if no worker runs. See `Offer` for `flows`."""
+        """Connect. `leader` becomes the leader if no worker runs. See `Offer` for `flows`."""
         self._timeout = context.timeout
         self._leader = leader
         self._offer = Offer(list(queues), takes=state, flows=flows)
         self._batch: list[Assignment] = []
         self._is_over = self._is_lost = False
-        self._heard = 0.0
+        self._last_order_at = 0.0
         self._news = asyncio.Event()
         #: The tokens of jobs that may already be stored elsewhere. The next move detects them by their `returns`.
         self.doubtful: set[str] = set()
@@ -65,7 +65,7 @@ class Drainer:
     def close(self) -> None:
         """Release the jobs that have not ended, and disconnect."""
         if self._reporter.is_connected:
-            with contextlib.suppress(BrokerError):  # the owner notices the lost inbox
+            with contextlib.suppress(BrokerError):  # the leader notices the lost inbox
                 self._link.run(self._leave, self._timeout, _DOING)
         self._link.close()
 
@@ -78,19 +78,19 @@ class Drainer:
         if jobs:
             self._batch += jobs
             self._offer = replace(self._offer, room=0)
-        self._is_over, self._heard = order.has_more is False, time.monotonic()
+        self._is_over, self._last_order_at = order.has_more is False, time.monotonic()
         self._news.set()
 
     def on_connection(self, *, is_open: bool) -> None:
         self._is_lost |= not is_open
 
     async def _take(self, _: AmqpConnection) -> list[Assignment]:
-        self._offer, self._heard = replace(self._offer, room=BATCH), time.monotonic()
+        self._offer, self._last_order_at = replace(self._offer, room=BATCH), time.monotonic()
         self._reporter.report_soon()
         while not (self._batch or self._is_over):
             if error := self._link.error or self._leader.link.error:
                 raise error
-            if self._is_lost or time.monotonic() - self._heard > self._timeout:
+            if self._is_lost or time.monotonic() - self._last_order_at > self._timeout:
                 raise BrokerUnavailable(f"{self._link.location} stopped answering while {_DOING}. Try again.")
             self._news.clear()
             await wait_at_most(self._news, _CHECK_INTERVAL)

@@ -1,4 +1,4 @@
-"""The exclusive queue in which a process receives the owner's orders or answers. It disappears with its connection.
+"""The exclusive queue in which a process receives the leader's orders or answers. It disappears with its connection.
 
 A message is split into parts, because an order with a job of the maximum size would exceed the server's limit.
 """

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.gate.leader.leader import GateLeader
     from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
 
-#: Seconds that counting waits for the owner, which does not answer while it takes over.
+#: Seconds that counting waits for the leader, which does not answer while it takes over.
 _COUNT_TIMEOUT = 3.0
 #: With `ledger=off`, seconds between searches for a missing gate. The server logs an error for each.
 _SEARCH_INTERVAL = 60.0
@@ -67,11 +67,11 @@ class RabbitGate:
         self._rpc_client: RpcClient | None = None
 
     def report(self) -> GateReport:
-        """Ask the owner what runs and what waits. See `Gate.report`."""
+        """Ask the leader what runs and what waits. See `Gate.report`."""
         return self._report(self.context.timeout)
 
     def paused(self, queues: Collection[str]) -> list[LimitInfo]:
-        """Wait briefly for the owner's report, which it reuses if it is large. See `Gate.paused`."""
+        """Wait briefly for the leader's report, which it reuses if it is large. See `Gate.paused`."""
         del queues
         report = self._report(min(_COUNT_TIMEOUT, self.context.timeout))
         return [limit for limit in report.limits if limit.paused_keys]
@@ -88,7 +88,7 @@ class RabbitGate:
         return msgspec.structs.replace(report, unread=(self._depth(self.context.names.gate_jobs) or (0, 0))[0])
 
     def blockers(self, job_id: str) -> list[Blocker]:
-        """Ask the owner why a job waits. See `Gate.blockers`."""
+        """Ask the leader why a job waits. See `Gate.blockers`."""
         self._read_control()
         answer = self.ask("blockers", self._resolve([job_id]).get(job_id, job_id)) if self._is_in_use() else None
         return [] if answer is None else answer.blockers + answer.turns
@@ -118,7 +118,7 @@ class RabbitGate:
         self._set(RateSet(name, rate, per), lambda: self.context.control.rates.get(name) == expected)
 
     def resume(self, name: str, key: str | None = None) -> int:
-        """Have the owner end pauses. See `Gate.resume`."""
+        """Have the leader end pauses. See `Gate.resume`."""
         if not self.is_in_use() and self._depth(self.context.names.gate_jobs) is None:
             return 0
         choice = KeyChoice(self.context.names.namespace, name, key)
@@ -131,7 +131,7 @@ class RabbitGate:
         return answer.resumed
 
     def count(self) -> Answer | None:
-        """Return the numbers of due gated jobs and of pending jobs, or None if no owner answers."""
+        """Return the numbers of due gated jobs and of pending jobs, or None if no leader answers."""
         if not self._is_in_use():
             return Answer("", pending={})
         try:
@@ -154,7 +154,7 @@ class RabbitGate:
         return Answer("", counts=counts, pending=pending)
 
     def announce_cancel(self, ids: Collection[str]) -> list[str]:
-        """Notify the owner of a stored cancel request. Return the jobs into which any of these ids were merged.
+        """Notify the leader of a stored cancel request. Return the jobs into which any of these ids were merged.
 
         The notice keeps a later call from being merged into a cancelled job. Without a gate, the server returns it.
         """
@@ -163,7 +163,7 @@ class RabbitGate:
         publish = partial(publish_confirmed, envelopes=[to_jobs(notice, self.context.names) for notice in notices])
         try:
             states = self.context.producer().link.run(publish, self.context.timeout, "cancelling jobs")
-        except BrokerError:  # the owner also reads the control stream
+        except BrokerError:  # the leader also reads the control stream
             states = [] if self._is_in_use() else [PublishState.RETURNED]
         return [] if PublishState.RETURNED in states else sorted(set(self._resolve(ids).values()).difference(ids))
 
@@ -176,7 +176,7 @@ class RabbitGate:
         return msgspec.structs.replace(selection, ids=selection.ids.union(merged.values()))
 
     def retry(self, ids: Sequence[str]) -> list[str]:
-        """End the delays of the jobs that the owner holds, and return their ids. See `Broker.retry`."""
+        """End the delays of the jobs that the leader holds, and return their ids. See `Broker.retry`."""
         if not ids or not self.is_in_use():
             return []
         parts = (list(ids[at : at + _NOTICE_IDS]) for at in range(0, len(ids), _NOTICE_IDS))
@@ -216,7 +216,7 @@ class RabbitGate:
         return count
 
     def stand_by(self) -> GateLeader | None:
-        """Become the owner whenever no worker is, until the result is closed. Return None if there is no gate."""
+        """Become the leader whenever no worker is, until the result is closed. Return None if there is no gate."""
         self._read_control()
         if (
             not self._is_in_use() and self._depth(self.context.names.gate_jobs) is None
@@ -235,7 +235,7 @@ class RabbitGate:
     def ask(
         self, topic: Topic, job_id: str = "", query: MemberQuery | None = None, read: FlowRead | None = None
     ) -> Answer | None:
-        """Return the owner's answer, or None if there is no owner."""
+        """Return the leader's answer, or None if there is no leader."""
         return self._open_rpc_client().send(
             Question("", new_id(), topic, job_id, query, read=read), self.context.timeout
         )
@@ -248,11 +248,11 @@ class RabbitGate:
             rpc_client.close()
 
     def _command(self, question: Question) -> Answer:
-        """Have the owner change something. Without a worker, this process is the owner meanwhile."""
+        """Have the leader change something. Without a worker, this process is the leader meanwhile."""
         answer = self._open_rpc_client().send(question, self.context.timeout)
-        return _run_to_end(partial(self._command_as_owner, question)) if answer is None else answer
+        return _run_to_end(partial(self._command_as_leader, question)) if answer is None else answer
 
-    def _command_as_owner(self, question: Question) -> Answer:
+    def _command_as_leader(self, question: Question) -> Answer:
         client, timeout, answer = self._open_rpc_client(), self.context.timeout, None
         if (leader := self.stand_by()) is not None:
             deadline = time.monotonic() + timeout
@@ -299,7 +299,7 @@ class RabbitGate:
     def _resolve(self, ids: Collection[str]) -> dict[str, str]:
         try:
             return self._ledger().merged_into(ids)
-        except (LedgerUnavailable, AccessRefused, UsageError):  # the owner still knows its recent merges
+        except (LedgerUnavailable, AccessRefused, UsageError):  # the leader still knows its recent merges
             return {}
 
     def _open_rpc_client(self) -> RpcClient:
@@ -311,7 +311,7 @@ class RabbitGate:
 
 
 def _run_to_end(command: Callable[[], Answer]) -> Answer:
-    """Call on another thread. An interruption of the caller could leave an owner that serves no worker."""
+    """Call on another thread. An interruption of the caller could leave a leader that serves no worker."""
     future: Future[Answer] = Future()
     threading.Thread(target=resolve, args=(future, command), name="dibs-rabbitmq-command", daemon=True).start()
     return future.result()

@@ -1,4 +1,8 @@
-"""The gate's messages other than jobs, in msgpack. Readers ignore unknown fields and unknown kinds."""
+"""The gate's messages other than jobs, in msgpack. Readers ignore unknown fields and unknown kinds.
+
+Workers of different versions exchange these messages, so the tags and the names of the fields must not change. A
+field `owner` has the random name of the leader's term.
+"""
 
 from __future__ import annotations
 
@@ -23,10 +27,10 @@ from dibs.schedules.registrations import Registration
 
 #: Seconds between reports, and between orders, while nothing happens.
 TICK = 1.0
-#: The AMQP property `type` of an owner's message in the log of flows.
-OWNER_KIND = "dibs.owner"
+#: The AMQP property `type` of a leader's message in the log of flows.
+LEADER_KIND = "dibs.owner"
 
-#: An order's number: the owner's term, and a count within that term.
+#: An order's number: the leader's term, and a count within that term.
 Number = tuple[int, int]
 Topic = Literal["counts", "report", "blockers", "links", "summary"]
 
@@ -66,7 +70,7 @@ class Offer(_Fields, frozen=True):
     strict: tuple[str, ...] = ()
     #: Whether it answers `WorkOrder.batch`. None for a move, a purge and a worker of 0.3.0.
     reconciles: bool | None = None
-    #: Its catalog, and a count of its changes. They are repeated until `WorkOrder.member_serial` has that count.
+    #: Its registration, and a count of its changes. Both are repeated until `WorkOrder.member_serial` has that count.
     member: Registration | None = None
     member_serial: int = 0
 
@@ -111,8 +115,8 @@ class Gone(_Fields, frozen=True, tag="gone"):
     inbox: str
 
 
-class Marker(_Fields, frozen=True, tag="marker"):
-    """An owner's message to itself. Its arrival shows that the earlier messages of that queue have been read."""
+class Barrier(_Fields, frozen=True, tag="marker"):
+    """A leader's message to itself. Its arrival shows that the earlier messages of that queue have been read."""
 
     owner: str
     count: int = 0
@@ -172,23 +176,23 @@ class PlainAnswer(_Fields, frozen=True, tag="plain"):
 
 
 class WorkOrder(_Fields, frozen=True, tag="order"):
-    """The owner's message to one worker."""
+    """The leader's message to one worker."""
 
     number: Number
     jobs: list[Assignment] = []
-    #: Whether more jobs wait for room in this worker. None if the owner does not know yet.
+    #: Whether more jobs wait for room in this worker. None if the leader does not know yet.
     has_more: bool | None = None
     #: The worker's tokens that must be cancelled.
     cancelled: list[str] = []
     #: The tokens of `Report.lost` that no other worker has.
     regained: list[str] = []
-    #: The tokens whose `Hold.is_over` the owner has read.
+    #: The tokens whose `Hold.is_over` the leader has read.
     over: list[str] = []
     #: For a worker with a strict order, the most urgent queue among those that `has_more` means.
     first: str = ""
-    #: The last `Offer.member_serial` that the owner has read, or 0. None for an owner of 0.3.0.
+    #: The last `Offer.member_serial` that the leader has read, or 0. None for a leader of 0.3.0.
     member_serial: int | None = None
-    #: Only after a change.
+    #: Which of the worker's tasks are the active version. Only after a change.
     standing: Standing | None = None
     #: Whether one of the worker's tasks may not be reconciled yet.
     has_pass: bool = False
@@ -198,7 +202,7 @@ class WorkOrder(_Fields, frozen=True, tag="order"):
 
 
 class MemberQuery(_Fields, frozen=True):
-    """A question about flows. It comes with the topic "links", so that an owner of 0.3.0 answers at all."""
+    """A question about flows. It comes with the topic "links", so that a leader of 0.3.0 answers at all."""
 
     kind: Change | Literal["awaited"]
     #: Job ids, or the queue of a purge.
@@ -223,19 +227,19 @@ class FlowPage(_Fields, frozen=True):
     #: See `flow_list.unpack`.
     members: bytes = b""
     next: str | None = None
-    #: False while a new owner reads the log. It answers nothing else then.
+    #: False while a new leader reads the log. It answers nothing else then.
     is_ready: bool = True
 
 
 class Question(_Fields, frozen=True, tag="question"):
-    """A request to the owner. It may be answered late or twice."""
+    """A request to the leader. It may be answered late or twice."""
 
     inbox: str
     id: str
     topic: Topic
     job_id: str = ""
     query: MemberQuery | None = None
-    #: With "blockers", so that an owner of 0.3.0 answers at all: the ids of the jobs whose delays must end.
+    #: With "blockers", so that a leader of 0.3.0 answers at all: the ids of the jobs whose delays must end.
     retry: list[str] = []
     #: Likewise, the keys whose pauses must end.
     resume: KeyChoice | None = None
@@ -255,24 +259,24 @@ class Answer(_Fields, frozen=True, tag="answer"):
     summary: FlowSummary | None = None
     #: The blockers of the kind "fair", which version 0.2.0 cannot decode.
     turns: list[Blocker] = []
-    #: With `counts`: the members of flows among them, and the pending jobs, which an owner of 0.3.0 does not count.
+    #: With `counts`: the members of flows among them, and the pending jobs, which a leader of 0.3.0 does not count.
     members: dict[str, int] = {}
     pending: dict[str, int] | None = None
     #: With `counts`: the tasks with a pass under way.
     unreconciled: list[Unreconciled] = []
     #: The ids of `Question.retry` that were delayed.
     retried: list[str] = []
-    #: The number of pauses that `Question.resume` has ended. None from an owner of 0.3.0.
+    #: The number of pauses that `Question.resume` has ended. None from a leader of 0.3.0.
     resumed: int | None = None
     #: The answers to a `MemberQuery`.
     reach: int | None = None
     awaited: list[tuple[str, str]] = []
-    #: None from an owner of 0.3.0.
+    #: None from a leader of 0.3.0.
     page: FlowPage | None = None
 
 
 class LogPart(_Fields, frozen=True, tag="part"):
-    """A part of encoded records that an owner stores in the log of flows. They count once all parts are read."""
+    """A part of encoded records that a leader stores in the log of flows. They count once all parts are read."""
 
     owner: str
     id: str
@@ -287,7 +291,7 @@ class Returns(_Fields, frozen=True, tag="returns"):
     counts: dict[str, int]
 
 
-class Paces(_Fields, frozen=True, tag="paces"):
+class LoggedRates(_Fields, frozen=True, tag="paces"):
     """In the log of flows: pauses and starts. The last message that names a key or a limit counts."""
 
     owner: str
@@ -295,13 +299,13 @@ class Paces(_Fields, frozen=True, tag="paces"):
     keys: dict[str, RateState]
     #: The limits whose starts are too frequent to be stored, by name.
     fast: dict[str, Terms]
-    #: The pauses that an operator has ended. The next owner may read their reports again.
+    #: The pauses that an operator has ended. The next leader may read their reports again.
     ended: list[KeyPause] = []
 
 
-#: What an owner stores in the log of flows.
-Logged = LogPart | Returns | Paces
-Signal = Report | Gone | Marker | CancelNotice | WorkOrder | Question | Answer | RevisedJobs | PlainAnswer | Logged
+#: What a leader stores in the log of flows.
+Logged = LogPart | Returns | LoggedRates
+Signal = Report | Gone | Barrier | CancelNotice | WorkOrder | Question | Answer | RevisedJobs | PlainAnswer | Logged
 _DECODER = msgspec.msgpack.Decoder(Signal)
 
 
@@ -314,19 +318,19 @@ def decode(body: bytes) -> Signal | None:
     return signal
 
 
-def to_reports(signal: Report | Gone | Marker | Question | RevisedJobs | PlainAnswer, names: Names) -> Envelope:
+def to_reports(signal: Report | Gone | Barrier | Question | RevisedJobs | PlainAnswer, names: Names) -> Envelope:
     """Address a message to the queue of reports."""
     return Envelope(names.gate, names.gate_reports, _header(), msgspec.msgpack.encode(signal))
 
 
-def to_jobs(signal: Marker | CancelNotice, names: Names) -> Envelope:
+def to_jobs(signal: Barrier | CancelNotice, names: Names) -> Envelope:
     """Address a message to the queue of jobs."""
     return Envelope(names.exchange, names.gate_jobs, _header(), msgspec.msgpack.encode(signal))
 
 
-def to_flows(signal: Marker | Logged, names: Names) -> Envelope:
+def to_flows(signal: Barrier | Logged, names: Names) -> Envelope:
     """Address a message to the log of flows."""
-    return to_log(msgspec.msgpack.encode(signal), names, kind=OWNER_KIND)
+    return to_log(msgspec.msgpack.encode(signal), names, kind=LEADER_KIND)
 
 
 def _header() -> bytes:

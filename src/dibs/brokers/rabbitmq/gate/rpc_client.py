@@ -1,4 +1,4 @@
-"""Sends questions to the gate's owner, on a separate connection: an alarm blocks every connection that publishes."""
+"""Sends questions to the gate's leader, on a separate connection: an alarm blocks every connection that publishes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class RpcClient:
         self.link = AmqpLink(address, "gate-asker", on_open=self._on_open)
 
     def ask(self, topic: Topic, job_id: str, timeout: float) -> Answer | None:
-        """Return the owner's answer, or None if there is no owner. Raises a `BrokerError` otherwise."""
+        """Return the leader's answer, or None if there is no leader. Raises a `BrokerError` otherwise."""
         return self.send(Question("", new_id(), topic, job_id), timeout)
 
     def send(self, question: Question, timeout: float) -> Answer | None:
@@ -74,7 +74,7 @@ class RpcClient:
             asking.add_done_callback(lambda done: done.cancelled() or done.exception())  # asyncio logs unread errors
 
     async def _ask_while_owned(self, connection: AmqpConnection, question: Question) -> None:
-        """Send a question, and return when the last candidate has left. An owner passes it on to its successor."""
+        """Send a question, and return when the last candidate has left. A leader passes it on to its successor."""
         while question.id in self._pending:
             depth = await self._probe.depth(connection, self._names.gate_reports)
             if depth is None:  # there is no gate, so nothing waits

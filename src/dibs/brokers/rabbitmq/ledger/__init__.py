@@ -1,1 +1,1 @@
-"""The ledger and control streams, their local index, results and roll calls. Knows no work queues."""
+"""The ledger and control streams, their local index, results and pings. Knows no work queues."""

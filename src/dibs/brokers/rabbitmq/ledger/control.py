@@ -47,12 +47,12 @@ _CATCH_UP_TIMEOUT = 10.0
 #: The most entries that may be in transit to the live reader.
 _WINDOW = 100
 #: Seconds between checks of a stream that is starting.
-_LOOK = 0.1
+_POLL_INTERVAL = 0.1
 #: The pause before the stream is read again; the second applies if an attempt closes the connection.
 _BACKOFF = Backoff(first=2.0, limit=60.0, jitter=False)
 _COSTLY_BACKOFF = Backoff(first=2.0, limit=600.0, jitter=False)
 #: Seconds within which workers have received a new entry.
-_HEARD = 0.1
+_DELIVERED_WITHIN = 0.1
 
 #: The consequence of an unreadable stream, for the log.
 _UNHEEDED = "This process ignores pauses and cancellations"
@@ -218,7 +218,7 @@ class ControlState:
         await self.follow(connection)
         if meant := [message.id for message in messages if self.means(message)]:
             await order(connection, self._streams, [Replayed(meant, "", now_ms())])
-            await asyncio.sleep(_HEARD)
+            await asyncio.sleep(_DELIVERED_WITHIN)
 
     async def follow(self, connection: AmqpConnection) -> None:
         """Read the stream to its end, then follow it. A failure is logged once and retried."""
@@ -238,7 +238,7 @@ class ControlState:
         try:
             async with asyncio.timeout(_CATCH_UP_TIMEOUT) as limit:
                 while not await self._catch_up(connection, limit):
-                    await asyncio.sleep(_LOOK)
+                    await asyncio.sleep(_POLL_INTERVAL)
                 await self._go_on(connection)
         except TimeoutError:
             if not self._is_down:

@@ -248,7 +248,7 @@ class TaskPause(msgspec.Struct, frozen=True, tag=33, array_like=True):
 
 
 class Reconciled(msgspec.Struct, frozen=True, tag=35, array_like=True):
-    """In `dibs.control`: the owner's waiting jobs of a task follow this declaration. The last entry counts."""
+    """In `dibs.control`: the leader's waiting jobs of a task follow this declaration. The last entry counts."""
 
     task: str
     declaration: str
@@ -264,7 +264,7 @@ class Awaiting(msgspec.Struct, frozen=True, tag=40, array_like=True):
     id: str
     #: The job's version in its flow.
     version: int
-    #: By the clock of the gate's owner. Any other writer gives 0.
+    #: By the clock of the gate's leader. Any other writer gives 0.
     at: int
     is_pending: bool
     #: Its ended inputs while it is pending, as in `Noted`.
@@ -274,7 +274,7 @@ class Awaiting(msgspec.Struct, frozen=True, tag=40, array_like=True):
     body: bytes | None = None
 
     def revives(self, reason: str | None, ended: int) -> bool:
-        """Tell whether it voids an end. A new owner may not know that its predecessor recorded a stall."""
+        """Tell whether it voids an end. A new leader may not know that its predecessor recorded a stall."""
         return reason == "dependency" and ended < self.at
 
 

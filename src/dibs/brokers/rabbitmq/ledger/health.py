@@ -1,4 +1,4 @@
-"""Reports that a part of a worker cannot start although the worker is connected: in the log, and in roll calls."""
+"""Reports that a part of a worker cannot start although the worker is connected: in the log, and in pings."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Standstill:
         Args:
             part: its key in `WorkerInfo.errors`.
             effect: a sentence that names the work that has stopped.
-            shown: the errors with which the worker answers roll calls.
+            shown: the errors with which the worker answers pings.
             is_worker_connected: an outage of the whole server has its own warning.
         """
         self._part = part

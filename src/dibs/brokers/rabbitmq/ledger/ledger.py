@@ -58,7 +58,7 @@ _WAITING: frozenset[Status] = frozenset({"ready", "delayed"})
 #: Seconds between the lookups of a job whose entry may be in transit.
 _PAUSE = 0.1
 
-#: Seconds that a search for jobs may take. The caller also waits for the connection and the roll call.
+#: Seconds that a search for jobs may take. The caller also waits for the connection and the ping.
 _BUDGET = 0.03
 
 # Served by the index of the ids, and by its one row.
@@ -151,15 +151,15 @@ class RabbitLedger(TableLedger):
         found = follower.ask(lambda connection: queries.job(connection, merges.resolve(connection, [id]).get(id, id)))
         if found is None or found.status in ENDED:
             return found
-        roll_call = self._replies().call_roll(self._timeout)
+        ping = self._replies().ping(self._timeout)
         asked = follower.cancel_asked({found.id: found.enqueued})
         found = msgspec.structs.replace(found, cancel_asked=asked.get(found.id))
-        running = _running(roll_call)[0].get(found.id)
+        running = _running(ping)[0].get(found.id)
         return found if running is None else _as_running(found, *running)
 
     def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
         """Return the known jobs among these. See `Ledger.find`."""
-        running, _ = _running(self._replies().call_roll(self._timeout))
+        running, _ = _running(self._replies().ping(self._timeout))
         self.refresh()  # afterwards, so that a job that a worker no longer reports has most likely ended here
         found = self._follower().ask(lambda connection: _follow_merges(connection, ids, _find))
         return {
@@ -168,7 +168,7 @@ class RabbitLedger(TableLedger):
 
     def timings(self, ids: Sequence[str]) -> dict[str, Timing]:
         """Return the status and the times of the known jobs among these. See `Ledger.timings`."""
-        running, _ = _running(self._replies().call_roll(self._timeout))
+        running, _ = _running(self._replies().ping(self._timeout))
         found = super().timings(ids)
         for job_id, (run, _) in running.items():
             if job_id in found and found[job_id].status in _WAITING:
@@ -209,9 +209,9 @@ class RabbitLedger(TableLedger):
         if statuses is not None and not statuses & (_RUNNING | _WAITING):
             self.refresh()
             return ask(lambda connection: _page(connection, selection, limit, after))
-        roll_call = self._replies().call_roll(self._timeout)  # they answer while the index is updated
+        ping = self._replies().ping(self._timeout)  # they answer while the index is updated
         self.refresh()
-        running, no_workers = _running(roll_call)
+        running, no_workers = _running(ping)
         wanted = _for_index(selection, running)
         page = ask(lambda connection: _page(connection, wanted, limit, after))
         shown = [_as_running(job, *running[job.id]) if job.id in running else job for job in page.jobs]
@@ -222,7 +222,7 @@ class RabbitLedger(TableLedger):
 
     def unfinished(self, selection: JobSelection) -> Matches:
         """Return all selected jobs that have not ended. See `Ledger.unfinished`."""
-        running, no_workers = _running(self._replies().call_roll(self._timeout))
+        running, no_workers = _running(self._replies().ping(self._timeout))
         statuses = selection.statuses
         jobs = [
             job._replace(status="running", started=running[job.id][0].since)
@@ -239,7 +239,7 @@ class RabbitLedger(TableLedger):
 
     def count(self, selection: JobSelection) -> JobCounts:
         """Return the number of selected jobs in each status. See `Ledger.count`."""
-        running, _ = _running(self._replies().call_roll(self._timeout))
+        running, _ = _running(self._replies().ping(self._timeout))
         return self._read(lambda connection: _count(connection, selection, running))
 
     def awaiting_cancel(self, jobs: Collection[JobInfo | SelectedJob]) -> frozenset[str]:
@@ -261,15 +261,15 @@ class RabbitLedger(TableLedger):
         return self._oldest(queues, with_parked=True)
 
     def _oldest(self, queues: Collection[str], *, with_parked: bool) -> dict[str, tuple[str, int]]:
-        running, _ = _running(self._replies().call_roll(self._timeout))
+        running, _ = _running(self._replies().ping(self._timeout))
         self.refresh()
         return self._follower().ask(
             lambda connection: _find_oldest(connection, queues, running, with_parked=with_parked)
         )
 
     def ask_for_stack(self, id: str) -> None:  # noqa: A002
-        """Send the request to all workers, in a roll call. See `Ledger.ask_for_stack`."""
-        self._replies().call_roll(self._timeout, stack_of=id)()
+        """Send the request to all workers, in a ping. See `Ledger.ask_for_stack`."""
+        self._replies().ping(self._timeout, stack_of=id)()
 
     def watch(self, id: str, *, is_ours: bool) -> Future[Ending | None]:  # noqa: A002
         """Return a future of how the job ends. See `Ledger.watch`."""
@@ -290,7 +290,7 @@ class RabbitLedger(TableLedger):
 
     def workers(self) -> list[WorkerInfo]:
         """Return the latest status of each worker. See `Ledger.workers`."""
-        return list(map(conceal_worker, self._replies().call_roll(self._timeout)()))
+        return list(map(conceal_worker, self._replies().ping(self._timeout)()))
 
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
         """Return the endings of the jobs among these that have ended. See `Ledger.endings`."""

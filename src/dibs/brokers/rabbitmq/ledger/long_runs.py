@@ -32,9 +32,9 @@ class LongRuns:
         """Update the running jobs from a snapshot."""
         self._running = [running for executor in snapshot.executors for running in executor.running]
         if self._running and self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(_WHILE, self._look)
+            self._timer = asyncio.get_running_loop().call_later(_WHILE, self._check)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         """Record the runs that are old enough, and check again later if others are not."""
         self._timer = None
         held = {delivery.message.id: delivery.message for delivery in self._held()}
@@ -50,7 +50,7 @@ class LongRuns:
         if began:
             self._tell(began)
         if len(lasting) < len(going_on):
-            self._timer = asyncio.get_running_loop().call_later(_WHILE, self._look)
+            self._timer = asyncio.get_running_loop().call_later(_WHILE, self._check)
 
 
 def _key(running: Running) -> tuple[str, int, int]:

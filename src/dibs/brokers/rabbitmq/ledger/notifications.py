@@ -1,4 +1,4 @@
-"""Sends outcomes and roll call answers to reply queues, without confirms or retries.
+"""Sends outcomes and ping answers to reply queues, without confirms or retries.
 
 A process that misses an outcome finds it in the ledger. Runs on the producer's I/O thread.
 """
@@ -45,7 +45,7 @@ class Notifier:
     """Publishes on its own channel, so that its errors do not affect jobs."""
 
     def __init__(self, exchange: str) -> None:
-        """`exchange` routes to the reply queues. Their owners declare it."""
+        """`exchange` routes to the reply queues. Their consumers declare it."""
         self._exchange = exchange
         self._connection: AmqpConnection | None = None
         self._channel: Channel | None = None

@@ -1,6 +1,6 @@
 """Logs the deaths of other workers. Runs on the consumer's I/O thread, and no job depends on it.
 
-A redelivery does not tell a death from a requeue. So workers greet each other through their roll call queues as they
+A redelivery does not tell a death from a requeue. So workers greet each other through their ping queues as they
 come and go. If the server counts fewer workers than expected, each checks the next queue in the order of the names.
 Nothing is stored: a death is not logged if no other worker runs, or if the dead worker was too old to greet.
 """
@@ -26,7 +26,7 @@ from dibs.errors import DibsError
 
 _log = logging.getLogger("dibs.rabbitmq")
 
-#: The correlation id that tells a greeting from a roll call.
+#: The correlation id that tells a greeting from a ping.
 GREETING = "greeting"
 #: Seconds between two counts of the workers, and that a farewell may take on its own connection.
 _PAUSE = 1.0
@@ -66,7 +66,7 @@ class Peers:
         self._identity = None
 
     async def watch(self, connection: AmqpConnection, queue: str) -> None:
-        """Greet the others from this roll call queue, and watch them. A worker that is alone sets no timer."""
+        """Greet the others from this ping queue, and watch them. A worker that is alone sets no timer."""
         news = asyncio.Event()
         self._wake()  # ends the watch on the last connection
         self._wake, self._others = threadsafe_callback(news.set), {}

@@ -1,4 +1,4 @@
-"""Answers roll calls with the worker's latest snapshot. Runs on the consumer's I/O thread.
+"""Answers pings with the worker's latest snapshot. Runs on the consumer's I/O thread.
 
 AMQP does not tell a caller how many workers received its request. So each worker also consumes a shared empty queue,
 and the server counts the consumers. A worker is counted before it can receive requests.
@@ -36,7 +36,7 @@ _MOST_REQUESTS = 100
 
 
 class Presence:
-    """Makes one worker visible to roll calls."""
+    """Makes one worker visible to pings."""
 
     def __init__(self, streams: Streams, exchange: str, notify: Callable[[Notification], None]) -> None:
         #: Called on the I/O thread when there is a request for `take_stack_requests`.
@@ -60,12 +60,12 @@ class Presence:
         self.peers.introduce(snapshot.host, snapshot.pid)
 
     def take_stack_requests(self) -> list[str]:
-        """See `Consumer.take_stack_requests`. A request is a roll call whose body is a job's id."""
+        """See `Consumer.take_stack_requests`. A request is a ping whose body is a job's id."""
         requests = self._stack_requests
         return [requests.popleft() for _ in range(len(requests))] if requests else []
 
     async def join(self, connection: AmqpConnection) -> None:
-        """Answer roll calls on this connection. A failure is logged once, and a refusal is tried again."""
+        """Answer pings on this connection. A failure is logged once, and a refusal is tried again."""
         if connection is self._connection:
             return
         self._connection, self._counting = connection, None
@@ -80,7 +80,7 @@ class Presence:
                 return
 
     async def _is_refused(self, connection: AmqpConnection, queue: str) -> bool:
-        """Try to receive roll calls in this queue, and tell whether a permission was missing."""
+        """Try to receive pings in this queue, and tell whether a permission was missing."""
         channel = None
         try:
             channel = await Channel.open(connection)

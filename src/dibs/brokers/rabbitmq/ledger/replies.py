@@ -1,4 +1,4 @@
-"""A process's reply queue, which receives outcomes and roll call answers on its own connection.
+"""A process's reply queue, which receives outcomes and ping answers on its own connection.
 
 The queue is declared when the process first waits, and later jobs name it in `reply_to`. Outcomes of earlier jobs,
 and those missed during an outage, are searched in the ledger stream.
@@ -39,11 +39,11 @@ from dibs.model.url import Address
 
 #: How many endings are remembered, and of how many bytes in all.
 _REMEMBERED, _REMEMBERED_BYTES = 10_000, 16 * 1024 * 1024
-#: Seconds after the last answer at which a roll call ends: if the workers could not be counted, and if one that was
+#: Seconds after the last answer at which a ping ends: if the workers could not be counted, and if one that was
 #: counted is missing. The time of a few round trips is added to both.
 _QUIET, _LONGEST_CALL = 0.1, 1.0
 _ROUND_TRIPS = 5
-#: Seconds that connecting and a roll call may always take.
+#: Seconds that connecting and a ping may always take.
 _CALL_TIMEOUT = 5.0
 #: For how many heartbeats a connection may have been lost before that was noticed, and one for clocks that differ.
 _SILENT_BEATS = 4
@@ -52,7 +52,7 @@ _SNAPSHOT = msgspec.json.Decoder(WorkerInfo)
 
 
 class _Ping:
-    """A roll call that goes on."""
+    """A ping that goes on."""
 
     def __init__(self) -> None:
         #: By their names, which containers on one machine may share, and when they were started.
@@ -101,7 +101,7 @@ class Replies:
         #: The enqueue time of the job that a future waits for, by id. An earlier job with that id may still end.
         self._enqueued: WeakKeyDictionary[Future[Ending | None], dict[str, int]] = WeakKeyDictionary()
         self._watcher = ResultWatcher(streams, self._on_ended, self._on_unreadable)
-        #: The running roll calls, by their marks.
+        #: The running pings, by their marks.
         self._calls: dict[str, _Ping] = {}
         self._counting: asyncio.Task[int] | None = None
         #: During an alarm the server reads nothing more here, once something was published.
@@ -121,14 +121,14 @@ class Replies:
         self._need_thread()
         self._link.post(self._watch, id, future, None, offset, enqueued)
 
-    def call_roll(self, timeout: float, *, stack_of: str = "") -> Callable[[], list[WorkerInfo]]:
+    def ping(self, timeout: float, *, stack_of: str = "") -> Callable[[], list[WorkerInfo]]:
         """Ask all workers for their snapshots. Return a function that waits for the answers.
 
         `stack_of` is the id of a job whose stack its worker must add to later snapshots.
 
         The function raises BrokerBusy during an alarm, and a BrokerError if the request fails.
         """
-        ask = functools.partial(self._call_roll_unless_blocked, body=stack_of.encode())
+        ask = functools.partial(self._ping_unless_blocked, body=stack_of.encode())
         call = self._link.begin(functools.partial(self._link.repeating, ask))
         return lambda: self._link.wait(call, max(timeout, _CALL_TIMEOUT), "listing the workers")
 
@@ -151,7 +151,7 @@ class Replies:
         connection.watch_alarms(self._block, self._is_blocked.clear)
         self._setting_up = asyncio.get_running_loop().create_task(self._set_up(connection))
         for job_id in self._waiting:
-            self._watcher.look_for(job_id, since=self._lost_at)
+            self._watcher.search_for(job_id, since=self._lost_at)
         self._watcher.on_open(connection)
 
     def on_lost(self, _: BaseException) -> None:
@@ -226,17 +226,17 @@ class Replies:
             lambda future: self._link.post(self._leave, id, future) if future.cancelled() else None
         )
         if may_come_again or offset is not None or self._since is None or made is None or made <= self._since:
-            self._watcher.look_for(id, since=made or 0, offset=offset)
+            self._watcher.search_for(id, since=made or 0, offset=offset)
         if isinstance(known, Merged):
             self._follow_merge(known)
 
     def _follow_merge(self, merge: Merged) -> None:
-        """Also wait for the job that does a call's work. After an owner's crash, the call may still run itself."""
+        """Also wait for the job that does a call's work. After a leader's crash, the call may still run itself."""
         for future in self._waiting.get(merge.id, ()):
             if future not in (futures := self._waiting.setdefault(merge.into, [])):
                 futures.append(future)
                 # That job notifies only the process that enqueued it. The merge's time is of another clock.
-                self._watcher.look_for(merge.into, since=min(merge.at, made_at(merge.id) or merge.at))
+                self._watcher.search_for(merge.into, since=min(merge.at, made_at(merge.id) or merge.at))
                 future.add_done_callback(functools.partial(self._leave_merge, merge))
 
     def _leave_merge(self, merge: Merged, future: Future[Ending | None]) -> None:
@@ -292,11 +292,11 @@ class Replies:
         )
         self._is_blocked.set()
 
-    async def _call_roll_unless_blocked(self, connection: AmqpConnection, body: bytes) -> list[WorkerInfo]:
-        """Call the roll. During an alarm the server takes neither the question nor the answers."""
+    async def _ping_unless_blocked(self, connection: AmqpConnection, body: bytes) -> list[WorkerInfo]:
+        """Ping the workers. During an alarm the server takes neither the question nor the answers."""
         if self._is_blocked.is_set():
             raise self._alarm
-        asking = asyncio.create_task(self._call_roll(connection, body))
+        asking = asyncio.create_task(self._ping(connection, body))
         blocked = asyncio.create_task(self._is_blocked.wait())
         try:
             await asyncio.wait({asking, blocked}, return_when=asyncio.FIRST_COMPLETED)
@@ -307,7 +307,7 @@ class Replies:
             asking.cancel()
             blocked.cancel()
 
-    async def _call_roll(self, connection: AmqpConnection, body: bytes) -> list[WorkerInfo]:
+    async def _ping(self, connection: AmqpConnection, body: bytes) -> list[WorkerInfo]:
         await self._is_set_up.wait()
         if self._channel is None or not self._channel.is_open:
             raise self._why_not
@@ -343,7 +343,7 @@ class Replies:
         return done.pop().result() if done else 0
 
     def _on_return(self, properties: Any) -> None:
-        """End a roll call that no worker can hear."""
+        """End a ping that no worker can hear."""
         call = self._calls.get(codec.decode(properties.data).get("correlation_id", ""))
         if call is not None:
             call.is_returned = True

@@ -94,7 +94,7 @@ class ResultWatcher:
         self._room = 0
         self._idle = IdleTimer()
 
-    def look_for(self, id: str, *, since: int, offset: int | None = None) -> None:  # noqa: A002 -- the API's word
+    def search_for(self, id: str, *, since: int, offset: int | None = None) -> None:  # noqa: A002 -- the API's word
         """Watch a job until it is forgotten. It did not end before the local time `since` or `offset`."""
         if id not in self._wanted or offset is not None:
             self._wanted[id] = since, offset
@@ -122,37 +122,37 @@ class ResultWatcher:
 
     def _begin(self) -> None:
         if self._fresh and self._connection is not None and self._round is None:
-            self._round = asyncio.get_running_loop().create_task(self._look(self._connection))
+            self._round = asyncio.get_running_loop().create_task(self._search(self._connection))
 
-    async def _look(self, connection: AmqpConnection) -> None:
+    async def _search(self, connection: AmqpConnection) -> None:
         """Run rounds until no new job is left."""
         pause = _GATHERED_WITHIN
         while self._fresh and connection.is_open:
             await asyncio.sleep(pause)
-            looked, self._fresh = self._fresh, set()
+            searched, self._fresh = self._fresh, set()
             try:
-                await self._look_through(connection, looked)
+                await self._search_stream(connection, searched)
                 pause = _GATHERED_WITHIN
             except exceptions.AMQPError as error:
                 why = error if errors.code_of(error) == errors.ACCESS_REFUSED else self._streams.absence
                 if why is not None:
-                    for job_id in looked:
+                    for job_id in searched:
                         self._wanted.pop(job_id, None)
-                    self._on_refused(looked, why)
+                    self._on_refused(searched, why)
                     continue
-                self._fresh |= looked & self._wanted.keys()
+                self._fresh |= searched & self._wanted.keys()
                 pause = _PAUSE
         self._round = None
         self._rest()
 
-    async def _look_through(self, connection: AmqpConnection, looked: set[str]) -> None:
-        wanted = [self._wanted[job_id] for job_id in looked if job_id in self._wanted]
+    async def _search_stream(self, connection: AmqpConnection, searched: set[str]) -> None:
+        wanted = [self._wanted[job_id] for job_id in searched if job_id in self._wanted]
         if not wanted:
             return
         offset = min((offset for _, offset in wanted if offset is not None), default=math.inf)
         since = min((since for since, offset in wanted if offset is None), default=math.inf) - 1000 * _SLACK
         self._found.clear()
-        self.passed, self._first_time, self._room = {}, min(looked)[:_TIME_LENGTH], _PASSED_BYTES
+        self.passed, self._first_time, self._room = {}, min(searched)[:_TIME_LENGTH], _PASSED_BYTES
         if (recent := await self._read_recent(offset, since)) is not None:
             self._take_old(recent)
             self._report_found()

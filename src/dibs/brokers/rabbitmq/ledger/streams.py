@@ -46,7 +46,7 @@ class LedgerNames:
         self.control = f"{prefix}dibs.control"
         #: The exchange of the reply queues, and the prefix of their names.
         self.reply = f"{prefix}dibs.reply"
-        #: The exchange for roll calls, and the prefix of the workers' queues for them.
+        #: The exchange for pings, and the prefix of the workers' queues for them.
         self.roll = f"{prefix}dibs.roll"
         #: An empty queue that every worker consumes, so that the server counts the workers.
         self.present = f"{self.roll}.present"

@@ -36,7 +36,7 @@ _MOST_SECONDS = 253_402_300_799
 _SHORT = 255
 
 
-class Plain(NamedTuple):
+class TypicalProperties(NamedTuple):
     """The properties of a typical job."""
 
     put: str
@@ -93,7 +93,7 @@ def encode(message: Message, put: str, reply_to: str | None) -> bytes | None:
         return None  # a text is too long or is not valid Unicode
 
 
-def decode(data: bytes) -> Plain | None:
+def decode(data: bytes) -> TypicalProperties | None:
     """Decode the properties of a typical job, or return None."""
     is_answered = data.startswith(_BEGIN_ANSWERED)
     if not (is_answered or data.startswith(_BEGIN)):
@@ -132,7 +132,7 @@ def decode(data: bytes) -> Plain | None:
         return None
     if enqueued is not None and not 0 <= enqueued <= _MOST_SECONDS * 1000:
         return None
-    return Plain(put, priority, job, timestamp, enqueued, task, reply_to, returns, headers)
+    return TypicalProperties(put, priority, job, timestamp, enqueued, task, reply_to, returns, headers)
 
 
 def _decode_tags(data: bytes, start: int) -> tuple[dict[str, str], int]:

@@ -1,4 +1,4 @@
-"""Addresses new, replayed and dropped members of flows to the log, where the gate's owner reads them."""
+"""Addresses new, replayed and dropped members of flows to the log, where the gate's leader reads them."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def replay_batch(letters: Sequence[Message], names: Names) -> PublishBatch:
     batch, now = batch_of(list(others.values()), names), now_ms()
     for member in (member for members in flows.values() for member in members.values()):
         (record,) = records.enqueued([advance(member, REPLAY_STEP)], now, with_calls=True)
-        # A letter that never got its arguments must not wait for inputs that the owner may have forgotten.
+        # A letter that never got its arguments must not wait for inputs that the leader may have forgotten.
         ready = replace(record, state="ready", inputs=())
         batch.add_flow(to_log(records.encode([ready]), names, job_id=member.id), [member])
     return batch

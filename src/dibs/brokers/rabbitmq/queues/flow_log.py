@@ -1,6 +1,6 @@
-"""Addresses messages to the log of flows, the queue `dibs.gate.flows`, which the gate's owner reads.
+"""Addresses messages to the log of flows, the queue `dibs.gate.flows`, which the gate's leader reads.
 
-The body of a message is a list of records, as `dibs.brokers.flows` encodes them. The owner applies all of them or
+The body of a message is a list of records, as `dibs.brokers.flows` encodes them. The leader applies all of them or
 none, so a message is a transaction.
 """
 
@@ -16,7 +16,7 @@ from dibs.model.message import new_id
 
 
 def to_log(body: bytes, names: Names, *, job_id: str = "", kind: str | None = None) -> Envelope:
-    """Address a message to the log. `job_id` names it in errors. Only the owner's own messages have a `kind`."""
+    """Address a message to the log. `job_id` names it in errors. Only the leader's own messages have a `kind`."""
     properties = {"delivery_mode": 2, "message_id": new_id()} | ({} if kind is None else {"type": kind})
     return Envelope(names.exchange, names.flow_log, codec.encode(properties), body, job_id)
 

@@ -85,8 +85,8 @@ class RabbitProducer:
         self._background = BackgroundTasks()
         self._connection: AmqpConnection | None = None
         #: Ends when the server has read a publish, or when it has blocked the connection.
-        self._trial: asyncio.Task[None] | None = None
-        self._trial_news = asyncio.Event()
+        self._storage_check: asyncio.Task[None] | None = None
+        self._storage_news = asyncio.Event()
         self.link = AmqpLink(
             address, "publisher", on_open=self.on_open, on_lost=self._on_channel_closed, on_refused=self.on_refused
         )
@@ -206,17 +206,17 @@ class RabbitProducer:
 
     async def _try_publish(self, connection: AmqpConnection) -> None:
         """Publish, because the server reports an alarm only to connections that do."""
-        if self._trial is None or self._trial.done():
-            self._trial_news.clear()
-            self._trial = asyncio.create_task(self._run_trial(connection))
-        await self._trial_news.wait()
+        if self._storage_check is None or self._storage_check.done():
+            self._storage_news.clear()
+            self._storage_check = asyncio.create_task(self._run_storage_check(connection))
+        await self._storage_news.wait()
         if self.link.trouble is not None:
             raise self.link.trouble
 
-    async def _run_trial(self, connection: AmqpConnection) -> None:
+    async def _run_storage_check(self, connection: AmqpConnection) -> None:
         with contextlib.suppress(exceptions.AMQPError):  # a refusal shows that the server reads
             await try_publish(connection, self.topology.names.exchange)
-        self._trial_news.set()
+        self._storage_news.set()
 
     def _take_in(self) -> None:
         """Publish all batches in the inbox, in one write."""
@@ -460,7 +460,7 @@ class RabbitProducer:
         self._alarm = BrokerBusy(
             f"{self.link.location} blocks publishing: it is {reason}. Publishing resumes once you free some."
         )
-        self._trial_news.set()
+        self._storage_news.set()
         self.journal.block()
 
     def _unblock(self) -> None:

@@ -54,13 +54,13 @@ ARGUMENTS: dict[str, dict[str, Any]] = {
     "plain-quorum": {"x-queue-type": "quorum"},
     "classic": {},
 }
-#: RabbitMQ 4.0 to 4.2 keep messages of this priority and above in a separate line of a quorum queue.
+#: RabbitMQ 4.0 to 4.2 keep messages of this priority and above in a separate list of a quorum queue.
 HIGH_PRIORITY = 5
 #: A pseudo-queue. Its dead letters are the delayed messages whose queue no longer exists.
 LOST = "dibs"
 #: A pseudo-queue that stands for the queues of unique and limited jobs, and their name in the control stream.
 GATE = "dibs.gate"
-#: A pseudo-queue that stands for the log of flows, and for the gate, whose owner reads the log.
+#: A pseudo-queue that stands for the log of flows, and for the gate, whose leader reads the log.
 FLOWS = "dibs.gate.flows"
 
 _NO_DEAD_LETTERS = "A dead-letter queue is unavailable. error=%s"
@@ -233,7 +233,7 @@ class Topology:
             return
         queues = tuple(queues)
         if len(self._declaring_queue) > 2 * REMEMBERED_QUEUES:  # each has its dead letters
-            self._forget_members(keep=frozenset(queues))
+            self._forget_family_queues(keep=frozenset(queues))
         for queue in queues:
             await self._ensure_queue(connection, queue)
         if levels > self._levels:
@@ -253,7 +253,7 @@ class Topology:
         if self._streams is not None:
             await control.order(connection, self._streams, wanted)
 
-    def _forget_members(self, keep: Collection[str]) -> None:
+    def _forget_family_queues(self, keep: Collection[str]) -> None:
         """Forget the queues that have no configured type of their own. They are declared again at their next use."""
         for queue, lock in tuple(self._declaring_queue.items()):
             name = queue.removesuffix(DEAD_SUFFIX)

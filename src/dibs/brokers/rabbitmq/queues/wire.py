@@ -16,7 +16,7 @@ import msgspec
 
 from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.queues import fast_path
-from dibs.brokers.rabbitmq.queues.fast_path import Plain
+from dibs.brokers.rabbitmq.queues.fast_path import TypicalProperties
 from dibs.model.merging import mark_replay
 from dibs.model.message import DEFAULT_PRIORITY, Message, new_id
 from dibs.model.sizes import HEADER_BYTES
@@ -151,9 +151,9 @@ def encode(
         reply_to: this process's reply queue. The message's own `reply_to` wins.
         gate: the stamp of a job for the gate's queue.
     """
-    is_plain = death is None and gate is None and _optional_values(message) == _DEFAULTS
-    if is_plain and (plain := fast_path.encode(message, put, reply_to)) is not None:
-        return plain
+    has_default_options = death is None and gate is None and _optional_values(message) == _DEFAULTS
+    if has_default_options and (typical := fast_path.encode(message, put, reply_to)) is not None:
+        return typical
     kept, original = _split(message)
     properties = {
         "content_type": message.content_type,
@@ -186,8 +186,8 @@ def decode(
     data: bytes, body: bytes, queue: str, *, redelivered: bool, make_id: Callable[[], str] = new_id
 ) -> Received:
     """Decode a delivery from its properties (`data`) and body. Never fails. `make_id` supplies a missing id."""
-    if (plain := fast_path.decode(data)) is not None:
-        return _read_plain(plain, body, queue, redelivered=redelivered)
+    if (typical := fast_path.decode(data)) is not None:
+        return _read_typical(typical, body, queue, redelivered=redelivered)
     properties = codec.decode(data)
     table = properties.get("headers") or {}
     way = _OWN_QUEUE.search(str(table.get("x-first-death-queue")))
@@ -222,20 +222,20 @@ def decode(
     return Received(message, marks, returns, redelivered or is_lease, was_delayed=way is not None and not is_lease)
 
 
-def _read_plain(plain: Plain, body: bytes, queue: str, *, redelivered: bool) -> Received:
+def _read_typical(typical: TypicalProperties, body: bytes, queue: str, *, redelivered: bool) -> Received:
     message = Message(
         body=body,
         queue=queue,
-        id=plain.id,
-        task=plain.task,
+        id=typical.id,
+        task=typical.task,
         content_type="application/json",
-        headers=plain.headers,
-        properties={} if plain.reply_to is None else {"reply_to": plain.reply_to},
-        priority=plain.priority,
-        enqueued=plain.timestamp * 1000 if plain.enqueued is None else plain.enqueued,
+        headers=typical.headers,
+        properties={} if typical.reply_to is None else {"reply_to": typical.reply_to},
+        priority=typical.priority,
+        enqueued=typical.timestamp * 1000 if typical.enqueued is None else typical.enqueued,
     )
-    returns = plain.returns if plain.returns is not None else None if redelivered else 0
-    return Received(message, Marks(put=plain.put, enqueued=plain.enqueued), returns, redelivered)
+    returns = typical.returns if typical.returns is not None else None if redelivered else 0
+    return Received(message, Marks(put=typical.put, enqueued=typical.enqueued), returns, redelivered)
 
 
 def without_history(message: Message, since: int) -> Message:

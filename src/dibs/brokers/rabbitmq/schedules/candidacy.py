@@ -1,4 +1,4 @@
-"""A worker's membership in the log, and its candidacy for owner. Only the owner and burst workers read the log."""
+"""A worker's membership in the log, and its candidacy for leader. Only the leader and burst workers read the log."""
 
 from __future__ import annotations
 
@@ -48,14 +48,14 @@ _NOT_DECLARED = "The schedules that this worker declares do not tick."
 class Candidacy:
     """Runs on its own connection and thread until `close`."""
 
-    def __init__(self, receiver: Receiver, member: Registration) -> None:
+    def __init__(self, receiver: Receiver, registration: Registration) -> None:
         #: The worker has left. A burst worker also gives up if it lacks a permission or a queue.
         self.is_over = False
         self._receiver = receiver
         self._names = receiver.topology.names
-        self._member = member
+        self._registration = registration
         self._token = ""
-        shown = {} if receiver.roll is None else receiver.roll.errors
+        shown = {} if receiver.presence is None else receiver.presence.errors
         self._standstill = Standstill("schedules", _CANNOT_START, shown, lambda: receiver.link.trouble is None)
         self._oversize = Standstill("declared schedules", _NOT_DECLARED, shown, lambda: True)
         self._has_joined = False
@@ -64,7 +64,7 @@ class Candidacy:
         self._link.post(self._watch)
 
     def close(self) -> None:
-        """Leave. If the server does not answer, the owner notices the closed connection."""
+        """Leave. If the server does not answer, the leader notices the closed connection."""
         was_over, self.is_over = self.is_over, True
         if not was_over and self._link.trouble is None:
             with suppress(DibsError):
@@ -81,13 +81,13 @@ class Candidacy:
                 await self._take_part(connection)
             except (exceptions.ChannelClosedByBroker, LedgerUnavailable) as error:
                 can_declare = errors.code_of(error) == errors.NOT_FOUND and self._receiver.topology.may_declare
-                self.is_over |= self._member.is_burst and not (can_declare or errors.is_down(error))
+                self.is_over |= self._registration.is_burst and not (can_declare or errors.is_down(error))
                 raise
             finally:
                 if self._has_joined:
                     self._has_joined = False
                     self._watch()
-            self.is_over |= self._member.is_burst
+            self.is_over |= self._registration.is_burst
         if self.is_over:  # returning would reconnect
             await connection.ended.wait()
 
@@ -104,13 +104,13 @@ class Candidacy:
                 is_cluster=len(receiver.address.hosts) > 1,
             )
             ballots = _Ballots(outbox.channel, self._names)
-            await topology.declare_member(outbox.channel, self._names, token)
+            await topology.declare_worker_queue(outbox.channel, self._names, token)
             await subscribe(outbox.channel, topology.election_name(self._names), ballots.receive)
             await self._join(connection, token)
             await ballots.cast()
         self._has_joined = True
         self._standstill.end()
-        if not self._member.is_burst:
+        if not self._registration.is_burst:
             await _first_of(ballots.received.wait(), ballots.keep_casting())
         async with asyncio.timeout(_STEP_TIMEOUT):
             log = await ScheduleLog.open(connection, self._names)
@@ -126,7 +126,7 @@ class Candidacy:
     async def _join(self, connection: AmqpConnection, token: str) -> None:
         """Join without declarations if the server refuses their size, so that the other schedules still tick."""
         try:
-            await announce(connection, self._names, Joined(token, self._member))
+            await announce(connection, self._names, Joined(token, self._registration))
         except exceptions.ChannelClosedByBroker as error:
             if errors.size_limit_of(error) is None:
                 raise
@@ -135,7 +135,7 @@ class Candidacy:
                 "smaller arguments, or store them with put(). Then restart the worker."
             )
             # A member that named its queues would end the schedules that it does not declare.
-            silent = replace(self._member, queues=(), declared=b"", catalog=b"")
+            silent = replace(self._registration, queues=(), declared=b"", catalog=b"")
             await announce(connection, self._names, Joined(token, silent))
         else:
             self._oversize.end()
@@ -150,7 +150,7 @@ class Candidacy:
 
 
 class _Ballots:
-    """The messages of the election's queue. The owner holds the newest, which tells its successor to take over."""
+    """The messages of the election's queue. The leader holds the newest, which tells its successor to take over."""
 
     def __init__(self, channel: Channel, names: Names) -> None:
         self.received = asyncio.Event()
@@ -168,13 +168,13 @@ class _Ballots:
         await publish(self._channel.connection, [envelope_to(self._names, topology.election_name(self._names))])
 
     async def keep_casting(self) -> None:
-        """Replace a ballot that a purge or a crash has lost. Otherwise a new owner would wait for ever."""
+        """Replace a ballot that a purge or a crash has lost. Otherwise a new leader would wait for ever."""
         while True:
             await asyncio.sleep(_RENEW_EVERY)
             await self.cast()
 
     async def renew(self) -> None:
-        """Raise TimeoutError if a ballot does not arrive: a partition can replace an owner without telling it."""
+        """Raise TimeoutError if a ballot does not arrive: a partition can replace a leader without telling it."""
         while True:
             await asyncio.sleep(_RENEW_EVERY)
             self.received.clear()

@@ -1,4 +1,4 @@
-"""The owner's loop: it follows the workers' declarations, decides the due ticks, and logs what happens to them."""
+"""The leader's loop: it follows the workers' declarations, decides the due ticks, and logs what happens to them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.schedules.log import ScheduleLog, envelope_to
 from dibs.brokers.rabbitmq.schedules.outbox import TickOutbox
 from dibs.brokers.rabbitmq.schedules.state import Elected, Event, Left
-from dibs.brokers.rabbitmq.schedules.topology import member_name
+from dibs.brokers.rabbitmq.schedules.topology import worker_queue_name
 from dibs.brokers.rabbitmq.schedules.tracker import Tracker
 from dibs.brokers.schedules import log_refusal, log_standstills, release
 from dibs.model.message import now_ms
@@ -24,7 +24,7 @@ from dibs.schedules.planning import decide
 from dibs.schedules.records import Record
 from dibs.schedules.registrations import Registration, reconcile, up_since
 
-#: The longest sleep in seconds, after which the owner notices a jump of the clock.
+#: The longest sleep in seconds, after which the leader notices a jump of the clock.
 _POLL = 1.0
 #: Seconds between two checks of the workers, and seconds in which a missing worker may still reconnect.
 _PING_EVERY, _RECONNECT_GRACE = 2.0, 10.0
@@ -49,7 +49,7 @@ class ScheduleLeader:
         self._next_ping = 0.0
         #: The present and the absent workers.
         self._crew = LiveWorkers(())
-        #: No schedule is due while the clock is in this range, so an idle owner never scans them.
+        #: No schedule is due while the clock is in this range, so an idle leader never scans them.
         self._idle_from, self._idle_until = 0, 0.0
         #: Whether due ticks wait for the next turn, or for the search for a job.
         self._is_behind = False
@@ -59,7 +59,7 @@ class ScheduleLeader:
         outbox.on_answers = log.news.set
 
     async def run(self) -> None:
-        """Run until this worker has left. Raise if it can no longer be the owner."""
+        """Run until this worker has left. Raise if it can no longer be the leader."""
         async with asyncio.timeout(_TURN_TIMEOUT):
             await self._log.append([Elected(self._token)])
         while self._token in self._state.members:
@@ -73,7 +73,7 @@ class ScheduleLeader:
     async def _turn(self) -> None:
         await self._tracker.follow()
         await self._append([*self._outbox.take_events(self._state), *self._tracker.take_events()])
-        await self._follow_members()
+        await self._follow_registrations()
         if due := self._find_due(now_ms()):
             await self._release_stranded(due)
             await self._decide([each.name for each in due])
@@ -81,7 +81,9 @@ class ScheduleLeader:
             await self._outbox.send(self._state)
             await self._note_refusals()
         if not (self._is_behind or self._outbox.is_busy or self._tracker.has_doubts):
-            await self._append([Left(token) for token, member in self._present.items() if member.is_burst])
+            await self._append(
+                [Left(token) for token, registration in self._present.items() if registration.is_burst]
+            )
 
     async def _release_stranded(self, due: Sequence[Record]) -> None:
         jobs, crew = self._state.jobs, self._crew
@@ -96,10 +98,16 @@ class ScheduleLeader:
         await self._append([release(jobs[each].name, each, jobs[each].queue) for each in stranded])
 
     async def _decide(self, names: Sequence[str]) -> None:
-        offset, now, members = await self._tracker.offset(), now_ms(), self._present.values()
+        offset, now, registrations = await self._tracker.offset(), now_ms(), self._present.values()
         due = [record for record in map(self._state.records.get, names) if record and record.is_due(now)]
         decisions = [
-            decide(each, self._crew, now=now, up_since=up_since(each, members, now), saves=self._tracker.saves(each))
+            decide(
+                each,
+                self._crew,
+                now=now,
+                up_since=up_since(each, registrations, now),
+                saves=self._tracker.saves(each),
+            )
             for each in due
         ]
         await self._append(decisions, offset)
@@ -119,30 +127,32 @@ class ScheduleLeader:
     async def _append(self, events: Sequence[Event], ledger_offset: int = 0) -> None:
         records = self._state.records
         before = {event.name: records.get(event.name) for event in events if isinstance(event, Change)}
-        for error in await self._log.append(events, owner=self._token, ledger_offset=ledger_offset):
+        for error in await self._log.append(events, leader=self._token, ledger_offset=ledger_offset):
             log_refusal(error)
         log_standstills(before, records)
 
-    async def _follow_members(self) -> None:
+    async def _follow_registrations(self) -> None:
         before = set(self._present), set(self._absent)
         if self._state.members.keys() == before[0] | before[1] and time.monotonic() < self._next_ping:
             return
         await self._ping()
         cutoff = time.monotonic() - _RECONNECT_GRACE
         await self._append([Left(token) for token, since in self._absent.items() if since < cutoff])
-        members = self._state.members
-        self._absent = {token: since for token, since in self._absent.items() if token in members}
-        self._present = {token: member for token, member in members.items() if token not in self._absent}
+        registrations = self._state.members
+        self._absent = {token: since for token, since in self._absent.items() if token in registrations}
+        self._present = {
+            token: registration for token, registration in registrations.items() if token not in self._absent
+        }
         if before != (set(self._present), set(self._absent)):
-            self._crew = LiveWorkers(members.values())
-            records, absent = self._state.records.values(), [members[token] for token in self._absent]
+            self._crew = LiveWorkers(registrations.values())
+            records, absent = self._state.records.values(), [registrations[token] for token in self._absent]
             await self._append(list(reconcile(records, self._present.values(), now_ms(), absent=absent)))
 
     async def _ping(self) -> None:
         """Find the workers whose queues have disappeared with their connections."""
         names = self._outbox.topology.names
         if others := [token for token in self._state.members if token != self._token]:
-            pings = [envelope_to(names, member_name(names, token)) for token in others]
+            pings = [envelope_to(names, worker_queue_name(names, token)) for token in others]
             with suppress(TimeoutError):  # a queue on a node that has just died does not answer
                 async with asyncio.timeout(_PING_EVERY):
                     for token, state in zip(

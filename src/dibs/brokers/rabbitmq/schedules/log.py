@@ -104,7 +104,7 @@ class ScheduleLog:
             await self._append(Entry([], new_token()))
 
     async def append(
-        self, events: Sequence[Event], *, owner: str | None = None, ledger_offset: int = 0
+        self, events: Sequence[Event], *, leader: str | None = None, ledger_offset: int = 0
     ) -> list[UsageError]:
         """Store and apply events, and return the errors of those that were refused.
 
@@ -114,7 +114,7 @@ class ScheduleLog:
         refusals = []
         async with self._appending:
             for part in _split(events):
-                refusals += await self._append(Entry(part, new_token(), owner, ledger_offset))
+                refusals += await self._append(Entry(part, new_token(), leader, ledger_offset))
             if events and self._since_checkpoint > max(_CHECKPOINT_EVERY, len(self.state.records)):
                 await self._write_checkpoint()
         return refusals
@@ -155,7 +155,7 @@ class ScheduleLog:
         self.news.set()
 
     def _apply(self, entry: Entry) -> list[UsageError] | BaseException:
-        if entry.owner not in {None, self.state.owner}:
+        if entry.leader not in {None, self.state.owner}:
             return BrokerUnavailable("Another worker has become the owner of the schedules.")
         refusals = []
         for event in entry.events:

@@ -30,12 +30,12 @@ _RETRY = 2.0
 #: Seconds after which a job that is not confirmed ends the term. A channel can be stuck with a deleted queue, or
 #: with a leader that has died, and only a new channel helps.
 _STUCK = 30.0
-#: Seconds that the search for a former owner's unconfirmed job may take. It needs a moment with an empty queue.
+#: Seconds that the search for a former leader's unconfirmed job may take. It needs a moment with an empty queue.
 _SEARCH_TIMEOUT = 600.0
 
 
 class TickOutbox:
-    """The channel that consumes the election's queue. A former owner cannot publish on it."""
+    """The channel that consumes the election's queue. A former leader cannot publish on it."""
 
     _publisher: Publisher[Message | None]
 
@@ -52,7 +52,7 @@ class TickOutbox:
         self._in_flight: set[str] = set()
         #: The monotonic time of each unconfirmed job's first publish.
         self._attempts: dict[str, float] = {}
-        #: Since when each unconfirmed job of a former owner is known.
+        #: Since when each unconfirmed job of a former leader is known.
         self._inherited: dict[str, float] = {}
 
     @classmethod
@@ -75,7 +75,7 @@ class TickOutbox:
         return bool(self._in_flight)
 
     def take_events(self, state: State) -> list[Event]:
-        """Return the events that the owner must log before it calls `send` again."""
+        """Return the events that the leader must log before it calls `send` again."""
         events = self._resolve_inherited(state)
         answers, self._answers = self._answers, []
         for message, answer in answers:

@@ -25,16 +25,16 @@ _DISCOVER_EVERY = 60.0
 class RabbitScheduler:
     """See `Scheduler`. The work is done on a thread of its own."""
 
-    def __init__(self, receiver: Receiver, member: Registration) -> None:
+    def __init__(self, receiver: Receiver, registration: Registration) -> None:
         self._receiver = receiver
-        self._member = member
+        self._registration = registration
         self._lock = threading.Lock()
         self._is_closed = False
         self._candidacy: Candidacy | None = None
         self._discovery: Future[None] | None = None
         if receiver.control is None:
-            check_overlap(unpack(member.declared))
-        if member.declared:
+            check_overlap(unpack(registration.declared))
+        if registration.declared:
             self._start()
         elif receiver.control is not None:
             receiver.control.when_used(topology.FEATURE, self._start)
@@ -49,7 +49,7 @@ class RabbitScheduler:
         """With `ledger=off`, check whether schedules have been added."""
         if self._candidacy is not None or self._receiver.control is not None:
             return math.inf
-        if self._discovery is None or (self._discovery.done() and not self._member.is_burst):
+        if self._discovery is None or (self._discovery.done() and not self._registration.is_burst):
             self._discovery = self._receiver.link.begin(self._discover)
         return _DISCOVER_EVERY
 
@@ -69,4 +69,4 @@ class RabbitScheduler:
 
         with self._lock:
             if self._candidacy is None and not self._is_closed:
-                self._candidacy = Candidacy(self._receiver, self._member)
+                self._candidacy = Candidacy(self._receiver, self._registration)

@@ -21,7 +21,7 @@ class Joined(msgspec.Struct, frozen=True, tag="joined", array_like=True):
     """A worker has connected. It has a new token on each connection."""
 
     token: str
-    member: Registration
+    registration: Registration
 
 
 class Left(msgspec.Struct, frozen=True, tag="left", array_like=True):
@@ -31,7 +31,7 @@ class Left(msgspec.Struct, frozen=True, tag="left", array_like=True):
 
 
 class Elected(msgspec.Struct, frozen=True, tag="elected", array_like=True):
-    """A worker has become the owner. Later entries of former owners do not count."""
+    """A worker has become the leader. Later entries of former leaders do not count."""
 
     token: str
 
@@ -60,8 +60,8 @@ class Entry(msgspec.Struct, frozen=True, tag="entry", array_like=True):
     events: Sequence[Event]
     #: Lets the writer recognize it.
     nonce: str = ""
-    #: The writer's token if it writes as the owner.
-    owner: str | None = None
+    #: The writer's token if it writes as the leader.
+    leader: str | None = None
     #: An offset of the ledger before the outcomes of all jobs that these events create.
     ledger_offset: int = 0
 
@@ -84,8 +84,10 @@ class State(msgspec.Struct):
     """Everything that the log says. A checkpoint is this object as JSON."""
 
     records: dict[str, Record] = {}
+    #: The workers' registrations, by token.
     members: dict[str, Registration] = {}
     jobs: dict[str, Unfinished] = {}
+    #: The leader's token.
     owner: str | None = None
     ledger_offset: int = 0
 
@@ -95,7 +97,7 @@ class State(msgspec.Struct):
             case Staged():
                 self._stage(event)
             case Joined():
-                self.members[event.token] = event.member
+                self.members[event.token] = event.registration
             case Left():
                 self.members.pop(event.token, None)
             case Elected():

@@ -58,7 +58,7 @@ class RabbitSchedules:
         return self._retry(partial(self._read, name))
 
     def members(self) -> list[Registration]:
-        return self._retry(self._read_members)
+        return self._retry(self._read_registrations)
 
     def change(self, changes: Sequence[Change]) -> None:
         """Append changes to the log."""
@@ -114,7 +114,7 @@ class RabbitSchedules:
     async def _append(self, log: ScheduleLog, changes: Sequence[Change]) -> None:
         offset = 0
         if self._streams is not None and any(isinstance(change, Ran | Restore) for change in changes):
-            with suppress(exceptions.ChannelClosedByBroker):  # the owner then reads more of the ledger
+            with suppress(exceptions.ChannelClosedByBroker):  # the leader then reads more of the ledger
                 offset = await end_of(log.connection, self._names.ledger)
         if refusals := await log.append(changes, ledger_offset=offset):
             raise refusals[0]
@@ -123,7 +123,7 @@ class RabbitSchedules:
         records = (await self._read_state(connection)).records
         return list(records.values()) if name is None else list(filter(None, [records.get(name)]))
 
-    async def _read_members(self, connection: AmqpConnection) -> list[Registration]:
+    async def _read_registrations(self, connection: AmqpConnection) -> list[Registration]:
         return list((await self._read_state(connection)).members.values())
 
     async def _read_state(self, connection: AmqpConnection) -> State:

@@ -20,11 +20,11 @@ def log_name(names: Names) -> str:
 
 
 def election_name(names: Names) -> str:
-    """Return the name of the queue that elects the owner."""
+    """Return the name of the queue that elects the leader."""
     return f"{log_name(names)}.owner"
 
 
-def member_name(names: Names, token: str) -> str:
+def worker_queue_name(names: Names, token: str) -> str:
     """Return the name of the queue that exists while a worker is connected."""
     return f"{log_name(names)}.worker.{token}"
 
@@ -39,8 +39,8 @@ async def declare(connection: AmqpConnection, names: Names) -> None:
     await channel.close()
 
 
-async def declare_member(channel: Channel, names: Names, token: str) -> None:
-    """Declare a worker's queue. It keeps no message: the owner only needs to know whether one is routed."""
-    queue, arguments = member_name(names, token), CLASSIC | {"x-max-length": 0}
+async def declare_worker_queue(channel: Channel, names: Names, token: str) -> None:
+    """Declare a worker's queue. It keeps no message: the leader only needs to know whether one is routed."""
+    queue, arguments = worker_queue_name(names, token), CLASSIC | {"x-max-length": 0}
     await channel.call(channel.raw.queue_declare, queue=queue, exclusive=True, arguments=arguments)
     await channel.call(channel.raw.queue_bind, queue=queue, exchange=names.exchange, routing_key=queue)

@@ -1,6 +1,6 @@
 """Finds out when the schedules' jobs end: from the ledger, or by searching for jobs that left no trace there.
 
-The owner follows the ledger only while a job is unfinished. With `ledger=off` this module does nothing.
+The leader follows the ledger only while a job is unfinished. With `ledger=off` this module does nothing.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class Tracker:
         self._search_at = dict.fromkeys(self._misses, 0.0)
         #: Jobs whose queue was purged after they were due, so they are not among its ready jobs.
         self._purged: set[str] = set()
-        #: How often each job has saved, according to the entries that this owner has read.
+        #: How often each job has saved, according to the entries that this leader has read.
         self._saves: dict[str, int] = {}
 
     @property
@@ -252,7 +252,7 @@ class Tracker:
         """Return the workers' reports, or None if one is missing: a frozen worker still holds its jobs."""
         self._replies = self._replies or Replies(self._address, streams, lambda _: None)
         try:
-            workers = await self._threads.run(self._replies.call_roll(_TIMEOUT))
+            workers = await self._threads.run(self._replies.ping(_TIMEOUT))
             _, connected = await self._depth(streams.names.present)
         except (BrokerError, exceptions.ChannelClosedByBroker) as error:
             if not self._has_warned:

@@ -20,7 +20,7 @@ from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.gate.consumer.health import GateHealth
 from dibs.brokers.rabbitmq.gate.consumer.reconciler import RabbitReconciler
 from dibs.brokers.rabbitmq.gate.context import GateContext
-from dibs.brokers.rabbitmq.gate.protocol import TICK, Marker, to_jobs
+from dibs.brokers.rabbitmq.gate.protocol import TICK, Barrier, to_jobs
 from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.consumer.held import GatedReceipt, HeldMessage, Replacement
 from dibs.brokers.rabbitmq.queues.consumer.queue_order import PICKUP_TIMEOUT, StrictOrder
@@ -112,8 +112,8 @@ class GatedConsumer(RabbitConsumer):
         free, stopped = split_paused([each for each in received if each.receipt not in cancelled], pauses, now)
         if not stopped:
             return received
-        # Such an owner sends a job only while it has not read the pause, or has already read its end.
-        is_race = self._participant is not None and self._participant.owner_knows_pauses
+        # Such a leader sends a job only while it has not read the pause, or has already read its end.
+        is_race = self._participant is not None and self._participant.leader_knows_pauses
         outcomes = []
         for each, pause in stopped:
             longest = min(TICK, _PAUSE_DELAY) if is_race and each.receipt.is_gated else _PAUSE_DELAY
@@ -129,8 +129,8 @@ class GatedConsumer(RabbitConsumer):
             plain = self._receiver.receive(limit)
             # The gate may have been found just now, and the line above has consumed the wake-up.
             return plain + self._join().take(limit - len(plain)) if self.uses_gate else plain
-        if (precedence := self._receiver.precedence) is not None:
-            return self._receive_in_order(precedence, limit)
+        if (strict_order := self._receiver.strict_order) is not None:
+            return self._receive_in_order(strict_order, limit)
         participant, mailbox, reservation, now = self._join(), self._mailbox, self._reservation, time.monotonic()
         has_plain = reservation.expects_plain(mailbox.overdue_count, now) or mailbox.has_arrivals
         is_contested = has_plain and participant.has_backlog
@@ -147,11 +147,11 @@ class GatedConsumer(RabbitConsumer):
             mailbox.wake()  # one of the backlogs may have ended
         return gated + plain
 
-    def _receive_in_order(self, precedence: StrictOrder, limit: int) -> list[Delivery]:
+    def _receive_in_order(self, strict_order: StrictOrder, limit: int) -> list[Delivery]:
         """Give the room to the kind of jobs that has the more urgent queue. Within a queue, the kinds share it."""
         participant, queues = self._join(), self._receiver.queues
-        plain_rank, gated_rank = ranks = self._first_ranks(precedence)
-        precedence.last = gated_rank
+        plain_rank, gated_rank = ranks = self._first_ranks(strict_order)
+        strict_order.last = gated_rank
         participant.restrict(queues[: plain_rank + 1])
         is_contested = plain_rank == gated_rank < len(queues)
         share = self._reservation.gated_share(limit) if is_contested else limit if gated_rank < plain_rank else 0
@@ -160,14 +160,14 @@ class GatedConsumer(RabbitConsumer):
         self._reservation.count(len(gated), len(plain), is_contested=is_contested)
         has_room = len(gated) + len(plain) < limit
         self._is_reserving = has_room and gated_rank < len(queues)
-        if has_room and (gated or plain or ranks != self._first_ranks(precedence)):
+        if has_room and (gated or plain or ranks != self._first_ranks(strict_order)):
             self._mailbox.wake()  # `receive` has consumed the wake-up of that change
         return gated + plain
 
-    def _first_ranks(self, precedence: StrictOrder) -> tuple[int, int]:
+    def _first_ranks(self, strict_order: StrictOrder) -> tuple[int, int]:
         """Return the rank of the first queue that may have plain jobs, and the same for gated jobs."""
-        plain = min([precedence.first_unchecked(), *self._mailbox.arrived_ranks()])
-        return plain, self._join().first_rank(precedence.ranks)
+        plain = min([strict_order.first_unchecked(), *self._mailbox.arrived_ranks()])
+        return plain, self._join().first_rank(strict_order.ranks)
 
     def _disconnect(self, timeout: Callable[[], float] | None) -> None:
         """Also leave the gate."""
@@ -230,7 +230,9 @@ class GatedConsumer(RabbitConsumer):
             from dibs.brokers.rabbitmq.gate.consumer.participant import Participant  # noqa: PLC0415 -- most apps never need it
 
             receiver = self._receiver
-            health = GateHealth({} if receiver.roll is None else receiver.roll.errors, receiver.link, self._mailbox)
+            health = GateHealth(
+                {} if receiver.presence is None else receiver.presence.errors, receiver.link, self._mailbox
+            )
             self._participant = Participant(self._context, receiver.queues, self._mailbox, health)
             self._participant.reconciler = self._reconciler
         return self._participant
@@ -250,7 +252,7 @@ class GatedConsumer(RabbitConsumer):
         while not self.uses_gate:
             await asyncio.sleep(_SEARCH.delay_after(refusals + 1))
             # The server logs an error for each question about a missing queue, but none for a returned message.
-            ask = partial(publish_confirmed, envelopes=[to_jobs(Marker(""), names)])
+            ask = partial(publish_confirmed, envelopes=[to_jobs(Barrier(""), names)])
             try:
                 states = await asyncio.wrap_future(self._context.producer().link.begin(ask))
             except (exceptions.AMQPError, DibsError) as error:

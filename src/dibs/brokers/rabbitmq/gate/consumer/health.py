@@ -1,6 +1,6 @@
-"""Reports why a worker starts no unique or limited job: once in the log, and in roll calls.
+"""Reports why a worker starts no unique or limited job: once in the log, and in pings.
 
-The gate works if an owner sends orders. Until then, an error of either of its two connections is the cause.
+The gate works if a leader sends orders. Until then, an error of either of its two connections is the cause.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _log = logging.getLogger("dibs.rabbitmq")
 
 _PART = "gate"
 _CANNOT_START = "This worker runs no unique or limited job, because its gate cannot start."
-#: Seconds without an order after which the gate counts as stopped. An owner sends one at every tick.
+#: Seconds without an order after which the gate counts as stopped. A leader sends one at every tick.
 _SILENCE = 3 * TICK
 
 
@@ -32,7 +32,7 @@ class GateHealth:
         self._worker = worker
         self._mailbox = mailbox
         self._watched: list[tuple[Standstill, CandidateLink]] = []
-        self._heard = -math.inf
+        self._last_order_at = -math.inf
         self._was_full = False
 
     @property
@@ -49,7 +49,7 @@ class GateHealth:
 
     def on_order(self, *, held: int, is_full: bool) -> None:
         """Record that the gate works. See `WorkerState` for the arguments."""
-        self._heard = time.monotonic()
+        self._last_order_at = time.monotonic()
         if _PART in self._shown:
             for standstill, link in self._watched:
                 standstill.end()
@@ -63,4 +63,4 @@ class GateHealth:
             )
 
     def _is_silent(self) -> bool:
-        return self._worker.trouble is None and time.monotonic() - self._heard > _SILENCE
+        return self._worker.trouble is None and time.monotonic() - self._last_order_at > _SILENCE

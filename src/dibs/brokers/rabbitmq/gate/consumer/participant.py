@@ -1,4 +1,4 @@
-"""A worker's gated jobs, from the owner's order to the report of their end.
+"""A worker's gated jobs, from the leader's order to the report of their end.
 
 An end is reported after its retry or dead letter, its ledger entry, its `on_dead` jobs and its record in the log of
 flows are confirmed.
@@ -32,9 +32,9 @@ from dibs.errors import DibsError
 from dibs.model.keys import Declared, Terms, running_of
 from dibs.model.message import Delivery, now_ms
 
-#: Seconds for which `WorkOrder.has_more` stays valid. A live owner repeats it at every tick.
+#: Seconds for which `WorkOrder.has_more` stays valid. A live leader repeats it at every tick.
 _HINT_LIFETIME = 2 * TICK
-#: Seconds after which an outcome is stored although no owner has confirmed that its run is over.
+#: Seconds after which an outcome is stored although no leader has confirmed that its run is over.
 _OVER_TIMEOUT = 5.0
 
 
@@ -82,8 +82,8 @@ class Participant:
         self._outcomes = OutcomeBatcher(context.producer, self._advance_all, lambda: len(self._receipts))
         self._leader: GateLeader | None = None
         self.reconciler: ReconcilerHooks | None = None
-        #: Whether the owner keeps the jobs of paused tasks, which one of 0.3.0 does not.
-        self.owner_knows_pauses = False
+        #: Whether the leader keeps the jobs of paused tasks, which one of 0.3.0 does not.
+        self.leader_knows_pauses = False
         self.reporter = Reporter(context, self)
         self._worker_state = self.reporter.worker_state
         self.link = CandidateLink(context.address, "gate-worker", self.reporter.serve)
@@ -100,7 +100,7 @@ class Participant:
 
     @property
     def has_failed(self) -> bool:
-        """Whether an error keeps it from hearing an owner."""
+        """Whether an error keeps it from hearing a leader."""
         return self._health.has_failed
 
     @property
@@ -129,7 +129,7 @@ class Participant:
             self.link.post(self.reporter.report_soon)
 
     def take(self, limit: int) -> list[Delivery]:
-        """Return at most `limit` deliveries, and offer the remaining room to the owner."""
+        """Return at most `limit` deliveries, and offer the remaining room to the leader."""
         with self._lock:
             deliveries = [self._arrived.popleft()[1] for _ in range(min(limit, len(self._arrived)))]
             before, self._room = self._room, limit - len(deliveries)
@@ -148,7 +148,7 @@ class Participant:
             self._leader.wake()
 
     def close(self) -> None:
-        """Disconnect, and resign if this worker is the owner."""
+        """Disconnect, and resign if this worker is the leader."""
         self.link.close()
         if self._leader is not None:
             self._leader.close()
@@ -173,7 +173,7 @@ class Participant:
 
     def on_order(self, order: WorkOrder, jobs: Sequence[Assignment]) -> None:
         now, had_backlog, first = time.monotonic(), self.has_backlog, self._first
-        self.owner_knows_pauses = order.member_serial is not None
+        self.leader_knows_pauses = order.member_serial is not None
         if self.reconciler is not None:
             self.reconciler.on_order(order, self)
         self._health.on_order(held=len(self._worker_state.holds), is_full=self._worker_state.is_full)
@@ -238,7 +238,7 @@ class Participant:
         self._decline_arrived(lambda *_: True)
         self.settle((), (), [receipt for receipt in self._receipts.values() if not receipt.is_over])
         try:
-            if self._withheld:  # the owner may be leaving too, so wait only for the server's confirm
+            if self._withheld:  # the leader may be leaving too, so wait only for the server's confirm
                 await self.reporter.flush()
                 self._store_withheld(list(self._withheld))
             await self._republisher.finish()
@@ -254,7 +254,7 @@ class Participant:
 
     def _to_delivery(self, job: Assignment) -> Delivery:
         message = job.message
-        if job.hold.keys is None:  # it has expired by the owner's clock, and must not run without its keys
+        if job.hold.keys is None:  # it has expired by the leader's clock, and must not run without its keys
             message = replace(message, expires=min(message.expires or 0, now_ms() - 1))
         receipt = self._receipts[job.token] = GatedReceipt(key_of(message, job.token), job.position)
         return Delivery(message=message, receipt=receipt, returns=message.returns)

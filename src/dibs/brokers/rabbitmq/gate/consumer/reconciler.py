@@ -1,4 +1,4 @@
-"""`Reconciler` for RabbitMQ: a worker's answers to the owner's `decisions/reconciling.py`.
+"""`Reconciler` for RabbitMQ: a worker's answers to the leader's `decisions/reconciling.py`.
 
 A namespace without a gate has no job that could be changed, so its workers do nothing and know nothing of each other.
 """
@@ -44,7 +44,7 @@ class RabbitReconciler:
         self.standing = find_standing(member, ())
         self._is_closed = False
         #: `WorkOrder.member_serial` and `WorkOrder.has_pass` of the last order.
-        self._heard: tuple[int | None, bool] = 0, True
+        self._last_order: tuple[int | None, bool] = 0, True
         #: The newest batch, and the one that the worker has taken.
         self._arrived: deque[dict[str, Message]] = deque(maxlen=1)
         self._taken: dict[str, Message] = {}
@@ -52,17 +52,17 @@ class RabbitReconciler:
 
     @property
     def _is_known(self) -> bool:
-        """Whether the owner has this worker's catalog, or is too old to need it."""
-        return self._heard[0] in {None, self._declared[1]}
+        """Whether the leader has this worker's catalog, or is too old to need it."""
+        return self._last_order[0] in {None, self._declared[1]}
 
     @property
     def is_caught_up(self) -> bool:
         participant = self._join()
-        return participant is None or participant.has_failed or (self._is_known and not self._heard[1])
+        return participant is None or participant.has_failed or (self._is_known and not self._last_order[1])
 
     def update(self, member: Registration) -> None:
         self._declared = replace(member, declared=b""), self._declared[1] + 1
-        if self._join() is None or self._heard[0] is None:
+        if self._join() is None or self._last_order[0] is None:
             self.standing = find_standing(member, ())
         self.report()
 
@@ -85,7 +85,7 @@ class RabbitReconciler:
             self.report()
 
     def report(self) -> None:
-        """Tell the owner about a change."""
+        """Tell the leader about a change."""
         if (participant := self._join()) is not None:
             with contextlib.suppress(DibsError):  # closed meanwhile
                 participant.link.post(participant.reporter.report_soon)
@@ -93,26 +93,26 @@ class RabbitReconciler:
     # The methods below run on I/O threads.
 
     def complete(self, offer: Offer) -> Offer:
-        member, serial = (None, 0) if self._is_known else self._declared
-        return replace(offer, reconciles=not self._is_closed, member=member, member_serial=serial)
+        registration, serial = (None, 0) if self._is_known else self._declared
+        return replace(offer, reconciles=not self._is_closed, member=registration, member_serial=serial)
 
     def on_order(self, order: WorkOrder, participant: Participant) -> None:
-        heard = order.member_serial, order.has_pass
+        last_order = order.member_serial, order.has_pass
         if order.standing is not None and (standing := self._by_queue(order.standing)) != self.standing:
             self.standing = standing
-        elif order.member_serial is None and self._heard[0] is not None:  # an owner of 0.3.0 has taken over
+        elif order.member_serial is None and self._last_order[0] is not None:  # a leader of 0.3.0 has taken over
             self.standing = find_standing(self._declared[0], ())
         if order.batch:
             self._arrived.append(order.batch)
-        if order.batch or order.standing is not None or heard != self._heard:
-            self._heard = heard
+        if order.batch or order.standing is not None or last_order != self._last_order:
+            self._last_order = last_order
             self._receiver.mailbox.wake()
         if order.plain_question is not None and (self._answering is None or self._answering.done()):
             with contextlib.suppress(DibsError):  # closed meanwhile
                 self._answering = self._receiver.link.begin(partial(self._answer, order.plain_question, participant))
 
     def _by_queue(self, standing: Standing) -> Standing:
-        """An owner of 0.4.0 overrules a task in all queues."""
+        """A leader of 0.4.0 overrules a task in all queues."""
         if standing.overruled:
             return standing
         tasks, queues = standing.overruled_tasks, self._declared[0].queues
@@ -120,7 +120,7 @@ class RabbitReconciler:
 
     async def _answer(self, question: PlainQuestion, participant: Participant, connection: AmqpConnection) -> None:
         receiver, empty = self._receiver, set()
-        with contextlib.suppress(exceptions.AMQPError, DibsError):  # the owner asks again
+        with contextlib.suppress(exceptions.AMQPError, DibsError):  # the leader asks again
             for queue in set(question.queues.values()).intersection(receiver.queues):
                 depth = await receiver.topology.probe.depth(connection, receiver.topology.names.stored(queue))
                 if depth is None or not depth[0]:

@@ -97,7 +97,7 @@ class Reporter:
             publisher.publish([(to_reports(report, self._context.names), (report, time.monotonic()))])
 
     def send(self, answer: RevisedJobs | PlainAnswer) -> None:
-        """Send an answer in the name of this inbox. If it is lost, the owner asks again."""
+        """Send an answer in the name of this inbox. If it is lost, the leader asks again."""
         if self._publisher is not None and self._publisher.channel.is_open:
             envelope = to_reports(replace(answer, inbox=self.worker_state.inbox), self._context.names)
             self._publisher.publish([(envelope, (None, time.monotonic()))])

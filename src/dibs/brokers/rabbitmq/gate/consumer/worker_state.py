@@ -37,12 +37,12 @@ class WorkerState:
         self._lost: set[str] = set()
 
     def reconnect(self, inbox: str) -> None:
-        """Begin with a new inbox, which no owner knows."""
+        """Begin with a new inbox, which no leader knows."""
         self.inbox, self.seen, self._lost = inbox, (0, 0), set(self.holds)
         self._on_confirmed.clear()  # other workers may have these jobs by now
 
     def accept(self, order: WorkOrder) -> list[Assignment] | None:
-        """Return the jobs of an order that are new here, or None if it is a late order of a former owner."""
+        """Return the jobs of an order that are new here, or None if it is a late order of a former leader."""
         if order.number <= self.seen:
             return None
         self.seen = order.number
@@ -52,7 +52,7 @@ class WorkerState:
         return jobs
 
     def mark_over(self, token: str) -> bool:
-        """Mark a run as over. Return whether the owner must know that before the outcome is stored."""
+        """Mark a run as over. Return whether the leader must know that before the outcome is stored."""
         hold = self.holds[token]
         if hold.keys is None or not (hold.keys.skips or hold.keys.follows):  # a follow-up's task may skip
             return False

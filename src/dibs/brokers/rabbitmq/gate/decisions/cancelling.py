@@ -1,8 +1,8 @@
-"""Cancels the owner's jobs. A waiting job ends at once, and the workers of a running one are told."""
+"""Cancels the leader's jobs. A waiting job ends at once, and the workers of a running one are told."""
 
 from __future__ import annotations
 
-from dibs.brokers.rabbitmq.gate.decisions.lifecycle import Lineup
+from dibs.brokers.rabbitmq.gate.decisions.lifecycle import JobLifecycle
 from dibs.brokers.rabbitmq.gate.flows.state import FlowState
 from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob
 from dibs.brokers.rabbitmq.ledger import entries
@@ -13,10 +13,10 @@ from dibs.outcome import Cancelled
 class GateCanceller:
     """Applies cancel notices, and the requests in the control stream. `worker` names this process in the ledger."""
 
-    def __init__(self, lineup: Lineup, flows: FlowState, *, worker: str) -> None:
-        self._lineup = lineup
-        self._backlog, self._waitlist, self._registry = lineup.backlog, lineup.waitlist, lineup.registry
-        self._control, self._step = lineup.control, lineup.step
+    def __init__(self, lifecycle: JobLifecycle, flows: FlowState, *, worker: str) -> None:
+        self._lifecycle = lifecycle
+        self._backlog, self._waitlist, self._registry = lifecycle.backlog, lifecycle.waitlist, lifecycle.registry
+        self._control, self._step = lifecycle.control, lifecycle.step
         self._flows = flows
         self._worker = worker
         #: The control stream's offset at the last comparison of all jobs with its requests.
@@ -30,7 +30,7 @@ class GateCanceller:
 
     def apply_requests(self, now: int) -> None:
         """Apply the control stream, which also covers retries and the cancel requests of older versions."""
-        ids = self._lineup.take_unchecked()
+        ids = self._lifecycle.take_unchecked()
         if self._checked != self._control.place:
             self._checked = self._control.place
             ids |= self._backlog.tokens.keys() & self._control.cancels.keys()
@@ -62,4 +62,4 @@ class GateCanceller:
         message = self._backlog.load(job)
         ended = entries.ended(message, Cancelled(), self._worker, now)
         self._step.records.append((ended, message.properties.get("reply_to")))
-        self._lineup.end(job.token)
+        self._lifecycle.end(job.token)

@@ -1,7 +1,7 @@
-"""Holds the keys of the pending jobs that cover their children. Every owner derives them from the log of flows.
+"""Holds the keys of the pending jobs that cover their children. Every leader derives them from the log of flows.
 
 The report of a run can overtake the record of its fan-out. So the keys of such a run, and those of a lost worker,
-stay in use until a marker has shown that the record is read.
+stay in use until a barrier has shown that the record is read.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate.decisions.barriers import Change, Markers
-from dibs.brokers.rabbitmq.gate.decisions.lifecycle import Lineup
+from dibs.brokers.rabbitmq.gate.decisions.barriers import Barriers, Change
+from dibs.brokers.rabbitmq.gate.decisions.lifecycle import JobLifecycle
 from dibs.brokers.rabbitmq.gate.flows.state import FlowState
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer
 from dibs.model.covering import FREED, find_kept_above, without_key
@@ -35,10 +35,10 @@ class Cover(NamedTuple):
 class Covers:
     """The keys that are in use although no worker holds their jobs."""
 
-    def __init__(self, lineup: Lineup, markers: Markers, flows: FlowState) -> None:
-        self._lineup = lineup
-        self._backlog, self._waitlist = lineup.backlog, lineup.waitlist
-        self._markers = markers
+    def __init__(self, lifecycle: JobLifecycle, barriers: Barriers, flows: FlowState) -> None:
+        self._lifecycle = lifecycle
+        self._backlog, self._waitlist = lifecycle.backlog, lifecycle.waitlist
+        self._barriers = barriers
         self._flows = flows
         #: By the job's name in the tables of flows.
         self.held: dict[str, Cover] = {}
@@ -55,7 +55,7 @@ class Covers:
             self.bridge(peer, [token])
             if (job := self._backlog.jobs.get(token)) is not None and job.keys.unique and not job.keys.is_member:
                 message = self._unread[job.keys.unique] = self._backlog.load(job)
-                self._markers.defer(Change(partial(self._forget_unread, job.keys.unique, message)))
+                self._barriers.defer(Change(partial(self._forget_unread, job.keys.unique, message)))
 
     def bridge(self, peer: Peer, tokens: Iterable[str]) -> None:
         """Keep the keys of these runs in use until the records that are stored by now have been read."""
@@ -63,7 +63,7 @@ class Covers:
             hold = peer.holds.get(token)
             if hold is not None and hold.keys is not None and hold.keys.is_gated:
                 self._waitlist.hold(hold.keys)
-                self._markers.defer(Change(partial(self._waitlist.free, hold.keys)))
+                self._barriers.defer(Change(partial(self._waitlist.free, hold.keys)))
 
     def add(self, name: str, message: Message, keys: Keys) -> None:
         """Hold the keys of a pending job. Its run is over, even if its worker never reports that."""
@@ -78,7 +78,7 @@ class Covers:
             self._by_unique.setdefault(keys.unique, {})[name] = message
         for job in self._backlog.find(message.id):
             if self.has_fanned_out(job.message):
-                self._lineup.end(job.token)
+                self._lifecycle.end(job.token)
 
     def remove(self, name: str) -> None:
         """Free the keys of a job, if it holds any."""
@@ -90,7 +90,7 @@ class Covers:
         self._stop_skipping(name, keys.unique)
 
     def free_kept_above(self, member: Message) -> None:
-        """Make the ancestors of a member free its keys. Every owner does so again when the member begins to wait."""
+        """Make the ancestors of a member free its keys. Every leader does so again when the member begins to wait."""
         if not self.held:
             return
         for key in find_kept_above(member.headers):

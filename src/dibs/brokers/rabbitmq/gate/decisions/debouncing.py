@@ -1,6 +1,6 @@
 """Gives the waiting jobs of a debounced key its newest arguments.
 
-A retry can arrive after the report of its run. So a key stays closed after each run until a marker has shown that
+A retry can arrive after the report of its run. So a key stays closed after each run until a barrier has shown that
 the retry is read.
 """
 
@@ -10,8 +10,8 @@ from collections import Counter
 from collections.abc import Iterable
 from functools import partial
 
-from dibs.brokers.rabbitmq.gate.decisions.barriers import Change, Markers
-from dibs.brokers.rabbitmq.gate.decisions.lifecycle import Lineup
+from dibs.brokers.rabbitmq.gate.decisions.barriers import Barriers, Change
+from dibs.brokers.rabbitmq.gate.decisions.lifecycle import JobLifecycle
 from dibs.brokers.rabbitmq.gate.decisions.takeover import Takeover
 from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer
@@ -24,15 +24,15 @@ from dibs.model.merging import is_debounced_late, refresh, shares_content
 class Debouncer:
     """Dates debounced calls, and shares their content."""
 
-    def __init__(self, lineup: Lineup, markers: Markers, takeover: Takeover) -> None:
-        self._lineup = lineup
-        self._backlog, self._waitlist, self._registry = lineup.backlog, lineup.waitlist, lineup.registry
-        self._step = lineup.step
-        self._markers = markers
+    def __init__(self, lifecycle: JobLifecycle, barriers: Barriers, takeover: Takeover) -> None:
+        self._lifecycle = lifecycle
+        self._backlog, self._waitlist, self._registry = lifecycle.backlog, lifecycle.waitlist, lifecycle.registry
+        self._step = lifecycle.step
+        self._barriers = barriers
         self._takeover = takeover
-        #: The debounced calls that were read during the takeover. A former owner may have merged them.
+        #: The debounced calls that were read during the takeover. A former leader may have merged them.
         self.inherited: set[str] = set()
-        #: The keys that await a marker.
+        #: The keys that await a barrier.
         self._closed: Counter[str] = Counter()
 
     def inherit(self, call: BacklogJob) -> None:
@@ -59,18 +59,18 @@ class Debouncer:
             if key and (is_reading if job is None else shares_content(job.keys)):
                 self._closed[key] += 1
                 self._waitlist.hold(Keys(unique=key))
-                self._markers.defer_after_jobs(Change(partial(self._reopen, key)))
+                self._barriers.defer_after_jobs(Change(partial(self._reopen, key)))
 
     def _reopen(self, key: str) -> None:
         self._closed[key] -= 1
         if not self._closed[key]:
             del self._closed[key]
         self._waitlist.free(Keys(unique=key))
-        self._lineup.mark_unshared(key)
+        self._lifecycle.mark_unshared(key)
 
     def share(self, now: int) -> None:
         """Give the waiting jobs of each changed key the newest content among them. See `shares_content`."""
-        for key in self._lineup.take_unshared().difference(self._closed):
+        for key in self._lifecycle.take_unshared().difference(self._closed):
             waiting = [job for job in self._backlog.find_sharing(key) if job.token not in self._registry.holders]
             givers = (job for job in waiting if not is_debounced_late(job.keys))
             newest = max(givers, key=lambda job: job.called, default=None)
@@ -84,4 +84,4 @@ class Debouncer:
                         message.id, message.id, now, message.due, message.priority, message.expires, content
                     )
                     self._step.records.append((entry, None))
-                    self._lineup.replace(job, [])
+                    self._lifecycle.replace(job, [])

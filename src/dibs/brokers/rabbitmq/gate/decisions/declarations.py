@@ -35,18 +35,25 @@ class Declarations:
         if not self._registry.are_standings_outdated:
             return False
         self._registry.are_standings_outdated = False
-        members = {peer: peer.code.member for peer in self._registry.peers.values() if peer.code.member is not None}
-        self._precedence = precedence = Precedence(members.values())
-        for peer, member in members.items():
-            standing = precedence.standing(member, self._waiting)
+        registrations = {
+            peer: peer.code.registration
+            for peer in self._registry.peers.values()
+            if peer.code.registration is not None
+        }
+        self._precedence = precedence = Precedence(registrations.values())
+        for peer, registration in registrations.items():
+            standing = precedence.standing(registration, self._waiting)
             if standing != peer.code.standing:
                 peer.code.standing, peer.code.needs_standing, peer.needs_order = standing, True, True
-        catalogs = (unpack_catalog(packed).tasks for packed in {member.catalog for member in members.values()})
+        catalogs = (
+            unpack_catalog(packed).tasks
+            for packed in {registration.catalog for registration in registrations.values()}
+        )
         pairs = self._waiting.union((name, task.queue) for tasks in catalogs for name, task in tasks.items())
         self.tasks = {}
-        for name, queue in pairs - self._find_rolled_back(pairs, members.values()):
+        for name, queue in pairs - self._find_rolled_back(pairs, registrations.values()):
             task = precedence.find(name, queue)
-            able = next((peer.code.standing for peer in members if peer.may_reconcile(name, queue)), None)
+            able = next((peer.code.standing for peer in registrations if peer.may_reconcile(name, queue)), None)
             if task is not None and task.declaration is not None and able is not None:
                 self.tasks[name, queue] = mark_disputed(task) if name in able.disputed else task
         return True
@@ -61,12 +68,12 @@ class Declarations:
         offers = (peer.report.offer for peer in self._old_workers())
         return any(limit in offer.terms and offer.terms[limit].is_ordered for offer in offers)
 
-    def _find_rolled_back(self, pairs: Collection[Pair], members: Collection[Registration]) -> set[Pair]:
+    def _find_rolled_back(self, pairs: Collection[Pair], registrations: Collection[Registration]) -> set[Pair]:
         """Return the pairs whose queue has a newer worker of 0.3.0. Its catalog is unknown."""
         found: set[Pair] = set()
         for peer in self._old_workers():
             offer = peer.report.offer
-            newer = Precedence(each for each in members if each.started >= offer.declared // 1_000_000)
+            newer = Precedence(each for each in registrations if each.started >= offer.declared // 1_000_000)
             found.update(pair for pair in pairs if pair[1] in offer.queues and newer.find(*pair) is None)
         return found
 

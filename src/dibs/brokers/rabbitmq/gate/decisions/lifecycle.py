@@ -1,4 +1,4 @@
-"""Lets the owner's jobs wait, publishes them again, and ends them."""
+"""Lets the leader's jobs wait, publishes them again, and ends them."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from dibs.brokers.rabbitmq.gate.decisions.barriers import Change, Markers, Orphans
+from dibs.brokers.rabbitmq.gate.decisions.barriers import Barriers, Change, Orphans
 from dibs.brokers.rabbitmq.gate.decisions.step import LeaderStep
 from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob, GateBacklog
 from dibs.brokers.rabbitmq.gate.leader.waitlist import Waitlist
@@ -22,7 +22,7 @@ _MAX_ENDED = 200_000
 MAX_REPLACES = 1000
 
 
-class Lineup:
+class JobLifecycle:
     """Keeps the backlog, the waitlist and the orders in agreement. Other parts read its fields."""
 
     def __init__(
@@ -31,7 +31,7 @@ class Lineup:
         waitlist: Waitlist,
         registry: WorkerRegistry,
         control: ControlState,
-        markers: Markers,
+        barriers: Barriers,
         step: LeaderStep,
     ) -> None:
         self.backlog = backlog
@@ -39,7 +39,7 @@ class Lineup:
         self.registry = registry
         self.control = control
         self.step = step
-        self.ordering = Ordering(waitlist, markers, self.line_up)
+        self.ordering = Ordering(waitlist, barriers, self.let_wait)
         #: The age of the term, by which jobs are renewed.
         self.ticks = 0
         #: The tokens that have ended recently.
@@ -51,22 +51,22 @@ class Lineup:
         #: The ids to compare with the cancel requests.
         self._unchecked: set[str] = set()
         #: The tokens to compare with the declarations.
-        self._lined_up: set[str] = set()
-        self._markers = markers
+        self._newly_waiting: set[str] = set()
+        self._barriers = barriers
 
     def tick(self) -> None:
         """Count one tick."""
         self.ticks += 1
 
-    def line_up(self, token: str) -> None:
+    def let_wait(self, token: str) -> None:
         """Let a job wait, if it is admitted and no worker may have it."""
         job = self.backlog.jobs.get(token)
         if job is not None and job.keys.debounce and job.is_admitted and shares_content(job.keys):
             self.backlog.add_sharing(job)
             self.unshared.add(job.keys.unique)
         if job is not None and job.is_admitted and token not in self.registry.holders and token not in self.orphans:
-            self.waitlist.add(job.ticket)
-            self._lined_up.add(token)
+            self.waitlist.add(job.wait_entry)
+            self._newly_waiting.add(token)
             if job.is_cancelled or job.message.id in self.control.cancels:
                 self._unchecked.add(job.message.id)
 
@@ -75,21 +75,21 @@ class Lineup:
         is_here = self.backlog.jobs.get(job.token) is job and job.is_admitted and not job.is_cancelled
         return is_here and job.token not in self.registry.holders and job.token not in self.orphans
 
-    def take_lined_up(self) -> set[str]:
+    def take_newly_waiting(self) -> set[str]:
         """Return the tokens that began to wait since the last call."""
-        tokens, self._lined_up = self._lined_up, set()
+        tokens, self._newly_waiting = self._newly_waiting, set()
         return tokens
 
     def hold_orphans(self, tokens: list[str]) -> None:
         """Keep the jobs of a lost worker from waiting until the log has been read."""
         self.orphans.update(tokens)
-        self._markers.defer(Orphans(tokens))
+        self._barriers.defer(Orphans(tokens))
 
     def release_orphans(self, tokens: list[str]) -> None:
         """Let these members wait again, unless they have ended."""
         self.orphans.difference_update(tokens)
         for token in tokens:
-            self.line_up(token)
+            self.let_wait(token)
 
     def mark_unshared(self, key: str) -> None:
         """Record that the waiting jobs of a debounced key may differ in their content."""
@@ -101,7 +101,7 @@ class Lineup:
         return keys
 
     def take_unchecked(self) -> set[str]:
-        """Return the ids that may be cancelled, among the jobs that were lined up since the last call."""
+        """Return the ids that may be cancelled, among the jobs that began to wait since the last call."""
         ids, self._unchecked = self._unchecked, set()
         return ids
 
@@ -111,7 +111,7 @@ class Lineup:
         self.backlog.rename(job, new_token())
         self.end(token)
         self.ordering.keep(job)
-        self.line_up(job.token)
+        self.let_wait(job.token)
         self.publish(job, [token, *calls][:MAX_REPLACES])
 
     def publish(self, job: BacklogJob, replaces: list[str]) -> None:
@@ -130,7 +130,7 @@ class Lineup:
     def end(self, token: str) -> None:
         """Forget a job, and remember that its token has ended."""
         remember(self.ended, token, None, _MAX_ENDED)
-        self._lined_up.discard(token)
+        self._newly_waiting.discard(token)
         self.waitlist.remove(token)
         self.waitlist.orders.leave(token)
         if (job := self.backlog.jobs.get(token)) is not None:
@@ -148,16 +148,16 @@ class Ordering:
     """Decides when the jobs of ordered keys enter their `KeyOrders`, and when they may start.
 
     Jobs, members and reports come through three queues, which overtake each other. So an ordered job starts only
-    after markers have shown that its predecessors are read. A key stays closed until they have shown the same of its
-    retry. `line_up` gets the token of a job that has left its order, and may wait like any other.
+    after barriers have shown that its predecessors are read. A key stays closed until they have shown the same of its
+    retry. `let_wait` gets the token of a job that has left its order, and may wait like any other.
     """
 
-    def __init__(self, waitlist: Waitlist, markers: Markers, line_up: Callable[[str], None]) -> None:
+    def __init__(self, waitlist: Waitlist, barriers: Barriers, let_wait: Callable[[str], None]) -> None:
         self._waitlist = waitlist
         self._orders = waitlist.orders
-        self._markers = markers
-        self._line_up = line_up
-        #: The ordered jobs whose markers are not requested yet.
+        self._barriers = barriers
+        self._let_wait = let_wait
+        #: The ordered jobs whose barriers are not requested yet.
         self.entered: list[str] = []
 
     def keep(self, job: BacklogJob) -> None:
@@ -168,18 +168,18 @@ class Ordering:
                 self.entered.append(job.token)
         elif job.token in self._orders:
             self._orders.leave(job.token)
-            self._line_up(job.token)
+            self._let_wait(job.token)
 
-    def request_markers(self) -> None:
+    def request_barriers(self) -> None:
         """Let the jobs in `entered` start once their predecessors have been read."""
-        self._markers.defer(Change(partial(self._orders.settle, self.entered)))
+        self._barriers.defer(Change(partial(self._orders.settle, self.entered)))
         self.entered = []
 
     def close(self, keys: Sequence[str]) -> None:
         """Start no ordered job of these keys until the retries that are stored by now have been read."""
         for key in keys:
             self._orders.close(key)
-            self._markers.defer(Change(partial(self._orders.reopen, key)))
+            self._barriers.defer(Change(partial(self._orders.reopen, key)))
 
 
 def remember(memory: OrderedDict[str, Any], key: str, value: str | None, limit: int) -> None:

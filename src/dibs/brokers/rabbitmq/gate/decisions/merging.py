@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from dibs.brokers.rabbitmq.gate.decisions.cancelling import GateCanceller
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.debouncing import Debouncer
-from dibs.brokers.rabbitmq.gate.decisions.lifecycle import Lineup, remember
+from dibs.brokers.rabbitmq.gate.decisions.lifecycle import JobLifecycle, remember
 from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob
 from dibs.brokers.rabbitmq.gate.leader.dispatch import STEP_BYTES
 from dibs.brokers.rabbitmq.gate.protocol import CancelNotice
@@ -31,10 +31,12 @@ _STEP_ARRIVALS = 5000
 class Merger:
     """The jobs that were read and not yet admitted. `dibs.model.merging` has the rules of a merge."""
 
-    def __init__(self, lineup: Lineup, debouncer: Debouncer, canceller: GateCanceller, covers: Covers) -> None:
-        self._lineup = lineup
-        self._backlog, self._waitlist, self._registry = lineup.backlog, lineup.waitlist, lineup.registry
-        self._ordering, self._step = lineup.ordering, lineup.step
+    def __init__(
+        self, lifecycle: JobLifecycle, debouncer: Debouncer, canceller: GateCanceller, covers: Covers
+    ) -> None:
+        self._lifecycle = lifecycle
+        self._backlog, self._waitlist, self._registry = lifecycle.backlog, lifecycle.waitlist, lifecycle.registry
+        self._ordering, self._step = lifecycle.ordering, lifecycle.step
         self._debouncer = debouncer
         self._canceller = canceller
         self._covers = covers
@@ -46,7 +48,7 @@ class Merger:
         self._kept: dict[str, dict[str, Any]] = {}
 
     def sort_arrivals(self) -> None:
-        """Restore the order in which the arrivals were enqueued, which a former owner's renewals have changed."""
+        """Restore the order in which the arrivals were enqueued, which a former leader's renewals have changed."""
         self.arrivals = deque(sorted(self.arrivals, key=lambda each: each.place))
 
     def admit(self, now: int) -> None:
@@ -68,7 +70,7 @@ class Merger:
                 job.is_admitted = True
                 self._aliases.pop(job.message.id, None)
                 self._ordering.keep(job)
-                self._lineup.line_up(job.token)
+                self._lifecycle.let_wait(job.token)
             elif self._merge(job, target, now):
                 size += target.size_bytes if job.keys.debounce or target.token not in merges else 0
                 merges.setdefault(target.token, []).append(job.token)
@@ -77,7 +79,7 @@ class Merger:
         self._kept.clear()
         for token, calls in merges.items():
             if (target := self._backlog.jobs.get(token)) is not None:
-                self._lineup.replace(target, calls)
+                self._lifecycle.replace(target, calls)
 
     def _on_cancel_notice(self, notice: CancelNotice, now: int) -> None:
         for job_id in notice.ids:
@@ -87,8 +89,8 @@ class Merger:
     def _find_target(self, call: BacklogJob, now: int) -> BacklogJob | None:
         if not (call.is_call and call.keys.unique) or call.token in self._registry.holders:
             return None
-        while (ticket := self._waitlist.find_waiting(call.keys.unique, now)) is not None:
-            waiting = self._backlog.jobs[ticket.token]
+        while (entry := self._waitlist.find_waiting(call.keys.unique, now)) is not None:
+            waiting = self._backlog.jobs[entry.token]
             if waiting.message.id == call.keys.follows:  # its worker was lost, or released it
                 return None
             if not self._canceller.was_cancelled(waiting, before=call):
@@ -128,7 +130,7 @@ class Merger:
                 target.called, target.turn, content = call.called, 0, entries.enqueued(message)
             for queue in call.keys.waits_in(message.queue):
                 target.keys = target.keys.with_queue(target.message.queue, queue)
-            self._lineup.line_up(target.token)
+            self._lifecycle.let_wait(target.token)
         if message.id == target.message.id:  # the ledger ignores outcomes from before the newest enqueue of an id
             target.message = replace(target.message, enqueued=message.enqueued)
         self._end_call(call, message, target.message, content, now, is_waiting=is_waiting)
@@ -159,7 +161,7 @@ class Merger:
         if message.id != job.id or not is_waiting:
             self._step.records.append((Dropped([message.id], message.queue, called), None))
             remember(self._aliases, message.id, job.id, _MAX_ALIASES)
-        self._lineup.end(call.token)
+        self._lifecycle.end(call.token)
 
     def merge_duplicate(self, job: BacklogJob, now: int) -> None:
         """Merge a waiting job that has got a new unique key with another one of that key.
@@ -169,31 +171,33 @@ class Merger:
         if not self._may_merge(job) or (other := self._find_duplicate(job, now)) is None:
             return
         target, call = sorted((job, other), key=lambda each: (not self._must_stay(each), each.place))
-        if not self._must_stay(call) and not target.ticket.is_expired(now):
+        if not self._must_stay(call) and not target.wait_entry.is_expired(now):
             self._merge(call, target, now)
             self._kept.clear()
-            self._lineup.replace(target, [call.token])
+            self._lifecycle.replace(target, [call.token])
 
     def _must_stay(self, job: BacklogJob) -> bool:
         return job.is_retry or (job.keys.skips and must_continue(self._backlog.load(job)))
 
     def _may_merge(self, job: BacklogJob) -> bool:
-        return not (job.is_member or is_debounced_late(job.keys)) and self._lineup.is_waiting(job)
+        return not (job.is_member or is_debounced_late(job.keys)) and self._lifecycle.is_waiting(job)
 
     def _find_duplicate(self, job: BacklogJob, now: int) -> BacklogJob | None:
         if job.keys.debounce:  # the waitlist would search all its late jobs
-            alike = (each for each in self._backlog.find_sharing(job.keys.unique) if not each.ticket.is_expired(now))
+            alike = (
+                each for each in self._backlog.find_sharing(job.keys.unique) if not each.wait_entry.is_expired(now)
+            )
             return next((each for each in alike if each is not job and self._may_merge(each)), None)
         self._waitlist.remove(job.token)
-        ticket = self._waitlist.find_waiting(job.keys.unique, now)
-        self._lineup.line_up(job.token)
-        return None if ticket is None else self._backlog.jobs[ticket.token]
+        entry = self._waitlist.find_waiting(job.keys.unique, now)
+        self._lifecycle.let_wait(job.token)
+        return None if entry is None else self._backlog.jobs[entry.token]
 
     def merge_again(self, token: str) -> None:
         """Retry the merge of a call that arrived while this job was in transit to a worker that declined it."""
         job = self._backlog.jobs.get(token)
-        if job is not None and (ticket := self._waitlist.find_waiting(job.keys.unique, 0)) is not None:
-            call = self._backlog.jobs[ticket.token]
+        if job is not None and (entry := self._waitlist.find_waiting(job.keys.unique, 0)) is not None:
+            call = self._backlog.jobs[entry.token]
             if call.is_call and call.place > job.place:
                 call.is_admitted = False
                 self._waitlist.remove(call.token)

@@ -1,7 +1,7 @@
-"""Finds out when the plain jobs of a task with a new order or debounce have all reached the owner.
+"""Finds out when the plain jobs of a task with a new order or debounce have all reached the leader.
 
-They wait in their own queue, and get their keys when a worker receives them. The owner asks the workers in rounds.
-One round must show that the queue has no older job, and a later one that no worker still has any. A marker then
+They wait in their own queue, and get their keys when a worker receives them. The leader asks the workers in rounds.
+One round must show that the queue has no older job, and a later one that no worker still has any. A barrier then
 shows that their copies are read.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from dibs.brokers.rabbitmq.gate.decisions.barriers import Change, Markers
+from dibs.brokers.rabbitmq.gate.decisions.barriers import Barriers, Change
 from dibs.brokers.rabbitmq.gate.decisions.declarations import Pair
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer, WorkerRegistry
 from dibs.brokers.rabbitmq.gate.protocol import PlainAnswer, PlainQuestion
@@ -18,9 +18,9 @@ from dibs.brokers.rabbitmq.gate.protocol import PlainAnswer, PlainQuestion
 class PlainBacklog:
     """The tasks that may still have plain jobs, each with its queue."""
 
-    def __init__(self, registry: WorkerRegistry, markers: Markers) -> None:
+    def __init__(self, registry: WorkerRegistry, barriers: Barriers) -> None:
         self._registry = registry
-        self._markers = markers
+        self._barriers = barriers
         self.pairs: set[Pair] = set()
         #: Those whose queue is paused or has no worker. Waiting for them might never end.
         self.unserved: set[Pair] = set()
@@ -51,8 +51,14 @@ class PlainBacklog:
         """Ask the workers, and return whether a round has ended. `may_repeat` allows one after a round with jobs."""
         if not self.pairs:
             return False
-        members = {peer: peer.code.member for peer in self._registry.peers.values() if peer.code.member is not None}
-        served = {queue for peer in members if peer.report.offer.reconciles for queue in peer.report.offer.queues}
+        registrations = {
+            peer: peer.code.registration
+            for peer in self._registry.peers.values()
+            if peer.code.registration is not None
+        }
+        served = {
+            queue for peer in registrations if peer.report.offer.reconciles for queue in peer.report.offer.queues
+        }
         self.unserved = {pair for pair in self.pairs if pair[1] not in served}
         self._asked = {peer: asked for peer, asked in self._asked.items() if peer.inbox in self._registry.peers}
         answers = {peer: peer.code.plain_answer for peer in self._asked if peer.code.plain_answer is not None}
@@ -62,8 +68,8 @@ class PlainBacklog:
         if (pairs := sorted(self.pairs - self.unserved)) and (may_repeat or self._is_round_due):
             if not self._asked:  # otherwise the question is repeated, because it may have been lost
                 self._round += 1
-                for peer, member in members.items():
-                    if queues := {task: queue for task, queue in pairs if queue in member.queues}:
+                for peer, registration in registrations.items():
+                    if queues := {task: queue for task, queue in pairs if queue in registration.queues}:
                         self._asked[peer] = queues
             self._is_round_due = False
             for peer, queues in self._asked.items():
@@ -76,9 +82,9 @@ class PlainBacklog:
             (task, queue)
             for peer, answer in answers.items()
             for task in answer.held
-            for queue in (peer.code.member.queues if peer.code.member else ())
+            for queue in (peer.code.registration.queues if peer.code.registration else ())
         }
         clear = self.pairs.intersection(passed) - held
         for pair in clear & self._clear:
-            self._markers.defer_after_jobs(Change(partial(self.remove, pair)))
+            self._barriers.defer_after_jobs(Change(partial(self.remove, pair)))
         self._is_round_due, self._clear, self._asked = bool(clear - self._clear), clear, {}

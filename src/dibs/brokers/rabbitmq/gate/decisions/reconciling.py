@@ -1,4 +1,4 @@
-"""Sends the owner's waiting jobs to a worker in batches, and stores the changes. See `dibs.brokers.reconciling`.
+"""Sends the leader's waiting jobs to a worker in batches, and stores the changes. See `dibs.brokers.reconciling`.
 
 A pass covers one task in one queue, and the control stream has the declaration of the last complete one. If that
 differs, every job is checked. At other times only those are checked whose keys do not fit their task, such as the
@@ -16,9 +16,9 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.brokers.flows.table import HoldingFlowTable
-from dibs.brokers.rabbitmq.gate.decisions.barriers import Markers
+from dibs.brokers.rabbitmq.gate.decisions.barriers import Barriers
 from dibs.brokers.rabbitmq.gate.decisions.declarations import Declarations, Pair
-from dibs.brokers.rabbitmq.gate.decisions.lifecycle import Lineup
+from dibs.brokers.rabbitmq.gate.decisions.lifecycle import JobLifecycle
 from dibs.brokers.rabbitmq.gate.decisions.plain_backlog import PlainBacklog
 from dibs.brokers.rabbitmq.gate.decisions.rewriting import Rewriter
 from dibs.brokers.rabbitmq.gate.flows.names import id_of
@@ -55,7 +55,7 @@ class _Pass:
     #: The jobs to send. A new pass leaves those that arrived after its start for later, so that it ends.
     unsent: deque[_Job] = field(default_factory=deque)
     later: list[BacklogJob] = field(default_factory=list)
-    #: The members of flows that may still lack their place in an order. Each owner reads them with their first keys.
+    #: The members of flows that may still lack their place in an order. Each leader reads them with their first keys.
     unplaced: list[BacklogJob] = field(default_factory=list)
     #: The batch that is under way: its jobs by token or name, its worker and its tick.
     sent: dict[str, _Job] = field(default_factory=dict)
@@ -72,18 +72,24 @@ class _Pass:
 
 
 class Passes:
-    """The owner's side of reconciling."""
+    """The leader's side of reconciling."""
 
     def __init__(
-        self, lineup: Lineup, markers: Markers, rewriter: Rewriter, unreleased: UnreleasedMembers, *, has_ledger: bool
+        self,
+        lifecycle: JobLifecycle,
+        barriers: Barriers,
+        rewriter: Rewriter,
+        unreleased: UnreleasedMembers,
+        *,
+        has_ledger: bool,
     ) -> None:
-        self._lineup = lineup
-        self._backlog, self._registry = lineup.backlog, lineup.registry
+        self._lifecycle = lifecycle
+        self._backlog, self._registry = lifecycle.backlog, lifecycle.registry
         self._rewriter = rewriter
         self._unreleased = unreleased
         self._has_ledger = has_ledger
-        self._declarations = Declarations(lineup.registry)
-        self._plain = PlainBacklog(lineup.registry, markers)
+        self._declarations = Declarations(lifecycle.registry)
+        self._plain = PlainBacklog(lifecycle.registry, barriers)
         #: All passes, and those with work to do.
         self._passes: dict[Pair, _Pass] = {}
         self._active: dict[Pair, _Pass] = {}
@@ -103,7 +109,7 @@ class Passes:
             self._plain.on_answer(answer)
 
     def tick(self) -> None:
-        """Look at the new waiting jobs in the next step. A job that starts sooner is checked by its executor."""
+        """Check the new waiting jobs in the next step. A job that starts sooner is checked by its executor."""
         self._has_ticked = True
 
     def advance(self, now: int) -> None:
@@ -121,10 +127,12 @@ class Passes:
         while self._answers:
             self._store(self._answers.pop(0), now)
         if self._plain.advance(may_repeat=has_ticked):
-            self._lineup.step.next_at = now
+            self._lifecycle.step.next_at = now
         for pair, each in list(self._active.items()):
             self._send(pair, each)
-            while each.unplaced and (each.unplaced[-1].is_checked or not self._lineup.is_waiting(each.unplaced[-1])):
+            while each.unplaced and (
+                each.unplaced[-1].is_checked or not self._lifecycle.is_waiting(each.unplaced[-1])
+            ):
                 each.unplaced.pop()
             if each.is_new and not (each.unsent or each.sent or pair in self._plain.pairs):
                 self._complete(pair, each)
@@ -135,7 +143,7 @@ class Passes:
 
     def _add_arrivals(self) -> None:
         jobs = self._backlog.jobs
-        for job in self._waiting(jobs[token] for token in self._lineup.take_lined_up() if token in jobs):
+        for job in self._waiting(jobs[token] for token in self._lifecycle.take_newly_waiting() if token in jobs):
             pair = _pair_of(job)
             self._declarations.add_waiting(pair)
             each = self._passes.get(pair)
@@ -166,13 +174,13 @@ class Passes:
                 each.unsent += self._unreleased.find(pair, each.entry)
 
     def _begin(self, pair: Pair, entry: TaskEntry, now: int, *, has_changed: bool) -> _Pass:
-        (task, queue), control = pair, self._lineup.control
+        (task, queue), control = pair, self._lifecycle.control
         last = self._recorded.get(pair) or control.find_reconciled(task, queue)
         is_new = has_changed or entry.declaration != (last.declaration if last else PLAIN)
         self._plain.remove(pair)
-        # Without the control stream, every owner would take each order for a new one.
+        # Without the control stream, every leader would take each order for a new one.
         if self._has_ledger and queue == entry.queue and _is_gated(entry) and not (last and last.is_gated):
-            self._lineup.step.newly_gated.append(task)
+            self._lifecycle.step.newly_gated.append(task)
             if entry.debounce or (entry.is_ordered and not self._declarations.has_old_order(entry.limit_name)):
                 self._plain.add(pair, now)
         # Without an earlier declaration, the keys show every change but one of tags or private arguments.
@@ -182,7 +190,7 @@ class Passes:
 
     def _send(self, pair: Pair, each: _Pass) -> None:
         peers = [peer for peer in self._registry.available() if peer.may_reconcile(*pair)]
-        if each.sent and each.peer in peers and self._lineup.ticks < each.sent_at + RESEND_AFTER:
+        if each.sent and each.peer in peers and self._lifecycle.ticks < each.sent_at + RESEND_AFTER:
             return
         each.unsent.extendleft(reversed(each.sent.values()))
         each.sent.clear()
@@ -194,7 +202,7 @@ class Passes:
             job = each.unsent.popleft()
             if (message := self._load(job, each)) is not None:
                 token = job if isinstance(job, str) else job.token
-                each.sent[token], each.peer, each.sent_at = job, peer, self._lineup.ticks
+                each.sent[token], each.peer, each.sent_at = job, peer, self._lifecycle.ticks
                 peer.code.batch[token], peer.needs_order = message, True
                 size_bytes += len(message.body) if isinstance(job, str) else job.size_bytes
 
@@ -203,7 +211,7 @@ class Passes:
         if isinstance(job, str):
             each.unsent += self._unreleased.find_released(job)
             return self._unreleased.load(job)
-        if job.is_checked or not self._lineup.is_waiting(job):
+        if job.is_checked or not self._lifecycle.is_waiting(job):
             return None
         return self._backlog.load(job) if each.checks_all or not each.entry.fits(job.keys) else None
 
@@ -218,7 +226,9 @@ class Passes:
                 each.unsent += self._unreleased.find_released(job)
                 if revision is not None:
                     self._unreleased.add_tags(job, revision, now)
-            elif job is not None and job.token == token and self._lineup.is_waiting(job):  # a merge changes the token
+            elif (
+                job is not None and job.token == token and self._lifecycle.is_waiting(job)
+            ):  # a merge changes the token
                 job.is_checked = True
                 if revision is not None:
                     self._rewriter.revise(job, revision, now)
@@ -228,7 +238,7 @@ class Passes:
         each.unsent, each.later = deque(each.later), []
         task, queue = pair
         self._recorded[pair] = Reconciled(task, each.entry.declaration or PLAIN, _is_gated(each.entry), queue)
-        self._lineup.step.to_control.append(self._recorded[pair])
+        self._lifecycle.step.to_control.append(self._recorded[pair])
 
     def _summarize(self) -> None:
         unserved = self._plain.unserved
@@ -249,7 +259,7 @@ class Passes:
             peer.code.has_pass = has_pass
 
     def _waiting(self, jobs: Iterable[BacklogJob]) -> list[BacklogJob]:
-        waiting = (job for job in jobs if job.message.task and self._lineup.is_waiting(job))
+        waiting = (job for job in jobs if job.message.task and self._lifecycle.is_waiting(job))
         return sorted(waiting, key=attrgetter("place"))
 
 
@@ -257,11 +267,11 @@ class UnreleasedMembers:
     """The pending members, and the ready ones that the gate does not have yet, by their names in the tables.
 
     They get only tags from a pass. The ledger stores a new tag at once, and the log with its next snapshot. If a new
-    owner comes before that, the worker that receives the job adds the tag again.
+    leader comes before that, the worker that receives the job adds the tag again.
     """
 
-    def __init__(self, lineup: Lineup, table: HoldingFlowTable) -> None:
-        self._lineup = lineup
+    def __init__(self, lifecycle: JobLifecycle, table: HoldingFlowTable) -> None:
+        self._lifecycle = lifecycle
         self._table = table
 
     def find_pairs(self) -> list[Pair]:
@@ -283,7 +293,7 @@ class UnreleasedMembers:
 
     def find_released(self, name: str) -> list[BacklogJob]:
         """Return the gate's job of a member that was released during the pass."""
-        return [job for job in self._lineup.backlog.find(id_of(name)) if job.is_member]
+        return [job for job in self._lifecycle.backlog.find(id_of(name)) if job.is_member]
 
     def add_tags(self, name: str, revision: Revision, now: int) -> None:
         """Give a member the tags that a worker has found, unless it is released."""
@@ -292,7 +302,7 @@ class UnreleasedMembers:
         call = replace(call, headers=call.headers | {TAGS: tags})
         self._table.set_calls({name: call})
         entry = entries.Merged(call.id, call.id, now, call.due, call.priority, call.expires, entries.enqueued(call))
-        self._lineup.step.records.append((entry, None))
+        self._lifecycle.step.records.append((entry, None))
 
     def _find_call(self, name: str) -> Message | None:
         step = self._table.steps([name]).get(name)

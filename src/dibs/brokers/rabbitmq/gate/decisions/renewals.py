@@ -6,7 +6,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate.decisions.lifecycle import Lineup
+from dibs.brokers.rabbitmq.gate.decisions.lifecycle import JobLifecycle
 from dibs.brokers.rabbitmq.gate.decisions.takeover import Takeover
 from dibs.brokers.rabbitmq.gate.flows.releases import is_member_token
 from dibs.brokers.rabbitmq.gate.flows.state import FlowState
@@ -24,9 +24,9 @@ _STEP_RENEWALS = 200
 class Renewals:
     """Decides which jobs are renewed, and counts their returns, which only a renewal stores."""
 
-    def __init__(self, lineup: Lineup, flows: FlowState, takeover: Takeover) -> None:
-        self._lineup = lineup
-        self._backlog, self._registry = lineup.backlog, lineup.registry
+    def __init__(self, lifecycle: JobLifecycle, flows: FlowState, takeover: Takeover) -> None:
+        self._lifecycle = lifecycle
+        self._backlog, self._registry = lifecycle.backlog, lifecycle.registry
         self._flows = flows
         self._takeover = takeover
         #: During the takeover: the returns of unread jobs whose workers are gone.
@@ -37,7 +37,7 @@ class Renewals:
     def on_delivery(self, job: BacklogJob, receipt: object, returns: int, redeliveries: int) -> None:
         """Give a job its newest delivery, and restart its timer. `returns` is the count in that message."""
         job.receipt, job.is_spared = receipt, False
-        self._backlog.touch(job, self._lineup.ticks)
+        self._backlog.touch(job, self._lifecycle.ticks)
         self.count_returns(job.token, max(returns, self._returns.pop(job.token, 0)))
         if redeliveries >= _MAX_REDELIVERIES:
             self._stale.add(job.token)
@@ -61,15 +61,15 @@ class Renewals:
     def renew(self) -> bool:
         """Publish some old jobs again under their tokens. Return whether more are left."""
         jobs, size = self._backlog.jobs, 0
-        while jobs and (oldest := next(iter(jobs.values()))).since + RENEW_AFTER <= self._lineup.ticks:
-            self._backlog.touch(oldest, self._lineup.ticks)
+        while jobs and (oldest := next(iter(jobs.values()))).since + RENEW_AFTER <= self._lifecycle.ticks:
+            self._backlog.touch(oldest, self._lifecycle.ticks)
             if not oldest.is_member and (oldest.is_spared or oldest.token not in self._registry.holders):
                 self._stale.add(oldest.token)
             oldest.is_spared = True
         for token in list(islice(self._stale, _STEP_RENEWALS)):
             self._stale.remove(token)
             if (job := jobs.get(token)) is not None:
-                self._lineup.publish(job, [])
+                self._lifecycle.publish(job, [])
                 if (size := size + job.size_bytes) >= STEP_BYTES:
                     break
         return bool(self._stale)

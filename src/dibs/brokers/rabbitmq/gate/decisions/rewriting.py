@@ -1,6 +1,6 @@
 """Changes a waiting job in place: its keys after a deployment, and its time after `dibs retry`.
 
-A member of a flow changes only in this owner's memory. The next owner reads it from the log as it was.
+A member of a flow changes only in this leader's memory. The next leader reads it from the log as it was.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
-from dibs.brokers.rabbitmq.gate.decisions.lifecycle import Lineup
+from dibs.brokers.rabbitmq.gate.decisions.lifecycle import JobLifecycle
 from dibs.brokers.rabbitmq.gate.decisions.merging import Merger
 from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob
 from dibs.brokers.rabbitmq.gate.protocol import Revision
@@ -24,9 +24,9 @@ from dibs.model.message import was_sent_again
 class Rewriter:
     """Stores a change in the ledger and in the queue of jobs."""
 
-    def __init__(self, lineup: Lineup, merger: Merger, covers: Covers) -> None:
-        self._lineup = lineup
-        self._backlog = lineup.backlog
+    def __init__(self, lifecycle: JobLifecycle, merger: Merger, covers: Covers) -> None:
+        self._lifecycle = lifecycle
+        self._backlog = lifecycle.backlog
         self._merger = merger
         self._covers = covers
 
@@ -35,13 +35,13 @@ class Rewriter:
         before = job.keys
         due = revision.due if (revision.due or 0) < (job.message.due or 0) else job.message.due
         message = replace(self._backlog.load(job), headers=revision.headers, due=due)
-        self._lineup.waitlist.remove(job.token)
+        self._lifecycle.waitlist.remove(job.token)
         self._backlog.remove_sharing(job)
         self._backlog.rewrite(job, message)
         job.is_checked = True
         self._covers.free_kept_above(message)
         # Outside an order, a member's position is only the time of its last release.
-        has_position = job.token in self._lineup.waitlist.orders if job.is_member else bool(job.position)
+        has_position = job.token in self._lifecycle.waitlist.orders if job.is_member else bool(job.position)
         if was_sent_again(message) and not has_position:
             job.position = enqueue_position(message)
         if job.keys.debounce and not job.called and not job.is_retry:
@@ -55,19 +55,19 @@ class Rewriter:
         changed = []
         for job_id in ids:
             for job in self._backlog.find(job_id):
-                if self._lineup.is_waiting(job) and not job.is_due(now):
+                if self._lifecycle.is_waiting(job) and not job.is_due(now):
                     job.message = replace(job.message, due=now)
                     self._store(job, None, now)
                     changed.append(job_id)
         return list(dict.fromkeys(changed))
 
     def _store(self, job: BacklogJob, content: Enqueued | None, now: int) -> None:
-        lineup, message = self._lineup, job.message
+        lifecycle, message = self._lifecycle, job.message
         entry = Merged(message.id, message.id, now, message.due, message.priority, message.expires, content)
-        lineup.step.records.append((entry, None))
+        lifecycle.step.records.append((entry, None))
         if job.is_member:
-            lineup.waitlist.orders.leave(job.token)
-            lineup.ordering.keep(job)
-            lineup.line_up(job.token)
+            lifecycle.waitlist.orders.leave(job.token)
+            lifecycle.ordering.keep(job)
+            lifecycle.let_wait(job.token)
         else:
-            lineup.replace(job, [])
+            lifecycle.replace(job, [])

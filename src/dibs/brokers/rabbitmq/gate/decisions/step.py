@@ -1,4 +1,4 @@
-"""What the owner must publish and acknowledge after its decisions."""
+"""What the leader must publish and acknowledge after its decisions."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate.protocol import Answer, Gone, Marker, WorkOrder
+from dibs.brokers.rabbitmq.gate.protocol import Answer, Barrier, Gone, WorkOrder
 from dibs.brokers.rabbitmq.ledger.entries import Entry
 from dibs.brokers.rabbitmq.queues.gate_stamp import Stamp
 from dibs.model.merging import DroppedHeader
@@ -24,8 +24,8 @@ class LeaderStep(msgspec.Struct):
     #: The receipts to acknowledge.
     acknowledged: list[Any] = []
     to_inboxes: list[tuple[str, WorkOrder | Answer]] = []
-    to_reports: list[Marker | Gone] = []
-    to_jobs: list[Marker] = []
+    to_reports: list[Barrier | Gone] = []
+    to_jobs: list[Barrier] = []
     #: The passes that are complete.
     to_control: list[Entry] = []
     #: For the log: the tasks that may have had no keys until now.

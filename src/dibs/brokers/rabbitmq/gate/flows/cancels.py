@@ -1,6 +1,6 @@
 """Cancels members with all that they wait for, a batch in each step. None of them starts in between.
 
-The requests are in the control stream, so a new owner begins an unfinished cancel again.
+The requests are in the control stream, so a new leader begins an unfinished cancel again.
 """
 
 from __future__ import annotations

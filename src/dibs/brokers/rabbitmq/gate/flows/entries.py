@@ -1,6 +1,6 @@
 """Turns the changes of flows into ledger entries: pending, released, stalled and cancelled jobs, and progress.
 
-An entry describes a job's present state, so a new owner can write all of them again.
+An entry describes a job's present state, so a new leader can write all of them again.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from dibs.brokers.flows.records import Record
 from dibs.brokers.flows.rules import SEEN, Step
 from dibs.brokers.flows.table import HoldingFlowTable
 from dibs.brokers.flows.update import Effects
-from dibs.brokers.rabbitmq.gate.flows.names import id_of, plain_cause
+from dibs.brokers.rabbitmq.gate.flows.names import cause_with_id, id_of
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Dropped, Entry, Replayed
 from dibs.model.message import Message
@@ -26,7 +26,7 @@ _PROGRESS_INTERVAL = 100
 
 
 def changes_outcomes(written: Iterable[tuple[Entry, object]]) -> bool:
-    """Return whether entries end or revive a job. The next owner may not repeat those, so wait for their confirm."""
+    """Return whether entries end or revive a job. The next leader may not repeat those, so wait for their confirm."""
     return any(not isinstance(entry, Awaiting) for entry, _ in written)
 
 
@@ -96,9 +96,9 @@ class FlowEntries:
         causes = self._table.causes({step.cause for step in steps if step.cause})
         for step in steps:
             if (message := calls.get(step.job)) is not None:
-                outcome = Dead("dependency", plain_cause(causes[step.cause]).error) if step.cause else Cancelled()
+                outcome = Dead("dependency", cause_with_id(causes[step.cause]).error) if step.cause else Cancelled()
                 self.end(step.job, message, outcome, now, has_ended=changed[step.job] or is_taking_over)
-            # A job that a former owner has released may have run, and a replay would hide that outcome.
+            # A job that a former leader has released may have run, and a replay would hide that outcome.
             elif changed[step.job] and (step.state == "pending" or not (is_taking_over or step.state in SEEN)):
                 self._write(Replayed([id_of(step.job)], step.queue, max(now, self._earliest)))
         self._write_waits([step for step in steps if step.state in {"pending", "stalled", "ready"}], now)

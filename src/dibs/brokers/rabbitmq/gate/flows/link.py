@@ -1,6 +1,6 @@
-"""Consumes the log of flows on the owner's connection, and carries out each `FlowStep`.
+"""Consumes the log of flows on the leader's connection, and carries out each `FlowStep`.
 
-An owner that cannot open the log still serves unique and limited jobs, and tries again.
+A leader that cannot open the log still serves unique and limited jobs, and tries again.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.flows.entries import changes_outcomes
 from dibs.brokers.rabbitmq.gate.flows.state import FlowState, FlowStep, Snapshot
 from dibs.brokers.rabbitmq.gate.leader.recorder import LeaderRecorder
-from dibs.brokers.rabbitmq.gate.protocol import OWNER_KIND, Logged
+from dibs.brokers.rabbitmq.gate.protocol import LEADER_KIND, Logged
 from dibs.brokers.rabbitmq.ledger.entries import Cancel
 from dibs.brokers.rabbitmq.queues.topology import FLOWS
 from dibs.errors import BrokerError, BrokerUnavailable, LedgerUnavailable
@@ -37,12 +37,12 @@ _log = logging.getLogger("dibs.rabbitmq")
 _REOPEN = Backoff(first=2.0, limit=60.0, jitter=False)
 #: The parts of a snapshot that are published before their confirms are awaited.
 _PARTS_IN_FLIGHT = 16
-#: Seconds after which the owner continues without the control stream.
+#: Seconds after which the leader continues without the control stream.
 _CONTROL_TIMEOUT = 5.0
 
 
 class Term(Protocol):
-    """The owner's term, which publishes on its connection. A refused message ends the term."""
+    """The leader's term, which publishes on its connection. A refused message ends the term."""
 
     news: asyncio.Event
     link: CandidateLink
@@ -57,7 +57,7 @@ class Term(Protocol):
 
 
 class FlowLink:
-    """Runs on the owner's I/O thread."""
+    """Runs on the leader's I/O thread."""
 
     def __init__(
         self,
@@ -80,7 +80,7 @@ class FlowLink:
         state.log.is_expected = True
 
     async def carry_out(self, step: FlowStep, *, may_open: bool) -> None:
-        """Carry out a step. `may_open` means that the roll call is over."""
+        """Carry out a step. `may_open` means that all workers have reported this term."""
         if may_open and self._opening is None:
             self._opening = asyncio.create_task(self._open())
         if (channel := self._channel) is None:
@@ -103,8 +103,8 @@ class FlowLink:
             await try_size(self._connection, self._names.exchange, step.untried_bytes)
             self._state.releases.on_size(self._connection.tried_bytes, self._connection.size_limit)
             self._term.news.set()
-        if (marker := self._state.log.take_marker()) is not None:
-            self._term.publish([protocol.to_flows(marker, self._names)])
+        if (barrier := self._state.log.take_barrier()) is not None:
+            self._term.publish([protocol.to_flows(barrier, self._names)])
 
     def close(self) -> None:
         """Stop opening the log."""
@@ -141,12 +141,12 @@ class FlowLink:
         await subscribe(channel, self._names.flow_log, self._on_message)
         self._channel = channel
         self._term.link.report_fault(self, None)
-        self._state.log.request_marker()
+        self._state.log.request_barrier()
 
     def _on_message(self, tag: int, header: bytes, body: bytes) -> None:
         properties = codec.decode(header)
         redeliveries = (properties.get("headers") or {}).get("x-delivery-count")
-        content = protocol.decode(body) if properties.get("type") == OWNER_KIND else body
+        content = protocol.decode(body) if properties.get("type") == LEADER_KIND else body
         self._state.on_log(tag, content, redeliveries if isinstance(redeliveries, int) else 0)
         self._term.news.set()
 

@@ -1,4 +1,4 @@
-"""The owner's answers about whole flows. Members go out in pages, because no job starts while the owner reads."""
+"""The leader's answers about whole flows. Members go out in pages, because no job starts while the leader reads."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from dibs.brokers.flows import listing, reading
 from dibs.brokers.flows.contract import Member
-from dibs.brokers.rabbitmq.gate.flows.names import find_names, id_of, last_job_of, plain_member
+from dibs.brokers.rabbitmq.gate.flows.names import find_names, id_of, last_job_of, member_with_ids
 from dibs.brokers.rabbitmq.gate.protocol import FlowPage, FlowRead
 from dibs.brokers.rabbitmq.queues.flow_batch import shown_flow
 from dibs.ledger.flow_info import FlowInfo
@@ -23,7 +23,7 @@ def answer(database: sqlite3.Connection, read: FlowRead, since: int) -> FlowPage
     """Answer a question. See `FlowList` for `since`."""
     if read.after is not None:
         members = listing.members_after(database, read.name, read.after, PAGE)
-        packed = zlib.compress(msgspec.msgpack.encode([plain_member(each, read.name) for each in members]), 1)
+        packed = zlib.compress(msgspec.msgpack.encode([member_with_ids(each, read.name) for each in members]), 1)
         return FlowPage(members=packed, next=members[-1].job if len(members) == PAGE else None)
     flows = listing.FlowList(database, "", since, last_job_of)
     if not read.name:
@@ -38,7 +38,7 @@ def unpack(page: FlowPage) -> list[Member]:
 
 
 def _shown(database: sqlite3.Connection, flow: FlowInfo) -> FlowInfo:
-    """Return a flow with plain ids. If a later job has its id, it keeps the stored one, which still leads to it."""
+    """Return a flow as users see it. If a later job has its id, it keeps the stored one, which leads to it."""
     shown = shown_flow(flow.id)
     newest = reading.steps(database, [_newest_name(database, shown)]).values()
     return replace(

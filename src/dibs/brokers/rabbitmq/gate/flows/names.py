@@ -1,7 +1,7 @@
-"""Names the members in the owner's tables by their id and their flow, so that a reused id is another job.
+"""Names the members in the leader's tables by their id and their flow, so that a reused id is another job.
 
-The log and the ledger have plain ids. A name follows from the record alone, so the order of records does not matter.
-`queues/flow_batch.py` makes the id of each flow unique.
+The log and the ledger have only the ids. A name follows from the record alone, so the order of records does not
+matter. `queues/flow_batch.py` makes the id of each flow unique.
 """
 
 from __future__ import annotations
@@ -58,41 +58,41 @@ def id_of(name: str) -> str:
     return name.rpartition("\t")[0]
 
 
-def plain_record(record: Record) -> Record:
+def record_with_ids(record: Record) -> Record:
     """Undo `named`."""
     inputs = record.inputs and tuple([(id_of(job), needed, used) for job, needed, used in record.inputs])
     return replace(record, job=id_of(record.job), inputs=inputs, origin=tuple(map(id_of, record.origin)))
 
 
-def plain_member(member: Member, flow: str) -> Member:
+def member_with_ids(member: Member, flow: str) -> Member:
     """Return a member of this flow with ids."""
     inputs = member.inputs and member.inputs.replace(_suffix(flow), "")
     origin = member.origin and member.origin.replace(_suffix(flow), "")
     return Member(id_of(member.job), member.task, member.state, member.changed, inputs, origin)
 
 
-def plain_end(end: InputEnd) -> InputEnd:
+def end_with_ids(end: InputEnd) -> InputEnd:
     """Return an input's end with ids. The detail of a stalled one names its cause."""
     return InputEnd(id_of(end.job), end.status, end.result, end.detail and _SUFFIX.sub("", end.detail, count=1))
 
 
-def plain_cause(cause: Cause) -> Cause:
+def cause_with_id(cause: Cause) -> Cause:
     """Return a cause with its id."""
     return replace(cause, id=id_of(cause.id))
 
 
-def plain_links(links: Links) -> Links:
+def links_with_ids(links: Links) -> Links:
     """Return links with ids."""
     return replace(
         links,
         flow=shown_flow(links.flow),
-        waits_for=_plain_neighbours(links.waits_for),
-        needed_by=_plain_neighbours(links.needed_by),
-        cause=links.cause and plain_cause(links.cause),
+        waits_for=_neighbours_with_ids(links.waits_for),
+        needed_by=_neighbours_with_ids(links.needed_by),
+        cause=links.cause and cause_with_id(links.cause),
     )
 
 
-def _plain_neighbours(neighbours: Neighbours) -> Neighbours:
+def _neighbours_with_ids(neighbours: Neighbours) -> Neighbours:
     return replace(neighbours, first=[replace(job, id=id_of(job.id)) for job in neighbours.first])
 
 

@@ -1,7 +1,7 @@
 """Reads the log of flows in order, and tracks the messages that the next snapshot replaces. It needs no connection.
 
-The log has lists of records, and the messages of owners: markers, crash counts, paces, and lists that are split into
-parts.
+The log has lists of records, and the messages of leaders: barriers, crash counts, rate states, and lists that are
+split into parts.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 
 from dibs.brokers.flows.records import Record
-from dibs.brokers.rabbitmq.gate.protocol import LogPart, Marker, Paces, Returns, Signal
+from dibs.brokers.rabbitmq.gate.protocol import Barrier, LoggedRates, LogPart, Returns, Signal
 from dibs.brokers.rabbitmq.queues.gate_stamp import new_token
 
 #: The largest part. Amazon MQ allows messages of 512 KiB by default.
@@ -21,30 +21,30 @@ PART_BYTES = 256 * 1024
 class LogReader:
     """One term's position in the log. A tag is a delivery tag."""
 
-    def __init__(self, owner: str) -> None:
-        self._owner = owner
-        #: False while this owner has no access to the log. Nothing waits for a marker then.
+    def __init__(self, leader_name: str) -> None:
+        self._leader_name = leader_name
+        #: False while this leader has no access to the log. Nothing waits for a barrier then.
         self.is_expected = False
         self._unread: deque[tuple[int, bytes | Signal | None]] = deque()
-        #: The counts of the last marker that was requested, that was sent, and that came back.
+        #: The counts of the last barrier that was requested, that was sent, and that came back.
         self._wanted = self._sent = self._read = 0
-        #: The marker that completes the takeover. None until the first delivery.
+        #: The barrier that completes the takeover. None until the first delivery.
         self._takeover: int | None = None
         self._parts: dict[str, dict[int, LogPart]] = {}
-        self._markers: list[int] = []
+        self._barriers: list[int] = []
         #: The last message that was read and is unacknowledged, or 0.
         self.last_tag = 0
-        #: The number of such messages, without the parts of this owner.
+        #: The number of such messages, without the parts of this leader.
         self.held = 0
 
     @property
     def is_ready(self) -> bool:
-        """Whether everything that former owners held or published has been read."""
+        """Whether everything that former leaders held or published has been read."""
         return self._takeover is not None and self._takeover <= self._read
 
     @property
-    def last_marker(self) -> int:
-        """The count of the last marker that came back."""
+    def last_barrier(self) -> int:
+        """The count of the last barrier that came back."""
         return self._read
 
     @property
@@ -53,53 +53,53 @@ class LogReader:
         return len(self._unread)
 
     def add(self, tag: int, content: bytes | Signal | None) -> None:
-        """Queue a delivery: encoded records, or the message of an owner."""
-        if self._takeover is None:  # until now, a former owner could store a snapshot behind an earlier marker
-            self._takeover = self.request_marker()
+        """Queue a delivery: encoded records, or the message of a leader."""
+        if self._takeover is None:  # until now, a former leader could store a snapshot behind an earlier barrier
+            self._takeover = self.request_barrier()
         self._unread.append((tag, content))
 
-    def request_marker(self) -> int:
-        """Return the count of a marker that follows all messages that are in the log now."""
+    def request_barrier(self) -> int:
+        """Return the count of a barrier that follows all messages that are in the log now."""
         self._wanted = self._sent + 1
         return self._wanted
 
-    def has_read(self, marker: int) -> bool:
-        """Return whether the takeover is complete, and the messages before this marker have been read."""
-        return not self.is_expected or (self.is_ready and marker <= self._read)
+    def has_read(self, barrier: int) -> bool:
+        """Return whether the takeover is complete, and the messages before this barrier have been read."""
+        return not self.is_expected or (self.is_ready and barrier <= self._read)
 
-    def repeat_marker(self) -> None:
-        """Request a marker if one is missing. A former owner or a purge on the server may have removed it."""
+    def repeat_barrier(self) -> None:
+        """Request a barrier if one is missing. A former leader or a purge on the server may have removed it."""
         if self._read < self._sent:
-            self.request_marker()
+            self.request_barrier()
 
-    def take_marker(self) -> Marker | None:
-        """Return the marker that must be sent now."""
+    def take_barrier(self) -> Barrier | None:
+        """Return the barrier that must be sent now."""
         if self._wanted <= self._sent:
             return None
         self._sent = self._wanted
-        return Marker(self._owner, self._sent)
+        return Barrier(self._leader_name, self._sent)
 
     def take_spent(self) -> list[int]:
-        """Return the tags of the markers that were read, which the caller must acknowledge."""
-        tags, self._markers = self._markers, []
+        """Return the tags of the barriers that were read, which the caller must acknowledge."""
+        tags, self._barriers = self._barriers, []
         return tags
 
-    def read(self) -> bytes | Returns | Paces | None:
-        """Return the next encoded records, crash counts or paces. The caller applies them before it reads again."""
+    def read(self) -> bytes | Returns | LoggedRates | None:
+        """Return the next encoded records, crash counts or rate states. Apply them before you read again."""
         while self._unread:
             tag, content = self._unread.popleft()
-            if isinstance(content, Marker):
-                self._markers.append(tag)
-                if content.owner == self._owner:
+            if isinstance(content, Barrier):
+                self._barriers.append(tag)
+                if content.owner == self._leader_name:
                     self._read = max(self._read, content.count)
                 continue
             self.last_tag = tag
-            if isinstance(content, LogPart) and content.owner == self._owner:
+            if isinstance(content, LogPart) and content.owner == self._leader_name:
                 continue  # it was applied before it was published
             self.held += 1
             if isinstance(content, LogPart):
                 content = self._join(content)
-            if isinstance(content, bytes | Returns | Paces):
+            if isinstance(content, bytes | Returns | LoggedRates):
                 return content
         return None
 
@@ -107,17 +107,19 @@ class LogReader:
         """Yield the parts of encoded records. They fit any server, however large one job is."""
         starts, name = range(0, len(body), PART_BYTES), new_token()
         for index, start in enumerate(starts):
-            yield LogPart(self._owner, name, index, len(starts), body[start : start + PART_BYTES])
+            yield LogPart(self._leader_name, name, index, len(starts), body[start : start + PART_BYTES])
 
     def replace_held(self) -> tuple[int, list[LogPart]]:
         """Begin a snapshot. Return the tag up to which it replaces messages, and the parts that it must repeat.
 
-        After the takeover, a missing part will not arrive: its owner died, and acknowledged nothing.
+        After the takeover, a missing part will not arrive: its leader died, and acknowledged nothing.
         """
         if self.is_ready:
             self._parts.clear()
         tag, self.last_tag, self.held = self.last_tag, 0, 0
-        self._markers = [each for each in self._markers if each > tag]  # a second acknowledgement closes the channel
+        self._barriers = [
+            each for each in self._barriers if each > tag
+        ]  # a second acknowledgement closes the channel
         return tag, [part for parts in self._parts.values() for part in parts.values()]
 
     def _join(self, part: LogPart) -> bytes | None:
@@ -141,9 +143,9 @@ class Feed:
         self.current: deque[Record] = deque()
         #: The large messages, which later ones overtake.
         self.large: deque[Record] = deque()
-        #: The flows in `large`, and the last marker that was read before them.
+        #: The flows in `large`, and the last barrier that was read before them.
         self._flows: set[str] = set()
-        self._marker = 0
+        self._barrier = 0
 
     def __bool__(self) -> bool:
         """Tell whether any record is left."""
@@ -154,16 +156,16 @@ class Feed:
         """The flows of which only some members may be applied."""
         return {record.flow for record in islice(self.current, 1)}.union(self._flows if self.large else ())
 
-    def add(self, message: Sequence[Record], *, is_large: bool, marker: int) -> None:
-        """Add the records of a message. `marker` is the last one that was read."""
+    def add(self, message: Sequence[Record], *, is_large: bool, barrier: int) -> None:
+        """Add the records of a message. `barrier` is the last one that was read."""
         if not self.large:
-            self._flows, self._marker = set(), marker
+            self._flows, self._barrier = set(), barrier
         if is_large or any(record.children and record.flow in self._flows for record in message):
             self.large += message
             self._flows.update(record.flow for record in message)
         else:
             self.current += message
 
-    def has_passed(self, marker: int) -> bool:
-        """Return whether no large message is left that may precede this marker."""
-        return not self.large or marker <= self._marker
+    def has_passed(self, barrier: int) -> bool:
+        """Return whether no large message is left that may precede this barrier."""
+        return not self.large or barrier <= self._barrier

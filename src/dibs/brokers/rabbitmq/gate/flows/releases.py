@@ -1,7 +1,7 @@
 """Hands the members that are ready to the gate, with their arguments filled in. They are never published.
 
-Every owner derives the same token for a member, so the roll call tells a new owner which ones run. A job that has
-fanned out needs no worker, and ends here.
+Every leader derives the same token for a member, so the workers' reports tell a new leader which ones run. A job that
+has fanned out needs no worker, and ends here.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from dibs.brokers.flows.rules import Step
 from dibs.brokers.flows.table import HoldingFlowTable
 from dibs.brokers.flows.update import Effects
 from dibs.brokers.rabbitmq.gate.flows.entries import FlowEntries
-from dibs.brokers.rabbitmq.gate.flows.names import find_names, id_of, plain_end
+from dibs.brokers.rabbitmq.gate.flows.names import end_with_ids, find_names, id_of
 from dibs.brokers.rabbitmq.gate.flows.reader import PART_BYTES
 from dibs.brokers.rabbitmq.queues.consumer.flow_outcomes import done_record
 from dibs.brokers.rabbitmq.queues.flow_batch import advance
@@ -43,7 +43,7 @@ def is_member_token(token: str) -> bool:
 
 
 class MemberGate(Protocol):
-    """The part of the owner that lines jobs up and sends them to workers."""
+    """The part of the leader that lets jobs wait and sends them to workers."""
 
     def start_member(self, message: Message, stamp: Stamp) -> None:
         """Let a member wait for a worker, unless a worker holds it or has reported its end."""
@@ -160,7 +160,7 @@ class Releases:
     def take_filled(self) -> list[Record]:
         """Return the jobs that have got a dead input's end, which start only once these records are applied.
 
-        Otherwise a replay of that input would make them pending again for the next owner.
+        Otherwise a replay of that input would make them pending again for the next leader.
         """
         filled, self._filled = self._filled, []
         return filled
@@ -181,7 +181,7 @@ class Releases:
         self._held_back.clear()
 
     def withhold(self, job_id: str, token: str) -> None:
-        """Record that the gate has taken a member out of its line, because it is cancelled."""
+        """Record that the gate has taken a member out of its wait queue, because it is cancelled."""
         runs = ((job, self._runs.get(job)) for job in find_names(self._database, [job_id]))
         self.withheld += [job for job, run in runs if run is not None and run.token == token]
 
@@ -191,7 +191,7 @@ class Releases:
         return withheld
 
     def interrupt(self, steps: Collection[Step], calls: Mapping[str, Message]) -> set[str]:
-        """Cancel the runs of these jobs, also those of a former owner. Return the jobs that may have begun."""
+        """Cancel the runs of these jobs, also those of a former leader. Return the jobs that may have begun."""
         return {job for job, token in self._tokens(steps, calls).items() if self._gate.interrupt_member(token)}
 
     def on_size(self, tried_bytes: int, size_limit: int | None) -> None:
@@ -245,9 +245,9 @@ class Releases:
                     f"The job's arguments have {size} bytes; the server accepts at most {self._size_limit}. "
                     "Store large values elsewhere, and pass their names."
                 )
-                self._hand_over(step, tokens[step.job], with_problem(replace(message, body=b""), text), now)
+                self._pass_to_gate(step, tokens[step.job], with_problem(replace(message, body=b""), text), now)
             else:
-                self._hand_over(step, tokens[step.job], message, now)
+                self._pass_to_gate(step, tokens[step.job], message, now)
         return total
 
     def _without_held_back(self, steps: Iterable[Step]) -> list[Step]:
@@ -256,7 +256,7 @@ class Releases:
         return [step for step in listed if step.job not in self._held_back]
 
     def _tokens(self, steps: Collection[Step], calls: Mapping[str, Message]) -> dict[str, str]:
-        """Return the token of each job's version. Owners of 0.3.0 derive the same, unless its id is reused."""
+        """Return the token of each job's version. Leaders of 0.3.0 derive the same, unless its id is reused."""
         if not steps:
             return {}
         names = find_names(self._database, {call.id for call in calls.values()})
@@ -269,9 +269,9 @@ class Releases:
         return tokens
 
     def _ends_of(self, job: str) -> Iterable[InputEnd]:
-        return map(plain_end, self._table.ends_of([job])[job])
+        return map(end_with_ids, self._table.ends_of([job])[job])
 
-    def _hand_over(self, step: Step, token: str, message: Message, now: int) -> None:
+    def _pass_to_gate(self, step: Step, token: str, message: Message, now: int) -> None:
         if step.waits and (message.due or 0) <= now:  # the time for which it waits for a worker starts at the release
             message = replace(message, due=max(message.due or 0, min(step.changed, now)))
         if step.waits and step.dead:
@@ -284,7 +284,7 @@ class Releases:
             self._entries.release(step.job, step.version, message, now)
         if token in self.returns:
             message = replace(message, returns=self.returns[token])
-        # Every owner derives the same position: the middle of the millisecond in which the job became ready.
+        # Every leader derives the same position: the middle of the millisecond in which the job became ready.
         position = step.changed * 1_000_000 + 500_000
         if type(kept := message.headers.get(POSITION)) is int:
             headers = {name: value for name, value in message.headers.items() if name != POSITION}

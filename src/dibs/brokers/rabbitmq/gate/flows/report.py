@@ -1,4 +1,4 @@
-"""`Flows` for RabbitMQ. Only the gate's owner has the state of flows, so it answers."""
+"""`Flows` for RabbitMQ. Only the gate's leader has the state of flows, so it answers."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from dibs.brokers.rabbitmq.gate.protocol import Answer, FlowPage, FlowRead, Memb
 from dibs.errors import BrokerBusy, BrokerError
 from dibs.ledger.flow_info import FlowInfo, FlowStatus
 
-#: Seconds that a new owner may take until it consumes the log, and between two checks.
+#: Seconds that a new leader may take until it consumes the log, and between two checks.
 _TAKEOVER_TIMEOUT, _CHECK_INTERVAL = 5.0, 0.05
 #: The bytes of ids in one question. It fits a server that allows messages of 512 KiB.
 _QUERY_BYTES = 500_000
@@ -30,11 +30,11 @@ class RabbitFlows:
         self._context = gate.context
 
     def links(self, job_id: str) -> Links | None:
-        """Ask the owner for a job's inputs and dependents. See `Flows.links`."""
+        """Ask the leader for a job's inputs and dependents. See `Flows.links`."""
         return self._ask(job_id).links
 
     def awaited(self, job_id: str) -> list[tuple[str, str]]:
-        """Ask the owner which jobs a pending job waits for now. See `Flows.awaited`."""
+        """Ask the leader which jobs a pending job waits for now. See `Flows.awaited`."""
         return self._ask(query=MemberQuery("awaited", [job_id])).awaited
 
     def reach(self, change: Change, ids: Collection[str]) -> int:
@@ -48,9 +48,9 @@ class RabbitFlows:
         return self._reach(MemberQuery("purge", [queue])) if "ready" in states else 0
 
     def summary(self, *, is_thorough: bool = False) -> FlowSummary:
-        """Ask the owner for its counts. Without an owner, only `unread` is known. See `Flows.summary`."""
-        del is_thorough  # the owner has an index, and always is
-        unread, readers = self._look_at_log()
+        """Ask the leader for its counts. Without a leader, only `unread` is known. See `Flows.summary`."""
+        del is_thorough  # the leader has an index, and always is
+        unread, readers = self._measure_log()
         if not (unread or readers):
             return FlowSummary()
         if not readers or (answer := self._gate.ask("summary")) is None or answer.summary is None:
@@ -58,7 +58,7 @@ class RabbitFlows:
         return replace(answer.summary, unread=self._depth(self._context.names.flow_log)[0])
 
     def newest(self, status: FlowStatus | None, most: int) -> list[FlowInfo]:
-        """Ask the owner for the unfinished and recent flows. See `Flows.newest`."""
+        """Ask the leader for the unfinished and recent flows. See `Flows.newest`."""
         return self._read(FlowRead(status, most)).flows
 
     def whole(self, job_id: str, most: int) -> tuple[FlowInfo, list[Member]] | None:
@@ -94,7 +94,7 @@ class RabbitFlows:
         return reach
 
     def _ask(self, job_id: str = "", *, query: MemberQuery | None = None, read: FlowRead | None = None) -> Answer:
-        unread, readers = self._look_at_log()
+        unread, readers = self._measure_log()
         if not (unread or readers):
             return Answer("", reach=0, page=FlowPage())
         if not readers or (answer := self._gate.ask("links", job_id, query, read)) is None:
@@ -104,8 +104,8 @@ class RabbitFlows:
             )
         return answer
 
-    def _look_at_log(self) -> tuple[int, int]:
-        """Return the numbers of unread messages and of consumers. An owner that has just been elected gets time."""
+    def _measure_log(self) -> tuple[int, int]:
+        """Return the numbers of unread messages and of consumers. A leader that has just been elected gets time."""
         if not self._gate.is_in_use():
             return 0, 0
         names, deadline = self._context.names, time.monotonic() + min(_TAKEOVER_TIMEOUT, self._context.timeout)

@@ -1,8 +1,8 @@
-"""The owner's decisions about flows. It needs no connection; `link.py` carries out each `FlowStep`.
+"""The leader's decisions about flows. It needs no connection; `link.py` carries out each `FlowStep`.
 
-The owner applies the log's records to private tables, and leaves the messages unacknowledged, so that its successor
-reads them again. A snapshot of the tables replaces them from time to time. A new owner releases, cancels and forgets
-nothing until it has read the log up to its marker.
+The leader applies the log's records to private tables, and leaves the messages unacknowledged, so that its successor
+reads them again. A snapshot of the tables replaces them from time to time. A new leader releases, cancels and forgets
+nothing until it has read the log up to its barrier.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ from dibs.brokers.flows.update import Effects
 from dibs.brokers.rabbitmq.gate.flows import listing
 from dibs.brokers.rabbitmq.gate.flows.cancels import FlowCancels
 from dibs.brokers.rabbitmq.gate.flows.entries import FlowEntries
-from dibs.brokers.rabbitmq.gate.flows.names import find_names, name_of, named, plain_cause, plain_record
+from dibs.brokers.rabbitmq.gate.flows.names import cause_with_id, find_names, name_of, named, record_with_ids
 from dibs.brokers.rabbitmq.gate.flows.reader import Feed, LogReader
 from dibs.brokers.rabbitmq.gate.flows.releases import MemberGate, Releases
 from dibs.brokers.rabbitmq.gate.leader.dispatch import STEP_BYTES
-from dibs.brokers.rabbitmq.gate.leader.rate_state import PaceBook
-from dibs.brokers.rabbitmq.gate.protocol import FlowPage, FlowRead, Logged, LogPart, Paces, Returns, Signal
+from dibs.brokers.rabbitmq.gate.leader.rate_state import RateLimiter
+from dibs.brokers.rabbitmq.gate.protocol import FlowPage, FlowRead, Logged, LoggedRates, LogPart, Returns, Signal
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Entry
 from dibs.brokers.rabbitmq.queues.flow_batch import advance
@@ -91,25 +91,25 @@ class FlowState:
     def __init__(
         self, name: str, database: sqlite3.Connection, control: ControlState, gate: MemberGate, *, worker: str
     ) -> None:
-        """`name` is the term's name in its markers. `worker` names this process in the ledger."""
+        """`name` is the term's name in its barriers. `worker` names this process in the ledger."""
         self._gate = gate
         self.log = LogReader(name)
-        self.paces = PaceBook(name)
+        self.limiter = RateLimiter(name)
         self.table = HoldingFlowTable(database)
         self._entries = FlowEntries(self.table, worker)
         self.releases = Releases(self.table, database, gate, self._entries)
         self._database = database
         self._cancels = FlowCancels(self.table, database, control, self.releases, self._entries)
         self._feed = Feed()
-        #: This owner's records and crash counts that are not in the log yet.
+        #: This leader's records and crash counts that are not in the log yet.
         self._unlogged: list[Record] = []
         self._returns: dict[str, int] = {}
         #: The replayed letters whose dependents still have their expiry.
         self._replayed: set[str] = set()
         #: Whether the gate has taken over and `advance` is called, and whether the ledger has the inherited changes.
         self._is_advancing = self._has_taken_over = False
-        #: Ticks for which messages have been held, and the marker that follows the last snapshot.
-        self._age = self._snapshot_marker = 0
+        #: Ticks for which messages have been held, and the barrier that follows the last snapshot.
+        self._age = self._snapshot_barrier = 0
         self._most_held = MIN_HELD
 
     def on_log(self, tag: int, content: bytes | Signal | None, redeliveries: int = 0) -> None:
@@ -121,11 +121,11 @@ class FlowState:
     def tick(self) -> None:
         """Record that `TICK` seconds have passed."""
         self._age += bool(self.log.last_tag)
-        self.log.repeat_marker()
+        self.log.repeat_barrier()
 
-    def has_read(self, marker: int) -> bool:
-        """Return whether all that precedes this marker in the log is applied, and described for the ledger."""
-        is_applied = self.log.has_read(marker) and self._feed.has_passed(marker)
+    def has_read(self, barrier: int) -> bool:
+        """Return whether all that precedes this barrier in the log is applied, and described for the ledger."""
+        is_applied = self.log.has_read(barrier) and self._feed.has_passed(barrier)
         return is_applied and not self._entries.has_changes
 
     def count_returns(self, token: str, returns: int) -> None:
@@ -144,7 +144,7 @@ class FlowState:
 
     def summary(self) -> FlowSummary:
         summary = self.table.summary(is_thorough=True)
-        return replace(summary, causes=list(map(plain_cause, summary.causes)), has_reader=self.log.is_ready)
+        return replace(summary, causes=list(map(cause_with_id, summary.causes)), has_reader=self.log.is_ready)
 
     def describe(self, read: FlowRead, now: int) -> FlowPage:
         """Answer a question about whole flows."""
@@ -182,7 +182,7 @@ class FlowState:
             step.next_at = self._entries.next_at
             step.to_log += self._encode(self._unlogged)
             step.to_log += [Returns(self._returns)] if self._returns else []
-            step.to_log += self.paces.take_unlogged()
+            step.to_log += self.limiter.take_unlogged()
             self._unlogged, self._returns = [], {}
         if not (self._feed or is_last) and self._needs_snapshot():
             step.snapshot = self._take_snapshot(now)
@@ -194,19 +194,19 @@ class FlowState:
 
     # Reading
 
-    def _apply_slice(self, line: deque[Record], most: int, now: int) -> None:
+    def _apply_slice(self, unapplied: deque[Record], most: int, now: int) -> None:
         batch: list[Record] = []
         for _ in range(most):
-            if not line and not (line is self._feed.current and self._read_message()):
+            if not unapplied and not (unapplied is self._feed.current and self._read_message()):
                 break
-            record = line.popleft()
-            # A replay in the same batch would hide the stall that a former owner wrote to the ledger.
+            record = unapplied.popleft()
+            # A replay in the same batch would hide the stall that a former leader wrote to the ledger.
             may_hide = not self._has_taken_over and record.state == "ready" and record.version != FIRST_VERSION
             if record.children or may_hide:
                 self._apply(batch)
                 batch = []
             if record.children:
-                line.extendleft(reversed(self._unfold(record, now)))
+                unapplied.extendleft(reversed(self._unfold(record, now)))
             else:
                 batch.append(named(record))
         self._apply(batch)
@@ -218,8 +218,8 @@ class FlowState:
                 for token, returns in content.counts.items():
                     self.releases.returns[token] = max(returns, self.releases.returns.get(token, 0))
                 continue
-            if isinstance(content, Paces):
-                self.paces.on_log(content)
+            if isinstance(content, LoggedRates):
+                self.limiter.on_log(content)
                 continue
             try:
                 message = _decode(content)
@@ -229,7 +229,7 @@ class FlowState:
             is_large = self._has_taken_over and sum(1 + len(record.children) for record in message) > SLICE
             if is_large:  # a callback that precedes its inputs need not load them all in one step
                 message.sort(key=lambda record: len(record.inputs) <= SLICE)
-            self._feed.add(message, is_large=is_large, marker=self.log.last_marker)
+            self._feed.add(message, is_large=is_large, barrier=self.log.last_barrier)
             if self._feed.current:
                 return True
         return False
@@ -280,10 +280,10 @@ class FlowState:
         if self.log.is_ready:  # until then, further dependents may be unread
             self._replayed.clear()
 
-    # Ends that the owner decides
+    # Ends that the leader decides
 
     def _decide(self, written: Iterable[Record]) -> None:
-        """Apply records of this owner, and store them with the step."""
+        """Apply records of this leader, and store them with the step."""
         batch = list(map(named, written))
         self._unlogged += batch
         self._apply(batch)
@@ -302,19 +302,19 @@ class FlowState:
         if not self.log.is_ready or self._feed.large:
             return held >= MAX_HELD  # the next messages may be beyond the prefetch
         if held >= self._most_held:  # counting reads every flow
-            self._most_held = min(max((self.table.count_steps() + len(self.paces)) // 4, MIN_HELD), MAX_HELD)
+            self._most_held = min(max((self.table.count_steps() + len(self.limiter)) // 4, MIN_HELD), MAX_HELD)
         return held >= self._most_held or (self._age >= SNAPSHOT_AFTER and self.log.last_tag > 0)
 
     def _take_snapshot(self, now: int) -> Snapshot:
         self._clear_expiry()  # a snapshot does not show replays
         # An unread part of the last snapshot may have a flow from before it finished, which would start it again.
-        may_forget = self._has_taken_over and self.has_read(self._snapshot_marker)
+        may_forget = self._has_taken_over and self.has_read(self._snapshot_barrier)
         if self._has_taken_over:
             self.releases.forget_returns()
         tag, unjoined = self.log.replace_held()
-        self._age, self._most_held, self._snapshot_marker = 0, MIN_HELD, self.log.request_marker()
+        self._age, self._most_held, self._snapshot_barrier = 0, MIN_HELD, self.log.request_barrier()
         return Snapshot(
-            tag, chain(self._dump(unjoined, now - REMEMBER if may_forget else None), self.paces.dump(now))
+            tag, chain(self._dump(unjoined, now - REMEMBER if may_forget else None), self.limiter.dump(now))
         )
 
     def _dump(self, unjoined: list[LogPart], finished_before: int | None) -> Iterator[Logged | None]:
@@ -336,11 +336,11 @@ class FlowState:
             yield Returns(part)
 
     def _encode(self, written: Sequence[Record]) -> Iterator[LogPart]:
-        return self.log.split(records.encode(list(map(plain_record, written)))) if written else iter(())
+        return self.log.split(records.encode(list(map(record_with_ids, written)))) if written else iter(())
 
 
 def _decode(body: bytes) -> list[Record]:
-    """Decode a message. Raise `ValueError` now if a call is invalid: later it would stop every owner."""
+    """Decode a message. Raise `ValueError` now if a call is invalid: later it would stop every leader."""
     decoded = records.decode(body)
     for record in (each for parent in decoded for each in (parent, *parent.children)):
         if record.state not in rules.SEEN:

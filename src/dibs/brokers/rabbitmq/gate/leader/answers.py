@@ -1,4 +1,4 @@
-"""Answers questions from the owner's state: the counts of queues, the use of limits, why a job waits, and flows."""
+"""Answers questions from the leader's state: the counts of queues, the use of limits, why a job waits, and flows."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dibs.brokers.contract import PurgeState
 from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_report
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.reconciling import Passes
-from dibs.brokers.rabbitmq.gate.flows.names import plain_links
+from dibs.brokers.rabbitmq.gate.flows.names import links_with_ids
 from dibs.brokers.rabbitmq.gate.flows.state import FlowState
 from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob, GateBacklog
 from dibs.brokers.rabbitmq.gate.leader.waitlist import Waitlist
@@ -82,7 +82,7 @@ class Answers:
             return self._answer_query(question.id, question.query, now)
         names = self._flows.find([question.job_id])
         links = self._flows.table.links(names[-1]) if names else None
-        return Answer(question.id, links=links and plain_links(links))
+        return Answer(question.id, links=links and links_with_ids(links))
 
     def _answer_query(self, question_id: str, query: MemberQuery, now: int) -> Answer:
         flows, table = self._flows, self._flows.table
@@ -117,16 +117,16 @@ class Answers:
     def _is_behind_pause(self, job: BacklogJob, paused: Collection[str], now: int) -> bool:
         """Tell whether a pause stops this job, or the first of its ordered key. `--burst` must not wait for it."""
         first = self._backlog.jobs[self._waitlist.orders.find_first(job.token) or job.token]
-        return any(each.message.task in paused and not each.ticket.is_expired(now) for each in (job, first))
+        return any(each.message.task in paused and not each.wait_entry.is_expired(now) for each in (job, first))
 
     def _make_report(self, now: int) -> GateReport:
         jobs, numbers = self._backlog.jobs.values(), self._waitlist.limits
         lifetime = min(len(jobs), self._reported_jobs) // _JOBS_PER_SECOND * 1000
         if numbers != self._reported_numbers or not 0 <= now - self._reported_at < lifetime:
             groups = chain((self._group(job, now) for job in jobs if job.keys.is_gated), self._covering())
-            paces = self._flows.paces.find_paused(now) | self._find_paces(jobs)
+            rate_states = self._flows.limiter.find_paused(now) | self._find_rate_states(jobs)
             declared, overrides, rates = numbers
-            self._report = make_report(groups, declared, overrides, rates=rates, rate_states=paces, now=now)
+            self._report = make_report(groups, declared, overrides, rates=rates, rate_states=rate_states, now=now)
             self._reported_at, self._reported_jobs, self._reported_numbers = now, len(jobs), numbers
         return self._report
 
@@ -138,19 +138,23 @@ class Answers:
         held = (self._group(jobs[token], now) for token in holders if token in jobs)
         running = chain((group for group in held if group.status == "running"), self._covering())
         declared, overrides, rates = self._waitlist.limits
-        group, paces, ahead = self._group(waiting, now), self._find_paces([waiting]), self._count_ahead(waiting, now)
+        group, rate_states, ahead = (
+            self._group(waiting, now),
+            self._find_rate_states([waiting]),
+            self._count_ahead(waiting, now),
+        )
         return find_blockers(
-            group, running, declared, overrides, rates=rates, rate_states=paces, now=now, ahead=ahead
+            group, running, declared, overrides, rates=rates, rate_states=rate_states, now=now, ahead=ahead
         )
 
     def _covering(self) -> Iterable[Group]:
         holders = (cover for cover in self._covers.held.values() if cover.keys.is_gated)
         return (Group(keys, job.task or "", job.queue, "running", job.id) for job, keys in holders)
 
-    def _find_paces(self, jobs: Iterable[BacklogJob]) -> dict[str, RateState]:
+    def _find_rate_states(self, jobs: Iterable[BacklogJob]) -> dict[str, RateState]:
         limited = {job.keys.limit_key: job.keys for job in jobs if job.keys.limit}
-        found = ((key, self._flows.paces.find(keys, self._waitlist.terms(keys))) for key, keys in limited.items())
-        return {key: pace for key, pace in found if pace is not None}
+        found = ((key, self._flows.limiter.find(keys, self._waitlist.terms(keys))) for key, keys in limited.items())
+        return {key: state for key, state in found if state is not None}
 
     def _count_ahead(self, job: BacklogJob, now: int) -> int:
         """Count the due jobs that start before a fair job if all values take turns, beginning with the oldest."""

@@ -1,4 +1,4 @@
-"""The jobs that the owner holds, waiting or running, in a bounded amount of memory.
+"""The jobs that the leader holds, waiting or running, in a bounded amount of memory.
 
 Bodies and headers go to a temporary SQLite database. It creates its file only when it outgrows its cache.
 """
@@ -14,14 +14,14 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate.leader.wait_queues import LANE, Ticket
+from dibs.brokers.rabbitmq.gate.leader.wait_queues import LANE, WaitEntry
 from dibs.brokers.rabbitmq.queues.gate_stamp import Stamp
 from dibs.model.checkpoints import SNOOZED_AFTER
 from dibs.model.headers import SNOOZE_REASON
 from dibs.model.keys import Keys, read_keys, with_keys
 from dibs.model.message import Message
 
-#: The owner asks the server for no more jobs once it holds this many, or this many bytes.
+#: The leader asks the server for no more jobs once it holds this many, or this many bytes.
 MAX_JOBS, MAX_BYTES = 200_000, 1024**3
 
 _CREATE = """
@@ -58,7 +58,7 @@ class BacklogJob(msgspec.Struct, kw_only=True, gc=False):
     size_bytes: int
     #: Its unacknowledged delivery. None while a republished copy has not arrived yet.
     receipt: object = None
-    #: The owner's tick at which its renewal timer started.
+    #: The leader's tick at which its renewal timer started.
     since: int = 0
     #: Its renewal was postponed, because it was running.
     is_spared: bool = False
@@ -70,14 +70,14 @@ class BacklogJob(msgspec.Struct, kw_only=True, gc=False):
     is_member: bool = False
     #: A worker has compared it with the declaration that counts.
     is_checked: bool = False
-    #: See `Ticket.turn`.
+    #: See `WaitEntry.turn`.
     turn: int = 0
 
     @property
-    def ticket(self) -> Ticket:
-        """Its entry for the waitlist."""
+    def wait_entry(self) -> WaitEntry:
+        """Its entry in the waitlist."""
         message = self.message
-        return Ticket(
+        return WaitEntry(
             token=self.token,
             queue=flow_lane(message.queue) if self.is_member else message.queue,
             keys=self.keys,

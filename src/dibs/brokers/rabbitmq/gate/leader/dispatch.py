@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob, GateBacklog
-from dibs.brokers.rabbitmq.gate.leader.rate_state import PaceBook
-from dibs.brokers.rabbitmq.gate.leader.wait_queues import Ticket, queue_of
+from dibs.brokers.rabbitmq.gate.leader.rate_state import RateLimiter
+from dibs.brokers.rabbitmq.gate.leader.wait_queues import WaitEntry, queue_of
 from dibs.brokers.rabbitmq.gate.leader.waitlist import Waitlist
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer, WorkerRegistry
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold
@@ -21,13 +21,15 @@ STEP_BYTES = 8 * 1024 * 1024
 
 
 class Dispatcher:
-    """The part of the owner that starts jobs."""
+    """The part of the leader that starts jobs."""
 
-    def __init__(self, backlog: GateBacklog, registry: WorkerRegistry, waitlist: Waitlist, paces: PaceBook) -> None:
+    def __init__(
+        self, backlog: GateBacklog, registry: WorkerRegistry, waitlist: Waitlist, limiter: RateLimiter
+    ) -> None:
         self._backlog = backlog
         self._registry = registry
         self._waitlist = waitlist
-        self._paces = paces
+        self._limiter = limiter
         self._budget = 0
 
     def dispatch(self, now: int) -> int | None:
@@ -36,7 +38,7 @@ class Dispatcher:
         peers = self._registry.available()
         for peer in peers:
             if peer.selection is not None:
-                self._hand_over(peer, peer.selection)
+                self._assign_selected(peer, peer.selection)
         workers = [peer for peer in peers if peer.report.offer.takes is None]
         self._release(workers, now)
         queues = {queue for peer in workers for queue in peer.lanes}
@@ -52,21 +54,21 @@ class Dispatcher:
     def select(self, peer: Peer, now: int, *, is_full: bool, gains_room: bool) -> None:
         """Select the jobs of a move or a purge up front, so that producers cannot keep it running forever.
 
-        `gains_room` means that a full owner can read more jobs after this step, even if it selects none.
+        `gains_room` means that a full leader can read more jobs after this step, even if it selects none.
         """
         offer, queues = peer.report.offer, set(peer.lanes)
 
-        def state_of(ticket: Ticket) -> str:
+        def state_of(entry: WaitEntry) -> str:
             # A move, which takes no flows, counts all ordered jobs as ready, so that none overtakes a delayed one.
-            is_moved_in_order = not offer.flows and ticket.keys.limit and self._waitlist.terms(ticket.keys).is_ordered
-            return "ready" if is_moved_in_order or (ticket.due or 0) <= now else "delayed"
+            is_moved_in_order = not offer.flows and entry.keys.limit and self._waitlist.terms(entry.keys).is_ordered
+            return "ready" if is_moved_in_order or (entry.due or 0) <= now else "delayed"
 
-        tickets = [each for each in self._waitlist if each.queue in queues and state_of(each) == offer.takes]
-        tickets.sort(key=lambda ticket: self._backlog.jobs[ticket.token].position or ticket.place)
-        peer.selection = deque(ticket.token for ticket in tickets)
-        peer.needs_selection = is_full and (gains_room or bool(tickets))  # unread jobs will take their places
+        entries = [each for each in self._waitlist if each.queue in queues and state_of(each) == offer.takes]
+        entries.sort(key=lambda entry: self._backlog.jobs[entry.token].position or entry.place)
+        peer.selection = deque(entry.token for entry in entries)
+        peer.needs_selection = is_full and (gains_room or bool(entries))  # unread jobs will take their places
 
-    def _hand_over(self, peer: Peer, selection: deque[str]) -> None:
+    def _assign_selected(self, peer: Peer, selection: deque[str]) -> None:
         if peer.unseen:
             return  # one batch at a time
         while selection and peer.room > 0 and self._budget > 0:
@@ -85,18 +87,18 @@ class Dispatcher:
             workers = [peer for peer in workers if peer.room > 0]
             lanes |= {peer: self._first_lanes(peer, now) for peer in workers if peer.report.offer.strict}
             queues = set[str]().union(*map(lanes.__getitem__, workers))
-            if (ticket := self._waitlist.peek_any(queues, now)) is None:
+            if (entry := self._waitlist.peek_any(queues, now)) is None:
                 return
-            job, queue = self._backlog.jobs[ticket.token], ticket.queue
+            job, queue = self._backlog.jobs[entry.token], entry.queue
             if queue not in queues:
-                queue = min(queues.intersection(ticket.keys.queues))
+                queue = min(queues.intersection(entry.keys.queues))
                 job.message = replace(job.message, queue=queue)
             peer = _choose([peer for peer in workers if queue in lanes[peer]], job.message)
-            if is_start := not ticket.is_expired(now):
-                turn = self._waitlist.rotation.start(ticket, queue)
+            if is_start := not entry.is_expired(now):
+                turn = self._waitlist.rotation.start(entry, queue)
                 job.turn = turn if job.keys.fair else 0
                 if job.keys.limit and (terms := self._waitlist.terms(job.keys)).rate:
-                    self._paces.start(job.token, job.keys, terms, now)
+                    self._limiter.start(job.token, job.keys, terms, now)
             self._assign(peer, job, needs_keys=is_start)
 
     def _first_lanes(self, peer: Peer, now: int) -> set[str]:

@@ -1,4 +1,4 @@
-"""Reads the gate's jobs for the owner, with another channel and consumer whenever the prefetch is used up.
+"""Reads the gate's jobs for the leader, with another channel and consumer whenever the prefetch is used up.
 
 A consumer's prefetch cannot be raised, and the cost of an acknowledgement grows with the channel's held messages.
 """
@@ -30,11 +30,11 @@ _SPARE_CHANNELS = 5
 
 
 class Intake:
-    """Runs on the owner's I/O thread."""
+    """Runs on the leader's I/O thread."""
 
-    def __init__(self, queue: str, owner: LeaderState, jobs: GateBacklog, on_news: Callable[[], None]) -> None:
+    def __init__(self, queue: str, state: LeaderState, jobs: GateBacklog, on_news: Callable[[], None]) -> None:
         self._queue = queue
-        self._owner = owner
+        self._state = state
         self._backlog = jobs
         self._on_news = on_news
         self.channels: list[Channel] = []
@@ -44,7 +44,7 @@ class Intake:
         self._error: sqlite3.Error | None = None
 
     async def grow(self, connection: AmqpConnection) -> bool:
-        """Add consumers as needed. Return False if the prefetch is used up and the owner can hold no more.
+        """Add consumers as needed. Return False if the prefetch is used up and the leader can hold no more.
 
         Raises:
             BrokerError: a job could not be stored in the temporary file.
@@ -78,10 +78,10 @@ class Intake:
         received = wire.decode(properties, body, "", redelivered=False)
         if (stamp := read_stamp(received.marks.gate)) is not None:
             try:
-                self._owner.on_job(received.message, stamp, (channel, tag), received.returns or 0)
+                self._state.on_job(received.message, stamp, (channel, tag), received.returns or 0)
             except sqlite3.Error as error:
                 self._error = error
             return
         if (signal := protocol.decode(body)) is None:
             _log.error("A message that is not a job was deleted. queue=%s id=%r", self._queue, received.message.id)
-        self._owner.on_notice(signal, (channel, tag))
+        self._state.on_notice(signal, (channel, tag))

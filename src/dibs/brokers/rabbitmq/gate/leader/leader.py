@@ -1,4 +1,4 @@
-"""Stands for election as the gate's owner and, once elected, carries out the owner's decisions."""
+"""Stands for election as the gate's leader and, once elected, carries out the leader's decisions."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ _log = logging.getLogger("dibs.rabbitmq")
 #: Seconds between a reconnect and the candidacy, in which the workers report the jobs that still run.
 #: It is longer than the pause between their attempts to connect.
 _GRACE = 4.0
-#: Seconds that a closing owner waits for its last acknowledgements. Its successor repeats any that are missing.
+#: Seconds that a closing leader waits for its last acknowledgements. Its successor repeats any that are missing.
 _CLOSE_TIMEOUT = 2.0
 #: The server closes a silent connection after three heartbeats.
 _SILENT_BEATS = 4
@@ -57,7 +57,7 @@ _UNREACHABLE = "If these tasks have delayed jobs without keys, those get them on
 
 
 class GateLeader:
-    """A candidate for owner. Its connection and thread are idle while another process is the owner."""
+    """A candidate for leader. Its connection and thread are idle while another process is the leader."""
 
     def __init__(self, context: GateContext) -> None:
         self._context = context
@@ -79,7 +79,7 @@ class GateLeader:
     def close(self) -> None:
         """Process the reports that were sent so far, and resign."""
         term = self._term
-        if term is not None and term.owner.takeover.is_complete and self.link.is_alive:
+        if term is not None and term.state.takeover.is_complete and self.link.is_alive:
             with contextlib.suppress(DibsError):
                 self.link.run(lambda _: term.finish(), _CLOSE_TIMEOUT, "resigning")
         self.link.close()
@@ -128,35 +128,35 @@ class _Term:
         self._recorder = LeaderRecorder(context.producer) if context.has_ledger else None
         silence = max(RESIGN_AFTER, _SILENT_BEATS * heartbeat(context.address))
         worker = f"{socket.gethostname()}:{os.getpid()}"
-        self.owner = LeaderState(
+        self.state = LeaderState(
             backlog, context.control, worker=worker, max_silence=silence, has_ledger=context.has_ledger
         )
         self._pass_log = PassLog(context, connection)
         self.news, self._answered, self._finished = asyncio.Event(), asyncio.Event(), asyncio.Event()
-        self._intake = Intake(self._names.gate_jobs, self.owner, backlog, self.news.set)
-        self.flows = FlowLink(context, connection, self.owner.flows, self._recorder, self)
+        self._intake = Intake(self._names.gate_jobs, self.state, backlog, self.news.set)
+        self.flows = FlowLink(context, connection, self.state.flows, self._recorder, self)
         self._is_elected = self._is_blocked = self._is_rejected = False
-        #: The log's marker after which it stops. None until it is asked to.
-        self._last_marker: int | None = None
+        #: The log's barrier after which it stops. None until it is asked to.
+        self._last_barrier: int | None = None
         #: The number of unconfirmed messages to the gate's queues.
         self._unconfirmed = 0
         self._farewell = Gone(os.urandom(8).hex())
 
     async def run(self) -> None:
-        """Serve until the connection is lost. Raises if the owner must resign."""
+        """Serve until the connection is lost. Raises if the leader must resign."""
         await self._wait_for_election()
         tick_at = time.monotonic() + TICK
         while True:
-            is_full = self.owner.takeover.reads_jobs and not await self._intake.grow(self._connection)
+            is_full = self.state.takeover.reads_jobs and not await self._intake.grow(self._connection)
             self.news.clear()
             if time.monotonic() >= tick_at:
                 tick_at = time.monotonic() + TICK
                 if not self._is_blocked:  # no worker can report during a server alarm
-                    self.owner.tick()
-            step = self.owner.step(now_ms(), is_full=is_full)
-            is_last = self._last_marker is not None and self.owner.flows.has_read(self._last_marker)
-            flows = self.owner.flows.take_step(now_ms(), is_last=is_last)
-            await self.flows.carry_out(flows, may_open=self.owner.takeover.reads_jobs)
+                    self.state.tick()
+            step = self.state.step(now_ms(), is_full=is_full)
+            is_last = self._last_barrier is not None and self.state.flows.has_read(self._last_barrier)
+            flows = self.state.flows.take_step(now_ms(), is_last=is_last)
+            await self.flows.carry_out(flows, may_open=self.state.takeover.reads_jobs)
             await self._carry_out(step)
             if is_last:
                 break
@@ -191,8 +191,8 @@ class _Term:
         signal = protocol.decode(body)
         self._is_elected = True
         if signal == self._farewell:
-            self._last_marker = self.owner.flows.log.request_marker()
-        self.owner.on_report(signal, (channel, tag))
+            self._last_barrier = self.state.flows.log.request_barrier()
+        self.state.on_report(signal, (channel, tag))
         self.news.set()
 
     async def _carry_out(self, step: LeaderStep) -> None:
@@ -206,12 +206,12 @@ class _Term:
             copies = [address_to_gate(message, stamp, names, stamp.token) for message, stamp in step.copies]
             await self.store(copies)
         self._acknowledge(step.acknowledged)
-        self._pass_log.write(step, self.owner.passes.unreconciled)
+        self._pass_log.write(step, self.state.passes.unreconciled)
         parts = [(part, inbox) for inbox, signal in step.to_inboxes for part in to_inbox(signal, inbox, names)]
         if parts:
             self._publisher.publish(parts)
         self.publish([protocol.to_reports(signal, names) for signal in step.to_reports])
-        self.publish([protocol.to_jobs(marker, names) for marker in step.to_jobs])
+        self.publish([protocol.to_jobs(barrier, names) for barrier in step.to_jobs])
         if sum(len(part.body) for part, _ in parts) >= STEP_BYTES:  # keeps the write buffer small
             await self._wait_for(lambda: not self._publisher.pending_count, TICK)
 
@@ -241,7 +241,7 @@ class _Term:
             self._unconfirmed -= 1
         if state != PublishState.STORED:
             self._is_rejected |= not inbox
-            self.owner.registry.on_undelivered(inbox, is_returned=state == PublishState.RETURNED)
+            self.state.registry.on_undelivered(inbox, is_returned=state == PublishState.RETURNED)
             self.news.set()
 
     async def _wait_for(self, is_confirmed: Callable[[], bool], timeout: float) -> bool:
@@ -259,7 +259,7 @@ class _Term:
 
 
 class PassLog:
-    """Tells the operator and later owners how far reconciling has come: in the log, and in the control stream."""
+    """Tells the operator and later leaders how far reconciling has come: in the log, and in the control stream."""
 
     def __init__(self, context: GateContext, connection: AmqpConnection) -> None:
         self._context = context
@@ -290,7 +290,7 @@ class PassLog:
 
     async def _store(self, entries: list[Entry]) -> None:
         async with self._lock:
-            with contextlib.suppress(exceptions.AMQPError, DibsError):  # the next owner repeats the pass
+            with contextlib.suppress(exceptions.AMQPError, DibsError):  # the next leader repeats the pass
                 await self._context.topology().write_control(self._connection, entries)
 
 

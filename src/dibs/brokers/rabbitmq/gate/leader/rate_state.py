@@ -1,7 +1,7 @@
-"""The owner's record of starts and pauses, and the part of it that the next owner finds in the log of flows.
+"""The leader's record of starts and pauses, and the part of it that the next leader finds in the log of flows.
 
 Pauses and slow starts are stored before any order that follows them. Of a fast limit, the log only says that it is in
-use, and the next owner treats each of its keys as just used up. It needs no connection and no clock.
+use, and the next leader treats each of its keys as just used up. It needs no connection and no clock.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.brokers import rates
-from dibs.brokers.rabbitmq.gate.protocol import KeyPause, Paces
+from dibs.brokers.rabbitmq.gate.protocol import KeyPause, LoggedRates
 from dibs.brokers.rates import RateState
 from dibs.model.keys import Keys, Terms
 
@@ -42,21 +42,21 @@ class _Start(msgspec.Struct, gc=False):
     end_us: int
 
 
-class PaceBook:
+class RateLimiter:
     """One term. The caller starts no job before `advance` has been told that the log is read or unavailable."""
 
-    def __init__(self, owner: str) -> None:
-        self._owner = owner
+    def __init__(self, leader_name: str) -> None:
+        self._leader_name = leader_name
         #: By `Keys.limit_key`.
-        self._paces: dict[str, RateState] = {}
+        self._states: dict[str, RateState] = {}
         #: The keys that belong in the log, and the fast limits that the log names.
         self._durable: set[str] = set()
         self._fast: dict[str, Terms] = {}
-        #: The pace of any other key of a former owner's fast limit, by the limit's name.
+        #: The rate state of any other key of a former leader's fast limit, by the limit's name.
         self._assumed: dict[str, RateState] = {}
-        #: What former owners have stored, until the log is read, and the changes that are not stored yet.
-        self._inherited: Paces | None = Paces(owner, {}, {})
-        self._unlogged = Paces(owner, {}, {})
+        #: What former leaders have stored, until the log is read, and the changes that are not stored yet.
+        self._inherited: LoggedRates | None = LoggedRates(leader_name, {}, {})
+        self._unlogged = LoggedRates(leader_name, {}, {})
         self._pauses: list[KeyPause] = []
         #: The pauses that were applied, and those that were ended early, until their time is over.
         self._applied: set[KeyPause] = set()
@@ -69,16 +69,16 @@ class PaceBook:
 
     def __len__(self) -> int:
         """Return the number of keys in memory."""
-        return len(self._paces)
+        return len(self._states)
 
     @property
     def has_unapplied_pauses(self) -> bool:
         """Whether some pause exists only in a worker's report."""
         return bool(self._pauses)
 
-    def on_log(self, record: Paces) -> None:
+    def on_log(self, record: LoggedRates) -> None:
         """Handle a message from the log."""
-        if self._inherited is not None and record.owner != self._owner:
+        if self._inherited is not None and record.owner != self._leader_name:
             self._inherited.keys.update(record.keys)
             self._inherited.fast.update(record.fast)
             self._ended.update(record.ended)
@@ -94,7 +94,7 @@ class PaceBook:
         self._ended |= ended
         self._unlogged.ended.extend(ended)
         for key in keys:
-            self._set(key, rates.after_resume(self._paces[key]), is_durable=True)
+            self._set(key, rates.after_resume(self._states[key]), is_durable=True)
 
     def advance(self, now: int, *, is_log_read: bool, is_log_expected: bool) -> bool:
         """Apply the log and the pauses, and forget idle keys. Return whether all keys must be reconsidered."""
@@ -109,34 +109,36 @@ class PaceBook:
             key, at, duration = pause = self._pauses.pop()
             if (left := min(duration, at + duration - now)) > 0 and pause not in self._ended:
                 self._applied.add(pause)
-                before = self._paces.get(key) or self._assumed.get(_limit_of(key))
+                before = self._states.get(key) or self._assumed.get(_limit_of(key))
                 self._set(key, rates.after_pause(before, left, now), is_durable=True)
-        if len(self._paces) > 2 * self._swept_keys + _SWEEP_KEYS or abs(now - self._swept_at) > _SWEEP_INTERVAL:
+        if len(self._states) > 2 * self._swept_keys + _SWEEP_KEYS or abs(now - self._swept_at) > _SWEEP_INTERVAL:
             self._sweep(now)
         return is_opening
 
     def opens_at(self, keys: Keys, terms: Terms, now: int) -> int:
         """Return when the key of a limited job may start its next job."""
-        pace = self.find(keys, terms) if terms.rate or self._paces else None
-        return now if pace is None else rates.opens_at(pace, terms, now)
+        state = self.find(keys, terms) if terms.rate or self._states else None
+        return now if state is None else rates.opens_at(state, terms, now)
 
     def find(self, keys: Keys, terms: Terms) -> RateState | None:
-        """Return the pace of a limited job's key."""
-        if (pace := self._paces.get(keys.limit_key)) is not None or not terms.rate:
-            return pace
+        """Return the rate state of a limited job's key."""
+        if (state := self._states.get(keys.limit_key)) is not None or not terms.rate:
+            return state
         if self._inherited is not None and self._opened_at is not None and not _is_slow(terms):
             return rates.used_up(terms, self._opened_at)  # without the log, any fast limit may have been in use
         return self._assumed.get(keys.limit)
 
     def find_paused(self, now: int) -> dict[str, RateState]:
-        """Return the paces of the paused keys."""
-        return {key: pace for key, pace in self._paces.items() if pace.paused_until > now}
+        """Return the rate states of the paused keys."""
+        return {key: state for key, state in self._states.items() if state.paused_until > now}
 
     def start(self, token: str, keys: Keys, terms: Terms, now: int) -> None:
         """Count the start of a job whose limit has a rate."""
         key, after = keys.limit_key, rates.after_start(self.find(keys, terms), terms, now)
         if after is not None:
-            self._starts[token] = _Start(key, self._paces.get(key), after, rates.interval_us(terms), after.free_at_us)
+            self._starts[token] = _Start(
+                key, self._states.get(key), after, rates.interval_us(terms), after.free_at_us
+            )
             self._set(key, after, is_durable=_is_slow(terms))
             if not _is_slow(terms) and self._fast.get(keys.limit) != terms:
                 self._fast[keys.limit] = self._unlogged.fast[keys.limit] = terms
@@ -145,19 +147,19 @@ class PaceBook:
         """Undo the starts of declined jobs, as far as the later starts of their keys allow."""
         for token in sorted(self._starts.keys() & tokens, key=lambda token: -self._starts[token].end_us):
             start = self._starts.pop(token)
-            if (pace := self._paces.get(start.key)) is None or pace.free_at_us < start.end_us:
+            if (state := self._states.get(start.key)) is None or state.free_at_us < start.end_us:
                 continue
-            undone = start.before if pace is start.after else self._close_gap(pace, start)
+            undone = start.before if state is start.after else self._close_gap(state, start)
             if start.key in self._durable:
                 self._unlogged.keys[start.key] = undone or _IDLE
             if undone is None:
-                del self._paces[start.key]
+                del self._states[start.key]
             else:
-                self._paces[start.key] = undone
+                self._states[start.key] = undone
 
     def forget_key(self, key: str) -> None:
         """Open a key whose limit is outdated. See `rates.drops_limit`."""
-        if self._paces.pop(key, None) is not None and key in self._durable:
+        if self._states.pop(key, None) is not None and key in self._durable:
             self._unlogged.keys[key] = _IDLE
 
     def forget_starts(self, tokens: Iterable[str]) -> None:
@@ -165,48 +167,48 @@ class PaceBook:
         for token in tokens:
             self._starts.pop(token, None)
 
-    def take_unlogged(self) -> list[Paces]:
+    def take_unlogged(self) -> list[LoggedRates]:
         """Return the changes that must be confirmed before the next order."""
         if not (self._unlogged.keys or self._unlogged.fast):
             return []
-        unlogged, self._unlogged = self._unlogged, Paces(self._owner, {}, {})
+        unlogged, self._unlogged = self._unlogged, LoggedRates(self._leader_name, {}, {})
         return list(self._split(unlogged.keys, unlogged.fast, unlogged.ended))
 
-    def dump(self, now: int) -> Iterator[Paces]:
+    def dump(self, now: int) -> Iterator[LoggedRates]:
         """Return the messages that replace all earlier ones."""
         if self._inherited is not None:
             return self._split(dict(self._inherited.keys), dict(self._inherited.fast), list(self._ended))
         self._sweep(now)
-        in_use = {*map(_limit_of, self._paces), *self._assumed}
+        in_use = {*map(_limit_of, self._states), *self._assumed}
         self._fast = {name: terms for name, terms in self._fast.items() if name in in_use}
-        return self._split({key: self._paces[key] for key in self._durable}, dict(self._fast), list(self._ended))
+        return self._split({key: self._states[key] for key in self._durable}, dict(self._fast), list(self._ended))
 
-    def _close_gap(self, pace: RateState, declined: _Start) -> RateState:
+    def _close_gap(self, state: RateState, declined: _Start) -> RateState:
         """Move the later starts of a key forward into a declined one's interval, but not before their own time."""
-        gain = max(0, min(declined.interval_us, declined.end_us - pace.noted_at * 1000))
+        gain = max(0, min(declined.interval_us, declined.end_us - state.noted_at * 1000))
         for later in self._starts.values():
             if later.key == declined.key and later.end_us > declined.end_us:
                 later.end_us -= gain
-        return replace(pace, free_at_us=pace.free_at_us - gain)
+        return replace(state, free_at_us=state.free_at_us - gain)
 
-    def _inherit(self, stored: Paces, now: int) -> None:
+    def _inherit(self, stored: LoggedRates, now: int) -> None:
         self._assumed = {name: rates.used_up(terms, now) for name, terms in stored.fast.items()}
         self._fast = stored.fast | self._fast
-        for key, pace in stored.keys.items():
-            if not rates.is_idle(pace, now):
-                known = [pace, *filter(None, (self._paces.get(key), self._assumed.get(_limit_of(key))))]
+        for key, state in stored.keys.items():
+            if not rates.is_idle(state, now):
+                known = [state, *filter(None, (self._states.get(key), self._assumed.get(_limit_of(key))))]
                 self._durable.add(key)
-                self._paces[key] = RateState(
+                self._states[key] = RateState(
                     max(each.noted_at for each in known),
                     max(each.free_at_us for each in known),
                     max(each.paused_until for each in known),
                 )
 
-    def _set(self, key: str, pace: RateState, *, is_durable: bool) -> None:
-        self._paces[key] = pace
+    def _set(self, key: str, state: RateState, *, is_durable: bool) -> None:
+        self._states[key] = state
         if is_durable:
             self._durable.add(key)
-            self._unlogged.keys[key] = pace
+            self._unlogged.keys[key] = state
             if self._inherited is not None and not self._has_warned:
                 self._has_warned = True
                 _log.warning(
@@ -216,23 +218,25 @@ class PaceBook:
                 )
 
     def _sweep(self, now: int) -> None:
-        self._paces, self._assumed = _without_idle(self._paces, now), _without_idle(self._assumed, now)
-        self._durable = {key for key in self._durable if key in self._paces}
+        self._states, self._assumed = _without_idle(self._states, now), _without_idle(self._assumed, now)
+        self._durable = {key for key in self._durable if key in self._states}
         self._applied, self._ended = _without_past(self._applied, now), _without_past(self._ended, now)
         if self._inherited is not None:  # nothing takes them
-            self._unlogged = Paces(self._owner, _without_idle(self._unlogged.keys, now), self._unlogged.fast)
-        self._swept_at, self._swept_keys = now, len(self._paces)
+            self._unlogged = LoggedRates(
+                self._leader_name, _without_idle(self._unlogged.keys, now), self._unlogged.fast
+            )
+        self._swept_at, self._swept_keys = now, len(self._states)
 
     def _split(
         self, keys: Mapping[str, RateState], fast: Mapping[str, Terms], ended: list[KeyPause]
-    ) -> Iterator[Paces]:
+    ) -> Iterator[LoggedRates]:
         for first in range(0, len(ended), _PAGE):
-            yield Paces(self._owner, {}, {}, ended[first : first + _PAGE])
-        paces, limits = iter(keys.items()), iter(fast.items())
-        while page := dict(islice(paces, _PAGE)):
-            yield Paces(self._owner, page, {})
+            yield LoggedRates(self._leader_name, {}, {}, ended[first : first + _PAGE])
+        states, limits = iter(keys.items()), iter(fast.items())
+        while page := dict(islice(states, _PAGE)):
+            yield LoggedRates(self._leader_name, page, {})
         while names := dict(islice(limits, _PAGE)):
-            yield Paces(self._owner, {}, names)
+            yield LoggedRates(self._leader_name, {}, names)
 
 
 def _is_slow(terms: Terms) -> bool:
@@ -243,8 +247,8 @@ def _limit_of(key: str) -> str:
     return key.rpartition(":")[0]
 
 
-def _without_idle(paces: Mapping[str, RateState], now: int) -> dict[str, RateState]:
-    return {key: pace for key, pace in paces.items() if not rates.is_idle(pace, now)}
+def _without_idle(states: Mapping[str, RateState], now: int) -> dict[str, RateState]:
+    return {key: state for key, state in states.items() if not rates.is_idle(state, now)}
 
 
 def _without_past(pauses: Iterable[KeyPause], now: int) -> set[KeyPause]:

@@ -1,4 +1,4 @@
-"""Writes the owner's merges, cancels and flows to the ledger, and notifies the processes that wait for those jobs."""
+"""Writes the leader's merges, cancels and flows to the ledger, and notifies the processes that await those jobs."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from dibs.brokers.rabbitmq.ledger.notifications import Notification
 from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 
 _RECORD_ENTRIES = 500
-#: Seconds after which the owner continues without the confirm. The journal keeps retrying.
+#: Seconds after which the leader continues without the confirm. The journal keeps retrying.
 _TIMEOUT = 5.0
 
 
 class LeaderRecorder:
-    """Runs on the owner's I/O thread."""
+    """Runs on the leader's I/O thread."""
 
     def __init__(self, producer: Callable[[], RabbitProducer]) -> None:
         self._producer = producer
@@ -36,7 +36,7 @@ class LeaderRecorder:
             _, self._overdue = await asyncio.wait(confirms, timeout=_TIMEOUT)
 
     def write_soon(self, records: Sequence[tuple[Entry, object]]) -> None:
-        """Store records without waiting. Use it for those that the next owner writes again."""
+        """Store records without waiting. Use it for those that the next leader writes again."""
         for start in range(0, len(records), _RECORD_ENTRIES):
             self._send(records[start : start + _RECORD_ENTRIES])
 

@@ -1,4 +1,4 @@
-"""The owner's decisions. The caller feeds it messages and ticks, and carries out each `LeaderStep` before the next.
+"""The leader's decisions. The caller feeds it messages and ticks, and carries out each `LeaderStep` before the next.
 
 This file routes the messages to the parts in `decisions/`, and fixes the order in which they act in a step. It starts
 and merges nothing until `decisions/takeover.py` is complete.
@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import assert_never
 
-from dibs.brokers.rabbitmq.gate.decisions.barriers import Asked, Change, Draining, Markers, Orphans
+from dibs.brokers.rabbitmq.gate.decisions.barriers import Asked, Barriers, Change, Draining, Orphans
 from dibs.brokers.rabbitmq.gate.decisions.cancelling import GateCanceller
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.debouncing import Debouncer
-from dibs.brokers.rabbitmq.gate.decisions.lifecycle import Lineup
+from dibs.brokers.rabbitmq.gate.decisions.lifecycle import JobLifecycle
 from dibs.brokers.rabbitmq.gate.decisions.merging import Merger
 from dibs.brokers.rabbitmq.gate.decisions.reconciling import Passes, UnreleasedMembers
 from dibs.brokers.rabbitmq.gate.decisions.renewals import Renewals
@@ -28,9 +28,9 @@ from dibs.brokers.rabbitmq.gate.leader.waitlist import Limits, Waitlist
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry
 from dibs.brokers.rabbitmq.gate.protocol import (
     Answer,
+    Barrier,
     CancelNotice,
     Gone,
-    Marker,
     PlainAnswer,
     Question,
     Report,
@@ -54,24 +54,24 @@ class LeaderState:
         name = new_token()
         self._step = LeaderStep()
         self.flows = FlowState(name, backlog.database, control, self, worker=worker)
-        paces = self.flows.paces
-        waitlist = Waitlist(paces.opens_at)
+        limiter = self.flows.limiter
+        waitlist = Waitlist(limiter.opens_at)
         self.registry = WorkerRegistry(waitlist, max_silence=max_silence)
-        self._dispatcher = Dispatcher(backlog, self.registry, waitlist, paces)
-        self._markers = Markers(name, self.flows, self._step)
-        self.takeover = Takeover(name, self.registry, self._markers, self._step)
-        self._lineup = Lineup(backlog, waitlist, self.registry, control, self._markers, self._step)
-        self._covers = Covers(self._lineup, self._markers, self.flows)
-        self._debouncer = Debouncer(self._lineup, self._markers, self.takeover)
-        self._canceller = GateCanceller(self._lineup, self.flows, worker=worker)
-        self._merger = Merger(self._lineup, self._debouncer, self._canceller, self._covers)
-        self._rewriter = Rewriter(self._lineup, self._merger, self._covers)
-        unreleased = UnreleasedMembers(self._lineup, self.flows.table)
-        self.passes = Passes(self._lineup, self._markers, self._rewriter, unreleased, has_ledger=has_ledger)
+        self._dispatcher = Dispatcher(backlog, self.registry, waitlist, limiter)
+        self._barriers = Barriers(name, self.flows, self._step)
+        self.takeover = Takeover(name, self.registry, self._barriers, self._step)
+        self._lifecycle = JobLifecycle(backlog, waitlist, self.registry, control, self._barriers, self._step)
+        self._covers = Covers(self._lifecycle, self._barriers, self.flows)
+        self._debouncer = Debouncer(self._lifecycle, self._barriers, self.takeover)
+        self._canceller = GateCanceller(self._lifecycle, self.flows, worker=worker)
+        self._merger = Merger(self._lifecycle, self._debouncer, self._canceller, self._covers)
+        self._rewriter = Rewriter(self._lifecycle, self._merger, self._covers)
+        unreleased = UnreleasedMembers(self._lifecycle, self.flows.table)
+        self.passes = Passes(self._lifecycle, self._barriers, self._rewriter, unreleased, has_ledger=has_ledger)
         self._answers = Answers(backlog, self.registry, waitlist, self.flows, self._covers, control, self.passes)
-        self._renewals = Renewals(self._lineup, self.flows, self.takeover)
+        self._renewals = Renewals(self._lifecycle, self.flows, self.takeover)
         self._reports = ReportHandler(
-            self._lineup, paces, self.takeover, self._merger, self._debouncer, self._renewals, self._covers
+            self._lifecycle, limiter, self.takeover, self._merger, self._debouncer, self._renewals, self._covers
         )
         #: Ticks since the last message from the queue of reports.
         self._silence = 0
@@ -88,27 +88,27 @@ class LeaderState:
                 self._step.acknowledged.append(receipt)
                 self.passes.on_answer(signal)
             case Question():
-                self._markers.defer(Asked(signal, receipt))
+                self._barriers.defer(Asked(signal, receipt))
             case _:
                 self._step.acknowledged.append(receipt)
                 self.takeover.on_signal(signal)
 
     def on_job(self, message: Message, stamp: Stamp, receipt: object, redeliveries: int = 0) -> None:
         """Handle a job from the queue of jobs."""
-        lineup = self._lineup
+        lifecycle = self._lifecycle
         for token in stamp.replaces:
-            lineup.end(token)
-        if stamp.token in lineup.ended or self._covers.has_fanned_out(message):
+            lifecycle.end(token)
+        if stamp.token in lifecycle.ended or self._covers.has_fanned_out(message):
             self._step.acknowledged.append(receipt)
             self._step.drops_copies = True
             return
-        if (job := lineup.backlog.jobs.get(stamp.token)) is None:
-            job = lineup.backlog.add(message, stamp)
+        if (job := lifecycle.backlog.jobs.get(stamp.token)) is None:
+            job = lifecycle.backlog.add(message, stamp)
             self._merger.arrivals.append(job)
             if job.keys.debounce and not self.takeover.is_complete:
                 self._debouncer.inherit(job)
         else:
-            lineup.acknowledge(job)  # an older copy
+            lifecycle.acknowledge(job)  # an older copy
         self._renewals.on_delivery(job, receipt, message.returns, redeliveries)
 
     def on_notice(self, signal: Signal | None, receipt: object) -> None:
@@ -116,29 +116,29 @@ class LeaderState:
         self._step.acknowledged.append(receipt)
         if isinstance(signal, CancelNotice):
             self._merger.arrivals.append(signal)
-        elif isinstance(signal, Marker):
-            self._markers.on_marker(signal)
+        elif isinstance(signal, Barrier):
+            self._barriers.on_barrier(signal)
 
     def start_member(self, message: Message, stamp: Stamp) -> None:
-        if stamp.token not in self._lineup.ended:
-            job = self._lineup.backlog.add(message, stamp)
+        if stamp.token not in self._lifecycle.ended:
+            job = self._lifecycle.backlog.add(message, stamp)
             job.is_member = job.is_admitted = True
-            job.since = self._lineup.ticks
+            job.since = self._lifecycle.ticks
             self._covers.free_kept_above(message)
-            self._lineup.ordering.keep(job)
-            self._lineup.line_up(job.token)
+            self._lifecycle.ordering.keep(job)
+            self._lifecycle.let_wait(job.token)
 
     def end_member(self, token: str) -> None:
-        self._lineup.end(token)
+        self._lifecycle.end(token)
 
     def interrupt_member(self, token: str) -> bool:
         holders = self.registry.holders.get(token, ())
         for peer in holders:
             peer.cancelled.append(token)
-        if (job := self._lineup.backlog.jobs.get(token)) is not None:
+        if (job := self._lifecycle.backlog.jobs.get(token)) is not None:
             job.is_cancelled = True
-            self._lineup.waitlist.remove(token)
-        return bool(holders) or token in self._lineup.ended or token in self._lineup.orphans
+            self._lifecycle.waitlist.remove(token)
+        return bool(holders) or token in self._lifecycle.ended or token in self._lifecycle.orphans
 
     def cover(self, name: str, message: Message, keys: Keys) -> None:
         self._covers.add(name, message, keys)
@@ -149,11 +149,11 @@ class LeaderState:
     def tick(self) -> None:
         """Record that `TICK` seconds have passed."""
         self._silence += 1
-        self._lineup.tick()
+        self._lifecycle.tick()
         self.registry.tick()
         self.flows.tick()
         self.takeover.tick(self._silence)
-        self._markers.tick()
+        self._barriers.tick()
         self._reports.tick()
         self.passes.tick()
 
@@ -161,20 +161,20 @@ class LeaderState:
         """Make all pending decisions. `is_full` means that the caller cannot read more jobs for now.
 
         Raises:
-            BrokerUnavailable: another owner may have been elected. The caller must close its connection.
+            BrokerUnavailable: another leader may have been elected. The caller must close its connection.
         """
         takeover = self.takeover
         takeover.check(self._silence)
         if takeover.reads_jobs:
-            self._markers.advance(is_full=is_full)
+            self._barriers.advance(is_full=is_full)
         self.flows.read(now)
         if not takeover.is_complete and takeover.advance():
             self._merger.sort_arrivals()
             self._reports.restart_lingering()
             self._renewals.forget_unread()
-        log, paces = self.flows.log, self.flows.paces
-        if takeover.reads_jobs and paces.advance(now, is_log_read=log.is_ready, is_log_expected=log.is_expected):
-            self._lineup.waitlist.reconsider_all()
+        log, limiter = self.flows.log, self.flows.limiter
+        if takeover.reads_jobs and limiter.advance(now, is_log_read=log.is_ready, is_log_expected=log.is_expected):
+            self._lifecycle.waitlist.reconsider_all()
         if takeover.is_complete:
             self._merger.admit(now)
             if self._merger.arrivals:
@@ -186,30 +186,30 @@ class LeaderState:
             if peer.is_gone:
                 step.to_reports.append(Gone(peer.inbox))
             else:
-                order.regained[:] = [token for token in order.regained if token in self._lineup.backlog.jobs]
+                order.regained[:] = [token for token in order.regained if token in self._lifecycle.backlog.jobs]
                 step.to_inboxes.append((peer.inbox, order))
         return step
 
     def _decide(self, now: int, *, is_full: bool) -> None:
-        lineup, control = self._lineup, self._lineup.control
+        lifecycle, control = self._lifecycle, self._lifecycle.control
         if self._debouncer.inherited:
             self._debouncer.forget_inherited()
-        lineup.waitlist.set_clock(now)
-        if lineup.waitlist.set_limits(Limits(self.registry.declared_limits, control.limits, control.rates)):
-            for job in lineup.backlog.jobs.values():
-                lineup.ordering.keep(job)
+        lifecycle.waitlist.set_clock(now)
+        if lifecycle.waitlist.set_limits(Limits(self.registry.declared_limits, control.limits, control.rates)):
+            for job in lifecycle.backlog.jobs.values():
+                lifecycle.ordering.keep(job)
         self._canceller.apply_requests(now)
         self.flows.advance(now)
         questions = self._run_deferred(now, is_full=is_full)
         self.passes.advance(now)
-        if control.pauses or self.passes.held or lineup.waitlist.stopped:
+        if control.pauses or self.passes.held or lifecycle.waitlist.stopped:
             paused = frozenset(in_force(control.pauses.values(), now))
-            lineup.waitlist.set_stopped(paused, self.passes.held)
+            lifecycle.waitlist.set_stopped(paused, self.passes.held)
             self.flows.releases.set_paused(paused)
-        if lineup.unshared:
+        if lifecycle.unshared:
             self._debouncer.share(now)
-        if lineup.ordering.entered:
-            lineup.ordering.request_markers()
+        if lifecycle.ordering.entered:
+            lifecycle.ordering.request_barriers()
             self._step.next_at = now
         next_at = self._dispatcher.dispatch(now)
         self._step.next_at = self._step.next_at or next_at
@@ -219,21 +219,21 @@ class LeaderState:
         for peer in self.registry.peers.values():
             if peer.report.offer.takes and peer.needs_selection and peer.selection is None:
                 peer.needs_selection, self._step.next_at = False, now
-                self._markers.defer(Draining(peer))
+                self._barriers.defer(Draining(peer))
         if self._renewals.renew():
             self._step.next_at = now
 
     def _run_deferred(self, now: int, *, is_full: bool) -> list[Question]:
-        """Do the work whose markers are back. Return the questions among it."""
+        """Do the work whose barriers are back. Return the questions among it."""
         questions = []
-        for work in self._markers.take_due():
+        for work in self._barriers.take_due():
             match work:
                 case Change() if self.flows.releases.has_more:  # a predecessor may be among those members
                     self._defer_again(work, now)
                 case Change():
                     work.apply()
                 case Orphans():
-                    self._lineup.release_orphans(work.tokens)
+                    self._lifecycle.release_orphans(work.tokens)
                     self._canceller.apply_requests(now)
                 case Draining():
                     offer = work.peer.report.offer
@@ -255,12 +255,12 @@ class LeaderState:
         self._answers.forget_report()
         if command.resume is None:
             return Answer(command.id, retried=self._rewriter.make_due(command.retry, now))
-        jobs = (job.keys for job in self._lineup.backlog.jobs.values())
-        keys = command.resume.among(self.flows.paces.find_paused(now), jobs)
-        self.flows.paces.resume(keys)
-        self._lineup.waitlist.reconsider(*keys)
+        jobs = (job.keys for job in self._lifecycle.backlog.jobs.values())
+        keys = command.resume.among(self.flows.limiter.find_paused(now), jobs)
+        self.flows.limiter.resume(keys)
+        self._lifecycle.waitlist.reconsider(*keys)
         return Answer(command.id, resumed=len(keys))
 
     def _defer_again(self, work: Change | Draining, now: int) -> None:
         self._step.next_at = now
-        self._markers.defer(work)
+        self._barriers.defer(work)

@@ -1,9 +1,9 @@
 """Gated jobs that wait in memory, and the keys in use. It decides which job starts next, in logarithmic time.
 
-A due job is a candidate of its queues. A candidate that meets a full key moves to that key's line. While a key has
-room, the first job of each of its lines is a candidate again, so a long line costs other keys nothing. A key that
-waits for its rate or for the end of a pause is a full key with a timer. A job that is behind another one in its key's
-order is in no line, and neither is one of a stopped task.
+A due job is a candidate of its queues. A candidate that meets a full key moves to that key's wait queue. While a key
+has room, the first job of each of its wait queues is a candidate again, so a long one costs other keys nothing. A key
+that waits for its rate or for the end of a pause is a full key with a timer. A job that is behind another one in its
+key's order is in no wait queue, and neither is a job of a stopped task.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from dibs.brokers.rabbitmq.gate.leader.key_orders import KeyOrders
-from dibs.brokers.rabbitmq.gate.leader.wait_queues import Item, Rotation, Ticket, WaitQueue, first_of, queue_of
+from dibs.brokers.rabbitmq.gate.leader.wait_queues import Item, Rotation, WaitEntry, WaitQueue, first_of, queue_of
 from dibs.model.keys import Declared, Keys, RateOverride, Terms, override
 
-#: Removed tickets stay in the heaps until there are this many more of them than waiting ones.
+#: Removed entries stay in the heaps until there are this many more of them than waiting ones.
 _SLACK = 1000
 
 
@@ -36,117 +36,117 @@ class Waitlist:
         """`opens_at` returns when a limit's key may start a job. If that becomes earlier, call `reconsider`."""
         self._opens_at = opens_at
         self.limits = Limits({}, {}, {})
-        self.orders = KeyOrders(self._call_up)
+        self.orders = KeyOrders(self._on_free)
         self.rotation = Rotation()
         self._terms: dict[str, Terms] = {}
         self._used: Counter[str] = Counter()
-        self._tickets: dict[int, Ticket] = {}
+        self._entries: dict[int, WaitEntry] = {}
         self._serials: dict[str, int] = {}
         self._by_unique: dict[str, set[int]] = {}
         self._last_serial = self._removed = self._now = 0
-        # By queue; the lines by key and queue.
+        # By queue; the wait queues by key and queue.
         self._delayed: defaultdict[str, list[Item]] = defaultdict(list)
         self._expiring: defaultdict[str, list[Item]] = defaultdict(list)
         self._candidates: dict[str, WaitQueue] = {}
-        self._lines: dict[str, dict[str, WaitQueue]] = {}
+        self._wait_queues: dict[str, dict[str, WaitQueue]] = {}
         #: The tokens that wait for their order.
         self._behind: set[str] = set()
         #: The tasks whose jobs must not start, each with the tokens that have come to their turn.
         self.stopped: dict[str, set[str]] = {}
         #: The lanes of those that are stopped only in some.
         self._stopped_in: dict[str, Collection[str]] = {}
-        #: When to look at a key's lines again, as a mapping and as a heap.
+        #: When to check a key's wait queues again, as a mapping and as a heap.
         self._timers: dict[str, int] = {}
         self._times: list[tuple[int, str]] = []
 
-    def __iter__(self) -> Iterator[Ticket]:
-        """Yield the waiting tickets."""
-        return iter(self._tickets.values())
+    def __iter__(self) -> Iterator[WaitEntry]:
+        """Yield the waiting entries."""
+        return iter(self._entries.values())
 
-    def add(self, ticket: Ticket) -> None:
-        """Add a ticket, or replace the one with its token."""
-        self.remove(ticket.token)
-        serial = self._last_serial = self._serials[ticket.token] = self._last_serial + 1
-        self._tickets[serial] = ticket
-        if ticket.keys.unique and not ticket.keys.is_member:
-            self._by_unique.setdefault(ticket.keys.unique, set()).add(serial)
-        if is_behind := not self.orders.may_start(ticket.token):
-            self._behind.add(ticket.token)
-        for queue in ticket.keys.waits_in(ticket.queue):
-            if ticket.expires is not None:
-                heapq.heappush(self._expiring[queue], (ticket.expires + 1, ticket.place, serial))
+    def add(self, entry: WaitEntry) -> None:
+        """Add an entry, or replace the one with its token."""
+        self.remove(entry.token)
+        serial = self._last_serial = self._serials[entry.token] = self._last_serial + 1
+        self._entries[serial] = entry
+        if entry.keys.unique and not entry.keys.is_member:
+            self._by_unique.setdefault(entry.keys.unique, set()).add(serial)
+        if is_behind := not self.orders.may_start(entry.token):
+            self._behind.add(entry.token)
+        for queue in entry.keys.waits_in(entry.queue):
+            if entry.expires is not None:
+                heapq.heappush(self._expiring[queue], (entry.expires + 1, entry.place, serial))
             if is_behind:
                 continue
-            if ticket.due is None:
-                self._line_in(self._candidates, queue).push(serial)
+            if entry.due is None:
+                self._wait_queue_in(self._candidates, queue).push(serial)
             else:
-                heapq.heappush(self._delayed[queue], (ticket.due, ticket.place, serial))
+                heapq.heappush(self._delayed[queue], (entry.due, entry.place, serial))
 
     def remove(self, token: str) -> None:
-        """Remove a ticket, if it waits."""
+        """Remove an entry, if it waits."""
         if (serial := self._serials.pop(token, None)) is None:
             return
-        ticket = self._tickets.pop(serial)
+        entry = self._entries.pop(serial)
         self._behind.discard(token)
-        if ticket.task in self.stopped:
-            self.stopped[ticket.task].discard(token)
-        if (unique := ticket.keys.unique) and not ticket.keys.is_member:
+        if entry.task in self.stopped:
+            self.stopped[entry.task].discard(token)
+        if (unique := entry.keys.unique) and not entry.keys.is_member:
             self._by_unique[unique].remove(serial)
             if not self._by_unique[unique]:
                 del self._by_unique[unique]
-        if self._lines:
-            self.reconsider(ticket.keys.unique, ticket.keys.limit_key)
+        if self._wait_queues:
+            self.reconsider(entry.keys.unique, entry.keys.limit_key)
         self._removed += 1
-        if self._removed > len(self._tickets) + _SLACK:
+        if self._removed > len(self._entries) + _SLACK:
             self._compact()
 
-    def find_waiting(self, unique: str, now: int) -> Ticket | None:
-        """Return the ticket into which a call with this unique key is merged."""
-        tickets = (self._tickets[serial] for serial in self._by_unique.get(unique, ()))
-        alive = (ticket for ticket in tickets if not ticket.is_expired(now))
-        return min(alive, key=lambda ticket: (max(ticket.due or 0, now), ticket.place), default=None)
+    def find_waiting(self, unique: str, now: int) -> WaitEntry | None:
+        """Return the entry into which a call with this unique key is merged."""
+        entries = (self._entries[serial] for serial in self._by_unique.get(unique, ()))
+        alive = (entry for entry in entries if not entry.is_expired(now))
+        return min(alive, key=lambda entry: (max(entry.due or 0, now), entry.place), default=None)
 
-    def peek(self, queue: str, now: int) -> Ticket | None:
-        """Return an expired ticket, or else the best one that may start. To start it, call `hold` and `remove`."""
+    def peek(self, queue: str, now: int) -> WaitEntry | None:
+        """Return an expired entry, or else the best one that may start. To start it, call `hold` and `remove`."""
         if now != self._now:
             self.set_clock(now)
         expiring, delayed = self._expiring[queue], self._delayed[queue]
-        if expiring and (ticket := first_of(expiring, self._tickets)) is not None and ticket.is_expired(now):
-            return ticket
+        if expiring and (entry := first_of(expiring, self._entries)) is not None and entry.is_expired(now):
+            return entry
         if not delayed and queue not in self._candidates:  # most lanes of flows are never used
             return None
-        candidates = self._line_in(self._candidates, queue)
-        while delayed and first_of(delayed, self._tickets) is not None and delayed[0][0] <= now:
+        candidates = self._wait_queue_in(self._candidates, queue)
+        while delayed and first_of(delayed, self._entries) is not None and delayed[0][0] <= now:
             candidates.push(heapq.heappop(delayed)[2])
-        while (ticket := candidates.first()) is not None:
-            keys = [key for key in (ticket.keys.unique, ticket.keys.limit_key) if key]
-            if not self.orders.may_start(ticket.token):
-                candidates.pop(ticket)
-                self._behind.add(ticket.token)
-            elif ticket.task in self.stopped and queue in self._stopped_in.get(ticket.task, (queue,)):
-                candidates.pop(ticket)
-                self.stopped[ticket.task].add(ticket.token)
-            elif (full := next((key for key in keys if not self._has_room(key, ticket.keys)), None)) is None:
-                return ticket
+        while (entry := candidates.first()) is not None:
+            keys = [key for key in (entry.keys.unique, entry.keys.limit_key) if key]
+            if not self.orders.may_start(entry.token):
+                candidates.pop(entry)
+                self._behind.add(entry.token)
+            elif entry.task in self.stopped and queue in self._stopped_in.get(entry.task, (queue,)):
+                candidates.pop(entry)
+                self.stopped[entry.task].add(entry.token)
+            elif (full := next((key for key in keys if not self._has_room(key, entry.keys)), None)) is None:
+                return entry
             else:
-                self._line_in(self._lines.setdefault(full, {}), queue).push(candidates.pop(ticket))
+                self._wait_queue_in(self._wait_queues.setdefault(full, {}), queue).push(candidates.pop(entry))
                 keys.remove(full)
             self.reconsider(*keys)
         return None
 
-    def peek_any(self, lanes: Iterable[str], now: int) -> Ticket | None:
-        """Return the best ticket of several lanes. Turns count within a queue, and age between queues."""
-        heads = [(lane, ticket) for lane in lanes if (ticket := self.peek(lane, now)) is not None]
+    def peek_any(self, lanes: Iterable[str], now: int) -> WaitEntry | None:
+        """Return the best entry of several lanes. Turns count within a queue, and age between queues."""
+        heads = [(lane, entry) for lane in lanes if (entry := self.peek(lane, now)) is not None]
         if len(heads) < 2:
             return heads[0][1] if heads else None
         heads.sort(key=lambda head: (-head[1].priority, self.rotation.turn_of(head[1], head[0]), head[1].place))
-        firsts = {queue_of(lane): ticket for lane, ticket in reversed(heads)}
+        firsts = {queue_of(lane): entry for lane, entry in reversed(heads)}
         return min(firsts.values(), key=lambda head: (-head.priority, head.place))
 
     def next_time(self, queue: str) -> int | None:
-        """Return when the next ticket of this queue becomes due or expires, or when any key opens."""
+        """Return when the next entry of this queue becomes due or expires, or when any key opens."""
         heaps = self._delayed[queue], self._expiring[queue]
-        times = [heap[0][0] for heap in heaps if heap and first_of(heap, self._tickets) is not None]
+        times = [heap[0][0] for heap in heaps if heap and first_of(heap, self._entries) is not None]
         return min([*times, self._times[0][0]] if self._times else times, default=None)
 
     def hold(self, keys: Keys) -> None:
@@ -187,7 +187,7 @@ class Waitlist:
         self._stopped_in = lanes
         for tokens in before.values():
             for token in tokens:
-                self.add(self._tickets[self._serials[token]])
+                self.add(self._entries[self._serials[token]])
 
     def set_clock(self, now: int) -> None:
         """Open the keys whose time has come."""
@@ -201,23 +201,23 @@ class Waitlist:
                 self.reconsider(key)
 
     def reconsider(self, *keys: str) -> None:
-        """Make the first ticket of each line of these keys a candidate, if the key has room."""
+        """Make the first entry of each wait queue of these keys a candidate, if the key has room."""
         for key in keys:
-            if (lines := self._lines.get(key)) is None:
+            if (wait_queues := self._wait_queues.get(key)) is None:
                 continue
-            for queue, line in list(lines.items()):
-                if (ticket := line.first()) is not None and self._has_room(key, ticket.keys):
-                    self._candidates[queue].push(line.pop(ticket))
-                    ticket = line.first()
-                if ticket is None:
-                    del lines[queue]
-            if not lines:
-                del self._lines[key]
+            for queue, wait_queue in list(wait_queues.items()):
+                if (entry := wait_queue.first()) is not None and self._has_room(key, entry.keys):
+                    self._candidates[queue].push(wait_queue.pop(entry))
+                    entry = wait_queue.first()
+                if entry is None:
+                    del wait_queues[queue]
+            if not wait_queues:
+                del self._wait_queues[key]
 
     def reconsider_all(self) -> None:
-        """Look at every line again, and set the timers again."""
+        """Check every wait queue again, and set the timers again."""
         self._timers, self._times = {}, []
-        self.reconsider(*self._lines)
+        self.reconsider(*self._wait_queues)
 
     def _has_room(self, key: str, keys: Keys) -> bool:
         """Tell whether one of a job's keys lets it start. If only time is missing, set the key's timer."""
@@ -233,22 +233,22 @@ class Waitlist:
             heapq.heappush(self._times, (at, key))
         return False
 
-    def _call_up(self, token: str) -> None:
+    def _on_free(self, token: str) -> None:
         if token in self._behind:
-            self.add(self._tickets[self._serials[token]])
+            self.add(self._entries[self._serials[token]])
 
-    def _line_in(self, lines: dict[str, WaitQueue], queue: str) -> WaitQueue:
-        if (line := lines.get(queue)) is None:
-            line = lines[queue] = WaitQueue(queue, self._tickets, self.rotation)
-        return line
+    def _wait_queue_in(self, wait_queues: dict[str, WaitQueue], queue: str) -> WaitQueue:
+        if (wait_queue := wait_queues.get(queue)) is None:
+            wait_queue = wait_queues[queue] = WaitQueue(queue, self._entries, self.rotation)
+        return wait_queue
 
     def _compact(self) -> None:
         self._removed = 0
         for heap in (*self._delayed.values(), *self._expiring.values()):
-            heap[:] = sorted(item for item in heap if item[2] in self._tickets)
-        for lines in (self._candidates, *self._lines.values()):
-            for line in lines.values():
-                line.compact()
-        self.rotation.keep_only(self._tickets.values())
-        self._timers = {key: at for key, at in self._timers.items() if key in self._lines}
+            heap[:] = sorted(item for item in heap if item[2] in self._entries)
+        for wait_queues in (self._candidates, *self._wait_queues.values()):
+            for wait_queue in wait_queues.values():
+                wait_queue.compact()
+        self.rotation.keep_only(self._entries.values())
+        self._timers = {key: at for key, at in self._timers.items() if key in self._wait_queues}
         self._times = sorted((at, key) for key, at in self._timers.items())

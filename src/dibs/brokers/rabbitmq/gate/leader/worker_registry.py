@@ -1,4 +1,4 @@
-"""The owner's view of the workers, and of the keys that they use.
+"""The leader's view of the workers, and of the keys that they use.
 
 A worker holds the jobs in its newest report, and those in the orders above that report's `seen`.
 """
@@ -34,10 +34,10 @@ _UNREACHABLE = 5
 
 @dataclass(slots=True)
 class PeerCode:
-    """A worker's part in reconciling. The fields are those of `Offer` and `WorkOrder`."""
+    """A worker's part in reconciling. The fields come from `Offer`, or go into `WorkOrder`."""
 
-    member: Registration | None = None
-    member_serial: int = 0
+    registration: Registration | None = None
+    registration_serial: int = 0
     standing: Standing | None = None
     needs_standing: bool = False
     has_pass: bool = False
@@ -49,7 +49,7 @@ class PeerCode:
         """Return an order with the news for this worker."""
         order = replace(
             order,
-            member_serial=self.member_serial,
+            member_serial=self.registration_serial,
             standing=self.standing if self.needs_standing else None,
             has_pass=self.has_pass,
             batch=self.batch,
@@ -65,7 +65,7 @@ class Peer:
     def __init__(self, report: Report) -> None:
         self.inbox = report.inbox
         self.report = report
-        #: The delivery of `report`. It stays unacknowledged, so that the next owner knows this worker.
+        #: The delivery of `report`. It stays unacknowledged, so that the next leader knows this worker.
         self.receipt: object = None
         self.holds: dict[str, Hold] = {}
         #: The order of each token that `report` does not cover yet.
@@ -100,10 +100,10 @@ class Peer:
 
     def may_reconcile(self, task: str, queue: str) -> bool:
         """Return whether it answers batches, consumes this queue, and has the declaration that counts there."""
-        member, standing = self.code.member, self.code.standing
-        if not self.report.offer.reconciles or member is None or standing is None:
+        registration, standing = self.code.registration, self.code.standing
+        if not self.report.offer.reconciles or registration is None or standing is None:
             return False
-        return task in standing.current and queue in member.queues and (task, queue) not in standing.overruled
+        return task in standing.current and queue in registration.queues and (task, queue) not in standing.overruled
 
 
 class WorkerRegistry:
@@ -122,12 +122,12 @@ class WorkerRegistry:
         self.declared_limits: dict[str, Declared] = {}
         #: A worker has come, left or changed its catalog. `Declarations` resets it.
         self.are_standings_outdated = False
-        #: 0 until the roll call begins.
+        #: 0 until `begin_term`.
         self.term = 0
         self._count = 1
 
-    def call_roll(self) -> None:
-        """Begin a term above all reported ones. A peer that reports it accepts no order of a former owner."""
+    def begin_term(self) -> None:
+        """Begin a term above all reported ones. A peer that reports it accepts no order of a former leader."""
         self.term = 1 + max((peer.report.seen[0] for peer in self.peers.values()), default=0)
 
     @property
@@ -153,8 +153,8 @@ class WorkerRegistry:
         """Apply a peer's newest report, and return the tokens that it no longer holds."""
         is_declaring = peer.inbox not in self.peers or report.offer.declared != peer.report.offer.declared
         self.are_standings_outdated |= is_declaring or report.offer.reconciles != peer.report.offer.reconciles
-        if report.offer.member_serial > peer.code.member_serial:
-            peer.code.member, peer.code.member_serial = report.offer.member, report.offer.member_serial
+        if report.offer.member_serial > peer.code.registration_serial:
+            peer.code.registration, peer.code.registration_serial = report.offer.member, report.offer.member_serial
             self.are_standings_outdated = peer.code.has_pass = peer.needs_order = True
         self.peers[peer.inbox] = peer
         peer.report, peer.silence = report, 0

@@ -135,7 +135,7 @@ class Follower:
         """
         for is_again in (False, True):
             try:
-                with _look(self.path) as connection:
+                with _open_index(self.path) as connection:
                     return question(connection)
             except sqlite3.Error as error:
                 if is_again or not _is_damage(error):
@@ -214,7 +214,7 @@ class Follower:
         if self._index is not None:
             return self._index.next
         try:
-            with _look(self.path) as connection:
+            with _open_index(self.path) as connection:
                 version, place = connection.execute("SELECT version, next FROM dibs_index").fetchone()
                 return int(place) if version == VERSION else 0  # another version's index is taken over
         except (sqlite3.Error, TypeError):
@@ -396,7 +396,7 @@ def _is_damage(error: sqlite3.Error) -> bool:
 
 
 @contextlib.contextmanager
-def _look(path: Path) -> Iterator[sqlite3.Connection]:
+def _open_index(path: Path) -> Iterator[sqlite3.Connection]:
     if not path.exists():
         raise sqlite3.OperationalError(f"there is no {path}")
     with delaying_forks(), contextlib.closing(sqlite3.connect(path, timeout=2.0, isolation_level=None)) as connection:

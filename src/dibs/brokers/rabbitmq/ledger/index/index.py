@@ -335,7 +335,7 @@ class Index:
     def _store(self, jobs: Collection[JobHistory], now: int) -> None:
         inserted, updated, deleted = [], [], []
         beside: list[tuple[str, int | None, bytes]] = []
-        plain: list[tuple[str]] = []
+        no_longer_rare: list[tuple[str]] = []
         noted: list[JobHistory] = []
         for job in jobs:
             _find_lost_runs(self._connection, job)
@@ -353,7 +353,7 @@ class Index:
             elif job.is_rare:
                 beside.append((job.id, None, rows.to_beside(job, is_gone=False)))
             elif job.has_beside:
-                plain.append((job.id,))
+                no_longer_rare.append((job.id,))
             if job.is_rare or job.has_beside or job.runs.valid_from or job.runs.added:
                 noted.append(job)
             if not is_gone:
@@ -367,9 +367,9 @@ class Index:
         many(_UPDATE, updated)
         many(_INSERT, inserted)
         statistics.group_letters(self._connection, jobs, [seq for (seq,) in deleted])
-        if beside or plain:
+        if beside or no_longer_rare:
             many(_PUT_BESIDE, beside)
-            many(_DELETE_BESIDE, plain)
+            many(_DELETE_BESIDE, no_longer_rare)
             self._has_beside = True
         gone = {job_id for job_id, number, _ in beside if number is not None}
         self._store_tags(jobs, gone)

@@ -90,7 +90,7 @@ class IndexLock:
             os.close(descriptor)
             return False
         self._descriptor = descriptor
-        if not self.is_held():  # it was taken from its last owner just now
+        if not self.is_held():  # it was taken from its last holder just now
             self.release()
             return False
         return True

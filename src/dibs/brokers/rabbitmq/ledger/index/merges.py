@@ -33,7 +33,7 @@ def store(connection: sqlite3.Connection, entry: Merged) -> None:
 
 
 def resolve(connection: sqlite3.Connection, ids: Collection[str]) -> dict[str, str]:
-    """Return the job of each merged call. An id with a job of its own, as after an owner's crash, is left out."""
+    """Return the job of each merged call. An id with a job of its own, as after a leader's crash, is left out."""
     return dict(connection.execute(_RESOLVE, (json.dumps(list(ids)),)))
 
 

@@ -38,7 +38,7 @@ _log = logging.getLogger("dibs.rabbitmq")
 #: How long closing waits for the server to take the deliveries back.
 _GIVE_BACK_TIMEOUT = 3.0
 #: Seconds between checks for pending outcomes while closing, and the shortest wait for them.
-_LOOK, _LAST_MOMENT = 0.25, 1.0
+_CHECK_INTERVAL, _LAST_MOMENT = 0.25, 1.0
 
 
 class RabbitConsumer:
@@ -70,8 +70,8 @@ class RabbitConsumer:
         self._marks = StartMarks(receiver)
         #: See `Consumer.faults`.
         self.faults = receiver.mailbox.faults
-        if receiver.roll is not None:
-            receiver.roll.on_stack_request = self._mailbox.wake
+        if receiver.presence is not None:
+            receiver.presence.on_stack_request = self._mailbox.wake
         self.is_closed = False
         if not receiver.wait_established(handover_timeout) or self._mailbox.error is not None:
             error = self._mailbox.error or receiver.link.trouble
@@ -158,37 +158,37 @@ class RabbitConsumer:
         """
         self._check_process()
         held: list[tuple[HeldMessage, Message, Outcome]] = []
-        handovers: set[HeldMessage] = set()
+        interrupted: set[HeldMessage] = set()
         refused: list[Delivery] = []
         lost_runs: list[tuple[Delivery, Note]] = []
         removed = self._mailbox.remove([delivery.receipt for delivery, _ in outcomes])
         for (delivery, outcome), (is_accepted, is_lost) in zip(outcomes, removed, strict=True):
             if is_lost and not isinstance(outcome, Released) and outcome.run is not None:
                 lost_runs.append((delivery, Note(interrupted=outcome.run)))
-            hold, message, handover = delivery.receipt, delivery.message, None
+            hold, message, interruption = delivery.receipt, delivery.message, None
             if delivery.is_unstarted and hold.is_gated:
                 hold.is_unstarted = True
             if self._marks.asked or STARTED in message.headers:
                 message = self._marks.settle(hold, message, outcome, is_lost=is_lost)
             if self._checkpoints.jobs and (
-                handover := self._checkpoints.settle(hold, message, outcome, is_lost=is_lost)
+                interruption := self._checkpoints.settle(hold, message, outcome, is_lost=is_lost)
             ):
-                handovers.add(hold)
+                interrupted.add(hold)
             if is_accepted:
-                held.append((hold, message, handover or outcome))
+                held.append((hold, message, interruption or outcome))
             else:
                 refused.append(delivery)
         if lost_runs:  # their outcomes are never recorded if another worker gets the jobs
             self.note(lost_runs)
         if held:
-            self._settle(held, handovers)
+            self._settle(held, interrupted)
         if refused:
             raise ReceiptLost(refused)
 
     def _settle(
-        self, held: Sequence[tuple[HeldMessage, Message, Outcome]], handovers: Container[HeldMessage]
+        self, held: Sequence[tuple[HeldMessage, Message, Outcome]], interrupted: Container[HeldMessage]
     ) -> None:
-        """The `handovers` are published like retries, but the ledger has only their interrupted runs."""
+        """A job in `interrupted` stopped at a checkpoint. It is published like a retry, but has no outcome entry."""
         now = now_ms()
         done: list[HeldMessage] = []
         records: list[tuple[HeldMessage, Replacement]] = []
@@ -197,12 +197,12 @@ class RabbitConsumer:
             if isinstance(outcome, Released):
                 released.append((hold, message))
                 continue
-            if self._has_ledger and hold not in handovers:
+            if self._has_ledger and hold not in interrupted:
                 hold.entry = entries.ended(message, outcome, self._worker, now)
                 if message.properties:
                     hold.reply_to = self._names.reply_queue(message.properties.get("reply_to"))
-            is_plain = type(outcome) is Done and FLOW not in message.headers
-            if is_plain or (first := self._prepare(hold, message, outcome)) is None:
+            is_simply_done = type(outcome) is Done and FLOW not in message.headers
+            if is_simply_done or (first := self._prepare(hold, message, outcome)) is None:
                 done.append(hold)
             else:
                 records.append((hold, first))
@@ -252,8 +252,8 @@ class RabbitConsumer:
 
     def take_stack_requests(self) -> Sequence[str]:
         """Return the ids of the jobs whose stacks are requested. See `Consumer.take_stack_requests`."""
-        roll = self._receiver.roll
-        return () if roll is None else roll.take_stack_requests()
+        presence = self._receiver.presence
+        return () if presence is None else presence.take_stack_requests()
 
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
         """Store the checkpoints of running jobs, and write their progress to the ledger. See `Consumer.note`."""
@@ -296,8 +296,8 @@ class RabbitConsumer:
         self.is_closed = True
         receiver = self._receiver
         if receiver.link.trouble is None:
-            if receiver.roll is not None:
-                receiver.roll.peers.leave()
+            if receiver.presence is not None:
+                receiver.presence.peers.leave()
             self._run(receiver.stop, _GIVE_BACK_TIMEOUT, "ending its subscriptions")
             self._finish(receiver.link, receiver.link.begin(receiver.finish), timeout)
             self._run(receiver.requeue, _GIVE_BACK_TIMEOUT, "requeueing deliveries")
@@ -317,7 +317,7 @@ class RabbitConsumer:
                 storing.cancel()
                 _log.warning("Outcomes could not be stored in time; their jobs run again.")
                 return
-            concurrent.futures.wait([storing], min(left, _LOOK))
+            concurrent.futures.wait([storing], min(left, _CHECK_INTERVAL))
         with contextlib.suppress(BrokerError):  # see `_run`
             link.wait(storing, 0.0, "storing outcomes")
 

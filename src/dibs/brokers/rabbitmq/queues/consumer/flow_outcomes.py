@@ -110,7 +110,7 @@ def join_ends(holds: Iterable[HeldMessage]) -> Iterator[tuple[LogWrite, list[Hel
 
 
 def _in_flow_of(parent: Message, members: list[Message]) -> list[Message]:
-    """Give the members of a fan-out the unique id of their flow in the header, and the plain one in the tag."""
+    """Give the members of a fan-out the unique id of their flow in the header, and the shown one in the tag."""
     own = membership_of(parent.headers)
     flow, tag = (unique_flow(parent), parent.id) if own is None else (own.flow, parent.tags.get(FLOW, own.flow))
     return members if flow == tag else [in_flow(member, flow, tag=tag) for member in members]

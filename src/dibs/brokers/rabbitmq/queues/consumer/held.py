@@ -94,7 +94,7 @@ class HeldMessage:
         "session",
         "tag",
     )
-    #: Whether the gate's owner holds the message instead of this consumer.
+    #: Whether the gate's leader holds the message instead of this consumer.
     is_gated = False
 
     def __init__(self, key: Key | None, generation: int = 0) -> None:
@@ -131,12 +131,12 @@ class HeldMessage:
 
     @property
     def is_from_log(self) -> bool:
-        """Whether the owner took the job from the log of flows. Its token is then `ID/VERSION`."""
+        """Whether the leader took the job from the log of flows. Its token is then `ID/VERSION`."""
         return self.is_gated and self.key is not None and "/" in self.key[-1]
 
 
 class GatedReceipt(HeldMessage):
-    """The receipt of a gated job. It has no session, because the owner holds the message."""
+    """The receipt of a gated job. It has no session, because the leader holds the message."""
 
     __slots__ = ("drops_limit", "is_forgotten", "is_retried", "is_unstarted", "keeps_keys", "pause", "position")
     is_gated = True

@@ -71,7 +71,7 @@ class OutcomeBatcher:
             if hold not in underway:
                 self._pending[hold] = None
         self._is_idle.clear()
-        self._look()
+        self._send_if_due()
 
     def suspend(self, hold: HeldMessage) -> None:
         """Hold back the outcome of a lost message until its redelivery. Another worker may have it."""
@@ -80,10 +80,10 @@ class OutcomeBatcher:
     async def finish(self) -> None:
         """Write all outcomes now, and wait for them."""
         self._is_finishing = True
-        self._look()
+        self._send_if_due()
         await self._is_idle.wait()
 
-    def _look(self) -> None:
+    def _send_if_due(self) -> None:
         """Send the pending outcomes if they are due."""
         if self._underway:
             return
@@ -95,11 +95,11 @@ class OutcomeBatcher:
             self._sent, self._next = now, now + _SPACING
             self._flush()
         elif self._timer is None:
-            self._timer = asyncio.get_running_loop().call_at(self._next, self._look_now)
+            self._timer = asyncio.get_running_loop().call_at(self._next, self._on_timer)
 
-    def _look_now(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
-        self._look()
+        self._send_if_due()
 
     def _flush(self) -> None:
         producer = self._writer = self._producer()
@@ -144,7 +144,7 @@ class OutcomeBatcher:
             self._underway.pop(hold, None)
             hold.entry = None
         self._on_recorded(holds)
-        self._look()
+        self._send_if_due()
 
 
 def _split(holds: list[HeldMessage]) -> Iterable[tuple[list[HeldMessage], bytes]]:

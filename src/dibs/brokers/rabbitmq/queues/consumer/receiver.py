@@ -46,8 +46,8 @@ from dibs.model.url import Address
 #: Seconds that a stopping consumer waits for its subscriptions to end. An unavailable queue does not answer.
 _STOP_TIMEOUT = 2.0
 #: The most test connections that are open at once.
-_TRIALS = 16
-#: Channels of a connection that are left for the ledger, the roll call and renewals.
+_TEST_CONNECTIONS = 16
+#: Channels of a connection that are left for the ledger, the ping and renewals.
 _SPARE_CHANNELS = 8
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -87,9 +87,9 @@ class Receiver:
         self._turns = RoundRobin(
             lambda: self.mailbox.unfilled_room(self.limit), lambda subscription: subscription.widen(self.capacity)
         )
-        #: Replaces the turns and the standing prefetch in a strict order.
-        self.precedence: StrictOrder | None = None
-        self.trials = asyncio.Semaphore(_TRIALS)
+        #: Replaces the turns and the permanent prefetch in a strict order.
+        self.strict_order: StrictOrder | None = None
+        self.test_connections = asyncio.Semaphore(_TEST_CONNECTIONS)
         self.most_consumers = MOST_CONSUMERS
         self._extra_connections: list[asyncio.Task[None]] = []
         self._is_stopped = False
@@ -103,7 +103,7 @@ class Receiver:
         self.mailbox: DeliveryMailbox = DeliveryMailbox(self.control)
         self.settlement = Acknowledger(topology.names, producer, self.mailbox, memory=self.limit * len(self.queues))
         self._renewal = Renewal(topology, self.settlement, producer, address.masked)
-        self.roll = (
+        self.presence = (
             None
             if streams is None
             else Presence(streams, self.topology.names.exchange, lambda answer: producer().notify(answer))
@@ -128,8 +128,8 @@ class Receiver:
 
     def use_strict_order(self) -> None:
         subscriptions, mailbox = list(self._subscriptions.values()), self.mailbox
-        self.precedence = StrictOrder(subscriptions, mailbox, lambda: mailbox.unfilled_room(self.limit))
-        mailbox.ranks = self.precedence.ranks
+        self.strict_order = StrictOrder(subscriptions, mailbox, lambda: mailbox.unfilled_room(self.limit))
+        mailbox.ranks = self.strict_order.ranks
 
     def receive(self, limit: int) -> list[Delivery]:
         """Return at most `limit` deliveries, and subscribe for more if the worker has room left."""
@@ -157,9 +157,9 @@ class Receiver:
             self.mailbox.wake()
 
     def show(self, snapshot: WorkerInfo) -> None:
-        """Use this snapshot to answer roll calls, and to record long runs and the release."""
-        if self.roll is not None:
-            self.roll.show(snapshot)
+        """Use this snapshot to answer pings, and to record long runs and the release."""
+        if self.presence is not None:
+            self.presence.show(snapshot)
             self.link.post(self._long_runs.see, snapshot)
             if snapshot.release and not self._has_seen_release:
                 self._has_seen_release = True
@@ -190,8 +190,8 @@ class Receiver:
 
     def want(self, room: int) -> None:
         """Raise the prefetch so that the worker's free room can be filled."""
-        if self.precedence is not None:
-            self.precedence.wake()
+        if self.strict_order is not None:
+            self.strict_order.wake()
             return
         # A finished job frees its prefetch slot soon. A job that must be republished can keep it through an alarm.
         held = sum(
@@ -205,7 +205,7 @@ class Receiver:
 
     def on_filled(self) -> None:
         """Note that deliveries filled all the worker's room at once. While that goes on, `want` is never called."""
-        if self.precedence is None:
+        if self.strict_order is None:
             self._widen(1)
             self._turns.overtake()
 
@@ -260,8 +260,8 @@ class Receiver:
 
     def on_arrivals(self, subscription: Subscription, session: ChannelSession, batch: Sequence[RawDelivery]) -> None:
         """Pass a batch of deliveries to the worker, and wake it once."""
-        if self.precedence is not None:
-            self.precedence.on_arrival(subscription)
+        if self.strict_order is not None:
+            self.strict_order.on_arrival(subscription)
         arrived: list[Delivery] = []
         for queue, generation, tag, is_redelivered, properties, body in batch:
             received = wire.decode(properties, body, queue, redelivered=is_redelivered)
@@ -326,8 +326,8 @@ class Receiver:
         ]
         if not subscriptions:
             self._tell(None)
-        if self.roll is not None:
-            await self.roll.join(connection)
+        if self.presence is not None:
+            await self.presence.join(connection)
 
     def _unavailability(self, subscription: Subscription) -> DibsError | None:
         """Return the subscription's error as an outage. A restart would not help, and would stop the other queues."""
@@ -364,7 +364,7 @@ class Receiver:
             if subscription.session is not None and subscription.session.open
         ]
         for subscription in dict.fromkeys(unserved + served):
-            if self.precedence is None:
+            if self.strict_order is None:
                 self._turns.add(subscription)
             subscription.unsubscribe()
             subscription.after_cancel(functools.partial(self._requeue_surplus, subscription))
@@ -394,7 +394,7 @@ class Receiver:
             if subscription.is_paused:
                 subscription.unsubscribe()
                 subscription.after_cancel(functools.partial(self._requeue_surplus, subscription))
-            elif self.precedence is None:
+            elif self.strict_order is None:
                 subscription.widen(max(1, self.capacity))
             else:
                 self.mailbox.wake()

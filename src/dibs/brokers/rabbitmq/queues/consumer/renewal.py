@@ -41,7 +41,7 @@ _INTERVAL = 20 * 60.0
 #: The renewal interval as a fraction of a timeout that the server has reported.
 _FRACTION = 0.5
 #: The time between checks as a fraction of the interval.
-_LOOK = 0.05
+_CHECK_FRACTION = 0.05
 #: Seconds that the copies may take to be stored and to come here.
 _COPY_TIMEOUT = 60.0
 #: Milliseconds after which an undelivered copy returns to its work queue. The server pushes copies at once, so this
@@ -76,7 +76,7 @@ class Renewal:
         self._made: set[str] = set()
         #: The exchange by which copies go back. A queue that is not ours to declare need not be bound to our own.
         self._way_back = topology.names.exchange if topology.may_declare else ""
-        self._astray: set[str] = set()
+        self._may_have_copies: set[str] = set()
 
     def begin(self, connection: AmqpConnection) -> None:
         """Watch the deliveries of this connection."""
@@ -93,7 +93,7 @@ class Renewal:
         if connection.release < (4, 3):
             self._is_needed = True
         self._is_refused = False
-        self._look_again()
+        self._set_timer()
 
     def learn(self, reason: Exception, *, is_lease: bool) -> bool:
         """Tell whether a channel was closed by the timeout; then renew in time from now on."""
@@ -104,7 +104,7 @@ class Renewal:
         self.interval = min(self.interval, int(found[1]) / 1000 * _FRACTION)
         self._is_needed = True
         self._is_needed_again = self._is_needed_again or is_lease
-        self._look_again()
+        self._set_timer()
         return True
 
     async def stop(self) -> None:
@@ -121,19 +121,19 @@ class Renewal:
             self._round.cancel()
         for session in self._settlement.sessions:
             self._leave(session)
-        if self._connection is None or not self._connection.is_open or not self._made - self._astray:
+        if self._connection is None or not self._connection.is_open or not self._made - self._may_have_copies:
             return
         channel = await Channel.open(self._connection)
-        for queue in self._made - self._astray:
+        for queue in self._made - self._may_have_copies:
             await channel.call(channel.raw.queue_delete, queue=self._lease(queue))
         await channel.close()
 
-    def _look_again(self) -> None:
+    def _set_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(self.interval * _LOOK, self._look)
+        self._timer = asyncio.get_running_loop().call_later(self.interval * _CHECK_FRACTION, self._renew_due)
 
-    def _look(self) -> None:
+    def _renew_due(self) -> None:
         """Start renewing the deliveries that are due."""
         now = time.monotonic()
         aged = [hold for session in self._settlement.sessions for hold in session.aged(now, self.interval)]
@@ -142,7 +142,7 @@ class Renewal:
         ]
         if due and not self._is_refused and (self._round is None or self._round.done()):
             self._round = asyncio.get_running_loop().create_task(self._renew_all(due))
-        self._look_again()
+        self._set_timer()
 
     def _is_in_danger(self, hold: HeldMessage, message: Message) -> bool:
         if hold.session is not None and hold.session.is_lease:
@@ -170,7 +170,7 @@ class Renewal:
         except exceptions.ChannelClosedByBroker as error:
             if self._way_back:
                 self._refuse(error)
-            else:  # this user may not write to the default exchange: the next look tries ours
+            else:  # this user may not write to the default exchange: the next renewal tries dibs' own
                 self._way_back = self._topology.names.exchange
             return
         except exceptions.AMQPError:
@@ -179,8 +179,8 @@ class Renewal:
             return  # the same, seen too late
         session = self._settlement.open_session(channel, is_lease=True)
         channel.watch(functools.partial(self._on_session_closed, session))
-        are_clean = queues - self._astray
-        self._astray |= queues
+        are_clean = queues - self._may_have_copies
+        self._may_have_copies |= queues
         batch = self._copies(due)
         session.is_filling = True
         try:
@@ -190,7 +190,7 @@ class Renewal:
         finally:
             session.is_filling = False
         if count == len(due):
-            self._astray -= are_clean
+            self._may_have_copies -= are_clean
             _log.info("The hold on long jobs is renewed. jobs=%s", ",".join(message.id for _, message in due))
         else:
             trouble = batch.error or batch.trouble or f"{count} of {len(due)} copies arrived in time"
@@ -288,7 +288,7 @@ class Renewal:
     def _leave(self, session: ChannelSession) -> None:
         """Mark the lease queues to which this session's messages return."""
         if session.is_lease:
-            self._astray.update(hold.key[0] for hold in session.open.values() if hold.key is not None)
+            self._may_have_copies.update(hold.key[0] for hold in session.open.values() if hold.key is not None)
 
     def _refuse(self, error: Exception) -> None:
         self._is_refused = True

@@ -148,7 +148,7 @@ class Republisher:
         text = "An outcome can't be stored; trying again in %.0f s. job=%s queue=%s error=%s"
         _log.error(text, pause, job, queues, batch.error)
         self._report_fault(hold, batch.error)
-        self._look_if_idle()
+        self._check_idle()
         asyncio.get_running_loop().call_later(pause, self._again, hold)
 
     def _on_recalled(self, hold: HeldMessage) -> None:
@@ -163,8 +163,8 @@ class Republisher:
         self._waiting.discard(hold)
         self._refused.pop(hold, None)
         self._report_fault(hold, None)
-        self._look_if_idle()
+        self._check_idle()
 
-    def _look_if_idle(self) -> None:
+    def _check_idle(self) -> None:
         if len(self._refused) == len(self._waiting):
             self._is_idle.set()

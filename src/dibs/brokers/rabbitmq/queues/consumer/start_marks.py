@@ -117,7 +117,7 @@ class StartMarks:
         """Reset a mark's expiry. If the mark has vanished, store it again and warn."""
         connection = await self._receiver.link.connected()
         async with self._channel(connection) as channel:
-            if await channel.look(queue) is not None:
+            if await channel.inspect(queue) is not None:
                 return
         async with self._channel(connection) as channel:
             if hold not in self.asked or self._receiver.mailbox.is_lost(hold):

@@ -35,7 +35,7 @@ _BACKOFF = Backoff(first=1.0, limit=8.0)
 #: Seconds without an answer after which a queue is reported as unavailable.
 _ANSWER_TIMEOUT = 5.0
 #: Seconds that declaring and consuming on a test connection may take.
-_TRIAL_TIMEOUT = 20.0
+_TEST_TIMEOUT = 20.0
 #: Seconds between checks whether a useless channel or connection can be closed.
 _CLOSE_INTERVAL = 0.25
 _CLOSED = "The server closed a consumer's channel and will redeliver its jobs. queue=%s error=%s"
@@ -47,7 +47,7 @@ class Subscriber(Protocol):
     settlement: Acknowledger
     mailbox: DeliveryMailbox
     #: Limits the number of test connections.
-    trials: asyncio.Semaphore
+    test_connections: asyncio.Semaphore
     #: The most consumers on one channel.
     most_consumers: int
 
@@ -102,7 +102,7 @@ class Subscription:
         #: None: assume that a queue which was declared without arguments is classic.
         self._is_classic: bool | None = None
         #: The connection was lost during a request of this subscription, which may have been the cause.
-        self._needs_trial = False
+        self._needs_test = False
 
     def start(self, connection: AmqpConnection) -> None:
         """Declare the queue and serve it for as long as this connection lasts."""
@@ -166,13 +166,13 @@ class Subscription:
     async def _run(self, connection: AmqpConnection) -> None:
         while connection.is_open:
             try:
-                if self._needs_trial:
+                if self._needs_test:
                     await self._try_apart(connection)
                 await self._topology.ensure(connection, [self.queue])
                 await self._serve(*await self._open(connection))
             except (exceptions.AMQPError, DibsError) as error:
                 if connection.is_closed or connection.is_closing:
-                    self._needs_trial |= errors.code_of(error) >= errors.NOT_IMPLEMENTED
+                    self._needs_test |= errors.code_of(error) >= errors.NOT_IMPLEMENTED
                     return
                 if not self._is_classic and errors.argument_of(error) == "x-consumer-timeout":
                     self._is_classic = True
@@ -189,13 +189,13 @@ class Subscription:
 
     async def _try_apart(self, shared: AmqpConnection) -> None:
         """Consume briefly on a test connection: a quorum queue without a leader closes its consumer's connection."""
-        async with self._receiver.trials:
+        async with self._receiver.test_connections:
             try:
                 connection = await shared.open_another()
             except (exceptions.AMQPError, ConnectionError):
                 return  # a connection limit must not exclude the queue for ever
             try:
-                async with asyncio.timeout(_TRIAL_TIMEOUT):
+                async with asyncio.timeout(_TEST_TIMEOUT):
                     await self._topology.ensure(connection, [self.queue])
                     session, arrivals = await self._open(connection)
                     channel, tag = session.channel, self._new_tag(arrivals)
@@ -208,11 +208,11 @@ class Subscription:
                     connection.close()
                     await connection.ended.wait()
             except TimeoutError as error:
-                raise _no_answer(_TRIAL_TIMEOUT) from error
+                raise _no_answer(_TEST_TIMEOUT) from error
             finally:
                 self._drop_session()
                 connection.abort()
-        self._needs_trial = False
+        self._needs_test = False
 
     async def _open(self, connection: AmqpConnection) -> tuple[ChannelSession, DeliveryReader]:
         channel = await Channel.open(connection)
@@ -269,7 +269,7 @@ class Subscription:
             await self._consume(channel, tag)
         finally:
             watchdog.cancel()
-            self._needs_trial = not channel.connection.is_open  # the server does not always say why it closed it
+            self._needs_test = not channel.connection.is_open  # the server does not always say why it closed it
         self._recover()
 
     def _recover(self) -> None:
