@@ -59,7 +59,7 @@ _log = logging.getLogger("dibs.rabbitmq")
 _STORAGE_TIMEOUT = 3.0
 #: The most dead letters of a queue that every worker may read in each of its periodic drops.
 _FEW_LETTERS = 500
-#: The largest body that every server takes; RabbitMQ before 4.0 takes more.
+#: The largest body that every server accepts. RabbitMQ before 4.0 accepts more.
 _BODY_BYTES, _OLD_BODY_BYTES = 16 * 1024 * 1024, 128 * 1024 * 1024
 
 
@@ -67,7 +67,7 @@ class RabbitBroker:
     """The queues of one virtual host, or of one namespace in it. See `Broker`."""
 
     def __init__(self, address: Address, *, namespace: str, handover_timeout: float, may_declare: bool) -> None:
-        """Remember what to open. Nothing is opened before first use."""
+        """Store the settings. Connections open on first use."""
         self._address = address
         self._names = Names(namespace)
         self._timeout = handover_timeout
@@ -92,7 +92,7 @@ class RabbitBroker:
         self._pid = PID.get()
         self._lock = PerProcess(threading.RLock)
         self._open_producer: RabbitProducer | None = None
-        #: A parent's, kept so that nothing of it is closed.
+        #: The parent process's connections. These references keep a forked child from closing them.
         self._inherited: list[RabbitProducer | RabbitGate | None] = []
         self._consumers: list[GatedConsumer] = []
         self._open_gate: RabbitGate | None = None
@@ -100,7 +100,7 @@ class RabbitBroker:
 
     @property
     def location(self) -> str:
-        """Where it is, for people."""
+        """The URL without its password, for messages."""
         return self._address.masked
 
     @property
@@ -113,7 +113,7 @@ class RabbitBroker:
         return self._capabilities
 
     def declare(self, queues: Sequence[Queue]) -> None:
-        """Make these queues. See `Broker.declare`."""
+        """Declare these queues. See `Broker.declare`."""
         names = [queue.name for queue in queues if not is_family(queue.name)]
         self._types.update((queue.name, queue.type) for queue in queues)
         producer = self._producer()
@@ -123,7 +123,7 @@ class RabbitBroker:
         self._known.update(names)
 
     def send(self, messages: Sequence[Message], *, merges: bool = True) -> None:
-        """Hand messages over. See `Broker.send`. A move turns `merges` off."""
+        """Enqueue messages. See `Broker.send`. A move turns `merges` off."""
         if not messages:
             return
         has_flows = False
@@ -232,7 +232,7 @@ class RabbitBroker:
         return count
 
     def drop(self, queue: str, selection: Selection, *, on_batch: Callable[[int], None] = ignore_batch) -> int:
-        """Delete these dead letters for good."""
+        """Delete these dead letters permanently."""
         # The letters in `LOST` belong to other queues, and the flow of a letter must learn that it is dropped.
         if selection == EVERY and queue != LOST and not self._has_flows():
             count = self._purge(queue, self._names.dead(queue))
@@ -296,7 +296,7 @@ class RabbitBroker:
         return self.gate.retry(ids)
 
     def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:
-        """Ask for jobs to be cancelled: the worker that has one, or gets it, does it. See `Broker.cancel`."""
+        """Store a cancel request. The worker that holds or receives a job cancels it. See `Broker.cancel`."""
         pending = list(ids)
         while pending:  # a second time for the jobs of merged calls
             self._order([Cancel(pending, now_ms())], f"cancelling {len(pending)} jobs")
@@ -326,7 +326,7 @@ class RabbitBroker:
 
     @property
     def flows(self) -> RabbitFlows:
-        """What the gate's leader knows about flows. See `Broker.flows`."""
+        """The state of flows, from the gate's leader. See `Broker.flows`."""
         from dibs.brokers.rabbitmq.gate.flows.report import RabbitFlows  # noqa: PLC0415
 
         return RabbitFlows(self.gate)
@@ -394,14 +394,14 @@ class RabbitBroker:
         return management.ask(self._address, url, self._names, [self._names.stored(queue) for queue in queues])
 
     def source(self) -> RabbitSource:
-        """Return it as the source of a move."""
+        """Return this broker as the source of a move."""
         from dibs.brokers.rabbitmq.admin.move_source import RabbitSource  # noqa: PLC0415
 
         return RabbitSource(
             self._address,
             self._names,
             self.queues,
-            lambda: self.ledger.workers(),  # noqa: PLW0108 -- asked for when it is needed: there may be none
+            lambda: self.ledger.workers(),  # noqa: PLW0108 -- the property raises with `ledger=off`
             self._record,
             letters=self.each_dead,
             gate=self.gate,
@@ -411,7 +411,7 @@ class RabbitBroker:
         )
 
     def sink(self) -> RabbitSink:
-        """Return it as the target of a move."""
+        """Return this broker as the target of a move."""
         from dibs.brokers.rabbitmq.admin.move_sink import RabbitSink  # noqa: PLC0415
 
         return RabbitSink(
@@ -425,7 +425,7 @@ class RabbitBroker:
         )
 
     def close(self) -> None:
-        """Close what was opened here, consumers first: they may still have outcomes to publish."""
+        """Close this process's connections. Consumers go first, because they may have outcomes to publish."""
         if PID.get() != self._pid:
             return
         for consumer in self._consumers:
@@ -439,7 +439,7 @@ class RabbitBroker:
             self._open_producer = None
 
     def _producer(self) -> RabbitProducer:
-        """Return this process's producer, made at its first use."""
+        """Return this process's producer, and create it on first use."""
         with self._own_lock():
             if self._open_producer is None or not self._open_producer.link.is_alive:
                 from dibs.brokers.rabbitmq.queues.producer import RabbitProducer  # noqa: PLC0415
@@ -481,7 +481,7 @@ class RabbitBroker:
         return answer.counts, answer.pending, is_exact and not any(consumer.is_loading for consumer in consumers)
 
     def _has_flows(self) -> bool:
-        """Tell whether the namespace has a log of flows. A user that may not ask must assume so."""
+        """Tell whether the namespace has a log of flows. Without the permission to ask, return True."""
         producer = self._producer()
         depth = partial(producer.topology.probe.depth, name=self._names.flow_log)
         try:
@@ -496,9 +496,9 @@ class RabbitBroker:
         return self._producer().link.repeat(self._paused, self._timeout, "reading the control stream")
 
     def _own_lock(self) -> threading.RLock:
-        """Return the lock under which this process opens what it uses.
+        """Return the lock under which this process opens its connections.
 
-        A forked child has the parent's sockets too, and its lock in whatever state: it leaves all of that alone.
+        A forked child inherits the parent's sockets, and a lock that may be held. It uses neither.
         """
         lock, pid = self._lock.get(), PID.get()
         if pid != self._pid:

@@ -1,7 +1,4 @@
-"""Reads and checks the options of a RabbitMQ URL.
-
-This module is outside `rabbitmq/`, because checking a URL must not import the broker or its driver.
-"""
+"""Reads and checks the options of a RabbitMQ URL. Checking a URL must not import the broker or its driver."""
 
 from __future__ import annotations
 

@@ -109,7 +109,7 @@ class AmqpLink:
         return self._loop if self._loop.has_thread and self.is_alive and not self._is_closing else None
 
     def start_thread(self) -> bool:
-        """Make it work between calls of `block` and `wait` too. Return False if Python is exiting."""
+        """Keep the link running between calls of `block` and `wait` too. Return False if Python is exiting."""
         return self._loop.has_thread or self._loop.start_thread()
 
     def check_thread(self) -> None:
@@ -170,7 +170,7 @@ class AmqpLink:
         return self.wait(self.begin(work), timeout, doing)
 
     def repeat(self, work: Callable[[AmqpConnection], Coroutine[Any, Any, _T]], timeout: float, doing: str) -> _T:
-        """Do as `run`, for work that is safe to repeat. See `repeating`."""
+        """Like `run`, for work that is safe to repeat. See `repeating`."""
         return self.run(functools.partial(self.repeating, work), timeout, doing)
 
     def begin(self, work: Callable[[AmqpConnection], Coroutine[Any, Any, _T]]) -> concurrent.futures.Future[_T]:

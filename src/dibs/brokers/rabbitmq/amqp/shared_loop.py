@@ -1,6 +1,6 @@
-"""The work of a link that runs on another link's event loop. It ends as if that link had closed a loop of its own.
+"""Lets a link run on another link's event loop. Its work ends as if the link had closed a loop of its own.
 
-asyncio passes a context on to all tasks, timers and readers that begin in it. So `LOOP_SCOPE` tells whose they are,
+asyncio passes a context on to all tasks, timers and readers that begin in it. So `LOOP_SCOPE` identifies their link,
 as long as links call each other only through `AmqpLink` and `threadsafe_callback`, which switch the context.
 """
 

@@ -1,4 +1,4 @@
-"""What the gate's connections share with their broker."""
+"""The settings and objects that the gate's connections share with their broker."""
 
 from __future__ import annotations
 

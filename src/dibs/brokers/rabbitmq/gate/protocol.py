@@ -141,7 +141,7 @@ class Assignment(_Fields, frozen=True):
 
 
 class Revision(_Fields, frozen=True):
-    """What a waiting job must have under its task's present declaration."""
+    """The headers and time of a waiting job under its task's present declaration."""
 
     headers: dict[str, Any]
     due: int | None
@@ -224,7 +224,7 @@ class FlowPage(_Fields, frozen=True):
 
     flows: list[FlowInfo] = []
     stored_id: str = ""
-    #: See `flow_list.unpack`.
+    #: See `listing.unpack`.
     members: bytes = b""
     next: str | None = None
     #: False while a new leader reads the log. It answers nothing else then.
@@ -303,7 +303,7 @@ class LoggedRates(_Fields, frozen=True, tag="paces"):
     ended: list[KeyPause] = []
 
 
-#: What a leader stores in the log of flows.
+#: The messages that a leader stores in the log of flows.
 Logged = LogPart | Returns | LoggedRates
 Signal = Report | Gone | Barrier | CancelNotice | WorkOrder | Question | Answer | RevisedJobs | PlainAnswer | Logged
 _DECODER = msgspec.msgpack.Decoder(Signal)

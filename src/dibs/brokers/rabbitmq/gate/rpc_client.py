@@ -36,7 +36,7 @@ class RpcClient:
         return self.send(Question("", new_id(), topic, job_id), timeout)
 
     def send(self, question: Question, timeout: float) -> Answer | None:
-        """Do as `ask` does. The question gets this client's inbox."""
+        """Like `ask`. The question gets this client's inbox."""
         run = self.link.run if question.retry or question.resume else self.link.repeat
         return run(partial(self._ask, question), timeout, "asking about unique and limited jobs")
 

@@ -25,7 +25,7 @@ from dibs.model.message import Message, is_its_own, now_ms
 
 #: How much a replay raises the version of a dead letter. The record of the death has the version in between.
 REPLAY_STEP = 2
-#: What `unique_flow` appends, and the characters that fit before it into the header.
+#: The suffix of `unique_flow`, and the characters that fit before it into the header.
 _TIME, _FLOW_CHARACTERS = re.compile(r"@[0-9]{13}\Z"), 186
 
 

@@ -95,7 +95,7 @@ class RabbitProducer:
 
     @property
     def body_bytes(self) -> int | None:
-        """The largest body that the server takes, once it has said so."""
+        """The server's size limit, once it has refused a body."""
         connection = self._connection
         return None if connection is None else connection.size_limit
 
@@ -109,14 +109,14 @@ class RabbitProducer:
             self._inbox.put(batch, landed.release)
             has_landed = self.link.block(landed.acquire, timeout)
         finally:
-            if not has_landed:  # the time is up, or something like Ctrl-C has ended the wait
+            if not has_landed:  # the time is up, or the wait was interrupted, as by Ctrl-C
                 self.link.post(self._time_out, batch, recalled := threading.Event())
                 self.link.block(recalled.wait, _RECALL_TIMEOUT)
         if not batch.is_stored:
             raise batch.failure(self.link.location, timeout, self.link.trouble or self._alarm)
 
     def submit(self, batch: PublishBatch, on_over: Callable[[], object]) -> None:
-        """Start publishing a batch. The I/O thread calls `on_over` when it is stored or has failed for good."""
+        """Start publishing a batch. The I/O thread calls `on_over` when it is stored or has failed permanently."""
         self.link.post(self._submit, batch, on_over)
 
     def recall(self, batch: PublishBatch) -> None:
@@ -262,7 +262,7 @@ class RabbitProducer:
         try:
             publisher = await Publisher.open(connection, self._answer, self._pump)
         except exceptions.AMQPError:
-            if connection.is_open:  # else the next one opens its own
+            if connection.is_open:  # otherwise the next connection opens its own channel
                 self._background.begin(self._open_channel(connection, _BACKOFF.limit))
             return
         self._publisher, self._is_stale, self._opened = publisher, False, asyncio.get_running_loop().time()
@@ -275,7 +275,7 @@ class RabbitProducer:
     def _advance(self, batch: PublishBatch) -> None:
         """Queue a batch's unconfirmed messages for `_pump`, or declare its queues and try its size first."""
         if self._publisher is None or batch.is_over:
-            return  # `_open_channel` comes back to it
+            return  # `_open_channel` advances it later
         connection, largest = self._publisher.channel.connection, batch.largest_bytes
         if (limit := connection.size_limit) is not None and largest > limit:
             self._fail(batch, batch.too_large(self.link.location, limit))
@@ -423,7 +423,7 @@ class RabbitProducer:
                 text, envelope.exchange
             )
             if is_refused or (limit is not None and len(envelope.body) > limit):
-                hit.add(batch)  # not stored, and in no doubt: the server refused this very publish
+                hit.add(batch)  # certainly not stored: the server refused this publish
             else:
                 batch.doubtful.add(index)
             batch.states[index] = PublishState.WAITING
@@ -432,7 +432,7 @@ class RabbitProducer:
         for batch in hit:
             self._on_hit(batch, code, reason)
         if publisher.channel.connection.is_open:
-            if code:  # else it was closed by us
+            if code:  # otherwise dibs closed it
                 self.topology.forget()
             self._background.begin(self._open_channel(publisher.channel.connection, _BACKOFF.first if code else 0.0))
 

@@ -146,7 +146,7 @@ class Names(LedgerNames):
 
 
 def steps_until(due: int) -> int:
-    """Return how many delay steps it is from now until `due`, rounded up, so that nothing comes early."""
+    """Return the number of delay steps until `due`, rounded up so that no job arrives early."""
     return max(0, -((now_ms() - due) // _STEP_MS))
 
 

@@ -10,4 +10,6 @@ The leader is the single active consumer of `dibs.schedules.owner`. It enqueues 
    freezes, both copies exist or neither does.
 3. It logs the server's confirm. Without that, a crash of the server may have lost the job, so a successor looks for
    the job and publishes it again, with the same id, if it is missing.
+
+`state.py` defines the log's events, `leader.py` decides the ticks, and `outbox.py` publishes their jobs.
 """

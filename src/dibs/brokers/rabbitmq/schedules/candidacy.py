@@ -1,4 +1,4 @@
-"""A worker's membership in the log, and its candidacy for leader. Only the leader and burst workers read the log."""
+"""Registers a worker in the log, and runs its candidacy. Only the leader and burst workers read the log."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ class Candidacy:
             await connection.ended.wait()
 
     async def _take_part(self, connection: AmqpConnection) -> None:
-        """Return when this worker is no longer a member."""
+        """Return when this worker is no longer registered."""
         receiver, token = self._receiver, new_token()
         self._token = token
         async with asyncio.timeout(_STEP_TIMEOUT):
@@ -134,7 +134,7 @@ class Candidacy:
                 f"They are too large for the server: {errors.text_of(error)}. Raise its max_message_size, pass "
                 "smaller arguments, or store them with put(). Then restart the worker."
             )
-            # A member that named its queues would end the schedules that it does not declare.
+            # A registration that named its queues would end the schedules that it does not declare.
             silent = replace(self._registration, queues=(), declared=b"", catalog=b"")
             await announce(connection, self._names, Joined(token, silent))
         else:

@@ -81,7 +81,7 @@ class Unfinished(msgspec.Struct, array_like=True, gc=False):
 
 
 class State(msgspec.Struct):
-    """Everything that the log says. A checkpoint is this object as JSON."""
+    """The state after all events of the log. A checkpoint is this object as JSON."""
 
     records: dict[str, Record] = {}
     #: The workers' registrations, by token.

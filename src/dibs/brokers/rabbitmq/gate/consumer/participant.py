@@ -46,7 +46,7 @@ class ReconcilerHooks(Protocol):
         ...
 
     def on_order(self, order: WorkOrder, participant: Participant) -> None:
-        """Take what an order says about reconciling, before the worker can take its jobs."""
+        """Apply an order's fields for reconciling, before the worker can take its jobs."""
         ...
 
 
@@ -100,7 +100,7 @@ class Participant:
 
     @property
     def has_failed(self) -> bool:
-        """Whether an error keeps it from hearing a leader."""
+        """Whether an error keeps the leader's orders from arriving."""
         return self._health.has_failed
 
     @property

@@ -112,7 +112,7 @@ class RabbitReconciler:
                 self._answering = self._receiver.link.begin(partial(self._answer, order.plain_question, participant))
 
     def _by_queue(self, standing: Standing) -> Standing:
-        """A leader of 0.4.0 overrules a task in all queues."""
+        """A leader of 0.4.0 supersedes a task in all queues."""
         if standing.overruled:
             return standing
         tasks, queues = standing.overruled_tasks, self._declared[0].queues

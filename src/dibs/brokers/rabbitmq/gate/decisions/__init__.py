@@ -1,9 +1,9 @@
-"""The parts of `LeaderState`. Each owns its state, and adds its effects to the one `LeaderStep` that they share.
+"""The parts of `LeaderState`. Each has its own state, and adds its effects to the one `LeaderStep` that they share.
 
-Which jobs wait:  lifecycle (waiting, publishing again, ending), covering (pending holders)
-What is known:    takeover, barriers (work that waits until earlier messages are read), reports (of the workers)
-What changes one: merging, debouncing, cancelling, renewals, rewriting
-A deployment:     declarations (whose code counts), reconciling (the passes), plain_backlog (jobs outside the gate)
+Begin with `lifecycle.py`, in which a job waits and ends. `reports.py` applies the workers' reports, and recovers the
+jobs of a dead worker. `takeover.py` begins a term, and `barriers.py` postpones work until earlier messages are read.
+`declarations.py`, `reconciling.py` and `plain_backlog.py` follow a deployment. The other files change single jobs
+or keys.
 
 None needs a connection or a clock. A receipt is any value but None by which the caller acknowledges a delivery.
 """

@@ -14,12 +14,13 @@ Pair = tuple[str, str]
 
 
 class Declarations:
-    """What follows from the workers' catalogs."""
+    """The active version of each task, from the workers' catalogs."""
 
     def __init__(self, registry: WorkerRegistry) -> None:
         self._registry = registry
         self._precedence = Precedence(())
-        #: What a worker can reconcile: each task in its own queue, and in those where its jobs have waited.
+        #: The declarations that a worker can apply: each task in its own queue, and in those where its jobs have
+        #: waited.
         self.tasks: dict[Pair, TaskEntry] = {}
         #: The jobs that have waited in this term.
         self._waiting: set[Pair] = set()

@@ -1,4 +1,4 @@
-"""What the leader must publish and acknowledge after its decisions."""
+"""The messages that the leader must publish and acknowledge after its decisions."""
 
 from __future__ import annotations
 

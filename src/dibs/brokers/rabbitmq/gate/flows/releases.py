@@ -1,4 +1,4 @@
-"""Hands the members that are ready to the gate, with their arguments filled in. They are never published.
+"""Passes the members that are ready to the gate, with their arguments filled in. They are never published.
 
 Every leader derives the same token for a member, so the workers' reports tell a new leader which ones run. A job that
 has fanned out needs no worker, and ends here.

@@ -54,7 +54,7 @@ class RateLimiter:
         self._fast: dict[str, Terms] = {}
         #: The rate state of any other key of a former leader's fast limit, by the limit's name.
         self._assumed: dict[str, RateState] = {}
-        #: What former leaders have stored, until the log is read, and the changes that are not stored yet.
+        #: The records of former leaders, until the log is read, and the changes that are not stored yet.
         self._inherited: LoggedRates | None = LoggedRates(leader_name, {}, {})
         self._unlogged = LoggedRates(leader_name, {}, {})
         self._pauses: list[KeyPause] = []

@@ -18,7 +18,7 @@ LANE = "\0"
 
 
 class WaitEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """What decides when a waiting job starts. Times are ms since 1970."""
+    """The fields that decide when a waiting job starts. Times are ms since 1970."""
 
     #: The caller's name for the job.
     token: str

@@ -1,1 +1,1 @@
-"""A reader's local index of the ledger's stream, in an SQLite file."""
+"""A reader's local index of the ledger's stream. `follower.py` reads the stream, and `index.py` writes the file."""

@@ -35,7 +35,7 @@ from dibs.system.forks import PID
 
 _log = logging.getLogger("dibs.rabbitmq")
 
-#: How long closing waits for the server to take the deliveries back.
+#: Seconds that closing waits for the server to requeue the deliveries.
 _GIVE_BACK_TIMEOUT = 3.0
 #: Seconds between checks for pending outcomes while closing, and the shortest wait for them.
 _CHECK_INTERVAL, _LAST_MOMENT = 0.25, 1.0
@@ -102,7 +102,7 @@ class RabbitConsumer:
         return self._start_scheduler(member)
 
     def fileno(self) -> int:
-        """A descriptor that is readable when `receive` has something to do."""
+        """A descriptor that is readable when the worker must call `receive`."""
         return self._mailbox.read_end
 
     def timeout(self) -> float | None:
@@ -211,7 +211,7 @@ class RabbitConsumer:
     def _prepare(
         self, hold: HeldMessage, message: Message, outcome: Done | RetryIn | Dead | Cancelled | FannedOut
     ) -> Replacement | None:
-        """Set what follows the ledger entry of an outcome, and return what precedes it."""
+        """Return the message to publish before an outcome's ledger entry, and set those that follow the entry."""
         if isinstance(outcome, Dead):
             hold.follow_ups = [
                 Replacement(each, original=message, is_new_job=self._has_ledger) for each in outcome.follow_ups

@@ -1,9 +1,9 @@
-"""Separates the returns of a message that mean a worker's death from those that dibs caused itself.
+"""Recovers from dead workers. The server requeues their jobs, and this module counts each job's deaths.
 
-Before RabbitMQ 4.3 a quorum queue counts both alike. A high count makes a job a suspect
-(`dibs.worker.supervisor.crashes`), and
-at the queue's delivery limit the server drops it. So a consumer subtracts its own returns, and no consumer requeues a
-message beyond `_REQUEUES`: it publishes a copy instead, whose count starts at 0.
+Before RabbitMQ 4.3, a quorum queue counts a death and a requeue by dibs alike. A high count makes a job a suspect
+(`dibs.worker.supervisor.crashes`), and at the queue's delivery limit the server drops the job. So a consumer
+subtracts its own returns. No consumer requeues a message beyond `_REQUEUES`: it publishes a copy, whose count starts
+at 0.
 """
 
 from __future__ import annotations

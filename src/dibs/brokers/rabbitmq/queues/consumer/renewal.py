@@ -72,9 +72,9 @@ class Renewal:
         self._is_refused = False
         #: The most lease queues that one channel consumes.
         self._most_queues = MOST_CONSUMERS
-        #: Lease queues that were made, and those of them that a copy may still be in.
+        #: The declared lease queues, and those that may still have a copy.
         self._made: set[str] = set()
-        #: The exchange by which copies go back. A queue that is not ours to declare need not be bound to our own.
+        #: The exchange through which copies return. With `declare=False`, a queue may not be bound to dibs' own.
         self._way_back = topology.names.exchange if topology.may_declare else ""
         self._may_have_copies: set[str] = set()
 
@@ -211,7 +211,7 @@ class Renewal:
                 "x-dead-letter-exchange": self._way_back,
                 "x-dead-letter-routing-key": names.stored(queue),
                 "x-dead-letter-strategy": "at-least-once",
-                "x-overflow": "reject-publish",  # which at-least-once asks for
+                "x-overflow": "reject-publish",  # at-least-once dead-lettering requires it
             },
         )
         await channel.call(
@@ -275,7 +275,7 @@ class Renewal:
                 if batch.is_stored:
                     await are_here.wait()
         except TimeoutError:
-            pass  # the caller sees what is missing
+            pass  # the caller counts the missing copies
         finally:
             producer.recall(batch)
 

@@ -81,7 +81,7 @@ class Republisher:
         self._report_timer = loop.call_later(_FIRST_REPORT, self._report, underway) if underway else None
 
     def _report(self, earlier: dict[HeldMessage, tuple[RabbitProducer, PublishBatch]]) -> None:
-        """Say why these batches are still not stored. No caller waits for them, so none gets the error."""
+        """Report why these batches are still not stored. No caller waits for them, so none gets the error."""
         stalled = [hold for hold, (_, batch) in earlier.items() if not batch.is_over and hold in self._waiting]
         if stalled:
             producer, batch = earlier[stalled[0]]

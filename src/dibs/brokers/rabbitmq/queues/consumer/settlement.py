@@ -96,7 +96,7 @@ class Acknowledger:
         self._mailbox.mark_lost(session.open.values())
         for hold in session.open.values():
             hold.session = None
-            if not session.is_lease:  # else it comes back by its main queue, which has not counted it
+            if not session.is_lease:  # a copy returns through its work queue, which has not counted it
                 self.returns.leave(hold)
             if hold in untaken:
                 continue
@@ -117,7 +117,7 @@ class Acknowledger:
         if hold is None or key is None:
             return False
         is_lost = hold.session is None
-        if is_lost and hold.key != key:  # a copy, come too late: its original is over, or was taken back
+        if is_lost and hold.key != key:  # a late copy: its original has ended or was requeued
             session.channel.raw.basic_ack(tag)
             return True
         if hold.session is not None:
