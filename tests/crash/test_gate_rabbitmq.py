@@ -205,7 +205,7 @@ def test_jobs_are_counted_purged_and_moved_without_a_worker(world, tmp_path):
 
 @pytest.mark.long
 def test_a_leader_may_connect_before_its_constructor_has_returned(world, monkeypatch, caplog):
-    candidate = leader.Candidate
+    candidate = leader.CandidateLink
 
     def late(*arguments):
         link = candidate(*arguments)

@@ -183,10 +183,10 @@ def test_a_worker_that_was_unreachable_for_a_moment_keeps_its_schedules(stage, m
     until(lambda: state(first).owner)
     stage.start(second)
     until(lambda: "note" in stored(first))
-    monkeypatch.setattr(leader, "member_name", lambda *_: "unbound")
+    monkeypatch.setattr(leader, "worker_queue_name", lambda *_: "unbound")
     until(lambda: stored(first)["note"].is_asleep)
 
-    monkeypatch.setattr(leader, "member_name", topology.member_name)
+    monkeypatch.setattr(leader, "worker_queue_name", topology.worker_queue_name)
 
     until(lambda: not stored(first)["note"].is_asleep)
 
