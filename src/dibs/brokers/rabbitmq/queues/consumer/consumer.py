@@ -19,7 +19,7 @@ from dibs.brokers.rabbitmq.ledger.entries import Interrupted, Noted
 from dibs.brokers.rabbitmq.queues.consumer.checkpoints import HeldCheckpoints
 from dibs.brokers.rabbitmq.queues.consumer.held import HeldMessage, Replacement, replacement_of
 from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
-from dibs.brokers.rabbitmq.queues.consumer.start_marks import StartMarks
+from dibs.brokers.rabbitmq.queues.consumer.start_marks import HeldStartMarks
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.rates import as_unstarted
 from dibs.brokers.schedules import Scheduler
@@ -67,7 +67,7 @@ class RabbitConsumer:
         self._worker = receiver.worker
         self._mailbox = receiver.mailbox
         self._checkpoints = HeldCheckpoints(receiver)
-        self._marks = StartMarks(receiver)
+        self._marks = HeldStartMarks(receiver)
         #: See `Consumer.faults`.
         self.faults = receiver.mailbox.faults
         if receiver.presence is not None:

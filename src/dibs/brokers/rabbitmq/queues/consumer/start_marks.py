@@ -42,7 +42,7 @@ _AT_ONCE = 4
 _CLOSE_TIMEOUT = 1.0
 
 
-class StartMarks:
+class HeldStartMarks:
     """Used on the worker's thread. Its requests run on the consumer's I/O thread."""
 
     def __init__(self, receiver: Receiver) -> None:
