@@ -6,7 +6,7 @@ import pytest
 
 from dibs import Dibs, Limit, Released, RetryIn, Unique
 from dibs.brokers.reconciling import BATCH_BYTES, BATCH_JOBS, MergeGuard
-from dibs.brokers.sql.gate import claimer
+from dibs.brokers.sql.gate import parked_claim
 from dibs.brokers.sql.reconciling import reconciler, scans
 from dibs.model.keys import read_keys
 from dibs.model.message import now_ms
@@ -206,12 +206,12 @@ def test_a_worker_notices_another_that_came_and_went_between_two_checks(shop, mo
 
 def test_a_claim_takes_a_bounded_number_of_limited_jobs(shop):
     task = shop.produce(limit=(limit := Limit("vast", running=1000)))
-    shop.app.enqueue_many(task.prepare(number) for number in range(claimer.MOST_PARKED + 3))
+    shop.app.enqueue_many(task.prepare(number) for number in range(parked_claim.MOST_PARKED + 3))
     consumer = shop.deploy(limit=limit).catch_up().consumer
     consumer.use_groups()
 
     assert [len(consumer.receive(1000)), consumer.timeout(), len(consumer.receive(1000))] == [
-        claimer.MOST_PARKED,
+        parked_claim.MOST_PARKED,
         0,
         3,
     ]

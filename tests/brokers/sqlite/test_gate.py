@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs, Done, Released
-from dibs.brokers.sql.gate import choosing, claimer
+from dibs.brokers.sql.gate import choosing, parked_claim
 from dibs.process.readable import is_readable
 from tests.conformance.gated import API, Shop, work
 from tests.support.waiting import until
@@ -113,7 +113,7 @@ def test_room_for_a_key_wakes_the_worker_of_another_queue(shop, change):
 
 
 def test_the_last_holder_leaves_a_key_to_an_older_job_of_an_idle_worker_for_a_moment(shop, monkeypatch):
-    monkeypatch.setattr(claimer, "_YIELD_MS", 3_600_000)
+    monkeypatch.setattr(parked_claim, "_YIELD_MS", 3_600_000)
     running, _, newer = (shop.limited.using(queue=queue).enqueue(7) for queue in ("default", "other", "default"))
     shop.start(running)
     assert shop.consume("other").receive(1) == []

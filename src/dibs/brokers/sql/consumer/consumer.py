@@ -13,13 +13,13 @@ from dibs.brokers.batches import join
 from dibs.brokers.faults import Faults
 from dibs.brokers.sql import cancel_requests
 from dibs.brokers.sql.claims import FREE_JOBS
-from dibs.brokers.sql.consumer.claim_state import Outlook
+from dibs.brokers.sql.consumer.claim import Outlook
 from dibs.brokers.sql.consumer.held import Held
 from dibs.brokers.sql.consumer.pruner import Pruner
 from dibs.brokers.sql.consumer.rejections import Rejections
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.gate import numbers
-from dibs.brokers.sql.gate.claimer import Claimer
+from dibs.brokers.sql.gate.parked_claim import Claimer
 from dibs.brokers.sql.job_table import Exchange
 from dibs.brokers.sql.ledger.recorder import Recorder
 from dibs.brokers.sql.ledger.stack_requests import StackRequests

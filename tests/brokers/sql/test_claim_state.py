@@ -2,7 +2,7 @@
 
 import pytest
 
-from dibs.brokers.sql.consumer.claim_state import Outlook
+from dibs.brokers.sql.consumer.claim import Outlook
 from dibs.brokers.sql.job_table import QueueHead
 
 NOW = 1000
