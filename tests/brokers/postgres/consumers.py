@@ -31,7 +31,7 @@ def no_polling_fixture(monkeypatch):
 def no_upkeep_fixture(monkeypatch, long_lease):
     monkeypatch.setattr(pruner, "_EVERY", math.inf)
     monkeypatch.setattr(recorder, "_WRITE_AFTER", math.inf)
-    monkeypatch.setattr(fast_path, "_LOOK_LASTS", HOUR)
+    monkeypatch.setattr(fast_path, "_POLL_LASTS", HOUR)
     monkeypatch.setattr(recovery, "_CHECK_EVERY", HOUR)
     monkeypatch.setattr(consumer_thread, "_CLOCK_EVERY", HOUR)
     monkeypatch.setattr(depths.Depths, "step", lambda _: None)

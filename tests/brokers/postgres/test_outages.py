@@ -6,7 +6,7 @@ import pytest
 
 from dibs.brokers.postgres import errors
 from dibs.brokers.postgres.consumer import lease, worker_session
-from dibs.brokers.postgres.consumer.fast_path import PipeliningConsumer
+from dibs.brokers.postgres.consumer.fast_path import PipeliningClaimer
 from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.consumer.held import Held
 from dibs.errors import AccessRefused, BrokerBusy, BrokerUnavailable, StoreGone
@@ -25,9 +25,9 @@ def lose_first_answer(monkeypatch, method):
     def lose(consumer, argument):
         monkeypatch.setattr(SqlConsumer, method, original)
         held = Held()
-        held.add(list(consumer._held.values()))
+        held.add(list(consumer._claimer.held.values()))
         original(consumer, argument)
-        consumer._held = held
+        consumer._claimer.held = held
         consumer._connection.close()
         raise errors.lost("the server", "cut")
 
@@ -47,14 +47,14 @@ def test_a_claim_whose_answer_was_lost_is_requeued_at_no_cost(postgres_world, mo
 def test_a_cut_between_the_round_trips_of_a_claim_strands_no_job(postgres_world, monkeypatch):
     postgres_world.open().send(sent := [job("a"), *(job("b") for _ in range(3))])
     consumer = postgres_world.open().consume(["a", "b"], limit=4)
-    collect = PipeliningConsumer.collect_claims
+    collect = PipeliningClaimer.collect_claims
 
     def collect_and_cut(pipelining):
-        monkeypatch.setattr(PipeliningConsumer, "collect_claims", collect)
+        monkeypatch.setattr(PipeliningClaimer, "collect_claims", collect)
         with closing(pipelining._connection):
             return collect(pipelining)
 
-    monkeypatch.setattr(PipeliningConsumer, "collect_claims", collect_and_cut)
+    monkeypatch.setattr(PipeliningClaimer, "collect_claims", collect_and_cut)
 
     assert {each.message.id for each in receive(consumer, 4)} == {each.id for each in sent}
 

@@ -96,11 +96,11 @@ def test_a_claimed_job_does_not_wait_for_the_next_statement(postgres_world, monk
     assert consumer.receive(1) == []
     was_woken = []
 
-    def look_around(shared):
+    def poll_if_due(shared):
         shared._connection.execute("SELECT 1").fetchall()
         was_woken.append(is_readable(consumer, 0.0))
 
-    monkeypatch.setattr(fast_path.PipeliningConsumer, "look_around", look_around)
+    monkeypatch.setattr(fast_path.PipeliningClaimer, "poll_if_due", poll_if_due)
     postgres_world.open().send([job("a")])
     until(lambda: was_woken)
 

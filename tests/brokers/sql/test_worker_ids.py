@@ -85,7 +85,7 @@ def test_the_last_claim_number_is_followed_by_the_first(world):
     broker.consume(["a"], limit=1).close()
     consumer = broker.consume(["a"], limit=1)
     shared = consumer._thread._consumer if world.name == "postgres" else consumer
-    shared._claims = 2**CLAIM_BITS - 1
+    shared._claimer._claims = 2**CLAIM_BITS - 1
     broker.send([job("a")])
 
     (delivery,) = receive(consumer, 1)

@@ -16,7 +16,7 @@ import pytest
 from dibs.brokers.sql import cancel_requests, rows
 from dibs.brokers.sql.admin import counts, dead_letters
 from dibs.brokers.sql.broker import SqlBroker
-from dibs.brokers.sql.consumer import consumer as consumers
+from dibs.brokers.sql.consumer import claim as claiming
 from dibs.brokers.sql.ledger import ledger, runs
 from dibs.brokers.sqlite.consumer import depths, fast_path
 from dibs.brokers.sqlite.tables import job_table
@@ -363,7 +363,7 @@ def test_a_backlog_does_not_starve_a_unique_job_that_becomes_due(broker: SqlBrok
 def test_jobs_that_are_due_together_are_made_ready_bit_by_bit(
     broker: SqlBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(consumers, "_PROMOTED_AT_ONCE", 10)
+    monkeypatch.setattr(claiming, "_PROMOTED_AT_ONCE", 10)
     due = now_ms()
     with monkeypatch.context() as past:  # a job that is already due is stored as ready
         past.setattr(time, "time_ns", lambda: (due - 200) * 10**6)

@@ -566,7 +566,7 @@ def test_a_paused_queue_costs_its_workers_a_look_and_no_transaction(world: Sqlit
 
     consumer._connection.set_trace_callback(None)
     assert "BEGIN IMMEDIATE" not in seen
-    assert consumer._outlook.due is None
+    assert consumer._state.due is None
 
 
 def test_runs_that_others_in_the_file_crowded_out_are_told_to_be_missing(world: SqliteWorld) -> None:

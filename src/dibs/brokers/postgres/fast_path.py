@@ -1,6 +1,7 @@
-"""The usual sends as calls of the functions in `schema/enqueueing.sql`: one job, or many of one task. No I/O.
+"""PostgreSQL's fast path for an enqueue of one job, or of many of one task. No I/O.
 
-They store the same rows and give the same answers as `enqueueing.FUNCTION`, which takes all other sends.
+It calls the functions in `schema/enqueueing.sql`. They store the same rows and give the same answers as
+`enqueueing.FUNCTION`, which takes all other sends.
 """
 
 from __future__ import annotations

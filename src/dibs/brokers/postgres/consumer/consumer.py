@@ -19,7 +19,7 @@ from dibs.brokers.postgres.consumer.mailbox import Mailbox, lasting_notes
 from dibs.brokers.postgres.consumer.reconciler import PostgresReconciler
 from dibs.brokers.postgres.consumer.thread import ConsumerThread
 from dibs.brokers.postgres.database import Database
-from dibs.brokers.sql.consumer.consumer import check_owner, receive_whole
+from dibs.brokers.sql.consumer.consumer import check_caller, receive_whole
 from dibs.brokers.sql.settlement import Settled
 from dibs.errors import BrokerUnavailable, ReceiptLost
 from dibs.ledger.job_info import Note
@@ -83,7 +83,7 @@ class PostgresConsumer:
         self._mailbox.is_in_background = True
 
     def flush(self) -> bool:
-        self._check_owner()
+        self._check_caller()
         return self._mailbox.outage is None and self._mailbox.flush(self._database.timeout)
 
     def declare_limits(self, limits: Mapping[str, Declared]) -> None:
@@ -109,7 +109,7 @@ class PostgresConsumer:
         return left if 0 < left < math.inf else None
 
     def receive(self, limit: int) -> Sequence[Delivery]:
-        self._check_owner()
+        self._check_caller()
         return self._receive(limit) if self._uses_groups else receive_whole(self._receive, limit)
 
     def _receive(self, limit: int) -> Sequence[Delivery]:
@@ -126,12 +126,12 @@ class PostgresConsumer:
         return taken
 
     def mark_start(self, delivery: Delivery) -> Future[MarkAnswer]:
-        self._check_owner()
+        self._check_caller()
         return self._mailbox.post_start(delivery)
 
     def settle(self, outcomes: Settled) -> None:
         """See `Consumer.settle`. The thread keeps the outcomes until the server has recorded or refused them."""
-        self._check_owner()
+        self._check_caller()
         mailbox = self._mailbox
         number = mailbox.post(outcomes=outcomes)
         if not mailbox.is_in_background:
@@ -156,18 +156,18 @@ class PostgresConsumer:
 
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
         """See `Consumer.note`. During an outage, only the interrupted runs and the checkpoints are kept."""
-        self._check_owner()
+        self._check_caller()
         if self._mailbox.outage is not None:
             notes = lasting_notes(notes)
         if notes:
             self._wait(self._mailbox.post(notes=notes))
 
     def save(self, delivery: Delivery) -> Future[None]:
-        self._check_owner()
+        self._check_caller()
         return self._mailbox.post_save(delivery)
 
     def show(self, snapshot: WorkerInfo) -> None:
-        self._check_owner()
+        self._check_caller()
         self._mailbox.status = snapshot
         self._wait(self._mailbox.post())
 
@@ -208,8 +208,8 @@ class PostgresConsumer:
                 "Jobs ended after the broker took them back; they run again. count=%d jobs=%s", len(refused), ids
             )
 
-    def _check_owner(self) -> None:
-        check_owner(self._pid, is_open=not self._mailbox.is_closing)
+    def _check_caller(self) -> None:
+        check_caller(self._pid, is_open=not self._mailbox.is_closing)
 
 
 class PostgresScheduler:

@@ -1,11 +1,11 @@
-"""The shared consumer with fewer round trips: plain jobs need no transaction, and a claim travels with a settle.
+"""PostgreSQL's fast path for a worker: plain jobs need no transaction, and a claim travels with a settle.
 
-    consumer.send_claims(room)  # only queued
+    consumer.claimer.send_claims(room)  # only queued
     consumer.settle(outcomes)  # one round trip for both
-    deliveries = consumer.collect_claims()
+    deliveries = consumer.claimer.collect_claims()
 
 In a backlog the claims go ahead, in a transaction of their own, and `collect_if_cleared` reads them meanwhile.
-The row locks of a claim and of plain outcomes end with their round trip, so a frozen worker blocks nobody.
+The row locks of a claim and of such outcomes end with their round trip, so a frozen worker blocks no other.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from dibs.brokers.postgres import timeouts
 from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
 from dibs.brokers.postgres.libpq.connection import PostgresConnection, Reading
 from dibs.brokers.postgres.tables.job_table import PostgresJobTable
+from dibs.brokers.sql.consumer.claim import Claimer
 from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.split_batch import SplitBatch
 from dibs.brokers.sql.transitions import Transaction
@@ -27,46 +28,44 @@ from dibs.model.headers import FLOW
 from dibs.model.message import Delivery
 from dibs.outcome import FannedOut
 
-#: Seconds for which claims go on without a look into all queues. A unique or limited job, or one that no notification
+#: Seconds for which claims go on without a poll of all queues. A unique or limited job, or one that no notification
 #: announced, can wait that long behind a stream of plain jobs.
-_LOOK_LASTS = 0.1
+_POLL_LASTS = 0.1
 # A recovery locks the worker's row and then all flows, so a settle must not lock its flows first.
 _KEEP_WORKER = "SELECT FROM dibs_workers WHERE id = ? FOR KEY SHARE"
 
 
-class PipeliningConsumer(SqlConsumer):
-    _session: PostgresWorkerSession
+class PipeliningClaimer(Claimer):
+    """Remembers which queues have jobs, so that it can queue their claims without a poll."""
+
     _jobs: PostgresJobTable
     _connection: PostgresConnection
 
-    def __init__(self, session: PostgresWorkerSession, queues: Sequence[str], *, prefix: str) -> None:
-        super().__init__(session, queues, prefix=prefix)
-        self.use_groups()
+    def __init__(self, session: PostgresWorkerSession, queues: Sequence[str], prefix: str) -> None:
+        super().__init__(session, queues, prefix)
         #: The queues that probably have plain jobs, in the order of their turns.
         self._promising: list[str] = []
-        self._next_look = 0.0
-        #: Plain outcomes need no transaction. Their end events then come after the commit, and must store nothing.
-        self.settles_at_once = False
+        self._next_poll = 0.0
         #: The queue, receipt and limit of each claim that is queued.
         self._sent: list[tuple[str, int, int]] = []
-        #: The jobs of answered claims that are not held yet. After an error they are strays, which get requeued.
-        self._answered: Sequence[Delivery] = []
+        #: The jobs of answered claims that are not held yet. After an error they are orphans, which get requeued.
+        self.answered: Sequence[Delivery] = []
         #: The last claims may have stopped at their bound in bytes.
         self.is_cut = False
 
     @property
-    def may_claim_unseen(self) -> bool:
-        """Whether `send_claims` would claim. Otherwise a look must come first."""
-        return bool(self._promising) and not (self._claimer.queues or self._is_strict)
+    def may_skip_poll(self) -> bool:
+        """Whether `send_claims` would claim. Otherwise a poll must come first."""
+        return bool(self._promising) and not (self.parked.queues or self.is_strict)
 
     def expect(self, queues: Iterable[str]) -> None:
         """Take note of queues for which work was announced."""
         self._promising += [queue for queue in queues if queue not in self._promising]
 
     def send_claims(self, limit: int) -> None:
-        """Queue claims of at most `limit` plain jobs, unless a look must come first. Shares are equal."""
-        self._sent, self._answered = [], []
-        if not self.may_claim_unseen:
+        """Queue claims of at most `limit` plain jobs, unless a poll must come first. Shares are equal."""
+        self._sent, self.answered = [], []
+        if not self.may_skip_poll:
             return
         queues, receipt = self._promising[:limit], self._new_receipt()
         share, rest = divmod(limit, len(queues))
@@ -78,49 +77,44 @@ class PipeliningConsumer(SqlConsumer):
     def collect_claims(self) -> Sequence[Delivery]:
         """Return the jobs that `send_claims` has asked for, unless `collect_if_cleared` has returned them."""
         if self._sent:
-            self._read_claims()
-        got, self._answered = self._answered, []
-        self._held.add(got)
+            self.read_claims()
+        got, self.answered = self.answered, []
+        self.held.add(got)
         return got
 
-    def collect_if_cleared(self) -> Sequence[Delivery]:
-        """Do as `collect_claims` for answered claims, if `without_paused` and `inspect` would do nothing."""
-        self._read_claims()
-        is_outdated = self._reconciler is not None and self._reconciler.looks_outdated(self._answered)
-        return [] if self._outlook.has_pauses or is_outdated else self.collect_claims()
-
-    def _read_claims(self) -> None:
+    def read_claims(self) -> None:
+        """Read the answers to `send_claims` into `answered`."""
         sent, self._sent = self._sent, []
         self.is_cut = False
         for queue, receipt, share in sent:
             claiming = Transaction(self._connection, self._jobs, self._prefix)
             taken = claiming.claim(queue, receipt, share)
-            self._outlook.has_pauses = bool(self._jobs.has_pauses)
+            self.state.has_pauses = bool(self._jobs.has_pauses)
             self._promising.remove(queue)
             if len(taken) == share or claiming.is_full:
                 self._promising.append(queue)
             self.is_cut |= claiming.is_full
-            self._answered = join(self._answered, taken) if self._answered else taken
+            self.answered = join(self.answered, taken) if self.answered else taken
         if len(sent) == len(self._promising) > 1:  # each had its turn, so the largest share goes to the next
             self._promising.append(self._promising.pop(0))
-        self._outlook.has_room = not self._promising
+        self.state.has_room = not self._promising
 
-    def look_around(self) -> None:
+    def poll_if_due(self) -> None:
         """Find the work that `send_claims` does not know of, if it is time. Call it after passing its jobs on."""
-        if time.monotonic() >= self._next_look:
-            self._look()
+        if time.monotonic() >= self._next_poll:
+            self._poll()
 
-    def _look(self) -> tuple[list[str], list[str]]:
-        ready, due = super()._look()
+    def _poll(self) -> tuple[list[str], list[str]]:
+        ready, due = super()._poll()
         self._promising = [queue for queue in self._promising if queue in ready]
         self.expect(ready)
-        self._next_look = time.monotonic() + _LOOK_LASTS
+        self._next_poll = time.monotonic() + _POLL_LASTS
         return ready, due
 
     def _take(self, ready: list[str], due: Sequence[str], limit: int, is_reduced: bool) -> Sequence[Delivery]:
-        if self._claimer.queues or self._is_strict:
+        if self.parked.queues or self.is_strict:
             got = super()._take(ready, due, limit, is_reduced)
-            self.is_cut = self._claimer.has_more
+            self.is_cut = self.parked.has_more
             return got
         got, self.is_cut = (), False
         try:
@@ -130,8 +124,28 @@ class PipeliningConsumer(SqlConsumer):
         except BrokerError:
             if not got:  # otherwise they would stay held and never run; the next claim meets the error again
                 raise
-        self._claimer.has_more |= self.is_cut
+        self.parked.has_more |= self.is_cut
         return got
+
+
+class PipeliningConsumer(SqlConsumer):
+    """Claims with a `PipeliningClaimer`, and settles jobs that are simply done without a transaction."""
+
+    _session: PostgresWorkerSession
+    _connection: PostgresConnection
+
+    def __init__(self, session: PostgresWorkerSession, queues: Sequence[str], *, prefix: str) -> None:
+        self.claimer = PipeliningClaimer(session, queues, prefix)
+        super().__init__(session, queues, prefix=prefix, claimer=self.claimer)
+        self.use_groups()
+        #: The fast path of outcomes is on. Their end events then come after the commit, and must store nothing.
+        self.settles_at_once = False
+
+    def collect_if_cleared(self) -> Sequence[Delivery]:
+        """Do as `collect_claims` for answered claims, if `without_paused` and `inspect` would do nothing."""
+        self.claimer.read_claims()
+        is_outdated = self._reconciler is not None and self._reconciler.looks_outdated(self.claimer.answered)
+        return [] if self._state.has_pauses or is_outdated else self.claimer.collect_claims()
 
     def _saving(self, size: int) -> AbstractContextManager[Transaction]:
         del size

@@ -177,7 +177,7 @@ class ConsumerThread:
         self._exchange()
         self._run_schedules()
         room = mailbox.room
-        if room and mailbox.is_in_background and self._consumer.may_claim_unseen:
+        if room and mailbox.is_in_background and self._consumer.claimer.may_skip_poll:
             polling.hurry()  # the next turn claims without a look, and records the newest outcomes too
             self._consumer.keep_house()
         elif room and (time.monotonic() >= polling.due or not mailbox.is_in_background):
@@ -214,7 +214,7 @@ class ConsumerThread:
 
     def _exchange(self) -> None:
         """Record the outcomes, and claim. Few plain outcomes share the claim's round trip, and many follow it."""
-        mailbox, consumer = self._mailbox, self._consumer
+        mailbox, consumer, claimer = self._mailbox, self._consumer, self._consumer.claimer
         consumer.settles_at_once = mailbox.is_in_background
         batch = split(self._requests.outcomes)
         is_backlog = batch.total >= _MANY_OUTCOMES and _may_be_overtaken(batch)
@@ -222,28 +222,28 @@ class ConsumerThread:
             self._record(batch)
         # After a failure the outcomes travel alone, so that the error of a claim cannot bury a job.
         room = mailbox.room if mailbox.is_in_background and not self._failures else 0
-        if not (room and consumer.may_claim_unseen):
+        if not (room and claimer.may_skip_poll):
             self._record(batch)
             return
         # A larger claim costs the server more, even for one job. If this one is full, the next turn claims the rest.
-        consumer.send_claims(min(room, FREE_JOBS if self._has_drained and not is_backlog else _LARGEST_CLAIM))
+        claimer.send_claims(min(room, FREE_JOBS if self._has_drained and not is_backlog else _LARGEST_CLAIM))
         goes_ahead = is_backlog and bool(self._requests.outcomes)
         if goes_ahead:
             with self._session.connection.sending_ahead(self._pass_on_early):
                 self._record(batch)
         else:
             self._record(batch)
-        if claimed := consumer.collect_claims():
-            mailbox.put(consumer.inspect(consumer.without_paused(claimed)), is_cut=consumer.is_cut)
-        self._has_drained = not consumer.may_claim_unseen
+        if claimed := claimer.collect_claims():
+            mailbox.put(consumer.inspect(consumer.without_paused(claimed)), is_cut=claimer.is_cut)
+        self._has_drained = not claimer.may_skip_poll
         if claimed or goes_ahead:
             self._polling.hurry()
             self._polling.plan(math.inf)
-            consumer.look_around()
+            claimer.poll_if_due()
 
     def _pass_on_early(self) -> None:
         """Give the owner the claimed jobs while the server records the outcomes."""
-        self._mailbox.put(self._consumer.collect_if_cleared(), is_cut=self._consumer.is_cut)
+        self._mailbox.put(self._consumer.collect_if_cleared(), is_cut=self._consumer.claimer.is_cut)
         self._mailbox.announce()
 
     def _record(self, batch: SplitBatch) -> None:
@@ -299,7 +299,7 @@ class ConsumerThread:
 
     def _claim(self, room: int) -> None:
         claimed = self._consumer.receive(room)
-        self._mailbox.put(claimed, is_cut=self._consumer.is_cut)
+        self._mailbox.put(claimed, is_cut=self._consumer.claimer.is_cut)
         if claimed:
             self._polling.hurry()
         if len(claimed) < room:
@@ -335,7 +335,7 @@ class ConsumerThread:
 
     def _read_news(self, *, is_readable: bool = False) -> None:
         if queues := self._session.read_news(is_readable=is_readable):
-            self._consumer.expect(queues)
+            self._consumer.claimer.expect(queues)
             self._polling.hurry()
 
     def _reconnect(self) -> None:

@@ -1,35 +1,31 @@
-"""A worker's side of the SQL broker: decides when and what to claim, and settles outcomes."""
+"""A worker's side of the SQL broker: receives jobs, settles their outcomes, and runs the periodic maintenance.
+
+`claim.py` takes the jobs. `Transaction.settle` stores the outcomes.
+"""
 
 from __future__ import annotations
 
 import functools
-import json
 import os
 from collections.abc import Callable, Collection, KeysView, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, suppress
 
-from dibs.brokers.batches import join
 from dibs.brokers.faults import Faults
 from dibs.brokers.sql import cancel_requests
 from dibs.brokers.sql.claims import FREE_JOBS
-from dibs.brokers.sql.consumer.claim import Outlook
-from dibs.brokers.sql.consumer.held import Held
+from dibs.brokers.sql.consumer.claim import Claimer
 from dibs.brokers.sql.consumer.pruner import Pruner
 from dibs.brokers.sql.consumer.rejections import Rejections
 from dibs.brokers.sql.engine import WorkerSession
-from dibs.brokers.sql.gate import numbers
-from dibs.brokers.sql.gate.parked_claim import Claimer
-from dibs.brokers.sql.job_table import Exchange
 from dibs.brokers.sql.ledger.recorder import Recorder
 from dibs.brokers.sql.ledger.stack_requests import StackRequests
-from dibs.brokers.sql.pauses.paused_jobs import Holder
 from dibs.brokers.sql.reconciling.reconciler import SqlReconciler
 from dibs.brokers.sql.schedules.scheduler import SqlScheduler
 from dibs.brokers.sql.settlement import Receipt, Settled
 from dibs.brokers.sql.split_batch import NO_OUTCOMES, SplitBatch, split
 from dibs.brokers.sql.transitions import Transaction, transaction
-from dibs.brokers.sql.workers import CLAIM_BITS, first_claim, own_name
+from dibs.brokers.sql.workers import CLAIM_BITS, own_name
 from dibs.errors import BrokerBusy, BrokerError, DibsError, ReceiptLost
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
@@ -42,9 +38,6 @@ from dibs.schedules.registrations import Registration
 
 #: Seconds between two checks for jobs whose producer woke no worker: it crashed first, or it is not dibs.
 _POLL = 1.0
-#: The due jobs that one claim makes ready, which takes 1 ms. The next claim continues. Promoting a million at once
-#: would block every writer for more than a second.
-_PROMOTED_AT_ONCE = 1000
 
 
 class SqlConsumer:
@@ -54,32 +47,27 @@ class SqlConsumer:
         session: the worker's own. The consumer closes it.
         queues: the names, with the namespace.
         prefix: the namespace with its dot, or "".
+        claimer: an engine's replacement for `Claimer`.
     """
 
-    def __init__(self, session: WorkerSession, queues: Sequence[str], *, prefix: str) -> None:
+    def __init__(
+        self, session: WorkerSession, queues: Sequence[str], *, prefix: str, claimer: Claimer | None = None
+    ) -> None:
         self._pid = os.getpid()
         self._name = own_name()
         self._session = session
         self._connection = session.connection
         self._jobs = session.jobs
         self._prefix = prefix
-        self._queues = list(queues)
-        self._queues_json = json.dumps(self._queues)
-        self._claimer = Claimer(self._connection, prefix, session.jobs)
+        self._claimer = claimer or Claimer(session, queues, prefix)
         self._pruner = Pruner(session)
         self._recorder = Recorder(session, min(queues, default=prefix))
-        self._holder = Holder(session, self._queues, prefix)
-        self._outlook = Outlook()
+        self._state = self._claimer.state
         self._reconciler: SqlReconciler | None = None
-        self._claims = first_claim()
-        self._shares = 0
-        self._is_strict = False
-        self._held = Held()
         self._uses_groups = False
         #: The held deliveries that have a cancel request.
         self._cancelled: dict[Receipt, Delivery] = {}
         self._stack_requests = StackRequests()
-        self._undeclared: dict[str, Declared] = {}
         #: See `Consumer.faults`.
         self.faults = Faults()
         self._rejections = Rejections(self.faults, self._rehearse)
@@ -89,19 +77,16 @@ class SqlConsumer:
     @property
     def held(self) -> KeysView[Receipt]:
         """The receipts of the deliveries that are claimed and not settled."""
-        return self._held.keys()
+        return self._claimer.held.keys()
 
     def succeed(self, earlier: SqlConsumer, held: Collection[Receipt]) -> None:
         """Continue for a consumer that has lost its connection, with those of its deliveries that are `held`."""
-        self._claims = earlier._claims
         self.faults, self._rejections = earlier.faults, earlier._rejections
         self._recorder.succeed(earlier._recorder)
-        self._claimer.ordered = earlier._claimer.ordered
-        self._held = earlier._held
-        self._held.remove(self._held.keys() - held)
+        self._claimer.succeed(earlier._claimer, held)
 
     def use_strict_order(self) -> None:
-        self._is_strict = True
+        self._claimer.is_strict = True
 
     def use_groups(self) -> None:
         self._uses_groups = True
@@ -114,9 +99,9 @@ class SqlConsumer:
         return True
 
     def declare_limits(self, limits: Mapping[str, Declared]) -> None:
-        self._undeclared = dict(limits)
+        self._claimer.undeclared = dict(limits)
         with suppress(BrokerBusy):  # the next claim tries again
-            self._declare()
+            self._claimer.declare()
 
     def schedule(self, member: Registration) -> SqlScheduler:
         return SqlScheduler(self._session, member, prefix=self._prefix)
@@ -129,20 +114,20 @@ class SqlConsumer:
         return self._session.fileno()
 
     def timeout(self) -> float:
-        if self._outlook.is_unsure:
+        if self._state.is_unsure:
             return 0.0
         wait = self._session.timeout()
         if self._reconciler is not None:
             wait = min(wait, self._reconciler.timeout())
-        if self._outlook.has_room:
+        if self._state.has_room:
             wait = min(wait, _POLL, self._pruner.timeout())
-            if self._outlook.due is not None:
-                due = self._outlook.due - self._jobs.skew
+            if self._state.due is not None:
+                due = self._state.due - self._jobs.skew
                 wait = min(wait, max(0.0, (due * 1_000_000 - message.clock.time_ns()) / 1e9))
         return wait
 
     def receive(self, limit: int) -> Sequence[Delivery]:
-        check_owner(self._pid, is_open=self._session.is_open)
+        check_caller(self._pid, is_open=self._session.is_open)
         if self._reconciler is not None:
             self._reconciler.join()
         if self._uses_groups:
@@ -156,54 +141,34 @@ class SqlConsumer:
         return claimed
 
     def _receive(self, limit: int) -> Sequence[Delivery]:
-        session, outlook = self._session, self._outlook
-        expects_jobs = limit > 0 and outlook.is_plain and not session.is_idle()
-        if expects_jobs and outlook.was_idle:
+        claimer = self._claimer
+        expects_jobs = limit > 0 and self._state.may_exchange and not self._session.is_idle()
+        if expects_jobs and self._state.was_idle:
             self._read_wakeups()
-            if woken_for := self._exchange(NO_OUTCOMES, limit):
-                return woken_for  # these jobs start before any other upkeep
+            if woken_for := claimer.exchange(NO_OUTCOMES, limit):
+                return woken_for  # these jobs start before any other maintenance
             expects_jobs = False
         self.keep_house()
-        if expects_jobs and (backlog := self._exchange(NO_OUTCOMES, limit)) is not None:
+        if expects_jobs and (backlog := claimer.exchange(NO_OUTCOMES, limit)) is not None:
             return backlog
-        if outlook.is_unsure and limit > 0:
-            session.set_idle(is_idle=True)
-        is_idle = session.is_idle()  # then it is woken for every job that this claim misses
-        got = self._claim(limit) if limit > 0 else []
-        if not got and limit > 0 and not is_idle:
-            session.set_idle(is_idle=True)
-            # Claim again: a job that was stored since the first claim has woken no worker.
-            is_idle, got = True, self._claim(limit)
-        outlook.on_claim(has_room=len(got) < limit, is_idle=is_idle, has_more=self._claimer.has_more)
-        if not outlook.has_room:
-            session.set_idle(is_idle=False)
-        if not got and session.free_space(is_idle=not self._held):
-            outlook.on_more_upkeep()
-        return got
+        return claimer.claim(limit)
 
     def keep_house(self) -> None:
-        """Do the upkeep that is due. `receive` includes it."""
+        """Do the maintenance that is due. `receive` includes it."""
         self._read_wakeups()
-        self._pruner.prune(is_idle=self._outlook.has_room)  # first: a repair may keep failing on a full disk
+        self._pruner.prune(is_idle=self._state.has_room)  # first: a repair may keep failing on a full disk
         self._recorder.tend()
-        self._session.repair(self._held)
-        if self._outlook.has_pauses:
-            self._holder.tend()
+        self._session.repair(self._claimer.held)
+        if self._state.has_pauses:
+            self._claimer.paused.maintain()
 
     def without_paused(self, claimed: Sequence[Delivery]) -> Sequence[Delivery]:
-        """Set the jobs of paused tasks aside, and return the others. `receive` includes it."""
-        if not (claimed and self._outlook.has_pauses):
-            return claimed
-        claimed = list(claimed)
-        self._held.remove(each.receipt for each in claimed)  # after an error they are strays, which get requeued
-        free = self._holder.sift(claimed)
-        self._held.add(free)
-        self._claimer.has_more |= len(free) < len(claimed)
-        return free
+        """Delay the jobs of paused tasks, and return the others. `receive` includes it."""
+        return self._claimer.without_paused(claimed)
 
     def mark_start(self, delivery: Delivery) -> Future[MarkAnswer]:
         """See `Consumer.mark_start`. The mark is a header of the job's row, so the answer is never "found"."""
-        self._check_owner()
+        self._check_caller()
         with transaction(self._session, self._prefix, size=512 + len(delivery.message.body)) as changing:
             is_held = changing.mark_start(delivery)
         self._session.sync()
@@ -213,7 +178,7 @@ class SqlConsumer:
 
     def settle(self, outcomes: Settled) -> None:
         """Record outcomes in one transaction, or in several if space is short. See `Consumer.settle`."""
-        check_owner(self._pid, is_open=self._session.is_open)
+        check_caller(self._pid, is_open=self._session.is_open)
         write = functools.partial(self._session.settle, self._settle)
         self._is_settling = True
         lost = self._rejections.settle(write, outcomes)
@@ -222,17 +187,19 @@ class SqlConsumer:
             raise ReceiptLost(lost)
 
     def exchange(self, outcomes: Settled, limit: int) -> Sequence[Delivery] | None:
-        check_owner(self._pid, is_open=self._session.is_open)
-        if limit < 0 or self._is_settling or not self._outlook.is_plain:
+        check_caller(self._pid, is_open=self._session.is_open)
+        if limit < 0 or self._is_settling or not self._state.may_exchange:
             return None
         batch = split(outcomes)
         if batch.rest or not self._has_made(batch):
             return None
-        self._outlook.is_plain = False  # so that upkeep which keeps failing cannot hold back the outcomes
+        self._state.may_exchange = False  # so that maintenance which keeps failing cannot hold back the outcomes
         if self._reconciler is not None:
             self._reconciler.join()
         self.keep_house()
-        got = self._exchange(batch, limit)
+        got = self._claimer.exchange(batch, limit)
+        if got is not None and batch.total:
+            self._let_go(batch, ())
         if got:
             self.inspect(got)
         return got if got is None or self._uses_groups else list(got)
@@ -253,7 +220,7 @@ class SqlConsumer:
         return self._stack_requests.take() if self._stack_requests.new else ()
 
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
-        self._check_owner()
+        self._check_caller()
         mine = [(delivery, note) for delivery, note in notes if self._is_mine(delivery)]
         if saved := [delivery for delivery, note in mine if note.checkpoint is not None]:
             with self._saving(sum(_size_of_save(delivery) for delivery in saved)) as changing:
@@ -272,7 +239,7 @@ class SqlConsumer:
         return stored
 
     def show(self, snapshot: WorkerInfo) -> None:
-        self._check_owner()
+        self._check_caller()
         self._session.publish_status(snapshot)
         self._recorder.see(snapshot)
 
@@ -282,92 +249,20 @@ class SqlConsumer:
     def close(self, timeout: Callable[[], float] | None = None) -> None:
         del timeout  # every settled outcome is already recorded
         if self._session.is_open:
-            self._check_owner()
+            self._check_caller()
             self._recorder.close()
             self._session.close()
 
-    def _declare(self) -> None:
-        with transaction(self._session, self._prefix) as changing:
-            numbers.declare(self._connection, self._prefix, self._session.id, self._undeclared)
-            changing.apply_terms()
-        self._undeclared = {}
-
     def _read_wakeups(self) -> None:
-        """Make `fileno` unreadable, and look for the cancel requests that it has announced."""
+        """Make `fileno` unreadable, and read the cancel requests that it has announced."""
         if not self._session.tend():
             return
         with self._session.read():
             found = cancel_requests.held_by(self._connection, self._session.id)
-            if self._held:
+            if self._claimer.held:
                 self._stack_requests.read(self._connection, self._session.id)
-        self._cancelled = {receipt: self._held[receipt] for receipt in found if receipt in self._held}
-
-    def _exchange(self, batch: SplitBatch, limit: int) -> Sequence[Delivery] | None:
-        """Try the engine's shortcut. The batch has no rest, and this consumer made its receipts."""
-        self._outlook.is_plain = False
-        if self._undeclared:
-            return None
-        sums = batch.to_sums(self._prefix, message.now_ms())
-        size = batch.size + limit * 256
-        request = Exchange(batch, sums, self._name, self._queues, self._prefix, self._new_receipt(), limit, size)
-        got = self._session.exchange(request)
-        if got is None:
-            return None
-        if batch.total:
-            self._let_go(batch, ())
-        if got:
-            self._held.add(got)
-        self._outlook.on_exchange(has_room=len(got) < limit, due=request.due, is_cut=request.is_cut)
-        return got
-
-    def _claim(self, limit: int) -> Sequence[Delivery]:
-        """Look into the queues, and open a write transaction only if they have a job."""
-        if self._undeclared:
-            self._declare()
-        ready, due = self._look()
-        if not (ready or self._claimer.queues):
-            return []
-        return self.without_paused(self._session.claim(functools.partial(self._take, ready, due), limit))
-
-    def _look(self) -> tuple[list[str], list[str]]:
-        """Return the queues that have plain jobs to claim, and those among them that have due ones."""
-        with self._session.read():
-            heads = self._jobs.peek(self._connection, self._queues_json)
-            now = self._jobs.now()
-            times = self._claimer.look(heads, now)
-        return self._outlook.on_look(heads, times, now)
-
-    def _take(self, ready: list[str], due: Sequence[str], limit: int, is_reduced: bool) -> Sequence[Delivery]:
-        """Promote the due jobs of the queues `due`, then claim from the queues `ready` and from the gate."""
-        with transaction(self._session, self._prefix, size=limit * 256) as changing:
-            for queue in due:
-                changing.promote(queue, limit if is_reduced else max(limit, _PROMOTED_AT_ONCE))
-            receipt = self._new_receipt()
-            if self._is_strict:
-                got = self._claimer.claim_in_order(changing, limit, receipt, self._queues, ready)
-            else:
-                plain = functools.partial(self._share, changing, ready, receipt) if ready else None
-                got = self._claimer.claim(changing, limit, receipt, plain)
-        self._claimer.has_more |= is_reduced
-        self._held.add(got)
-        return got
-
-    def _share(self, changing: Transaction, queues: list[str], receipt: int, limit: int) -> Sequence[Delivery]:
-        """Claim an equal share from each queue that has enough. Each call begins with another queue."""
-        self._shares += 1
-        start = self._shares % len(queues)
-        queues = queues[start:] + queues[:start]
-        got: Sequence[Delivery] = []
-        while queues and len(got) < limit:
-            share = -(-(limit - len(got)) // len(queues))
-            for queue in list(queues):
-                taken = changing.claim(queue, receipt, min(share, limit - len(got)))
-                got = join(got, taken)
-                if changing.is_full:
-                    return got
-                if len(taken) < share:
-                    queues.remove(queue)
-        return got
+        held = self._claimer.held
+        self._cancelled = {receipt: held[receipt] for receipt in found if receipt in held}
 
     def _settle(self, outcomes: Settled) -> list[Delivery]:
         """Record outcomes in one transaction, and return the lost deliveries."""
@@ -379,13 +274,12 @@ class SqlConsumer:
         if not mine.total:
             return lost
         with self._settling(mine) as changing:
-            recorded = changing.settle(mine, self._name, self._claimer.ordered)
+            recorded = changing.settle(mine, self._name, self._claimer.parked.ordered)
             # Before the wake-ups, after which these workers no longer count as idle.
-            rivals = [
-                queue for queue in recorded.blocked if queue not in self._queues and session.has_idle_worker(queue)
-            ]
+            own = self._claimer.queues
+            rivals = [queue for queue in recorded.blocked if queue not in own and session.has_idle_worker(queue)]
         if rivals:
-            self._claimer.yield_to(rivals)
+            self._claimer.parked.yield_to(rivals)
         if changing.changes.uncounted:
             session.count_depths(changing.changes.uncounted)
         if changing.changes.cancel_backlogs:
@@ -395,16 +289,17 @@ class SqlConsumer:
 
     def _let_go(self, batch: SplitBatch, lost: Sequence[Delivery]) -> None:
         """Stop holding the deliveries of a committed settle, and count their runs."""
-        self._held.settle(batch)
+        held = self._claimer.held
+        held.settle(batch)
         if self._cancelled:
-            self._cancelled = {receipt: each for receipt, each in self._cancelled.items() if receipt in self._held}
+            self._cancelled = {receipt: each for receipt, each in self._cancelled.items() if receipt in held}
         self._pruner.settled += batch.total
         self._recorder.count(batch, lost)
 
     def _rehearse(self, outcomes: Settled) -> None:
         batch = split(outcomes)
         with suppress(_RollBack), self._settling(batch) as changing:
-            changing.settle(batch, self._name, self._claimer.ordered)
+            changing.settle(batch, self._name, self._claimer.parked.ordered)
             self._session.connection.execute("SELECT 1").fetchall()  # an engine may send statements only for a result
             raise _RollBack
 
@@ -413,10 +308,6 @@ class SqlConsumer:
 
     def _saving(self, size: int) -> AbstractContextManager[Transaction]:
         return transaction(self._session, self._prefix, size=size)
-
-    def _new_receipt(self) -> int:
-        self._claims = (self._claims + 1) % (1 << CLAIM_BITS)
-        return self._session.id << CLAIM_BITS | self._claims
 
     def _is_mine(self, delivery: Delivery) -> bool:
         """Tell whether this consumer made the receipt. Another consumer's receipt would match the job's row."""
@@ -430,8 +321,8 @@ class SqlConsumer:
                 return False
         return not batch.rest or all(self._is_mine(delivery) for delivery, _ in batch.rest)
 
-    def _check_owner(self) -> None:
-        check_owner(self._pid, is_open=self._session.is_open)
+    def _check_caller(self) -> None:
+        check_caller(self._pid, is_open=self._session.is_open)
 
 
 class _RollBack(Exception):
@@ -439,15 +330,15 @@ class _RollBack(Exception):
 
 
 def receive_whole(receive: Callable[[int], Sequence[Delivery]], limit: int) -> list[Delivery]:
-    """Return a list that the bound in bytes has not cut, for an owner that has not called `use_groups`."""
+    """Return a list that the bound in bytes has not cut, for a caller that has not called `use_groups`."""
     got = list(last := receive(limit))
-    with suppress(BrokerError):  # the owner must get the jobs that are claimed
+    with suppress(BrokerError):  # the caller must get the jobs that are claimed
         while len(last) >= FREE_JOBS and len(got) < limit:
             got += (last := receive(limit - len(got)))
     return got
 
 
-def check_owner(pid: int, *, is_open: bool) -> None:
+def check_caller(pid: int, *, is_open: bool) -> None:
     """Refuse the use of a consumer that is closed, or that the process `pid` made before it forked this one."""
     if os.getpid() != pid:
         raise DibsError(

@@ -29,7 +29,7 @@ _BUSY_MS = 10
 MOST_PARKED = 256
 
 
-class Claimer:
+class ParkedClaimer:
     """Used by one thread. The caller begins and ends the transactions."""
 
     def __init__(self, connection: Connection, prefix: str, jobs: JobTable) -> None:
@@ -62,8 +62,8 @@ class Claimer:
         """Leave keys to better jobs of these other queues for a moment. Otherwise the last holder always wins."""
         self._rivals |= dict.fromkeys(queues, self._jobs.now())
 
-    def look(self, heads: list[QueueHead], now: int) -> list[int]:
-        """Set `queues` by reading, and return the future times at which to look again."""
+    def poll(self, heads: list[QueueHead], now: int) -> list[int]:
+        """Set `queues` by reading, and return the future times at which to poll again."""
         self.queues, self.has_more = [head.queue for head in heads if head.has_parked], False
         if not self.queues:
             return []
@@ -121,7 +121,7 @@ class Claimer:
                 busy |= self._busy
             if len(got) == limit:
                 break
-            if self._is_cut or (self.queues and taken):  # the keys have changed since the look
+            if self._is_cut or (self.queues and taken):  # the keys have changed since the poll
                 self.has_more = True
                 break
         self.queues, self._busy = gated, busy

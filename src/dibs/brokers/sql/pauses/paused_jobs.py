@@ -44,7 +44,7 @@ def set_pause(engine: Engine, ownership: Ownership, task: str, pause: PausedTask
             changing.apply_pauses({task: ids[first : first + BATCH]})
 
 
-class Holder:
+class PausedJobs:
     """A worker's part. `queues` has its queues, with the namespace `prefix`."""
 
     def __init__(self, session: Session, queues: Collection[str], prefix: str) -> None:
@@ -53,7 +53,7 @@ class Holder:
         self._prefix = prefix
         self._next_extension = 0.0
 
-    def sift(self, claimed: Sequence[Delivery]) -> list[Delivery]:
+    def delay(self, claimed: Sequence[Delivery]) -> list[Delivery]:
         """Set the claimed jobs of paused tasks aside, and the next ones in their queues. Return the rest."""
         session, prefix = self._session, self._prefix
         with session.read():
@@ -73,7 +73,7 @@ class Holder:
                 changing.apply_pauses(ids)
         return free
 
-    def tend(self) -> None:
+    def maintain(self) -> None:
         """If it is time, extend a batch of the delays that are half over, and delete the pauses that have ended."""
         if time.monotonic() < self._next_extension:
             return
