@@ -87,13 +87,13 @@ class Control:
                 workers. The ledger supplies the members of families, and all names if the app has none.
             workers: the result of `workers()`, if you have it. This saves asking the workers again.
         """
-        from dibs.operations.reports.status import RollCall, gather_status  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.reports.status import PingResult, gather_status  # noqa: PLC0415 -- keeps `import dibs` light
 
         if self._is_empty():
             return []
         wanted = {queue.name for queue in self._app.declared()}.union(check_text("queue", name) for name in names)
-        roll_call = None if workers is None else RollCall(workers=list(workers))
-        return gather_status(self._broker, wanted, roll_call=roll_call).queues
+        ping = None if workers is None else PingResult(workers=list(workers))
+        return gather_status(self._broker, wanted, ping=ping).queues
 
     def workers(self) -> list[WorkerInfo]:
         """Return the latest report of each live worker, sorted by name."""

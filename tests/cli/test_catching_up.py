@@ -42,7 +42,7 @@ def take_in(
     return screen.getvalue()
 
 
-def test_somebody_who_looks_on_sees_a_bar_that_goes_away(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_terminal_gets_a_bar_that_is_cleared(monkeypatch: pytest.MonkeyPatch) -> None:
     drawn = take_in(Terminal(), monkeypatch)
 
     lines = drawn.split("\r\x1b[2K")
@@ -74,7 +74,7 @@ def test_where_it_takes_no_time_nothing_is_drawn(monkeypatch: pytest.MonkeyPatch
     assert take_in(Terminal(), monkeypatch, timeout=60.0) == ""
 
 
-def test_where_nobody_looks_on_nothing_is_drawn(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nothing_is_drawn_without_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     assert take_in(io.StringIO(), monkeypatch) == ""
 
 

@@ -28,7 +28,7 @@ def test_queues_shows_the_place_and_a_table(shell: Shell) -> None:
     "command",
     ["queues", "status", "top", "workers", "jobs", "job x", "result x", "dead list", "pause q", "purge q --yes"],
 )
-def test_who_only_looks_makes_no_database(shell: Shell, command: str) -> None:
+def test_a_command_that_only_reads_creates_no_database(shell: Shell, command: str) -> None:
     before = set(shell.directory.iterdir())
 
     said = shell.refused(*command.split(), code=1)

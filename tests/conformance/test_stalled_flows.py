@@ -2,7 +2,7 @@
 
 import pytest
 
-from dibs.operations.actions.cancelling import Cancellation, cancel_flow
+from dibs.operations.actions.cancelling import BulkCancel, cancel_flow
 from tests.conformance.flowing import Mill, asking
 from tests.support.waiting import until
 
@@ -68,7 +68,7 @@ def test_a_filter_that_names_a_flow_cancels_its_stalled_jobs_and_no_other_filter
     control, tags = mill.app.control, {"dibs-flow": jobs[0].id}
 
     assert control.cancel(task="total") == control.cancel(tags=tags, status="pending") == 0
-    assert Cancellation(mill.app.broker, {"tags": tags}).describe() == "2 jobs (2 stalled)"
+    assert BulkCancel(mill.app.broker, {"tags": tags}).describe() == "2 jobs (2 stalled)"
     assert control.cancel(tags=tags) == 2
 
     mill.drain("cancelled", jobs[0])
@@ -79,7 +79,7 @@ def test_a_pending_job_that_stalls_after_the_question_is_cancelled(mill):
     job = mill.total.enqueue([mill.part(1).output])
     with asking(mill):
         mill.has("pending", job)
-    found = Cancellation(mill.app.broker, {"task": "total"})
+    found = BulkCancel(mill.app.broker, {"task": "total"})
     mill.drain("dead", job)
 
     found.carry_out()

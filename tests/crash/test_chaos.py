@@ -18,7 +18,7 @@ from dibs import Dibs
 from dibs.errors import DibsError
 from dibs.model.selection import EVERY
 from dibs.tools.chaos.processes import Processes
-from dibs.tools.chaos.tasks import NAMESPACE, PLAIN
+from dibs.tools.chaos.tasks import NAMESPACE, SYNC
 from tests.crash.node_keeper import kill_options
 from tests.support.chaos_runs import LIMITS, SLACK, assert_limits_held, chaos, start
 from tests.support.rabbit_node import Node
@@ -177,7 +177,7 @@ def test_a_job_that_vanishes_is_found_to_be_lost(tmp_path: Path) -> None:
         while process.poll() is None:
             time.sleep(0.02)
             with suppress(DibsError):  # it does not exist yet, or is busy
-                stolen += thief.broker.drop(PLAIN, EVERY)
+                stolen += thief.broker.drop(SYNC, EVERY)
         thief.close()
         out, said = process.communicate()
 
@@ -232,8 +232,8 @@ def test_two_do_not_use_the_same_queues(tmp_path: Path) -> None:
 def test_who_ends_it_while_it_looks_for_another_one_finds_all_as_it_was(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/queue.db"
     app = Dibs(url, namespace=NAMESPACE)
-    app.queue(PLAIN)
-    app.send(PLAIN, b"left by one that was cut off")
+    app.queue(SYNC)
+    app.send(SYNC, b"left by one that was cut off")
 
     with start("--url", url, directory=tmp_path) as process:
         said = process.stderr
@@ -243,5 +243,5 @@ def test_who_ends_it_while_it_looks_for_another_one_finds_all_as_it_was(tmp_path
         process.communicate(timeout=60)
 
     assert process.returncode == 128 + signal.SIGINT
-    assert {info.name: info.ready for info in app.broker.queues([PLAIN])}[PLAIN] == 1
+    assert {info.name: info.ready for info in app.broker.queues([SYNC])}[SYNC] == 1
     app.close()

@@ -204,7 +204,7 @@ def test_the_counts_add_up(route: Route) -> None:
     until(lambda: sum(info.ready + info.dead for info in route.target.queues(["mail", "post"])) >= 1241)
     counts = {info.name: info for info in route.target.queues(["mail", "post"])}
     assert (counts["mail"].ready, counts["post"].dead) == (1234, 7)
-    left, _ = route.mover().look(["mail", "post"])
+    left, _ = route.mover().count_left(["mail", "post"])
     assert not any(count for states in left.values() for count in states.values())
 
 
@@ -250,7 +250,7 @@ def test_running_jobs_stay_with_their_worker_and_can_be_waited_for(up: Route) ->
 
         mover = up.mover()
         mover.run(["mail"])
-        assert (mover.tally.total, mover.look(["mail"])[1]) == (0, {"mail": 1})
+        assert (mover.tally.total, mover.count_left(["mail"])[1]) == (0, {"mail": 1})
 
         waiting = up.start("-q", "mail", "--wait", "--json")
         consumer.settle([(delivery, Dead("failed", "boom"))])

@@ -13,7 +13,7 @@ import pytest
 from dibs.tools.chaos.limits import LimitCheck
 from dibs.tools.chaos.plan import KEYS, LIMIT, Plan
 from dibs.tools.chaos.server import Outage
-from dibs.tools.chaos.tasks import PLAIN
+from dibs.tools.chaos.tasks import SYNC
 from dibs.tools.chaos.ticks import Ticks
 from tests.crash.proof_stage import RUN, WORKERS, ProofStage
 
@@ -98,14 +98,14 @@ def wait_for_progress(stage):
 
 
 def is_empty(stage):
-    (info,) = [info for info in stage.app.broker.queues([PLAIN]) if info.name == PLAIN]
+    (info,) = [info for info in stage.app.broker.queues([SYNC]) if info.name == SYNC]
     return (info.ready, info.running, info.delayed) == (0, 0, 0)
 
 
 def assert_nothing_is_lost(stage):
     stage.until(lambda: True)
     account = stage.account
-    dead = {letter.message.id: letter.reason for letter in stage.app.broker.dead(PLAIN, limit=1000)}
+    dead = {letter.message.id: letter.reason for letter in stage.app.broker.dead(SYNC, limit=1000)}
     again = sum(len(runs) > 1 for runs in account.runs.values())
     print(f"{len(account.told)} jobs confirmed, {again} started again, {len(dead)} dead after three kills")
 

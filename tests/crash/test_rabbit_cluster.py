@@ -16,7 +16,7 @@ from dibs.brokers.rabbitmq.queues.batch import batch_of
 from dibs.brokers.rabbitmq.queues.consumer import checkpoints
 from dibs.errors import BrokerError
 from dibs.model.keys import Keys, with_keys
-from dibs.tools.chaos.tasks import NAMESPACE, PLAIN
+from dibs.tools.chaos.tasks import NAMESPACE, SYNC
 from dibs.tools.doctor.diagnosis import diagnose
 from tests.brokers.rabbitmq.checkpointing import WARNING, new_job, store, take
 from tests.conformance.saving import hand_over, save, saved, values
@@ -95,7 +95,7 @@ def test_limits_and_unique_keys_hold_if_the_node_that_leads_the_gate_is_killed(c
 def test_flows_end_rightly_if_the_leader_and_its_node_are_killed(cluster, tmp_path):
     cluster.start()
     # The node may die while the operator reads dead letters through it. See the next test.
-    free_letters = partial(cluster.restart_leader, f"{NAMESPACE}.{PLAIN}.dead")
+    free_letters = partial(cluster.restart_leader, f"{NAMESPACE}.{SYNC}.dead")
 
     with kill_options(cluster.url, lambda: gate_leader(cluster), tmp_path, after_start=free_letters) as options:
         report = chaos(*options, *FLOWS, directory=tmp_path)

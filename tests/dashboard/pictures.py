@@ -69,7 +69,7 @@ class Shop(DataSource):
             self._work("web-2:3388", 4, _WEB, since=back),
         ]
 
-    def board(self) -> StatusSnapshot:
+    def status(self) -> StatusSnapshot:
         """Return four queues and three workers."""
         counts = (("default", 37, 7, 3), ("mail", 4, 5, 2), ("reports", 3, 2, 0), ("webhooks", 0, 10, 4))
         queues = [
@@ -117,13 +117,13 @@ class Shop(DataSource):
         """Return the release with which the slow quarter began."""
         return [Release(name="1.5.0", at=self._now - 26 * MINUTE)]
 
-    def forecasts(self, board):
+    def forecasts(self, snapshot):
         """Return a forecast for each queue."""
         texts = (("shrinks", "empty in 12 s"), ("steady", "neither grows nor shrinks"))
         texts += (("paused", "waits until it is resumed"), ("empty", ""))
         return {
             queue.name: Forecast(queue=queue.name, trend=trend, text=text)
-            for queue, (trend, text) in zip(board.queues, texts, strict=True)
+            for queue, (trend, text) in zip(snapshot.queues, texts, strict=True)
         }
 
     @property

@@ -237,7 +237,7 @@ def test_who_guesses_keeps_nobody_else_out(scene: Scene) -> None:
 
     async def story() -> list[int]:
         guess = asyncio.create_task(log_in("10.0.0.1", "guess"))
-        while not site._guests:
+        while not site._logging_in:
             await asyncio.sleep(0.001)
         return [await log_in("10.0.0.2", TOKEN), await log_in("10.0.0.1", TOKEN), await guess]
 

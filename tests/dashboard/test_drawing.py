@@ -9,7 +9,7 @@ from markupsafe import Markup
 
 from dibs.dashboard import wording
 from dibs.dashboard.drawing import job_timeline
-from dibs.dashboard.drawing.charts import Axis, Columns, Series, bars, lines, nice, spark
+from dibs.dashboard.drawing.charts import Axis, ColumnSums, Series, bars, lines, nice, spark
 from dibs.dashboard.drawing.worker_timeline import Timeline, lay_out
 from dibs.ledger.job_info import JobInfo, RunInfo
 from dibs.ledger.snapshot import Running
@@ -118,7 +118,7 @@ def test_what_nobody_counted_is_a_gap_in_the_line() -> None:
 
 def test_an_hour_sums_up_queues_and_leaves_out_what_is_older() -> None:
     start = NOW - NOW % MINUTE
-    hour = Columns(
+    hour = ColumnSums(
         [
             Minute(start=start, queue="a", done=3, dead=1, runs=4, ran=400, waits=2, waited=100, longest=80, depth=5),
             Minute(start=start, queue="b", retried=1, runs=1, ran=100),

@@ -40,18 +40,18 @@ def test_a_page_that_stays_open_does_not_grow(
     now = now_ms()
     monkeypatch.setattr(source, "now_ms", lambda: now)
     with served(scene.app) as dashboard, eye(browser, locale="en") as tab:  # a new tab, without leftovers
-        renew = dashboard.site.watch._look
-        looks = 0
+        renew = dashboard.site.watch._render_view
+        renderings = 0
 
-        def look(view: Any) -> dict[str, str]:
-            """Have each look bring another state of a queue and of its jobs, one of two."""
-            nonlocal looks
-            looks += 1
-            scene.broker.pause("reports") if looks % 2 else scene.broker.resume("reports")
-            mark = f"<tr data-key={looks % 2}><td>{'<b>even</b>' if looks % 2 else 'odd'}</td></tr>"
+        def render(view: Any) -> dict[str, str]:
+            """Alternate between two states of a queue and of its jobs."""
+            nonlocal renderings
+            renderings += 1
+            scene.broker.pause("reports") if renderings % 2 else scene.broker.resume("reports")
+            mark = f"<tr data-key={renderings % 2}><td>{'<b>even</b>' if renderings % 2 else 'odd'}</td></tr>"
             return {name: html.replace("<tbody>", f"<tbody>{mark}", 1) for name, html in renew(view).items()}
 
-        monkeypatch.setattr(dashboard.site.watch, "_look", look)
+        monkeypatch.setattr(dashboard.site.watch, "_render_view", render)
         page = tab.open(dashboard.url + path)
         tab.wait_live()
         counted = page.context.new_cdp_session(page)
@@ -65,7 +65,7 @@ def test_a_page_that_stays_open_does_not_grow(
         page.evaluate(_TAKE_NEWS, 210)
 
         until(lambda: all(after <= before * 1.1 for after, before in zip(_owned(counted), few, strict=True)))
-        assert looks > 250
+        assert renderings > 250
 
 
 def _owned(counted: CDPSession) -> tuple[float, ...]:

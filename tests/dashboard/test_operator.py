@@ -219,7 +219,7 @@ def test_the_page_of_queues_does_not_wait_for_the_first_read_of_the_ledger(scene
     source = DataSource(scene.app, hides_arguments=False)
 
     with source._first_read._lock:
-        assert source.forecasts(source.board())["default"].trend == "unknown"
+        assert source.forecasts(source.status())["default"].trend == "unknown"
 
 
 def test_releases_that_are_close_together_share_one_label():

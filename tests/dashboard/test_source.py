@@ -37,18 +37,18 @@ def test_pages_that_are_asked_for_together_share_a_count(scene, counted, monkeyp
     monkeypatch.setattr(caches, "_STALE", 600.0)
     source = DataSource(scene.app, hides_arguments=False)
 
-    assert source.board() is source.board()
+    assert source.status() is source.status()
     assert len(counted) == 1
 
 
 def test_what_was_changed_is_counted_at_once(scene: Scene, counted: list[str]) -> None:
     source = DataSource(scene.app, hides_arguments=False)
-    source.board()
+    source.status()
     scene.send("new")
 
     source.forget()
 
-    assert [info.name for info in source.board().queues] == ["new"]
+    assert [info.name for info in source.status().queues] == ["new"]
     assert len(counted) == 2
 
 
@@ -63,9 +63,9 @@ def test_what_is_changed_during_a_count_is_counted_again(scene: Scene, monkeypat
 
     with monkeypatch.context() as meanwhile:
         meanwhile.setattr(scene.broker, "queues", change)
-        assert source.board().queues == []
+        assert source.status().queues == []
 
-    assert [info.name for info in source.board().queues] == ["new"]
+    assert [info.name for info in source.status().queues] == ["new"]
 
 
 def test_a_long_count_is_made_at_the_side(scene: Scene, counted: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -73,12 +73,12 @@ def test_a_long_count_is_made_at_the_side(scene: Scene, counted: list[str], monk
     monkeypatch.setattr(caches, "_FRESH", 0.0)
     monkeypatch.setattr(caches, "_SHARE", 0.0)
     source = DataSource(scene.app, hides_arguments=False)
-    first = source.board()
+    first = source.status()
     scene.send("new")
 
-    assert source.board() is first
+    assert source.status() is first
 
-    until(lambda: [info.name for info in source.board().queues] == ["new"])
+    until(lambda: [info.name for info in source.status().queues] == ["new"])
     assert set(counted[1:]) == {"dibs-dashboard-count"}
 
 
@@ -87,7 +87,7 @@ def test_a_long_count_that_fails_is_told_to_who_asks_next(scene: Scene, monkeypa
     monkeypatch.setattr(caches, "_FRESH", 0.0)
     monkeypatch.setattr(caches, "_SHARE", 0.0)
     source = DataSource(scene.app, hides_arguments=False)
-    source.board()
+    source.status()
 
     def refuse(*_: object) -> None:
         raise BrokerUnavailable("gone")
@@ -96,7 +96,7 @@ def test_a_long_count_that_fails_is_told_to_who_asks_next(scene: Scene, monkeypa
 
     def is_told() -> bool:
         try:
-            source.board()
+            source.status()
         except BrokerUnavailable:
             return True
         return False
@@ -150,7 +150,7 @@ def test_depths_that_were_seen_stand_in_the_minutes(scene, monkeypatch):
     scene.send("a")
     scene.ran("b", Done(run=a_run()))
 
-    minutes = {minute.queue: minute for minute in source.minutes(source.board().at)}
+    minutes = {minute.queue: minute for minute in source.minutes(source.status().at)}
 
     assert (minutes["a"].depth, minutes["a"].done) == (1, 0)
     assert (minutes["b"].depth, minutes["b"].done) == (0, 1)

@@ -88,7 +88,7 @@ def test_a_viewer_is_told_everything_once_and_then_what_changed() -> None:
     watched(looks, story)
 
 
-def test_nobody_looks_for_nobody() -> None:
+def test_nothing_is_rendered_without_viewers() -> None:
     looks = Looks()
 
     async def story(watch: Broadcaster) -> None:
@@ -104,7 +104,7 @@ def test_nobody_looks_for_nobody() -> None:
     watched(looks, story)
 
 
-def test_a_hundred_viewers_of_one_page_cost_one_look() -> None:
+def test_a_hundred_viewers_of_one_page_cost_one_rendering() -> None:
     looks = Looks()
 
     async def story(watch: Broadcaster) -> None:
@@ -184,7 +184,7 @@ def test_a_broker_that_does_not_answer_is_told_before_it_does(monkeypatch: pytes
         asyncio.run(asyncio.wait_for(story(), 240))
 
 
-def test_a_look_that_fails_after_its_viewer_has_left_logs_nothing(monkeypatch, caplog) -> None:
+def test_a_rendering_that_fails_after_its_viewer_has_left_logs_nothing(monkeypatch, caplog) -> None:
     monkeypatch.setattr(module, "_SILENCE", 0.01)
     has_left = threading.Event()
 

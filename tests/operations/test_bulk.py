@@ -9,7 +9,7 @@ from dibs.brokers.sql.admin import purging
 from dibs.brokers.tables.ledger.reports import TableLedger
 from dibs.model.message import now_ms
 from dibs.operations.actions import audit, cancelling
-from dibs.operations.actions.cancelling import Cancellation
+from dibs.operations.actions.cancelling import BulkCancel
 from dibs.operations.argument_scan import ArgumentScan
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.finding import JobSearch, count_by_status
@@ -87,7 +87,7 @@ def test_a_cancel_takes_the_jobs_that_fail_during_its_search_and_no_later_job(mi
         monkeypatch, TableLedger, "unfinished", lambda: (mill.fail(), mill.fail(), later.extend(mill.send(1)))
     )
 
-    found = Cancellation(app.broker, filters, JobSearch(app.broker, ArgumentNames(app.tasks), filters).read_all)
+    found = BulkCancel(app.broker, filters, JobSearch(app.broker, ArgumentNames(app.tasks), filters).read_all)
     found.carry_out()
 
     assert [job.id for job in found.jobs] == meant[::-1]
@@ -112,7 +112,7 @@ def test_the_ledger_selects_unfinished_jobs_as_its_list_does(mill, monkeypatch):
             ({"task": "plain", "since": 3600}, 1),
         ]:
             listed = mill.app.jobs(**{"status": ["ready", "delayed"]} | filters).jobs
-            found = Cancellation(mill.app.broker, filters).jobs
+            found = BulkCancel(mill.app.broker, filters).jobs
             assert sorted((job.id, job.status) for job in found) == sorted((job.id, job.status) for job in listed)
             assert len(found) == count, filters
 
@@ -120,7 +120,7 @@ def test_the_ledger_selects_unfinished_jobs_as_its_list_does(mill, monkeypatch):
 @sql_only
 def test_a_cancel_of_ready_jobs_stops_no_job_that_has_started_but_takes_one_that_fails_at_once(mill, monkeypatch):
     hanging, failing, waiting = mill.send(3)
-    found = Cancellation(mill.app.broker, {"status": "ready"})
+    found = BulkCancel(mill.app.broker, {"status": "ready"})
 
     with closing(mill.app.broker.consume(["default"], limit=2)) as consumer:
         _, held = receive(consumer, 2, limit=2)
@@ -131,7 +131,7 @@ def test_a_cancel_of_ready_jobs_stops_no_job_that_has_started_but_takes_one_that
             until(lambda: mill.status(failing) == "delayed")
 
         monkeypatch.setattr(cancelling, "_PAUSE", 0)
-        after_first(monkeypatch, Cancellation, "_cancel_all", fail)
+        after_first(monkeypatch, BulkCancel, "_cancel_all", fail)
 
         assert found.carry_out() == {"cancelled": 2, "over": 1}
         assert mill.cancelled([hanging, failing, waiting]) == {failing, waiting}

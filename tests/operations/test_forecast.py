@@ -10,7 +10,7 @@ import pytest
 
 from dibs import QueueInfo, WorkerInfo
 from dibs.errors import LedgerUnavailable
-from dibs.ledger.forecast import Arrivals
+from dibs.ledger.forecast import RecentArrivals
 from dibs.ledger.snapshot import ExecutorInfo
 from dibs.ledger.tally import MinuteSums
 from dibs.operations.reports.forecast import forecast_queues
@@ -57,7 +57,7 @@ class Shop:
         return [minute for minute in self._sums.minutes() if minute.start >= since]
 
     def arrivals(self, since):
-        return Arrivals({"q": self._arrivals}, since, {"q": self.cancelled})
+        return RecentArrivals({"q": self._arrivals}, since, {"q": self.cancelled})
 
     def forecast(self, *, slots=4, held=4, **queue):
         counts = {"ready": len(self.waiting), "running": held, "delayed": 0, "dead": 0, "consumers": 1} | queue

@@ -8,7 +8,7 @@ import pytest
 from dibs import BadOption, Dibs, Limit, Retry, Unique, current_job
 from dibs.operations import batches
 from dibs.operations.actions import audit
-from dibs.operations.actions.cancelling import Cancellation
+from dibs.operations.actions.cancelling import BulkCancel
 from dibs.testing import Sandbox
 from tests.conformance.gated import Shop, work
 from tests.support.waiting import until
@@ -27,7 +27,7 @@ def test_a_cancel_works_in_batches_and_spares_later_jobs(world, monkeypatch):
         task = app.task(name="work")(work)
         jobs = [task.enqueue(1), task.enqueue(task.prepare(2).output), task.enqueue(3)]
         until(lambda: len(app.jobs().jobs) == 4)
-        found = Cancellation(app.broker, {"task": "work"})
+        found = BulkCancel(app.broker, {"task": "work"})
         jobs.append(task.enqueue(4))
 
         with audit.acting("cli"):
@@ -42,7 +42,7 @@ def test_a_cancel_works_in_batches_and_spares_later_jobs(world, monkeypatch):
 def test_a_job_that_becomes_ready_after_the_count_is_cancelled(shop, filters):
     first = shop.plain.prepare(1)
     job = shop.task("last").enqueue(first.output)
-    found = Cancellation(shop.app.broker, filters)
+    found = BulkCancel(shop.app.broker, filters)
     shop.start(first)
     shop.starts_nothing()
     shop.end(first)

@@ -12,7 +12,7 @@ from dibs.errors import BrokerBusy, BrokerUnavailable, LedgerUnavailable
 from dibs.model.message import new_id, now_ms
 from dibs.operations.reports.status import gather_app_status
 from dibs.tools.doctor.snapshot import gather
-from dibs.tools.top.snapshot import look
+from dibs.tools.top.snapshot import take_snapshot
 from dibs.version import VERSION
 from tests.support.waiting import until
 from tests.support.workers import Worker
@@ -41,13 +41,13 @@ def ask_status(app):
 
 
 def ask_top(app):
-    seen = look(app, {}, now_ms)
+    seen = take_snapshot(app, {}, now_ms)
     (queue,) = seen.queues
     return describe(queue, seen.workers if seen.has_workers else None) | {"running": queue.running}
 
 
 def ask_dashboard(app):
-    seen = DataSource(app, hides_arguments=False).board()
+    seen = DataSource(app, hides_arguments=False).status()
     (queue,) = seen.queues
     return describe(queue, seen.known_workers) | {"running": seen.running(queue)}
 

@@ -9,7 +9,7 @@ from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.tools.chaos import ticks as chaos_ticks
 from dibs.tools.chaos.plan import Plan
 from dibs.tools.chaos.server import Outage
-from dibs.tools.chaos.tasks import ASYNC, NAMESPACE, PLAIN
+from dibs.tools.chaos.tasks import ASYNC, NAMESPACE, SYNC
 from dibs.tools.chaos.ticks import TickReport, Ticks
 from tests.schedules.stage import on, stage_fixture  # noqa: F401
 from tests.support.waiting import until
@@ -66,7 +66,7 @@ def test_a_job_that_could_not_be_acknowledged_is_not_a_duplicate(stage, ticks, m
 def test_a_login_needs_no_permission_for_ticks(stage, rabbit_node, monkeypatch, own, due):
     namespace = stage.world.namespace
     monkeypatch.setattr(chaos_ticks, "NAMESPACE", namespace)
-    allowed = rf"^{namespace}\.(({PLAIN}|{ASYNC})(\.dead)?|{own})$"
+    allowed = rf"^{namespace}\.(({SYNC}|{ASYNC})(\.dead)?|{own})$"
     with (
         rabbit_node.user(namespace, configure=allowed, write=allowed, read=allowed) as url,
         closing(Ticks(url, "run")) as ticks,

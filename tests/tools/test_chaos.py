@@ -215,8 +215,8 @@ def test_the_table_names_what_was_lost() -> None:
 def test_a_seed_has_one_plan_and_another_seed_another_one() -> None:
     again, other = Plan(seed=1, jobs=900, seconds=30), Plan(seed=2, jobs=900, seconds=30)
 
-    assert [PLAN.handovers(1), PLAN.faults()] == [again.handovers(1), again.faults()]
-    assert PLAN.handovers(1) != other.handovers(1)
+    assert [PLAN.batches(1), PLAN.faults()] == [again.batches(1), again.faults()]
+    assert PLAN.batches(1) != other.batches(1)
     assert PLAN.faults() != other.faults()
 
 
@@ -247,11 +247,11 @@ def test_faults_are_spread_over_the_time_and_come_in_order() -> None:
 
 
 def test_a_job_is_found_by_its_id_at_whichever_try_it_was_stored() -> None:
-    handover: PlannedBatch = PLAN.handovers(2)[5]
+    batch: PlannedBatch = PLAN.batches(2)[5]
 
-    name = job_id(RUN, 2, handover, 0, 3)
+    name = job_id(RUN, 2, batch, 0, 3)
 
-    assert orders_by_id(PLAN, RUN)[name.rpartition(".")[0]] == handover.orders[0]
+    assert orders_by_id(PLAN, RUN)[name.rpartition(".")[0]] == batch.orders[0]
 
 
 @pytest.mark.parametrize(("jobs", "seconds"), [(0, 30), (1, 4.9), (1, float("nan")), (1, float("inf"))])
@@ -263,11 +263,11 @@ def test_a_plan_out_of_bounds_is_refused(jobs: int, seconds: float) -> None:
 # The broker's process
 
 
-def tend(server: Server, is_over: Callable[[], bool]) -> None:
+def maintain(server: Server, is_over: Callable[[], bool]) -> None:
     """Let it take its steps until then."""
 
     def look() -> bool:
-        server.tend(0.0)
+        server.maintain(0.0)
         return is_over()
 
     until(look)
@@ -278,10 +278,10 @@ def test_the_broker_is_killed_started_and_back_when_it_takes_jobs(tmp_path: Path
     server = Server(f"echo kill >> {said}", f"echo start >> {said}", tmp_path / "log")
 
     server.kill(pause=0.0)
-    tend(server, lambda: said.exists() and "start" in said.read_text())
-    tend(server, lambda: server._running is None)  # a command that outlives the test causes a ResourceWarning
+    maintain(server, lambda: said.exists() and "start" in said.read_text())
+    maintain(server, lambda: server._running is None)  # a command that outlives the test causes a ResourceWarning
     before = server.is_down
-    server.tend(server.outages[0].at + 60)
+    server.maintain(server.outages[0].at + 60)
 
     assert (before, server.is_down) == (True, False)
     assert said.read_text().split() == ["kill", "start"]
@@ -291,7 +291,7 @@ def test_a_killed_broker_is_started_again_though_all_is_given_up(tmp_path: Path)
     server = Server("true", f"touch {tmp_path}/started", tmp_path / "log")
 
     server.kill(pause=60.0)
-    server.mend()
+    server.restore()
 
     assert (tmp_path / "started").exists()
 
@@ -302,4 +302,4 @@ def test_a_command_that_fails_is_told_with_what_it_said(tmp_path: Path) -> None:
     server.kill(pause=0.0)
 
     with pytest.raises(BrokerError, match=r"--kill-broker exited with code 3: no such unit"):
-        tend(server, lambda: False)
+        maintain(server, lambda: False)

@@ -9,7 +9,7 @@ import pytest
 from dibs.tools.chaos import fault_injector
 from dibs.tools.chaos.account import Account
 from dibs.tools.chaos.fault_injector import Strike
-from dibs.tools.chaos.plan import ITEM, Fault, Plan, PlannedJob, orders_by_id
+from dibs.tools.chaos.plan import ITEM, Plan, PlannedFault, PlannedJob, orders_by_id
 from dibs.tools.chaos.verdict import Findings, judge
 from dibs.tools.harness.event_log import Event
 
@@ -65,6 +65,6 @@ def test_the_oldest_run_with_a_checkpoint_is_spared_until_it_is_stored(age, kind
     account.add([Event("item", 0, 1, 1, JOB, "run", "1")])
     injector = fault_injector.FaultInjector(fleet, None, account)
 
-    injector.strike(Fault(0, kind, 0.0, 0.0))
+    injector.strike(PlannedFault(0, kind, 0.0, 0.0))
 
     assert injector.strikes[0].pids == {hit}

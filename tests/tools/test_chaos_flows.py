@@ -6,16 +6,16 @@ import random
 import pytest
 
 from dibs.tools.chaos.account import Account
-from dibs.tools.chaos.flow_plan import Key, Step, make_flow
+from dibs.tools.chaos.flow_plan import Key, PlannedStep, make_flow
 from dibs.tools.chaos.flows import FlowCheck, check_covering
 from dibs.tools.chaos.plan import PlannedJob
 from dibs.tools.chaos.server import Outage
 from dibs.tools.harness.event_log import Event
 
 LAST, FIRST, SECOND = "r.1.0.0.0", "r.1.0.0.0_0", "r.1.0.0.0_1"
-BATCH = (Step("quick"), Step("quick"), Step("quick", ((0, "output"), (1, "output"))))
-CLEANUP = (Step("hopeless"), Step("quick", ((0, "after"),)), Step("quick", ((1, "ended"),)))
-FAN = (Step("fan", children=(Step("quick"),)), Step("quick", ((0, "output"),)))
+BATCH = (PlannedStep("quick"), PlannedStep("quick"), PlannedStep("quick", ((0, "output"), (1, "output"))))
+CLEANUP = (PlannedStep("hopeless"), PlannedStep("quick", ((0, "after"),)), PlannedStep("quick", ((1, "ended"),)))
+FAN = (PlannedStep("fan", children=(PlannedStep("quick"),)), PlannedStep("quick", ((0, "output"),)))
 
 
 def run(job, at, results=(), ends=(), *, name="a", end="end"):
@@ -84,7 +84,7 @@ def test_the_children_of_only_one_run_may_start():
     ],
 )
 def test_a_covering_job_holds_its_key_until_it_may_have_ended(start, letters, outages, expected):
-    fan = Step("fan", children=(Step("quick"),), key=Key("limit", 0))
+    fan = PlannedStep("fan", children=(PlannedStep("quick"),), key=Key("limit", 0))
     account = Account("r")
     account.add([*run(FIRST, 1), *run(f"{FIRST}_ra1", 100), *run(SECOND, start)])
     account.add(Event("letter", 200, 0, 1, job) for job in letters)

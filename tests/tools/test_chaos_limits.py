@@ -116,7 +116,7 @@ def test_faults_wait_for_workers_and_for_limited_jobs():
     assert pace.admit(4)
 
 
-def test_the_plan_mixes_limited_unique_and_plain_jobs_and_kills_the_owner():
+def test_the_plan_mixes_limited_unique_and_plain_jobs_and_kills_the_leader():
     orders = [order for order in orders_by_id(PLAN, "r").values() if order.series is None]
 
     assert {order.key for order in orders} == {None, *range(KEYS)}

@@ -7,7 +7,7 @@ import pytest
 
 from dibs.tools.chaos.account import Account
 from dibs.tools.chaos.fault_injector import Strike
-from dibs.tools.chaos.plan import RATES, Plan, PlannedJob, Series, orders_by_id
+from dibs.tools.chaos.plan import RATES, Plan, PlannedJob, PlannedSeries, orders_by_id
 from dibs.tools.chaos.server import Outage
 from dibs.tools.chaos.verdict import Findings, judge
 from dibs.tools.harness.event_log import Event
@@ -37,7 +37,7 @@ def verdict(rule, *records, dead=None, **findings):
     events = [event for record in records for event in record]
     account = Account("r")
     account.add(events)
-    orders = {each.job[:-2]: PlannedJob("hopeless", 0.0, "", None, series=Series(rule, 0)) for each in events}
+    orders = {each.job[:-2]: PlannedJob("hopeless", 0.0, "", None, series=PlannedSeries(rule, 0)) for each in events}
     reasons = {job(name): reason for name, reason in (dead or {}).items()}
     return judge(account, Findings(plan=PLAN, orders=orders, server="", dead=reasons, left=0, **findings))
 

@@ -10,10 +10,10 @@ import pytest
 from dibs.tools.demo.history import DemoHistory, DemoRun, Kill, Sent, collect
 from dibs.tools.demo.scenario import _is_time_to_kill
 from dibs.tools.demo.tasks import VICTIM
-from dibs.tools.demo.timeline import PLAIN, TextTimeline, text_of
+from dibs.tools.demo.timeline import ASCII, TextTimeline, text_of
 from dibs.tools.demo.verdict import FinalState, judge
 from dibs.tools.harness.event_log import Event
-from dibs.tools.harness.screen import Line, table
+from dibs.tools.harness.screen import Figure, table
 
 SENT = (Sent("A", 1.0, 9.0), Sent("B", 2.0, 9.0), Sent("C", 3.0, 9.0), Sent("D", 1.0, 12.5))
 #: Worker 2 is killed in the middle of C, while worker 1 has nothing to do and worker 3 is busy.
@@ -41,7 +41,7 @@ def draw(history: DemoHistory, *, width: int = 62) -> list[str]:
     return [text_of(line) for line in TextTimeline(history, width=width).lines()]
 
 
-def verdict(history: DemoHistory, ending: FinalState = IN_ORDER) -> dict[str, Line]:
+def verdict(history: DemoHistory, ending: FinalState = IN_ORDER) -> dict[str, Figure]:
     return {line.name: line for line in judge(history, ending, restart_limit=0.5)}
 
 
@@ -72,7 +72,7 @@ def test_the_arrow_leads_from_the_killed_worker_to_its_neighbour_wherever_that_i
 
 
 def test_the_picture_can_do_without_box_drawing() -> None:
-    lines = [text_of(line) for line in TextTimeline(HISTORY, width=62, glyphs=PLAIN).lines()]
+    lines = [text_of(line) for line in TextTimeline(HISTORY, width=62, glyphs=ASCII).lines()]
 
     assert "\n".join(lines).isascii()
     assert lines[1] == " worker 1  A=========|.....C===============================|"

@@ -26,7 +26,7 @@ from dibs.errors import UsageError
 from dibs.header import name_of
 from dibs.ledger.job_info import ENDED, STATUSES, JobInfo, JobSelection
 from dibs.operations.actions import audit
-from dibs.operations.actions.cancelling import Cancellation, leave_out_requested
+from dibs.operations.actions.cancelling import BulkCancel, leave_out_requested
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.batches import raise_if_gap, read_batches, require_values
 from dibs.operations.finding import JobSearch
@@ -125,7 +125,7 @@ def _cancel_matching(app: Dibs, options: argparse.Namespace, tags: dict[str, str
     with catching_up(app.broker.ledger):
         filters = read_filters(app, options, tags, read_times(options))
         search = JobSearch(app.broker, ArgumentNames(app.tasks), filters)
-        found = Cancellation(app.broker, filters, search.read_all)
+        found = BulkCancel(app.broker, filters, search.read_all)
         print_note(search.note)
         if tags and not app.broker.capabilities.counts_held:
             _warn_of_untagged(app, set(tags), found)
@@ -158,7 +158,7 @@ def _cancel_matching(app: Dibs, options: argparse.Namespace, tags: dict[str, str
     return 0
 
 
-def _warn_of_untagged(app: Dibs, names: set[str], found: Cancellation) -> None:
+def _warn_of_untagged(app: Dibs, names: set[str], found: BulkCancel) -> None:
     """A job in RabbitMQ's own queues gets a tag that a deployment has added only when a worker receives it."""
     declaring = {
         name

@@ -188,8 +188,8 @@ def _read_management(text: str) -> str:
         return text
     with suppress(ValueError):  # its text could show a part of a password
         url = urlsplit(text)
-        has_stray_login = "@" in url.path + url.query + url.fragment
-        if url.scheme in {"http", "https"} and url.hostname and url.port != 0 and not has_stray_login:
+        has_misplaced_login = "@" in url.path + url.query + url.fragment
+        if url.scheme in {"http", "https"} and url.hostname and url.port != 0 and not has_misplaced_login:
             return text
     raise argparse.ArgumentTypeError("must be off, or a URL such as https://host:15671. Percent-encode a password.")
 

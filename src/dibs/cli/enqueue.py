@@ -133,9 +133,9 @@ def _with_exact_decimals(task: AnyTask, args: list[Any], kwargs: dict[str, Any])
         }
 
     try:
-        plain_args, plain_kwargs = restore([args, kwargs], None)
-        task.signature.encode(plain_args, plain_kwargs)  # names the parameter that does not fit
-        body = json.dumps(msgspec.structs.asdict(as_body(plain_args, plain_kwargs)))
+        restored_args, restored_kwargs = restore([args, kwargs], None)
+        task.signature.encode(restored_args, restored_kwargs)  # names the parameter that does not fit
+        body = json.dumps(msgspec.structs.asdict(as_body(restored_args, restored_kwargs)))
         decoded = task.signature.decode(body.encode())
         read = msgspec.to_builtins(decoded, builtin_types=(Decimal,), enc_hook=fields)
         return restore([args, kwargs], read)

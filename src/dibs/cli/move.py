@@ -254,7 +254,7 @@ def _report(
     """Say what was done, what is left, and how to go on."""
     tally = mover.tally
     try:
-        left, running = mover.look(names)
+        left, running = mover.count_left(names)
         has_flows = mover.has_flows()
     except DibsError:  # the source is what is wrong
         left, running, has_flows = {}, {}, False

@@ -17,7 +17,7 @@ from dibs.errors import BrokerError, LedgerUnavailable, UsageError
 from dibs.ledger.job_info import JobSelection, Matches, SelectedJob, Status
 from dibs.model.message import now_ms
 from dibs.operations.actions import audit, impact
-from dibs.operations.actions.cancelling import Cancellation
+from dibs.operations.actions.cancelling import BulkCancel
 from dibs.operations.actions.purging import purge
 from dibs.operations.batches import in_batches, read_batches
 from dibs.text.commands import command
@@ -90,7 +90,7 @@ def _purge_and_cancel(app: Dibs, queue: str) -> tuple[int, int]:
     """
 
     def cancel(jobs: list[SelectedJob]) -> int:
-        answers = Cancellation(app.broker, {"queue": queue, "status": "delayed"}, lambda _: Matches(jobs)).carry_out()
+        answers = BulkCancel(app.broker, {"queue": queue, "status": "delayed"}, lambda _: Matches(jobs)).carry_out()
         return answers["cancelled"] + answers["requested"]
 
     with catching_up(app.broker.ledger) as ledger:

@@ -49,7 +49,7 @@ def run(options: argparse.Namespace) -> int:
     """Print the result, or raise what there is instead: `main` has an exit code for each."""
     with open_app(options) as app:
         app.job(options.id)  # tells an id that can't be one
-        job: Job[bytes] = Job(options.id, _Plain(within(options.wait or None, lambda: app.broker)))
+        job: Job[bytes] = Job(options.id, _RawResults(within(options.wait or None, lambda: app.broker)))
         if not options.wait:  # a login may take longer than `result(0)` allows, and the command cannot poll
             app.broker.ledger.job(options.id)
         try:
@@ -73,7 +73,7 @@ def _conceal(error: JobFailed, app: Dibs) -> JobFailed:
     return JobFailed(text, id=error.id, reason=error.reason, error=job.error or "")
 
 
-class _Plain:
+class _RawResults:
     """Asks for results as they are stored, whatever the app knows of their tasks."""
 
     def __init__(self, broker: Broker) -> None:

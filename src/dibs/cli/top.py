@@ -11,8 +11,8 @@ from dibs.cli.output.formatting import room_for
 from dibs.errors import UsageError
 from dibs.operations.tag_search import parse_terms
 from dibs.system.console import CAN_READ_KEYS
-from dibs.tools.top.cells import plain
-from dibs.tools.top.drawing import snapshot
+from dibs.tools.top.cells import unstyled
+from dibs.tools.top.drawing import draw_once
 
 #: Seconds between two looks, where nothing else is said.
 _INTERVAL = 1.0
@@ -78,5 +78,5 @@ def run(options: argparse.Namespace) -> int:
                 Live(app, tags, options.interval, terminal).run()
         else:
             view = peek(app, tags)
-            print(*map(plain, snapshot(view, room_for())), sep="\n")
+            print(*map(unstyled, draw_once(view, room_for())), sep="\n")
     return 0

@@ -158,7 +158,7 @@ def _find_rate(source: DataSource, name: str) -> tuple[float, int | None]:
 
 def _ask_purge(source: DataSource, form: Form) -> Confirmation:
     queue = form.one("queue")
-    others = impact.as_sentence("purge", source.reach_of_purge(queue))
+    others = impact.as_sentence("purge", source.impact_of_purge(queue))
     later = "spared" if source.broker.capabilities.counts_held else "deleted too, until you answer"
     text, hint = f"Delete all queued jobs in queue {queue} permanently?", f"Jobs that arrive from now on are {later}."
     return Confirmation(text, {"asked": now_ms()}, hint=hint, others=others)
@@ -276,7 +276,7 @@ def _queues(source: DataSource, form: Form) -> list[str]:
     if named := form.optional("queue"):
         return [named]
     is_exact = source.broker.capabilities.is_ledger_exact
-    return [queue.name for queue in source.board().queues if queue.dead or not is_exact]
+    return [queue.name for queue in source.status().queues if queue.dead or not is_exact]
 
 
 def _ask_drop(source: DataSource, form: Form) -> Confirmation:

@@ -20,9 +20,9 @@ class Filters(NamedTuple):
 def resolve(source: DataSource, queue: str | None, task: str | None) -> Filters:
     """Return the names that the typed ones stand for."""
     unknown: dict[str, list[str]] = {}
-    board = source.board()
-    if queue is not None and queue not in (queues := {info.name for info in board.queues}):
-        queues.update(() if board.no_ledger else source.ledger.queues())
+    snapshot = source.status()
+    if queue is not None and queue not in (queues := {info.name for info in snapshot.queues}):
+        queues.update(() if snapshot.no_ledger else source.ledger.queues())
         queue = queue if queue in queues else queue.strip()
         if queue not in queues:
             unknown["queue"] = nearest(queue, queues)

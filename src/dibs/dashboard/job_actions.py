@@ -13,7 +13,7 @@ from dibs.dashboard.source import DataSource
 from dibs.ledger.job_info import JobSelection, Matches, SelectedJob, Status
 from dibs.model.message import now_ms
 from dibs.operations.actions import impact
-from dibs.operations.actions.cancelling import Cancellation, cancel_flow, leave_out_requested
+from dibs.operations.actions.cancelling import BulkCancel, cancel_flow, leave_out_requested
 from dibs.operations.actions.retry_now import start_now
 from dibs.operations.batches import raise_if_gap
 from dibs.operations.finding import JobSearch
@@ -98,7 +98,7 @@ class _Chosen:
 def ask_cancel(source: DataSource, form: Form) -> Confirmation:
     """Count the jobs to cancel."""
     chosen = _Chosen(source, form)
-    found = Cancellation(source.broker, chosen.filters, chosen.find)
+    found = BulkCancel(source.broker, chosen.filters, chosen.find)
     if not found.jobs:
         text = "No job is left to cancel." if chosen.left_out else "None of these jobs is unfinished."
         return chosen.ask(text, Matches([]), "")
@@ -110,7 +110,7 @@ def ask_cancel(source: DataSource, form: Form) -> Confirmation:
 def cancel(source: DataSource, form: Form) -> int:
     """Cancel the jobs that were counted."""
     chosen = _Chosen(source, form)
-    found = Cancellation(source.broker, chosen.filters, chosen.find)
+    found = BulkCancel(source.broker, chosen.filters, chosen.find)
     answers = found.carry_out()
     count = answers["cancelled"] + answers["requested"]
     raise_if_gap(found.gap, count)

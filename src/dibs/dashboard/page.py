@@ -39,7 +39,7 @@ class PageSpec(NamedTuple):
     short: str
     template: str
     query: type[Query]
-    look: Callable[[DataSource, Any], Shown]
+    read: Callable[[DataSource, Any], Shown]
 
 
 class BadQuery(UsageError):

@@ -49,7 +49,7 @@ _SCRAPE_TIMEOUT = 3.0
 #: Threads that call the broker: one for the poller and three for a scrape, which leaves some for pages.
 _THREADS = 6
 #: The most addresses with a login attempt in progress.
-_GUESTS = 32
+_MOST_LOGINS = 32
 #: The query parameters that report an action. They do not change the view.
 _DID = ("did", "n", "others")
 #: The fields that the page of a question adds to its form.
@@ -82,7 +82,7 @@ class Site:
         self._renderer = Renderer(source, is_read_only=is_read_only, has_login=access.is_guarded, target=target)
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="dibs-dashboard")
         #: The addresses with a login attempt in progress.
-        self._guests: set[str] = set()
+        self._logging_in: set[str] = set()
         self.watch = Broadcaster(self._renderer.regions, source.why_late, self._threads)
         self.app = Starlette(
             routes=[
@@ -166,18 +166,18 @@ class Site:
         """Serve the metrics of queues and workers to Prometheus."""
         del request
         try:
-            board = await asyncio.wait_for(self._in_thread(self._source.board), _TIMEOUT)
+            snapshot = await asyncio.wait_for(self._in_thread(self._source.status), _TIMEOUT)
         except TimeoutError:
             raise HTTPException(503, self._source.why_late(_TIMEOUT)) from None
         since, gate, schedules = await asyncio.gather(
-            self._if_available(lambda: self._source.ready_since(board)),
+            self._if_available(lambda: self._source.ready_since(snapshot)),
             self._if_available(self._source.limits.get),
             self._if_available(self._source.schedule_metrics.get),
         )
         families = [
-            *of_queues(board.queues, self._ages.measure(board.queues, since or {}, board.at, gate)),
-            *of_workers(board.workers),
-            *of_limits(gate, [queue.name for queue in board.queues]),
+            *of_queues(snapshot.queues, self._ages.measure(snapshot.queues, since or {}, snapshot.at, gate)),
+            *of_workers(snapshot.workers),
+            *of_limits(gate, [queue.name for queue in snapshot.queues]),
             *(schedules or ()),
         ]
         return Response(render(families), media_type=CONTENT_TYPE)
@@ -283,17 +283,17 @@ class Site:
     async def _log_in(self, request: Request) -> Response:
         form = await self._read_form(request)
         user, secret = (form.optional(name) for name in ("user", "secret"))
-        guest = request.client.host if request.client else ""
-        if guest in self._guests or len(self._guests) >= _GUESTS:
+        client = request.client.host if request.client else ""
+        if client in self._logging_in or len(self._logging_in) >= _MOST_LOGINS:
             raise HTTPException(429, "Too many login attempts. Try again in a second.")
         if not self._access.knows(user, secret):
-            self._guests.add(guest)
+            self._logging_in.add(client)
             try:
                 await asyncio.sleep(
                     1.0
                 )  # one guess a second per address, so that an attacker locks no other user out
             finally:
-                self._guests.remove(guest)
+                self._logging_in.remove(client)
             return self._login_page(request, "Login failed. Check your credentials.", 403)
         response = RedirectResponse(f"{_root(request)}{_back(form)}", 303)
         self._cookies.set_session(request, response, self._access.issue())

@@ -63,7 +63,7 @@ class DataSource:
         self.hides_arguments = hides_arguments
         self._app = app
         self._first_read = FirstRead()
-        self._board = CountCache(self._read_board, self.why_late)
+        self._status = CountCache(self._read_status, self.why_late)
         self._depths = DepthSamples()
         self._recorded_tasks = TaskNames()
         self._answers = CachedByKey(size=_ANSWERS)
@@ -112,28 +112,28 @@ class DataSource:
         """Return the reason to show when a request has waited for `seconds`."""
         return self._first_read.why_late(seconds)
 
-    def board(self) -> StatusSnapshot:
+    def status(self) -> StatusSnapshot:
         """Return a recent status of the queues and workers.
 
         Raises:
             BrokerBusy: another thread has been reading it for some seconds.
         """
-        return self._board.get()
+        return self._status.get()
 
     def forget(self) -> None:
         """Discard the cached answers after a change. Does not wait for running reads."""
-        for cached in (self._board, self._answers, self.limits, self.schedule_list, self.schedule_metrics):
+        for cached in (self._status, self._answers, self.limits, self.schedule_list, self.schedule_metrics):
             cached.forget()
         self._flows.forget()
 
-    def ready_since(self, board: StatusSnapshot) -> dict[str, int]:
+    def ready_since(self, snapshot: StatusSnapshot) -> dict[str, int]:
         """Return when the oldest ready job of each queue became ready, as far as the ledger knows."""
-        names = [queue.name for queue in board.queues if queue.ready]
-        return self.ledger.ready_since(names) if names and not board.no_ledger else {}
+        names = [queue.name for queue in snapshot.queues if queue.ready]
+        return self.ledger.ready_since(names) if names and not snapshot.no_ledger else {}
 
     def minutes(self, since: int) -> list[Minute]:
         """Return the ledger's statistics by minute and queue, with the depths that this dashboard has sampled."""
-        recorded = [] if self.board().no_ledger else self.ledger.minutes(since)
+        recorded = [] if self.status().no_ledger else self.ledger.minutes(since)
         return self._depths.merge_into(recorded, since)
 
     def history(self, key: Hashable, read: Callable[[], T]) -> T:
@@ -143,54 +143,54 @@ class DataSource:
 
     def error_group(self, id: str) -> ErrorGroup | None:  # noqa: A002 -- the word of the API
         """Return a group of errors, or None if it has no failure in the last 30 days."""
-        if self.board().no_ledger:
+        if self.status().no_ledger:
             return None
         self._catch_up()
         return next(iter(self.control.errors(since=dt.timedelta(days=30), error=id).groups), None)
 
     def releases(self) -> list[Release]:
         """Return the changes of the release, oldest first."""
-        return [] if self.board().no_ledger else self.history("releases", self.broker.ledger.releases)
+        return [] if self.status().no_ledger else self.history("releases", self.broker.ledger.releases)
 
-    def forecasts(self, board: StatusSnapshot) -> dict[str, Forecast]:
+    def forecasts(self, snapshot: StatusSnapshot) -> dict[str, Forecast]:
         """Return the forecast of each queue."""
         if self._first_read.is_running:  # the page of queues must work while the ledger is read
-            board = msgspec.structs.replace(board, no_ledger=self.why_late(0))
-        has_backlog = any(queue.ready and queue.consumers for queue in board.queues)
-        if board.no_ledger or not (has_backlog or self.paused_tasks()):
-            return forecast_queues(self.broker, board)
+            snapshot = msgspec.structs.replace(snapshot, no_ledger=self.why_late(0))
+        has_backlog = any(queue.ready and queue.consumers for queue in snapshot.queues)
+        if snapshot.no_ledger or not (has_backlog or self.paused_tasks()):
+            return forecast_queues(self.broker, snapshot)
         states = tuple(
             (queue.name, not queue.ready, not queue.pending, queue.is_paused, not queue.consumers)
-            for queue in board.queues
+            for queue in snapshot.queues
         )
-        return self.history(("forecasts", states), lambda: forecast_queues(self.broker, board))
+        return self.history(("forecasts", states), lambda: forecast_queues(self.broker, snapshot))
 
     def paused_tasks(self) -> dict[str, PausedTask]:
         """Return the paused tasks by name."""
-        return {} if self.board().no_ledger else {pause.task: pause for pause in self.control.paused_tasks()}
+        return {} if self.status().no_ledger else {pause.task: pause for pause in self.control.paused_tasks()}
 
     def actions(self, within: Range | None, *, limit: int) -> list[AuditRecord]:
         """Return the audit's records in a range, or else the latest ones."""
-        if self.board().no_ledger:
+        if self.status().no_ledger:
             return []
         self._catch_up()
         return self.control.audit(since=within and within.since, until=within and within.until, limit=limit)
 
     def runs(self, since: int, *, limit: int) -> PastRuns:
         """Return the runs that ended since then, the latest first."""
-        return PastRuns([], since) if self.board().no_ledger else self.ledger.runs(since, limit=limit)
+        return PastRuns([], since) if self.status().no_ledger else self.ledger.runs(since, limit=limit)
 
     def failures(self, *, limit: int) -> list[Failure]:
         """Return the latest failures of dead and unfinished jobs, newest first."""
-        return [] if self.board().no_ledger else self.ledger.failures(limit=limit)
+        return [] if self.status().no_ledger else self.ledger.failures(limit=limit)
 
     def tasks(self) -> list[str]:
         """Return the names of the tasks that the app or a worker has."""
-        return sorted(set(self._app.tasks).union(*(worker.tasks or () for worker in self.board().workers)))
+        return sorted(set(self._app.tasks).union(*(worker.tasks or () for worker in self.status().workers)))
 
     def all_tasks(self) -> list[str]:
         """Return `tasks`, and the tasks of all recorded jobs."""
-        if self._recorded_tasks.is_expired and not self.board().no_ledger:
+        if self._recorded_tasks.is_expired and not self.status().no_ledger:
             self._recorded_tasks.refresh(self.ledger.tasks)
         return sorted(self._recorded_tasks.names.union(self.tasks()))
 
@@ -211,7 +211,7 @@ class DataSource:
 
     def jobs(self, *, limit: int, after: str | None, **filters: Unpack[JobFilters]) -> Page:
         """Return a page of `app.jobs`, without hidden fields."""
-        if self.board().no_ledger:
+        if self.status().no_ledger:
             return Page([], None)
         self._catch_up()
         page = self._app._search(limit=limit, after=after, timeout=0, **filters)  # noqa: SLF001
@@ -219,7 +219,7 @@ class DataSource:
 
     def letters(self, *, limit: int, after: str | None, **filters: Unpack[JobFilters]) -> Page:
         """Do as `jobs` for dead letters. Stalled jobs are listed only if their reason is asked for."""
-        if self.board().no_ledger:
+        if self.status().no_ledger:
             return Page([], None)
         dead = select_jobs({**filters, "status": "dead"})
         page = self.ledger.jobs(
@@ -229,7 +229,7 @@ class DataSource:
 
     def search(self, key: Hashable, filters: JobFilters, *, limit: int, after: str | None) -> Found:
         """Do as `jobs`, but match arguments too. Calls with the same key share a slow scan; the jobs are current."""
-        if not filters.get("tags") or self.board().no_ledger:
+        if not filters.get("tags") or self.status().no_ledger:
             return Found(self.jobs(limit=limit, after=after, **filters))
         self._catch_up()
         search = JobSearch(self.broker, self.names, filters)
@@ -237,13 +237,13 @@ class DataSource:
 
     def explain_tags(self, line: str | None, found: Page, arguments: ArgumentNames | None = None) -> str:
         """Return a hint if this search by tag found nothing because of a slip, or else ""."""
-        if found.jobs or self.board().no_ledger:
+        if found.jobs or self.status().no_ledger:
             return ""
         return explain_no_match(self.parse_tags(line) or {}, self._app.jobs, arguments)
 
     def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
         """Return one job, without hidden fields."""
-        found = None if self.board().no_ledger else self.ledger.job(id)
+        found = None if self.status().no_ledger else self.ledger.job(id)
         if found is None and id != id.strip():
             return self.job(id.strip())
         return None if found is None else self._redact(found)
@@ -259,7 +259,7 @@ class DataSource:
 
     def flow(self, job_id: str) -> FlowInfo | None:
         """Return a recent state of a job's flow, without hidden fields."""
-        if not self.board().no_ledger:
+        if not self.status().no_ledger:
             self._catch_up()
         return self._flows.get(self._read_flow, job_id)
 
@@ -275,7 +275,7 @@ class DataSource:
 
     def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
         """Return the known jobs among these, without hidden fields."""
-        found = self.ledger.find(ids) if ids and not self.board().no_ledger else {}
+        found = self.ledger.find(ids) if ids and not self.status().no_ledger else {}
         return {job_id: self._redact(job) for job_id, job in found.items()}
 
     def fanned_out(self, keys: Iterable[KeyInfo]) -> set[str]:
@@ -294,7 +294,7 @@ class DataSource:
         """Delete a queue's ready jobs, and its delayed jobs if the broker can."""
         return purge(self.broker, queue, "all", before)
 
-    def reach_of_purge(self, queue: str) -> int | None:
+    def impact_of_purge(self, queue: str) -> int | None:
         """Count the other jobs that `purge` would cancel."""
         return impact.of_purge(self.broker, queue, impact.purgeable_states(self.broker))
 
@@ -317,10 +317,10 @@ class DataSource:
         with closing(self.broker.each_dead(queue, select_dead((), filters))) as letters:
             return frozenset(each.message.id for each in letters if each.died is None or each.died < time)
 
-    def _read_board(self) -> StatusSnapshot:
-        board = gather_app_status(self._app, read_ledger=self._read_queue_names)
-        self._depths.add(board.at, board.queues)
-        return board
+    def _read_status(self) -> StatusSnapshot:
+        snapshot = gather_app_status(self._app, read_ledger=self._read_queue_names)
+        self._depths.add(snapshot.at, snapshot.queues)
+        return snapshot
 
     def _read_queue_names(self) -> None:
         """Catch up with the ledger if the names of the queues must come from it."""

@@ -57,7 +57,7 @@ def has_stalled(source: DataSource, key: Hashable, filters: JobFilters, whole: P
 
 def count_letters(source: DataSource, key: Hashable, filters: JobFilters, whole: Page | None) -> Total:
     """Return the total of `DataSource.letters`. See `count_states` for the arguments."""
-    if whole is not None or source.board().no_ledger:
+    if whole is not None or source.status().no_ledger:
         return Total(len(whole.jobs) if whole else 0)
     selection = replace(select_jobs({**filters, "status": "dead"}), skips_stalled=not filters.get("reason"))
     return _total(source.history(("letters", key), lambda: source.ledger.count(selection)), "dead")

@@ -82,7 +82,7 @@ class Renderer:
             BrokerError: the broker is unavailable.
         """
         with showing(view.zone):
-            name, shown = self._look(view)
+            name, shown = self._read(view)
             return self._environment.get_template(name).render(self._context(view, shown), gone=None, **more)
 
     def page_with_problem(self, view: PageView, problem: str, **more: Any) -> str:
@@ -103,7 +103,7 @@ class Renderer:
         """
         regions: dict[str, str] = {}
         with showing(view.zone):
-            name, shown = self._look(view)
+            name, shown = self._read(view)
             context = self._context(view, shown)
             for template in map(self._environment.get_template, (_LAYOUT, name)):
                 regions |= {block: _render(template, block, context) for block in template.blocks if _is_live(block)}
@@ -113,10 +113,10 @@ class Renderer:
         """Return a page without data from the broker: an error, a confirmation or the login."""
         return self._environment.get_template(name).render(self._fixed, root=root, **more)
 
-    def _look(self, view: PageView) -> tuple[str, Shown]:
+    def _read(self, view: PageView) -> tuple[str, Shown]:
         """Return the name of the template, and its values."""
         try:
-            return view.page.template, view.page.look(self._source, view.query)
+            return view.page.template, view.page.read(self._source, view.query)
         except BadRange as error:
             return _BAD_FILTER, _read_form(self._source, view.query, str(error), is_refused=False)
 
@@ -146,7 +146,7 @@ def _read_form(source: DataSource, query: Query, problem: str, *, is_refused: bo
     """Return the variables of `bad_filter.html`. No typed value reaches the broker."""
     typed = msgspec.structs.asdict(query)
     return {
-        "board": source.board(),
+        "snapshot": source.status(),
         "filters": Filters(typed.get("queue"), typed.get("task"), {}),
         "tasks": source.tasks(),
         "reasons": get_args(Reason),

@@ -71,9 +71,9 @@ class Broadcaster:
     """The one poller of a dashboard. Lives in one event loop."""
 
     def __init__(
-        self, look: Callable[[PageView], dict[str, str]], why_late: Callable[[float], str], threads: Executor
+        self, render: Callable[[PageView], dict[str, str]], why_late: Callable[[float], str], threads: Executor
     ) -> None:
-        self._look = look
+        self._render_view = render
         self._why_late = why_late
         self._threads = threads
         self._screens: dict[PageView, _Screen] = {}
@@ -169,7 +169,7 @@ class Broadcaster:
 
     def _ask(self, view: PageView) -> tuple[dict[str, str], str | None]:
         try:
-            return self._look(view), None
+            return self._render_view(view), None
         except BrokerUnavailable:
             raise
         except DibsError as error:

@@ -23,9 +23,9 @@ from dibs.django.calls import (
     dibs_priority,
     ended_annotations,
     missing_task,
-    plain_signature,
     project_time,
     restore_task,
+    unannotated_signature,
 )
 from dibs.django.config import main_queue
 from dibs.django.discovery import import_by_name
@@ -84,9 +84,9 @@ class TasksApp(DjangoApp):
         ended = ended_annotations(task)
         # A decorator may supply arguments, so the signature that it shows counts only if dibs needs it.
         is_enforced = not hasattr(task.func, "__wrapped__") or ended or _NEED_SIGNATURE & options.keys()
-        signature = plain_signature(task) if is_enforced else inspect.signature(function)
+        signature = unannotated_signature(task) if is_enforced else inspect.signature(function)
         vars(function)["__signature__"] = add_checkpoints(signature, task)
-        if is_enforced and (declared := plain_signature(task, has_supplied=True)) != signature:
+        if is_enforced and (declared := unannotated_signature(task, has_supplied=True)) != signature:
             vars(function)[DECLARED] = add_checkpoints(declared, task)
         function.__annotations__ = ended | checkpoint_annotations(task)
         if task.backend != self.alias:
@@ -99,7 +99,7 @@ class TasksApp(DjangoApp):
         priority = dibs_priority(task.priority)
         added = self.task(function, name=task.module_path, queue=queue, priority=priority, **options)
         added._has_priority = bool(task.priority)  # noqa: SLF001 -- Django cannot tell 0 from no priority
-        added.signature.shown = plain_signature(task, has_supplied=not is_enforced)
+        added.signature.shown = unannotated_signature(task, has_supplied=not is_enforced)
 
     def find(self, name: str) -> AnyTask | None:
         """Import a task that is not in a `tasks` module, or that is declared for another backend."""

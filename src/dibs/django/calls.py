@@ -119,7 +119,7 @@ def restore_arguments(
     return list(args[:count]), dict(zip(map(str, names), args[count:], strict=True)) | kwargs
 
 
-def plain_signature(task: Task, *, has_supplied: bool = False) -> inspect.Signature:
+def unannotated_signature(task: Task, *, has_supplied: bool = False) -> inspect.Signature:
     """Return the signature of `enqueue`: without the context and the checkpoints, and without annotations.
 
     `has_supplied` keeps the parameters for which a decorator supplies the arguments.

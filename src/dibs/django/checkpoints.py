@@ -34,15 +34,15 @@ def supply_checkpoints() -> None:
 
 
 def _wrap_calls(kind: Any) -> None:
-    plain_call, plain_acall = kind.call, kind.acall
+    original_call, original_acall = kind.call, kind.acall
 
-    @functools.wraps(plain_call)
+    @functools.wraps(original_call)
     def call(task: Any, /, *args: Any, **kwargs: Any) -> Any:
-        return plain_call(task, *args, **_new_checkpoints(task) | kwargs)
+        return original_call(task, *args, **_new_checkpoints(task) | kwargs)
 
-    @functools.wraps(plain_acall)
+    @functools.wraps(original_acall)
     async def acall(task: Any, /, *args: Any, **kwargs: Any) -> Any:
-        return await plain_acall(task, *args, **_new_checkpoints(task) | kwargs)
+        return await original_acall(task, *args, **_new_checkpoints(task) | kwargs)
 
     kind.call, kind.acall = call, acall
 

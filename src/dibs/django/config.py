@@ -91,9 +91,9 @@ def _read(alias: str, queues: frozenset[str], options: Mapping[str, Any]) -> Con
     if not is_shared and (misplaced := _URL_OPTIONS.keys() & options.keys()):
         raise BadOption(f"The option {min(misplaced)!r} needs 'database'. Otherwise make it an option of the URL.")
     url = _shared_url(options) if is_shared else _own_url(options.get("url"))
-    trial = Dibs(url, **arguments)  # checks the values, and connects to nothing
+    app = Dibs(url, **arguments)  # checks the values, and connects to nothing
     for queue in queues:
-        trial.queue(queue)
+        app.queue(queue)
     setting = _url_setting(alias, options, url)
     return Config(
         url=url, url_setting=setting, arguments=arguments, queues=queues, database=database, is_shared=is_shared

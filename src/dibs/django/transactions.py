@@ -149,12 +149,12 @@ class _Callback:
 
     def __init__(
         self,
-        owner: AtomicBlock,
+        block: AtomicBlock,
         call: Callable[[], object],
         report: Callable[[], None] | None = None,
         changes: Sequence[Any] = (),
     ) -> None:
-        self.owner = owner
+        self.block = block
         self.report = report
         self.changes = changes
         self.has_run = self.has_met_outage = False
@@ -207,7 +207,7 @@ def _forget_after_failures(connection: Any) -> None:
 def _run_skipped(callbacks: list[_Callback]) -> None:
     unreachable = set()
     for callback in callbacks:
-        if not callback.has_run and callback.report is not None and callback.owner in unreachable:
+        if not callback.has_run and callback.report is not None and callback.block in unreachable:
             callback.has_run = True
             callback.report()
         elif not callback.has_run:
@@ -216,4 +216,4 @@ def _run_skipped(callbacks: list[_Callback]) -> None:
             except Exception:
                 log.exception("on_commit callback failed after an earlier one had failed")
         if callback.has_met_outage:
-            unreachable.add(callback.owner)
+            unreachable.add(callback.block)

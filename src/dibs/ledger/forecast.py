@@ -27,7 +27,7 @@ class Forecast(msgspec.Struct, Value, frozen=True, kw_only=True):
     more_slots: int | None = None
 
 
-class Arrivals(msgspec.Struct, frozen=True):
+class RecentArrivals(msgspec.Struct, frozen=True):
     """The numbers of jobs that recently became ready or pending."""
 
     #: By queue, then by the first ms of a second.

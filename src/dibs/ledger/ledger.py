@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from dibs.ledger.audit import AuditRecord
     from dibs.ledger.error_report import ErrorReport
-    from dibs.ledger.forecast import Arrivals
+    from dibs.ledger.forecast import RecentArrivals
     from dibs.ledger.periods import Window
     from dibs.ledger.releases import Release
     from dibs.ledger.task_sums import SumsByStart
@@ -121,7 +121,7 @@ class Ledger(Protocol):
         """Return the time before which counts are incomplete because the server has deleted entries, or else 0."""
         ...
 
-    def arrivals(self, since: int) -> Arrivals:
+    def arrivals(self, since: int) -> RecentArrivals:
         """Return the numbers of jobs that arrived or were cancelled since then. Takes a bounded time.
 
         A delayed job arrives when it is due. Jobs whose record is gone are left out.

@@ -25,7 +25,7 @@ _NAMES: dict[type[Outcome], str] = {
     FannedOut: "fan-out",
 }
 #: The `task` of plain messages, and of jobs whose task the app does not have. No function is named so.
-PLAIN, UNKNOWN = "(plain)", "(unknown)"
+RAW, UNKNOWN = "(plain)", "(unknown)"
 #: Buckets end at powers of two milliseconds, 1 ms to 2^22 ms (70 minutes): a number's place is its length in bits.
 _BUCKETS = 23
 _MOST = 1 << (_BUCKETS - 1)
@@ -174,4 +174,4 @@ class OutcomeCounters:
 
 
 def _label(task: str | None) -> str:
-    return PLAIN if task is None else task
+    return RAW if task is None else task

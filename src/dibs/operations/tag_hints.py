@@ -48,9 +48,9 @@ def _explain(name: str, pattern: str, search: Callable[..., Page], arguments: Ar
             return f"Did you mean {name}={pattern.lower()}?"
     if pattern in {"None", "null"}:
         return f"A value of None gives no tag. To find the jobs that have one, search for {name}=*"
-    plain = _plain(pattern)
-    alike = (exact_pattern(text) for job in named.jobs if _plain(text := job.tags.get(name, "")) == plain)
-    for guess in dict.fromkeys((pattern.strip().strip("'\""), plain, next(alike, plain))):
+    simplified = _simplify(pattern)
+    alike = (exact_pattern(text) for job in named.jobs if _simplify(text := job.tags.get(name, "")) == simplified)
+    for guess in dict.fromkeys((pattern.strip().strip("'\""), simplified, next(alike, simplified))):
         if search(name, guess).jobs:
             return f"No job has {format_tags({name: pattern})}. Did you mean {format_tags({name: guess})}?"
     if re.search(r"(?<!\\)\*.|^%|%$", pattern):
@@ -68,6 +68,6 @@ def _explain_name(name: str, pattern: str, known: set[str], arguments: ArgumentN
     return f"{text} {NOT_INSIDE}" if arguments is not None and re.search(r"[.\[]", name) else text
 
 
-def _plain(text: str) -> str:
+def _simplify(text: str) -> str:
     """Return a value without the differences that people overlook: quotes, spaces, case and a number's ".0"."""
     return re.sub(r"^(-?\d+)\.0$", r"\1", text.strip().strip("'\"").lower())

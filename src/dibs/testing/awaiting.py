@@ -59,12 +59,12 @@ class AwaitingConsumer(SqlConsumer):
         rated = [keys for each in released if (keys := read_keys(each.message.headers)) and keys.rate]
         table, connection = self._table.gate.rates, self._session.connection
         with self._session.write():
-            paces = table.read(connection, {keys.limit_key for keys in rated})
+            states = table.read(connection, {keys.limit_key for keys in rated})
             for keys in rated:
-                if (pace := paces.get(keys.limit_key)) is not None:
-                    paces[keys.limit_key] = replace(pace, free_at_us=pace.free_at_us - interval_us(keys.own_terms))
-            table.forget(connection, paces)  # ends the timers of their lines
-            table.store(connection, paces)
+                if (state := states.get(keys.limit_key)) is not None:
+                    states[keys.limit_key] = replace(state, free_at_us=state.free_at_us - interval_us(keys.own_terms))
+            table.forget(connection, states)  # ends the timers of their lines
+            table.store(connection, states)
 
 
 def _distance(message: Message, awaited: Message) -> int:

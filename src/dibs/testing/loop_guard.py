@@ -15,7 +15,7 @@ from dibs.model.message import Message, now_ms
 _LONGEST_CHAIN = 100
 
 
-class Rebookings:
+class LoopGuard:
     """Follows the chains of such jobs in one sandbox."""
 
     def __init__(self) -> None:

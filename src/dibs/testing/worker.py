@@ -21,7 +21,7 @@ from dibs.model.options import CHECK_AT
 from dibs.outcome import Outcome
 from dibs.testing.broker import SandboxBroker
 from dibs.testing.history import RecordedJob
-from dibs.testing.loop_guard import Rebookings
+from dibs.testing.loop_guard import LoopGuard
 from dibs.testing.transactions import WatchedConnections
 
 #: Seconds after which other threads no longer wait for a turn. The running job may be waiting for one of them.
@@ -39,7 +39,7 @@ class InlineWorker:
         self.is_eager = is_eager
         self.interrupts = interrupts
         self.transactions = WatchedConnections(in_test_transaction=in_test_transaction)
-        self._rebookings = Rebookings()
+        self._loop_guard = LoopGuard()
         self.brokers: dict[Dibs, SandboxBroker] = {}
         #: All jobs, oldest first.
         self.history: list[tuple[Dibs, RecordedJob]] = []
@@ -86,7 +86,7 @@ class InlineWorker:
                     return outcomes
                 last = app, self.queues_of(app)
                 outcomes += self._drain_app(app)
-                self._rebookings.raise_if_endless()
+                self._loop_guard.raise_if_endless()
 
     def queues_of(self, app: Dibs) -> frozenset[str]:
         """Return an app's queues, with the members of its families that have been used."""
@@ -127,7 +127,7 @@ class InlineWorker:
 
     def _enter(self) -> None:
         _IS_INSIDE.set(True)
-        CHECK_AT.set(self._rebookings.check)
+        CHECK_AT.set(self._loop_guard.check)
 
 
 def _is_inside() -> bool:

@@ -162,7 +162,7 @@ def long(context, *, last: Checkpoint[int] = Checkpoint(0)):
 """
 
 
-def test_a_stopped_worker_hands_over_without_a_signal_or_a_mail(project):
+def test_a_stopped_worker_interrupts_without_a_signal_or_a_mail(project):
     project.configure("ADMINS = ['admin@example.com']")
     project.configure("EMAIL_BACKEND = 'django.core.mail.backends.console.EmailBackend'")
     project.append("billing/tasks.py", LONG_TASK)

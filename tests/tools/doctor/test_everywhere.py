@@ -230,7 +230,7 @@ def test_jobs_that_kill_their_executor_are_told(shared_world: World) -> None:
 @pytest.mark.parametrize(
     "make", [lambda broker: None, lambda broker: broker.declare(QUEUES)], ids=["unused", "empty"]
 )
-def test_a_look_leaves_everything_as_it_was(shared_world: World, make: Callable[[Broker], None]) -> None:
+def test_an_examination_changes_nothing(shared_world: World, make: Callable[[Broker], None]) -> None:
     broker = shared_world.open()
     broker.queues(["a"])
     make(broker)

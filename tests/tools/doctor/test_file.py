@@ -360,7 +360,7 @@ def follow_without_sed(advice: str, folder: Path) -> None:
 
 @pytest.mark.parametrize("shell", [PosixShell, CommandPrompt, WindowsPowerShell])
 @pytest.mark.usefixtures("large_file")
-def test_damage_is_found_by_a_deep_look(world: SqliteWorld, shell, monkeypatch, tmp_path) -> None:
+def test_damage_is_found_by_a_deep_check(world: SqliteWorld, shell, monkeypatch, tmp_path) -> None:
     monkeypatch.setattr("dibs.tools.doctor.file.user_shell", shell)
     world.open().send([job("mail", bytes(3000)) for _ in range(300)])
     world.restart()

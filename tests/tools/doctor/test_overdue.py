@@ -180,7 +180,7 @@ def test_a_backlog_a_pause_running_jobs_and_the_gate_are_not_overdue(world):
     assert "overdue" not in findings(world, "a", "paused", "q")
 
 
-def test_the_jobs_that_the_owner_holds_for_a_paused_task_are_not_overdue(world):
+def test_the_jobs_that_the_leader_holds_for_a_paused_task_are_not_overdue(world):
     broker = world.open()
     broker.send([lost := job("a", task="other", enqueued=now_ms() - 120_000)])  # only a plain job starts the check
     life(broker, lost.id, bool)

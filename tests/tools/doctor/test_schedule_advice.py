@@ -49,7 +49,7 @@ def test_an_unserved_queue_that_the_app_lacks_is_explained(operator, task, hint)
     assert hint in operator.find("schedule-failing")
 
 
-def test_a_schedule_that_skips_in_a_paused_queue_is_mended_by_resuming_it(operator):
+def test_a_schedule_that_skips_in_a_paused_queue_is_fixed_by_resuming_it(operator):
     broker = operator.open()
     broker.pause("mail")
     leave(operator, record("held", skip_error="skipping: Every tick is skipped."))

@@ -101,7 +101,7 @@ def test_a_queue_in_another_form_is_told_with_both_values(
     assert told.why.endswith(".")
 
 
-def test_a_queue_of_plain_messages_in_their_form_is_as_it_should_be(rabbit: RabbitWorld) -> None:
+def test_a_queue_of_raw_messages_in_their_form_is_as_it_should_be(rabbit: RabbitWorld) -> None:
     plain = [Queue(name="a", type="classic")]
     rabbit.open().declare(plain)
 

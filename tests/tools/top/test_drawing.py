@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import pytest
 
 from dibs.text.escaping import amount
-from dibs.tools.top.cells import StyledLine, plain, width_of
-from dibs.tools.top.drawing import draw, share, snapshot
+from dibs.tools.top.cells import StyledLine, unstyled, width_of
+from dibs.tools.top.drawing import draw, draw_once, share
 from dibs.tools.top.snapshot import Rates, TopSnapshot
 from dibs.tools.top.terminal import STYLES
 from dibs.tools.top.view import Operation, RowSelection, UiState, View
@@ -56,18 +56,18 @@ def utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 def text_of(lines: list[StyledLine]) -> str:
-    return "\n".join(map(plain, lines))
+    return "\n".join(map(unstyled, lines))
 
 
 def crowd(count: int = 60, **fields: object) -> View:
     """More of everything than fits."""
-    look = TopSnapshot(
+    snapshot = TopSnapshot(
         at=NOW,
         queues=[queue(f"queue-{number:02}") for number in range(count)],
         workers=[worker(f"web{number}:1", running(number)) for number in range(count)],
         failures=[failure(number) for number in range(count)],
     )
-    return busy(look=look, **fields)
+    return busy(snapshot=snapshot, **fields)
 
 
 def test_a_busy_broker_at_80_by_24() -> None:
@@ -84,7 +84,7 @@ def test_a_count_is_no_power_of_ten() -> None:
 
 
 def test_a_snapshot_has_all_but_older_failures_and_nothing_for_keys() -> None:
-    lines = text_of(snapshot(crowd(), 80)).splitlines()
+    lines = text_of(draw_once(crowd(), 80)).splitlines()
 
     assert sum("queue-" in line for line in lines) == 60
     assert sum("tasks.welcome" in line for line in lines) == 10
@@ -93,7 +93,7 @@ def test_a_snapshot_has_all_but_older_failures_and_nothing_for_keys() -> None:
 
 @pytest.mark.parametrize("height", [1, 3, 5, 10, 14, 24, 40, 200])
 @pytest.mark.parametrize("width", [1, 20, 60, 80, 120, 300])
-@pytest.mark.parametrize("view", [busy(), crowd(), busy(look=None), busy(state=UiState(is_help=True))])
+@pytest.mark.parametrize("view", [busy(), crowd(), busy(snapshot=None), busy(state=UiState(is_help=True))])
 def test_it_fills_the_screen_exactly_and_is_never_too_wide(view: View, width: int, height: int) -> None:
     lines = draw(view, width, height)
 
@@ -103,7 +103,7 @@ def test_it_fills_the_screen_exactly_and_is_never_too_wide(view: View, width: in
 
 @pytest.mark.parametrize("width", [20, 80, 120])
 def test_strangers_text_stays_in_its_place(width: int) -> None:
-    look = TopSnapshot(
+    snapshot = TopSnapshot(
         at=NOW,
         queues=[queue(HOSTILE)],
         workers=[worker(HOSTILE, running(1, task=HOSTILE, queue=HOSTILE), queues=[HOSTILE], version=HOSTILE)],
@@ -111,11 +111,11 @@ def test_strangers_text_stays_in_its_place(width: int) -> None:
     )
 
     for pane in ("queues", "workers", "failures"):
-        lines = draw(busy(look=look, state=UiState(pane=pane)), width, 24)
+        lines = draw(busy(snapshot=snapshot, state=UiState(pane=pane)), width, 24)
         shown = "".join(text for line in lines for text, _ in line)
         assert shown.isprintable()
         assert max(width_of("".join(text for text, _ in line)) for line in lines) <= width
-    assert "\\x1b[2Jevil" in text_of(snapshot(busy(look=look), 200))
+    assert "\\x1b[2Jevil" in text_of(draw_once(busy(snapshot=snapshot), 200))
 
 
 def test_wide_signs_take_two_columns_and_accents_none() -> None:
@@ -163,9 +163,11 @@ def test_a_broker_that_is_gone_is_named_above_what_was_seen_last() -> None:
 
 
 def test_without_a_ledger_it_does_not_say_that_there_are_no_workers() -> None:
-    look = TopSnapshot(at=NOW, queues=[queue("default")], has_ledger=False, note="No workers to be seen: ledger=off.")
+    snapshot = TopSnapshot(
+        at=NOW, queues=[queue("default")], has_ledger=False, note="No workers to be seen: ledger=off."
+    )
 
-    shown = text_of(draw(busy(look=look), 80, 24))
+    shown = text_of(draw(busy(snapshot=snapshot), 80, 24))
 
     assert "ledger=off" in shown
     assert "workers are unavailable" in shown
@@ -175,17 +177,17 @@ def test_without_a_ledger_it_does_not_say_that_there_are_no_workers() -> None:
 def test_what_is_to_be_done_is_asked_first() -> None:
     shown = draw(busy(state=UiState(question=Operation("pause", "default", name="default"))), 80, 24)
 
-    assert plain(shown[-1]) == " Pause queue default? y/n"
+    assert unstyled(shown[-1]) == " Pause queue default? y/n"
 
 
 def test_red_is_for_what_wants_to_be_looked_at() -> None:
-    look = TopSnapshot(
+    snapshot = TopSnapshot(
         at=NOW, queues=[queue("dead", dead=1), queue("lonely", ready=5, consumers=0), queue("fine", ready=5)]
     )
 
-    lines = draw(busy(look=look), 80, 24)
+    lines = draw(busy(snapshot=snapshot), 80, 24)
 
-    red = {plain(line).split()[0]: [text.strip() for text, style in line if "bad" in style] for line in lines[5:7]}
+    red = {unstyled(line).split()[0]: [text.strip() for text, style in line if "bad" in style] for line in lines[5:7]}
     assert red == {"lonely": ["0"], "fine": []}
     assert ("1", "bad title") in [(text.strip(), style) for text, style in lines[4]]
 
@@ -196,9 +198,9 @@ def test_queues_in_which_nothing_begins_are_named_above_though_they_are_out_of_s
         queue("z", ready=1234, consumers=0),
         queue("zz", ready=2, is_paused=True),
     ]
-    look = TopSnapshot(at=NOW, queues=[*(queue(f"fine-{number:02}", ready=1) for number in range(40)), *stuck])
+    snapshot = TopSnapshot(at=NOW, queues=[*(queue(f"fine-{number:02}", ready=1) for number in range(40)), *stuck])
 
-    lines = draw(busy(look=look), 80, 24)
+    lines = draw(busy(snapshot=snapshot), 80, 24)
 
     assert lines[2:4] == [
         (("no consumer: z (1,234 ready), y (5 ready)", "bad"),),
@@ -208,8 +210,8 @@ def test_queues_in_which_nothing_begins_are_named_above_though_they_are_out_of_s
 
 def test_a_queue_says_why_its_jobs_wait() -> None:
     def told(*jobs: int, **fields: object) -> str:
-        look = TopSnapshot(at=NOW, queues=[queue("mail", **fields)], workers=[worker("w:1", *map(running, jobs))])
-        return text_of(draw(busy(look=look), 120, 24)).splitlines()[-2]
+        snapshot = TopSnapshot(at=NOW, queues=[queue("mail", **fields)], workers=[worker("w:1", *map(running, jobs))])
+        return text_of(draw(busy(snapshot=snapshot), 120, 24)).splitlines()[-2]
 
     assert told(1, 2, 3) == told(1, 2, 3, ready=1) == told(1, 2, 3, 4) == " queue mail"
     assert told(1, 2, 3, 4, ready=1) == " queue mail · jobs wait for a slot: all of its workers are busy"
@@ -245,9 +247,9 @@ def test_every_style_is_one_that_a_terminal_has() -> None:
 )
 def test_large_counts_stay_whole_and_apart(count, cells):
     full = queue("full", ready=count, running=count, delayed=count, dead=count)
-    look = TopSnapshot(at=NOW, queues=[full], workers=[worker(slots=100_000)], failures=[])
+    snapshot = TopSnapshot(at=NOW, queues=[full], workers=[worker(slots=100_000)], failures=[])
 
-    shown = text_of(draw(busy(look=look, rates=Rates({}, {"full": count}, {"full": -count})), 80, 24))
+    shown = text_of(draw(busy(snapshot=snapshot, rates=Rates({}, {"full": count}, {"full": -count})), 80, 24))
 
     assert f"full {cells} " in " ".join(shown.split())
     assert " 0/100000 " in shown

@@ -5,8 +5,8 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs
-from dibs.tools.top.cells import plain
-from dibs.tools.top.drawing import snapshot
+from dibs.tools.top.cells import unstyled
+from dibs.tools.top.drawing import draw_once
 from dibs.tools.top.live import peek
 from dibs.tools.top.terminal import key_names
 from tests.support.searching import bury
@@ -31,7 +31,7 @@ def test_an_invalid_search_stays_in_the_prompt_with_its_error():
 def test_a_snapshot_lists_the_matching_jobs_as_text(world):
     with closing(Dibs(world.url, namespace=getattr(world, "namespace", ""))) as app:
         bury(app.broker)
-        lines = [plain(line) for line in snapshot(peek(app, {"order": "*"}, sleep=lambda _: None), 120)]
+        lines = [unstyled(line) for line in draw_once(peek(app, {"order": "*"}, sleep=lambda _: None), 120)]
 
     assert lines[-6] == "JOBS 5     with order=*"
     assert all(line.isprintable() and "s3cret" not in line for line in lines)

@@ -47,7 +47,7 @@ def test_what_can_not_be_done_to_the_chosen_row_says_what_can(keys: list[str]) -
 
 def test_with_nothing_there_no_key_does_harm() -> None:
     for key in [*"pcrjkgGh?q123y", "tab", "back-tab", "up", "down", "page-up", "page-down", "home", "end", "\x00"]:
-        state, done = after(key, view=busy(look=None))
+        state, done = after(key, view=busy(snapshot=None))
 
         assert (state.question, done) == (None, [])
 

@@ -9,7 +9,7 @@ from dibs.ledger.job_info import Progress
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.tools.top.key_bindings import press
 from dibs.tools.top.panes import Row, rows
-from dibs.tools.top.snapshot import Failed, Pace, Rates, TopSnapshot
+from dibs.tools.top.snapshot import FailedJob, Rates, Throughput, TopSnapshot
 from dibs.tools.top.view import PANES, Operation, Pane, UiState, View
 
 NOW = 1_800_000_000_000
@@ -50,17 +50,17 @@ def worker(name: str = "web1:4711", *jobs: Running, **fields: Any) -> WorkerInfo
     return WorkerInfo(**{**made, **fields})
 
 
-def failure(number: int, **fields: Any) -> Failed:
+def failure(number: int, **fields: Any) -> FailedJob:
     made = {
         "id": f"dead-{number}", "task": "tasks.welcome", "queue": "mail", "attempt": 9, "at": NOW - number * 1000,
         "gist": "ConnectionError: smtp.example.com", "outcome": "dead",
     }  # fmt: skip
-    return Failed(**{**made, **fields})
+    return FailedJob(**{**made, **fields})
 
 
 def busy(**fields: Any) -> View:
     """Two queues, a worker with two jobs, a dead letter and a retry."""
-    look = TopSnapshot(
+    snapshot = TopSnapshot(
         at=NOW,
         queues=[
             queue("default", ready=1234, running=2, delayed=7),
@@ -75,8 +75,10 @@ def busy(**fields: Any) -> View:
         ],
         failures=[failure(1), failure(2, outcome="retry", attempt=2, gist="TimeoutError")],
     )
-    rates = Rates({"web1:4711": Pace(120.4, 0.5)}, {"default": 118.0, "mail": 0.0}, {"default": 12.0, "mail": 0.0})
-    return View(**{"location": "/srv/dibs.db", "now": NOW, "look": look, "rates": rates, **fields})
+    rates = Rates(
+        {"web1:4711": Throughput(120.4, 0.5)}, {"default": 118.0, "mail": 0.0}, {"default": 12.0, "mail": 0.0}
+    )
+    return View(**{"location": "/srv/dibs.db", "now": NOW, "snapshot": snapshot, "rates": rates, **fields})
 
 
 def after(*keys: str, view: View | None = None, state: UiState | None = None) -> tuple[UiState, list[Operation]]:

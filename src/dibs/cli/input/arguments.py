@@ -187,9 +187,9 @@ def find_queues(app: Dibs, names: Collection[str] = ()) -> frozenset[str]:
 
 def find_workers(app: Dibs) -> list[WorkerInfo] | None:
     """Return the live workers, or None without a ledger and during an alarm."""
-    from dibs.operations.reports.status import call_roll  # noqa: PLC0415 -- keeps `dibs enqueue` fast
+    from dibs.operations.reports.status import ping_workers  # noqa: PLC0415 -- keeps `dibs enqueue` fast
 
-    return call_roll(app.broker).known_workers
+    return ping_workers(app.broker).known_workers
 
 
 def has_terminal() -> bool:

@@ -90,7 +90,7 @@ class Totals(NamedTuple):
         return self.retried + self.dead
 
 
-class Columns:
+class ColumnSums:
     """The sums of some queues along an axis."""
 
     def __init__(self, minutes: Iterable[Minute], axis: Axis) -> None:
@@ -101,12 +101,12 @@ class Columns:
         for minute in self._minutes:
             self._places[(minute.start - first) // width].append(minute)
 
-    def by_queue(self) -> dict[str, Columns]:
+    def by_queue(self) -> dict[str, ColumnSums]:
         """Return the columns of each queue of which anything was recorded."""
         parted: dict[str, list[Minute]] = {}
         for minute in self._minutes:
             parted.setdefault(minute.queue, []).append(minute)
-        return {queue: Columns(minutes, self.axis) for queue, minutes in parted.items()}
+        return {queue: ColumnSums(minutes, self.axis) for queue, minutes in parted.items()}
 
     def counts(self, kind: str) -> list[int]:
         """Return the sum of a field of `Minute` in each column."""

@@ -67,7 +67,7 @@ def lay_out(boxes: Sequence[FlowBox]) -> Layout:
 
 def _place(boxes: Sequence[FlowBox], columns: Sequence[int]) -> list[dict[int, int]]:
     """Return, for each column, the height of the middle of its boxes, and of the lanes of earlier boxes."""
-    reach = {source: columns[target] for target, box in enumerate(boxes) for source in box.after}
+    last_use = {source: columns[target] for target, box in enumerate(boxes) for source in box.after}
     middles: list[dict[int, int]] = [{}]
     for column in range(columns[-1] + 1):
         before = middles[-1]
@@ -76,7 +76,7 @@ def _place(boxes: Sequence[FlowBox], columns: Sequence[int]) -> list[dict[int, i
             for place, box in enumerate(boxes)
             if columns[place] == column
         }
-        lanes = {place: float(middle) for place, middle in before.items() if reach.get(place, 0) > column}
+        lanes = {place: float(middle) for place, middle in before.items() if last_use.get(place, 0) > column}
         middles.append(_stack(own | lanes, {place: HEIGHT * (place in own) for place in own | lanes}))
     return middles[1:]
 

@@ -12,7 +12,7 @@ _LEAST = 2.0
 _TOLD = 7.0
 
 
-class Part(NamedTuple):
+class Interval(NamedTuple):
     """One interval of a job's timeline."""
 
     #: "wait", "delay", "running", or the outcome of a run.
@@ -31,7 +31,7 @@ class Part(NamedTuple):
 class JobTimeline(NamedTuple):
     """All parts of a job's timeline."""
 
-    parts: list[Part]
+    parts: list[Interval]
     #: Whether short parts are drawn wider than their true share.
     is_stretched: bool
 
@@ -80,6 +80,6 @@ def _measure(raw: list[tuple[str, int, int | None, RunInfo | None]], now: int) -
     widths = [width - excess * (width - least) / spare if spare else 100 / len(raw) for width in widened]
     parts, left = [], 0.0
     for (kind, started, ended, run), length, width in zip(raw, took, widths, strict=True):
-        parts.append(Part(kind, started, ended, length, round(left, 3), round(width, 3), width >= _TOLD, run))
+        parts.append(Interval(kind, started, ended, length, round(left, 3), round(width, 3), width >= _TOLD, run))
         left += width
     return JobTimeline(parts, any(share < least for share in shares))

@@ -1,6 +1,6 @@
 """The pages, one file each, with the page's query parameters and the data that it reads.
 
-A page's `look` blocks and returns its template's variables. The template's blocks whose names begin with `live` are
+A page's `read` blocks and returns its template's variables. The template's blocks whose names begin with `live` are
 rendered again while the page is open, and are sent if they have changed.
 """
 

@@ -31,9 +31,9 @@ class DeadQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=Tr
     after: str | None = None
 
 
-def look(source: DataSource, query: DeadQuery) -> Shown:
+def read(source: DataSource, query: DeadQuery) -> Shown:
     """Return a page of dead letters."""
-    board = source.board()
+    snapshot = source.status()
     now = now_ms()
     filters = resolve(source, query.queue, query.task)
     wanted = JobFilters(
@@ -46,7 +46,7 @@ def look(source: DataSource, query: DeadQuery) -> Shown:
     )
     found = source.letters(limit=_ROWS, after=query.after, **wanted)
     return {
-        "board": board,
+        "snapshot": snapshot,
         "filters": filters,
         "found": found,
         "total": count_letters(
@@ -62,4 +62,4 @@ def look(source: DataSource, query: DeadQuery) -> Shown:
     }
 
 
-PAGE = PageSpec("/dead", "Dead letters", "Dead", "dead.html", DeadQuery, look)
+PAGE = PageSpec("/dead", "Dead letters", "Dead", "dead.html", DeadQuery, read)

@@ -30,14 +30,14 @@ class ErrorsQuery(RangeQuery, frozen=True, forbid_unknown_fields=True, omit_defa
     rows: Annotated[int, msgspec.Meta(ge=1, le=_MOST_ROWS)] = _ROWS
 
 
-def look(source: DataSource, query: ErrorsQuery) -> Shown:
+def read(source: DataSource, query: ErrorsQuery) -> Shown:
     """Return the groups, the largest first. `report` is None without a ledger."""
-    board, now = source.board(), now_ms()
+    snapshot, now = source.status(), now_ms()
     asked = query.read(now, _DEFAULT_RANGE)
     filters = resolve(source, None, query.task)
-    shown: Shown = {"board": board, "now": now, "filters": filters, "tasks": source.tasks(), "report": None}
+    shown: Shown = {"snapshot": snapshot, "now": now, "filters": filters, "tasks": source.tasks(), "report": None}
     shown["default_range"] = _DEFAULT_RANGE
-    if board.no_ledger:
+    if snapshot.no_ledger:
         return shown
     find = partial(source.control.errors, task=filters.task, error=query.error, limit=query.rows)
 
@@ -94,4 +94,4 @@ def _chart(groups: Iterable[Sequence[int]], axis: Axis) -> Chart:
     )
 
 
-PAGE = PageSpec("/errors", "Errors", "Errors", "errors.html", ErrorsQuery, look)
+PAGE = PageSpec("/errors", "Errors", "Errors", "errors.html", ErrorsQuery, read)

@@ -22,7 +22,7 @@ _ROWS = 50
 _URGENCY = ("dead", "running", "stalled", "ready", "delayed", "enqueued", "pending", "cancelled", "done")
 
 
-class FlowQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+class FlowPageQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The id of the flow or of one of its jobs, and which jobs to list."""
 
     id: str
@@ -32,20 +32,20 @@ class FlowQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=Tr
     skip: Annotated[int, msgspec.Meta(ge=0, le=10**9)] = 0
 
 
-def look(source: DataSource, query: FlowQuery) -> Shown:
+def read(source: DataSource, query: FlowPageQuery) -> Shown:
     """Return one flow. `flow` is None if it is unknown."""
-    board, flow = source.board(), source.flow(query.id)
+    snapshot, flow = source.status(), source.flow(query.id)
     if flow is None:
         job = source.job(query.id)
         search = _search(job.tags[FLOW]) if job and FLOW in job.tags else None
-        return {"board": board, "flow": None, "search": search, "how_long": HOW_LONG}
+        return {"snapshot": snapshot, "flow": None, "search": search, "how_long": HOW_LONG}
     chosen = next(
         (box for box in flow.boxes if query.box and any(query.box in ids for ids in box.ids.values())), None
     )
     rows = _list_jobs(chosen, query) if chosen else []
     jobs = source.find([job_id for job_id, _ in rows[:_ROWS]])
     return {
-        "board": board,
+        "snapshot": snapshot,
         "flow": flow,
         "search": None if source.hides_arguments else _search(flow.id),
         "layout": flow_layout.lay_out(flow.boxes) if flow.boxes else None,
@@ -74,11 +74,11 @@ def _key(box: FlowBox) -> str:
     return min(map(min, box.ids.values()))
 
 
-def _list_jobs(box: FlowBox, query: FlowQuery) -> list[tuple[str, str]]:
+def _list_jobs(box: FlowBox, query: FlowPageQuery) -> list[tuple[str, str]]:
     """Return the ids and states for a page, and one more if there is one."""
     states = [query.status] if query.status else _URGENCY
     jobs = ((job_id, state) for state in states for job_id in box.ids.get(state, ()))
     return list(islice(jobs, query.skip, query.skip + _ROWS + 1))
 
 
-PAGE = PageSpec("/flow", "Flow", "Flow", "flow.html", FlowQuery, look)
+PAGE = PageSpec("/flow", "Flow", "Flow", "flow.html", FlowPageQuery, read)

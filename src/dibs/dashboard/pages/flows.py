@@ -17,10 +17,10 @@ class FlowsQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=T
     limit: int = 50
 
 
-def look(source: DataSource, query: FlowsQuery) -> Shown:
+def read(source: DataSource, query: FlowsQuery) -> Shown:
     """Return the list."""
     return {
-        "board": source.board(),
+        "snapshot": source.status(),
         "flows": source.flows(query.status, query.limit),
         "statuses": FLOW_STATUSES,
         "how_long": HOW_LONG,
@@ -30,4 +30,4 @@ def look(source: DataSource, query: FlowsQuery) -> Shown:
     }
 
 
-PAGE = PageSpec("/flows", "Flows", "Flows", "flows.html", FlowsQuery, look)
+PAGE = PageSpec("/flows", "Flows", "Flows", "flows.html", FlowsQuery, read)

@@ -24,17 +24,17 @@ class JobQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
     id: str
 
 
-def look(source: DataSource, query: JobQuery) -> Shown:
+def read(source: DataSource, query: JobQuery) -> Shown:
     """Return one job. `job` is None if the id is unknown."""
-    board = source.board()
+    snapshot = source.status()
     job = source.job(query.id)
     now = now_ms()
     if job is None:
-        return {"board": board, "job": None, "now": now}
+        return {"snapshot": snapshot, "job": None, "now": now}
     body = readable_body(job.body) if job.body and job.task else job.body
     blockers = read_blockers(source.broker, job)
     return {
-        "board": board,
+        "snapshot": snapshot,
         "job": job,
         "now": now,
         "blockers": blockers,
@@ -64,4 +64,4 @@ def name_arguments(source: DataSource, task: str | None, body: bytes | None) -> 
     return [(visible(name), pretty(bytes(value))) for name, value in named.items()]
 
 
-PAGE = PageSpec("/job", "Job", "Job", "job.html", JobQuery, look)
+PAGE = PageSpec("/job", "Job", "Job", "job.html", JobQuery, read)

@@ -41,9 +41,9 @@ class JobsQuery(RangeQuery, frozen=True, forbid_unknown_fields=True, omit_defaul
     missing: str | None = None
 
 
-def look(source: DataSource, query: JobsQuery) -> Shown:
+def read(source: DataSource, query: JobsQuery) -> Shown:
     """Return a page of jobs."""
-    board = source.board()
+    snapshot = source.status()
     now = now_ms()
     asked = query.read(now) if query.start or query.end else None
     filters = resolve(source, query.queue, query.task)
@@ -53,7 +53,7 @@ def look(source: DataSource, query: JobsQuery) -> Shown:
     if not query.missing:
         wanted = select(source, query, now)
         found, note = source.search((query, shown_zone()), wanted, limit=_ROWS, after=query.after)
-        if not board.no_ledger:
+        if not snapshot.no_ledger:
             # All tabs share one count, except in a search, whose reach depends on the state.
             key = replace(query, after=None, status=query.status if query.tags else None), shown_zone()
             whole = None if query.after or found.next or note else found
@@ -62,18 +62,18 @@ def look(source: DataSource, query: JobsQuery) -> Shown:
             # The search stopped at a full page, but the count has read all jobs. Neither looks inside a value.
             is_note_outdated = len(found.jobs) == _ROWS and not totals[query.status].is_cut and NOT_INSIDE not in note
     return {
-        "board": board,
+        "snapshot": snapshot,
         "filters": filters,
         "found": found,
         "note": note,
         "is_note_outdated": is_note_outdated,
         "totals": totals,
         "includes_stalled": includes_stalled,
-        "in_slots": _count_in_slots(board, query),
+        "in_slots": _count_in_slots(snapshot, query),
         "is_ledger_exact": source.broker.capabilities.is_ledger_exact,
         "cancelling": source.ledger.awaiting_cancel(found.jobs) if found.jobs else (),
         "arguments": source.arguments(found.jobs),
-        "is_actionable": query.status not in ENDED and not query.missing and not board.no_ledger,
+        "is_actionable": query.status not in ENDED and not query.missing and not snapshot.no_ledger,
         "tag_hint": source.explain_tags(query.tags, found, source.names),
         "now": now,
         "statuses": STATUSES,
@@ -101,15 +101,15 @@ def select(source: DataSource, query: JobsQuery, now: int) -> JobFilters:
     return cast("JobFilters", {name: value for name, value in filters.items() if value})
 
 
-def _count_in_slots(board: StatusSnapshot, query: JobsQuery) -> int | None:
+def _count_in_slots(snapshot: StatusSnapshot, query: JobsQuery) -> int | None:
     """Return the number that Overview and Queues show beside their link to this list of running jobs."""
-    if board.no_workers or query != JobsQuery(status="running", queue=query.queue):
+    if snapshot.no_workers or query != JobsQuery(status="running", queue=query.queue):
         return None
-    return sum(count or 0 for queue, count in board.running_in_slots().items() if query.queue in (None, queue))
+    return sum(count or 0 for queue, count in snapshot.running_in_slots().items() if query.queue in (None, queue))
 
 
 def _similar(text: str, tasks: list[str]) -> list[str]:
     return [task for task in tasks if text.lower() in task.lower()] or nearest(text, tasks)
 
 
-PAGE = PageSpec("/jobs", "Jobs", "Jobs", "jobs.html", JobsQuery, look)
+PAGE = PageSpec("/jobs", "Jobs", "Jobs", "jobs.html", JobsQuery, read)

@@ -9,14 +9,14 @@ from dibs.model.message import now_ms
 from dibs.tools.doctor.limits import check_gate
 
 
-def look(source: DataSource, query: Query) -> Shown:
+def read(source: DataSource, query: Query) -> Shown:
     """Return the limits and the warnings about them."""
     del query
-    board, report = source.board(), source.limits.get()
-    findings = list(check_gate(report, board.known_workers))
+    snapshot, report = source.status(), source.limits.get()
+    findings = list(check_gate(report, snapshot.known_workers))
     fanned_out = source.fanned_out(key for limit in report.limits for key in limit.busiest)
     return {
-        "board": board,
+        "snapshot": snapshot,
         "fanned_out": fanned_out,
         "limits": report.limits,
         "findings": findings,
@@ -25,4 +25,4 @@ def look(source: DataSource, query: Query) -> Shown:
     }
 
 
-PAGE = PageSpec("/limits", "Limits", "Limits", "limits.html", Query, look)
+PAGE = PageSpec("/limits", "Limits", "Limits", "limits.html", Query, read)

@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from dibs.dashboard.drawing.charts import Axis, Chart, Columns, Mark, Series, bars, lines, marks, spark
+from dibs.dashboard.drawing.charts import Axis, Chart, ColumnSums, Mark, Series, bars, lines, marks, spark
 from dibs.dashboard.drawing.worker_timeline import LEGEND, Timeline, lay_out
 from dibs.dashboard.page import PageSpec, RangeQuery, Shown
 from dibs.dashboard.source import DataSource
@@ -38,17 +38,17 @@ class OverviewQuery(RangeQuery, frozen=True, forbid_unknown_fields=True, omit_de
     actions: Annotated[int, msgspec.Meta(ge=1, le=_MOST_ACTIONS)] = _ACTIONS
 
 
-def look(source: DataSource, query: OverviewQuery) -> Shown:
+def read(source: DataSource, query: OverviewQuery) -> Shown:
     """Return all that the overview shows."""
-    board = source.board()
-    now = board.at
+    snapshot = source.status()
+    now = snapshot.at
     asked = query.read(now, _DEFAULT_RANGE) if query.start or query.end else None
     minutes = source.minutes(now - 60 * MINUTE)
-    hour = Columns(minutes, Axis.last_hour(now))
+    hour = ColumnSums(minutes, Axis.last_hour(now))
     releases = source.releases()
-    if asked is None or board.no_ledger:
+    if asked is None or snapshot.no_ledger:
         recorded = [*(minute.start for minute in minutes), *(release.at for release in releases)]
-        drawn = Columns(minutes, hour.axis.since(recorded)) if asked is None else hour
+        drawn = ColumnSums(minutes, hour.axis.since(recorded)) if asked is None else hour
         shown = Range(drawn.axis.starts.start, drawn.axis.end, shown_zone())
     else:
         shown, drawn = source.history(
@@ -57,32 +57,32 @@ def look(source: DataSource, query: OverviewQuery) -> Shown:
     totals = hour.totals()
     rate = totals.failures / totals.outcomes if totals.outcomes else 0.0
     marked = marks(releases, drawn.axis.starts.start, drawn.axis.end)
-    timeline = _timeline(source, board, query, minutes)
-    by_queue = board.running_in_slots()
-    running = ((job, worker) for worker in board.workers for job in slots.running(worker))
+    timeline = _timeline(source, snapshot, query, minutes)
+    by_queue = snapshot.running_in_slots()
+    running = ((job, worker) for worker in snapshot.workers for job in slots.running(worker))
     return {
-        "board": board,
+        "snapshot": snapshot,
         "counts_held": source.broker.capabilities.counts_held,
         "spans": list(_SPANS),
         "hour": totals,
         "alarm": "bad" if rate >= _BAD else "warn" if rate >= _WORRYING else "",
         "last": _last_minute(hour),
-        "slots": sum(worker.slots for worker in board.workers),
+        "slots": sum(worker.slots for worker in snapshot.workers),
         "running": by_queue,
         "listed": sum(count or 0 for count in by_queue.values()),
-        "busy": sum(map(slots.busy, board.workers)),
+        "busy": sum(map(slots.busy, snapshot.workers)),
         # A shortened range is not the preset, whose link must then ask for the whole hour.
         "default_range": _DEFAULT_RANGE if drawn.axis == hour.axis else None,
         "period": shown,
         "marks": marked,
-        "counted_since": 0 if board.no_ledger else source.ledger.counted_since(),
+        "counted_since": 0 if snapshot.no_ledger else source.ledger.counted_since(),
         "throughput": _throughput(drawn),
         "waiting": _waiting(drawn),
         "depth": _depth(drawn),
-        "rows": _rows(board, drawn, marked),
-        "forecasts": source.forecasts(board),
+        "rows": _rows(snapshot, drawn, marked),
+        "forecasts": source.forecasts(snapshot),
         "paused": source.paused_tasks(),
-        "stuck": _stuck(source, board),
+        "stuck": _stuck(source, snapshot),
         "timeline": timeline,
         "legend": LEGEND,
         "timeline_marks": marks(releases, timeline.since, timeline.until),
@@ -93,31 +93,31 @@ def look(source: DataSource, query: OverviewQuery) -> Shown:
     }
 
 
-def _stuck(source: DataSource, board: StatusSnapshot) -> Stuck:
+def _stuck(source: DataSource, snapshot: StatusSnapshot) -> Stuck:
     """Return what is stuck, without hidden keys."""
-    find = partial(find_stuck, source.broker, board)
-    states = tuple((queue.name, not queue.ready, queue.is_paused) for queue in board.queues)
-    found = find() if board.no_ledger else source.history(("stuck", states), find)
+    find = partial(find_stuck, source.broker, snapshot)
+    states = tuple((queue.name, not queue.ready, queue.is_paused) for queue in snapshot.queues)
+    found = find() if snapshot.no_ledger else source.history(("stuck", states), find)
     if not source.hides_arguments:
         return found
     return msgspec.structs.replace(found, paused_keys=[keys._replace(labels=[]) for keys in found.paused_keys])
 
 
-def _read(source: DataSource, asked: Range, now: int) -> tuple[Range, Columns]:
+def _read(source: DataSource, asked: Range, now: int) -> tuple[Range, ColumnSums]:
     """Return the range as the ledger rounds it, and its sums."""
     window = periods.window(asked.start, asked.end, now)
     step = window.step(now)
-    columns = Columns(source.ledger.queue_sums(window, step), Axis.of(window, step, now))
+    columns = ColumnSums(source.ledger.queue_sums(window, step), Axis.of(window, step, now))
     return asked._replace(start=window.start, end=window.end), columns
 
 
-def _last_minute(hour: Columns) -> dict[str, float | None]:
+def _last_minute(hour: ColumnSums) -> dict[str, float | None]:
     """Return the numbers of the last complete minute, or of the current one if it has more."""
     ended, waits = hour.ended(), hour.waits()
     return {"ended": max(ended[-2:]), "wait": waits[-1] if waits[-1] is not None else waits[-2]}
 
 
-def _throughput(columns: Columns) -> Chart:
+def _throughput(columns: ColumnSums) -> Chart:
     kinds = (("done", "done"), ("cancelled", "cancelled"), ("retry", "retried"), ("dead", "dead"))
     series = [Series(kind, name, columns.counts(name)) for kind, name in kinds]
     say = [
@@ -135,7 +135,7 @@ def _throughput(columns: Columns) -> Chart:
     )
 
 
-def _waiting(columns: Columns) -> Chart:
+def _waiting(columns: ColumnSums) -> Chart:
     mean, longest = columns.waits(), columns.longest()
     totals = columns.totals()
     return lines(
@@ -150,7 +150,7 @@ def _waiting(columns: Columns) -> Chart:
     )
 
 
-def _depth(columns: Columns) -> Chart:
+def _depth(columns: ColumnSums) -> Chart:
     depths = columns.depths()
     known = [depth for depth in depths if depth is not None]
     return lines(
@@ -162,10 +162,10 @@ def _depth(columns: Columns) -> Chart:
     )
 
 
-def _rows(board: StatusSnapshot, columns: Columns, marked: list[Mark]) -> list[Shown]:
+def _rows(snapshot: StatusSnapshot, columns: ColumnSums, marked: list[Mark]) -> list[Shown]:
     by_queue, rows = columns.by_queue(), []
-    for queue in board.queues:
-        own = by_queue.get(queue.name) or Columns((), columns.axis)
+    for queue in snapshot.queues:
+        own = by_queue.get(queue.name) or ColumnSums((), columns.axis)
         totals, ended, waits, depths = own.totals(), own.ended(), own.waits(), own.depths()
         rows.append(
             {
@@ -179,11 +179,11 @@ def _rows(board: StatusSnapshot, columns: Columns, marked: list[Mark]) -> list[S
     return rows
 
 
-def _timeline(source: DataSource, board: StatusSnapshot, query: OverviewQuery, minutes: list[Minute]) -> Timeline:
+def _timeline(source: DataSource, snapshot: StatusSnapshot, query: OverviewQuery, minutes: list[Minute]) -> Timeline:
     """`minutes` must be read before the runs. Otherwise a run that has just ended would seem to be gone."""
     span = _SPANS[query.span]
-    past = source.runs(periods.floor(board.at - span, MINUTE), limit=_RUNS)
-    return lay_out(past, board.workers, span=span, now=board.at, minutes=minutes)
+    past = source.runs(periods.floor(snapshot.at - span, MINUTE), limit=_RUNS)
+    return lay_out(past, snapshot.workers, span=span, now=snapshot.at, minutes=minutes)
 
 
-PAGE = PageSpec("/", "Overview", "Overview", "overview.html", OverviewQuery, look)
+PAGE = PageSpec("/", "Overview", "Overview", "overview.html", OverviewQuery, read)

@@ -10,17 +10,17 @@ class QueuesQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=
     """This page has no parameters."""
 
 
-def look(source: DataSource, query: QueuesQuery) -> Shown:
+def read(source: DataSource, query: QueuesQuery) -> Shown:
     """Return the counts of each queue."""
     del query
-    board = source.board()
+    snapshot = source.status()
     return {
-        "board": board,
-        "running": board.running_in_slots(),
+        "snapshot": snapshot,
+        "running": snapshot.running_in_slots(),
         "counts_held": source.broker.capabilities.counts_held,
-        "forecasts": source.forecasts(board),
+        "forecasts": source.forecasts(snapshot),
         "paused": source.paused_tasks(),
     }
 
 
-PAGE = PageSpec("/queues", "Queues", "Queues", "queues.html", QueuesQuery, look)
+PAGE = PageSpec("/queues", "Queues", "Queues", "queues.html", QueuesQuery, read)

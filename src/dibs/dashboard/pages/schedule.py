@@ -15,12 +15,12 @@ class ScheduleQuery(Query, frozen=True, forbid_unknown_fields=True, omit_default
     name: str
 
 
-def look(source: DataSource, query: ScheduleQuery) -> Shown:
+def read(source: DataSource, query: ScheduleQuery) -> Shown:
     """Return the schedule, which is None if the name is unknown."""
-    board, now = source.board(), now_ms()
+    snapshot, now = source.status(), now_ms()
     schedule = source.schedules.get(query.name)
     return {
-        "board": board,
+        "snapshot": snapshot,
         "now": now,
         "schedule": schedule,
         "arguments": schedule and name_arguments(source, schedule.task, schedule.body),
@@ -29,4 +29,4 @@ def look(source: DataSource, query: ScheduleQuery) -> Shown:
     }
 
 
-PAGE = PageSpec("/schedule", "Schedule", "Schedule", "schedule.html", ScheduleQuery, look)
+PAGE = PageSpec("/schedule", "Schedule", "Schedule", "schedule.html", ScheduleQuery, read)

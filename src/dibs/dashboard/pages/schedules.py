@@ -25,9 +25,9 @@ class SchedulesQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaul
     page: Annotated[int, msgspec.Meta(ge=1)] = 1
 
 
-def look(source: DataSource, query: SchedulesQuery) -> Shown:
+def read(source: DataSource, query: SchedulesQuery) -> Shown:
     """Return one page of schedules, and the number of matches with each status."""
-    board, search = source.board(), query.search.casefold()
+    snapshot, search = source.status(), query.search.casefold()
     read_at, schedules = source.schedule_list.get()
     matches = [
         (each, status_of(each, read_at))
@@ -39,7 +39,7 @@ def look(source: DataSource, query: SchedulesQuery) -> Shown:
     last_page = max(len(rows) - 1, 0) // _ROWS + 1
     number = min(query.page, last_page)
     return {
-        "board": board,
+        "snapshot": snapshot,
         "now": now_ms(),
         "counts": {None: len(matches)} | {status: counts[status] for status in STATUSES},
         "rows": rows[(number - 1) * _ROWS : number * _ROWS],
@@ -48,4 +48,4 @@ def look(source: DataSource, query: SchedulesQuery) -> Shown:
     }
 
 
-PAGE = PageSpec("/schedules", "Schedules", "Schedules", "schedules.html", SchedulesQuery, look)
+PAGE = PageSpec("/schedules", "Schedules", "Schedules", "schedules.html", SchedulesQuery, read)

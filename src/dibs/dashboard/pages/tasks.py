@@ -30,12 +30,12 @@ class TasksQuery(RangeQuery, frozen=True, forbid_unknown_fields=True, omit_defau
     page: Annotated[int, msgspec.Meta(ge=1)] = 1
 
 
-def look(source: DataSource, query: TasksQuery) -> Shown:
+def read(source: DataSource, query: TasksQuery) -> Shown:
     """Return one page of tasks, by run time. Tasks without runs come last, so that they can be paused too."""
-    board, now = source.board(), now_ms()
+    snapshot, now = source.status(), now_ms()
     asked = query.read(now, _DEFAULT_RANGE)
-    shown: Shown = {"board": board, "now": now, "default_range": _DEFAULT_RANGE, "report": None}
-    if board.no_ledger:
+    shown: Shown = {"snapshot": snapshot, "now": now, "default_range": _DEFAULT_RANGE, "report": None}
+    if snapshot.no_ledger:
         return shown
     key = (query.start, query.end, asked.zone)
     report = source.history(("tasks", key), lambda: source.control.tasks(since=asked.since, until=asked.until))
@@ -106,4 +106,4 @@ def _chart(sums: SumsByStart, axis: Axis, names: Sequence[str]) -> Chart:
     )
 
 
-PAGE = PageSpec("/tasks", "Tasks", "Tasks", "tasks.html", TasksQuery, look)
+PAGE = PageSpec("/tasks", "Tasks", "Tasks", "tasks.html", TasksQuery, read)

@@ -12,14 +12,14 @@ class WorkersQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults
     """This page has no parameters."""
 
 
-def look(source: DataSource, query: WorkersQuery) -> Shown:
+def read(source: DataSource, query: WorkersQuery) -> Shown:
     """Return the latest status of each worker."""
     del query
-    board = source.board()
-    versions = {worker.version for worker in board.workers}
+    snapshot = source.status()
+    versions = {worker.version for worker in snapshot.workers}
     return {
-        "board": board,
-        "now": board.at,
+        "snapshot": snapshot,
+        "now": snapshot.at,
         "versions": versions,
         "busy": busy,
         "per_executor": per_executor,
@@ -27,4 +27,4 @@ def look(source: DataSource, query: WorkersQuery) -> Shown:
     }
 
 
-PAGE = PageSpec("/workers", "Workers", "Workers", "workers.html", WorkersQuery, look)
+PAGE = PageSpec("/workers", "Workers", "Workers", "workers.html", WorkersQuery, read)

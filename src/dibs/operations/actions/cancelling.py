@@ -27,7 +27,7 @@ _WAITING: frozenset[Status] = frozenset({"ready", "delayed"})
 _TAKEN: frozenset[CancelAnswer] = frozenset({"cancelled", "requested"})
 #: A job that has started and may not be stopped can fail at once, and wait again. It gets this many more looks, with
 #: a pause of this many seconds before each.
-_LOOKS, _PAUSE = 10, 0.1
+_CHECKS, _PAUSE = 10, 0.1
 
 
 def cancel(broker: Broker, ids: Collection[object], filters: JobFilters) -> int:
@@ -37,13 +37,13 @@ def cancel(broker: Broker, ids: Collection[object], filters: JobFilters) -> int:
         if ids:
             answers = Counter(audit.cancel(broker, sorted(map(check_id, select_ids(ids)))).values())
         else:
-            found = Cancellation(broker, filters)
+            found = BulkCancel(broker, filters)
             answers = found.carry_out()
             raise_if_gap(found.gap, answers["cancelled"] + answers["requested"])
     return answers["cancelled"] + answers["requested"]
 
 
-class Cancellation:
+class BulkCancel:
     """The unfinished jobs that match all filters now. Without a filter, those are all unfinished jobs.
 
     A filter that names a flow, and no state, also selects its stalled jobs.
@@ -94,7 +94,7 @@ class Cancellation:
         answers: dict[str, CancelAnswer] = {}
         audit.count_others("cancel", self.count_others)
         started = self._cancel_all(self.jobs, answers)
-        for _ in range(_LOOKS):
+        for _ in range(_CHECKS):
             if started:
                 time.sleep(_PAUSE)
                 started = self._cancel_all(started, answers)

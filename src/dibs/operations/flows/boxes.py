@@ -11,7 +11,7 @@ from dibs.brokers.flows.contract import Member
 from dibs.brokers.flows.rules import SEEN, SHOWN
 from dibs.ledger.flow_info import JOB_STATES, FlowBox
 from dibs.ledger.timing import Timing
-from dibs.operations.flows.order import Order
+from dibs.operations.flows.order import StartOrder
 
 #: A task that is found at more depths is one box.
 _MOST_REPEATS = 8
@@ -31,8 +31,8 @@ class _Group:
 def build_boxes(found: Iterable[Member], timings: Mapping[str, Timing], now: int) -> list[FlowBox]:
     """Return the boxes by depth and task. An edge that folding has turned backwards is left out."""
     members = {member.job: member for member in found}
-    order = Order(members)
-    times = Times(members, order, timings, now)
+    order = StartOrder(members)
+    times = FlowTimes(members, order, timings, now)
     groups = _fold_middle(_fold_repeats(_group(members, order)))
     places = {job: place for place, group in enumerate(groups) for job in group.jobs}
 
@@ -62,7 +62,7 @@ def build_boxes(found: Iterable[Member], timings: Mapping[str, Timing], now: int
     return boxes
 
 
-def _group(members: Mapping[str, Member], order: Order) -> list[_Group]:
+def _group(members: Mapping[str, Member], order: StartOrder) -> list[_Group]:
     found: defaultdict[tuple[int, str], list[str]] = defaultdict(list)
     for job, member in members.items():
         found[order.depth(job), member.task].append(job)
@@ -114,10 +114,12 @@ def has_begun(member: Member) -> bool:
     return member.origin is not None or member.state not in {"pending", "stalled", "skipped"}
 
 
-class Times:
+class FlowTimes:
     """The times of one flow. The jobs of a box overlap, so time is counted by the clock, and not added up by job."""
 
-    def __init__(self, members: Mapping[str, Member], order: Order, timings: Mapping[str, Timing], now: int) -> None:
+    def __init__(
+        self, members: Mapping[str, Member], order: StartOrder, timings: Mapping[str, Timing], now: int
+    ) -> None:
         self._members = members
         self._order = order
         self._timings = timings

@@ -14,7 +14,7 @@ from dibs.brokers.flows.contract import Member
 _END = "\n"
 
 
-class Order:
+class StartOrder:
     """A graph of the members, with one more node for the end of each fan-out. Unknown inputs are ignored."""
 
     def __init__(self, members: Mapping[str, Member]) -> None:

@@ -24,7 +24,7 @@ from dibs.brokers.contract import Broker, QueueInfo
 from dibs.brokers.gate import LimitInfo
 from dibs.errors import BrokerError, LedgerUnavailable, UsageError
 from dibs.ledger import slots
-from dibs.ledger.forecast import Arrivals, Forecast
+from dibs.ledger.forecast import Forecast, RecentArrivals
 from dibs.ledger.job_info import JobSelection
 from dibs.ledger.statistics import MINUTE, Minute
 from dibs.operations.reports.status import StatusSnapshot
@@ -116,7 +116,7 @@ def _find_paused_tasks(broker: Broker, status: StatusSnapshot, queues: Sequence[
 def _estimate(broker: Broker, status: StatusSnapshot) -> dict[str, Forecast]:
     evident = {queue.name: _evident(queue, status) for queue in status.queues}
     minutes: list[Minute] = []
-    arrivals = Arrivals({}, status.at)
+    arrivals = RecentArrivals({}, status.at)
     if None in evident.values():
         try:
             minutes = broker.ledger.minutes(status.at - _BACK)
@@ -143,7 +143,9 @@ def _unknown(queue: QueueInfo, why: str) -> Forecast:
     return Forecast(queue=queue.name, trend="unknown", text=f"no forecast: {why}")
 
 
-def _measure(queue: QueueInfo, status: StatusSnapshot, minutes: Sequence[Minute], arrivals: Arrivals) -> Forecast:
+def _measure(
+    queue: QueueInfo, status: StatusSnapshot, minutes: Sequence[Minute], arrivals: RecentArrivals
+) -> Forecast:
     now = status.at
     own = {minute.start: minute for minute in minutes if minute.queue == queue.name and minute.runs}
     start = _steady_since(own, now)
@@ -180,7 +182,7 @@ def _measure(queue: QueueInfo, status: StatusSnapshot, minutes: Sequence[Minute]
 
 
 def _ends(minute: Minute) -> int:
-    """Return the jobs that a worker has ended. Cancelled jobs are in `Arrivals`, because most have no worker."""
+    """Return the jobs that a worker has ended. `RecentArrivals` has cancelled jobs, because most have no worker."""
     return minute.done + minute.dead
 
 

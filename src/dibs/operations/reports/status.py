@@ -39,7 +39,7 @@ class LedgerUnread(Exception):
         self.total = total
 
 
-class RollCall(msgspec.Struct, frozen=True, kw_only=True):
+class PingResult(msgspec.Struct, frozen=True, kw_only=True):
     """The live workers, or the reason why they are unknown."""
 
     workers: list[WorkerInfo] = []
@@ -54,7 +54,7 @@ class RollCall(msgspec.Struct, frozen=True, kw_only=True):
         return self.workers if self.no_workers is None else None
 
 
-class StatusSnapshot(RollCall, frozen=True, kw_only=True):
+class StatusSnapshot(PingResult, frozen=True, kw_only=True):
     """The queues and workers at one moment."""
 
     #: In ms since 1970.
@@ -108,7 +108,7 @@ def gather_status(
     broker: Broker,
     names: Collection[str],
     *,
-    roll_call: RollCall | None = None,
+    ping: PingResult | None = None,
     read_ledger: Callable[[], None] | None = None,
     discovers_queues: bool = True,
 ) -> StatusSnapshot:
@@ -117,14 +117,14 @@ def gather_status(
     Args:
         broker: the broker to query.
         names: the queues to look for. A broker that can list its queues reports all of them.
-        roll_call: the result of `call_roll`, if the caller has it. The workers are then not asked again.
+        ping: the result of `ping_workers`, if the caller has it. The workers are then not asked again.
         read_ledger: the caller's own queries, which are skipped without a ledger. They may take minutes, so they run
             before the queues are counted. A `LedgerUnavailable` from them becomes `no_ledger`.
         discovers_queues: also look for the workers' queues, and in the ledger as `known_queues` does.
     """
-    if roll_call is None:
-        roll_call = call_roll(broker)
-    workers, no_ledger = roll_call.workers, roll_call.no_ledger
+    if ping is None:
+        ping = ping_workers(broker)
+    workers, no_ledger = ping.workers, ping.no_ledger
     if read_ledger is not None and no_ledger is None:
         try:
             read_ledger()
@@ -138,19 +138,19 @@ def gather_status(
         location=broker.location,
         queues=queues,
         workers=workers,
-        no_workers=roll_call.no_workers,
+        no_workers=ping.no_workers,
         no_ledger=no_ledger,
     )
 
 
-def call_roll(broker: Broker) -> RollCall:
+def ping_workers(broker: Broker) -> PingResult:
     """Ask for the live workers."""
     try:
-        return RollCall(workers=broker.ledger.workers())
+        return PingResult(workers=broker.ledger.workers())
     except LedgerUnavailable as error:
-        return RollCall(no_workers=str(error), no_ledger=str(error))
+        return PingResult(no_workers=str(error), no_ledger=str(error))
     except (AccessRefused, BrokerBusy, WorkersUnknown) as error:  # on RabbitMQ, only this query must publish
-        return RollCall(no_workers=str(error))
+        return PingResult(no_workers=str(error))
 
 
 def refresh_within(ledger: Ledger, timeout: float) -> None:

@@ -13,7 +13,7 @@ from dibs.ledger.job_info import SelectedJob
 from dibs.model.keys import PRIVATE
 
 
-class Pause(NamedTuple):
+class HoldingPause(NamedTuple):
     """The pause of a queue, of a task, or of keys of a limit."""
 
     kind: Literal["queue", "task", "limit"]
@@ -28,24 +28,24 @@ class Pause(NamedTuple):
         return command("resume", self.name) if self.kind == "queue" else command("resume", task=self.name)
 
 
-def find_pauses(broker: Broker, jobs: Collection[SelectedJob]) -> dict[Pause, list[str]]:
+def find_pauses(broker: Broker, jobs: Collection[SelectedJob]) -> dict[HoldingPause, list[str]]:
     """Return the ids of those of these waiting jobs that each pause holds back."""
     if not jobs:
         return {}
     tasks = {pause.task for pause in broker.paused_tasks()}
     queues = {queue.name for queue in broker.queues({job.queue for job in jobs}, only=True) if queue.is_paused}
-    held: dict[Pause, list[str]] = {}
+    held: dict[HoldingPause, list[str]] = {}
     for job in jobs:
         if job.queue in queues:
-            held.setdefault(Pause("queue", job.queue), []).append(job.id)
+            held.setdefault(HoldingPause("queue", job.queue), []).append(job.id)
         if job.task is not None and job.task in tasks:
-            held.setdefault(Pause("task", job.task), []).append(job.id)
+            held.setdefault(HoldingPause("task", job.task), []).append(job.id)
     with suppress(BrokerError):  # the action is done, so a gate that does not answer must not fail it
         held |= _find_paused_keys(broker, jobs)
     return held
 
 
-def _find_paused_keys(broker: Broker, jobs: Collection[SelectedJob]) -> dict[Pause, list[str]]:
+def _find_paused_keys(broker: Broker, jobs: Collection[SelectedJob]) -> dict[HoldingPause, list[str]]:
     """Each job costs a question, so only the jobs of limits with paused keys are checked."""
     tasks = {task for limit in broker.gate.report().limits if limit.paused_keys for task in limit.tasks}
     labels: dict[str, dict[str, str]] = {}
@@ -56,14 +56,14 @@ def _find_paused_keys(broker: Broker, jobs: Collection[SelectedJob]) -> dict[Pau
     held = {}
     for name, by_job in labels.items():
         keys = set(by_job.values())
-        held[Pause("limit", name, keys.pop() if len(keys) == 1 else None)] = list(by_job)
+        held[HoldingPause("limit", name, keys.pop() if len(keys) == 1 else None)] = list(by_job)
     return held
 
 
 def describe_remedy(blocker: Blocker, command: Callable[..., str]) -> str:
     """Return the line that names the command for this wait, or "" if there is none."""
     if blocker.reason == "pause":
-        return f"To end the pause: {Pause('limit', blocker.name, blocker.label).remedy(command)}"
+        return f"To end the pause: {HoldingPause('limit', blocker.name, blocker.label).remedy(command)}"
     if blocker.reason == "rate":
         return f"To raise the rate: {command('limits set', blocker.name, rate='N')}"
     if blocker.reason == "order" and blocker.behind:

@@ -10,7 +10,7 @@ from typing import TypeVar
 import msgspec
 
 from dibs.tools.chaos.account import Account
-from dibs.tools.chaos.plan import Fault, FaultKind, PlannedJob, order_id
+from dibs.tools.chaos.plan import FaultKind, PlannedFault, PlannedJob, order_id
 from dibs.tools.chaos.processes import Post, Processes
 from dibs.tools.chaos.server import Server
 
@@ -53,13 +53,13 @@ class FaultInjector:
         """How many faults of each kind there were."""
         return dict(Counter(strike.kind for strike in self.strikes))
 
-    def strike(self, fault: Fault) -> None:
+    def strike(self, fault: PlannedFault) -> None:
         """Inject a fault. If there is no process to hit, the fault is skipped and not counted."""
         made = self._make(fault)
         if made is not None:
             self.strikes.append(made)
 
-    def _make(self, fault: Fault) -> Strike | None:
+    def _make(self, fault: PlannedFault) -> Strike | None:
         fleet = self._fleet
         match fault.kind:
             case "executor":
@@ -83,13 +83,13 @@ class FaultInjector:
                 self._server.kill(pause=fault.pause)
                 return Strike("broker", time.monotonic())
             case _:
-                owner = fleet.find_owner() if fault.kind == "owner" else None
-                if fault.kind == "owner" and owner is None:  # on SQLite, or during an election
+                leader = fleet.find_leader() if fault.kind == "owner" else None
+                if fault.kind == "owner" and leader is None:  # on SQLite, or during an election
                     fault = msgspec.structs.replace(fault, kind="supervisor")
-                worker = owner or self._choose_worker(fault)
+                worker = leader or self._choose_worker(fault)
                 return None if worker is None else self._hit(fault, worker)
 
-    def _kill_executor(self, fault: Fault) -> Strike | None:
+    def _kill_executor(self, fault: PlannedFault) -> Strike | None:
         fleet = self._fleet
         # If a worker's first executor dies while importing the app, the worker considers the app broken and exits.
         # That is not a fault of the queue, so only executors that have finished starting are killed.
@@ -104,7 +104,7 @@ class FaultInjector:
         fleet.kill_executors(pids[pid], [pid])
         return struck
 
-    def _hit(self, fault: Fault, worker: Post) -> Strike | None:
+    def _hit(self, fault: PlannedFault, worker: Post) -> Strike | None:
         fleet = self._fleet
         pids = fleet.executors(worker)
         now = time.monotonic()
@@ -120,7 +120,7 @@ class FaultInjector:
         fleet.kill(worker, pause=fault.pause)
         return Strike(fault.kind, now, frozenset(pids))
 
-    def _choose_worker(self, fault: Fault) -> Post | None:
+    def _choose_worker(self, fault: PlannedFault) -> Post | None:
         fleet = self._fleet
         awake = [worker for worker in fleet.workers if not fleet.is_frozen(worker)]
         workers = {pid: worker for worker in awake for pid in fleet.executors(worker)}
@@ -132,7 +132,7 @@ class FaultInjector:
         return _pick(fault, busy or awake)
 
 
-def _pick(fault: Fault, those: Sequence[T]) -> T | None:
+def _pick(fault: PlannedFault, those: Sequence[T]) -> T | None:
     return those[int(fault.pick * len(those))] if those else None
 
 

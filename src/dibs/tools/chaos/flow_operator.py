@@ -8,7 +8,7 @@ from pathlib import Path
 
 from dibs.errors import BrokerError, UnknownQueue
 from dibs.model.selection import Selection
-from dibs.tools.chaos.tasks import PLAIN, app
+from dibs.tools.chaos.tasks import SYNC, app
 from dibs.tools.harness.event_log import EventWriter, Evidence
 
 #: Seconds between two rounds.
@@ -47,7 +47,7 @@ class Operator:
             self._record_letters()
 
     def _record_letters(self) -> set[str]:
-        letters = {letter.id for letter in app.broker.dead(PLAIN, limit=_PAGE)}
+        letters = {letter.id for letter in app.broker.dead(SYNC, limit=_PAGE)}
         if letters:
             self._events.write("letter", *letters)
         return letters
@@ -60,12 +60,12 @@ class Operator:
                 self._stuck.update([event.detail] if event.detail else [])
         if dropped := letters & self._unwanted:
             self._events.write("drop", *dropped)
-            app.broker.drop(PLAIN, Selection(ids=frozenset(dropped)))
+            app.broker.drop(SYNC, Selection(ids=frozenset(dropped)))
         if replayed := letters - dropped:
             for job in replayed:
                 (self._events.directory.parent / f"repaired-{job}").touch()
             self._events.write("replay", *replayed)
-            app.broker.replay(PLAIN, Selection(ids=frozenset(replayed)))
+            app.broker.replay(SYNC, Selection(ids=frozenset(replayed)))
         if self._stuck:
             self._events.write("cancel", *self._stuck)
             app.broker.cancel(self._stuck)

@@ -41,14 +41,14 @@ class Key(msgspec.Struct, frozen=True):
         return f"covering {self.kind} {self.number}"
 
 
-class Step(msgspec.Struct, frozen=True, omit_defaults=True):
+class PlannedStep(msgspec.Struct, frozen=True, omit_defaults=True):
     """One job of a flow."""
 
     behavior: Behavior
     #: The places of earlier steps.
     inputs: tuple[tuple[int, Edge], ...] = ()
     #: The flow that a `fan` step returns.
-    children: tuple[Step, ...] = ()
+    children: tuple[PlannedStep, ...] = ()
     #: A `stuck` step is cancelled through the next step, which waits only for it.
     has_guard: bool = False
     #: A `stuck` step is cancelled through the job whose child it is.
@@ -58,12 +58,12 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     expires: bool = False
 
 
-def make_flow(dice: random.Random, level: int = 0) -> tuple[Step, ...]:
+def make_flow(dice: random.Random, level: int = 0) -> tuple[PlannedStep, ...]:
     """Return a random graph, inputs first. Its last step waits for all others, directly or not.
 
     Outside a fan-out, the last step waits for any end, so its run proves that the flow has ended.
     """
-    steps: list[Step] = []
+    steps: list[PlannedStep] = []
     is_batch = dice.randrange(3) == 0
     for _ in range(dice.randint(0, _STEPS >> level)):
         (behavior,) = dice.choices(list(_BEHAVIORS), list(_BEHAVIORS.values()))
@@ -72,28 +72,30 @@ def make_flow(dice: random.Random, level: int = 0) -> tuple[Step, ...]:
         places = dice.sample(range(len(steps)), 0 if is_batch else min(len(steps), dice.randint(0, _INPUTS)))
         children = make_flow(dice, level + 1) if behavior == "fan" else ()
         has_guard = behavior == "stuck" and dice.randrange(2) == 0
-        steps.append(Step(behavior, tuple((place, _edge(dice)) for place in places), children, has_guard))
+        steps.append(PlannedStep(behavior, tuple((place, _edge(dice)) for place in places), children, has_guard))
         if has_guard:
-            steps.append(Step("quick", ((len(steps) - 1, "after"),)))
+            steps.append(PlannedStep("quick", ((len(steps) - 1, "after"),)))
     needed = {place for step in steps for place, _ in step.inputs}
     loose = [place for place in range(len(steps)) if place not in needed]
-    return (*steps, Step("quick", tuple((place, _edge(dice) if level else "ended") for place in loose)))
+    return (*steps, PlannedStep("quick", tuple((place, _edge(dice) if level else "ended") for place in loose)))
 
 
 def _edge(dice: random.Random) -> Edge:
     return dice.choices(list(_EDGES), list(_EDGES.values()))[0]
 
 
-def with_keys(dice: random.Random, steps: tuple[Step, ...], number: int) -> tuple[Step, ...]:
+def with_keys(dice: random.Random, steps: tuple[PlannedStep, ...], number: int) -> tuple[PlannedStep, ...]:
     """Give a key to each step that fans out. Children get none, because two flows could then wait for each other."""
     return tuple(_with_key(dice, step, number) if step.behavior == "fan" else step for step in steps)
 
 
-def _with_key(dice: random.Random, step: Step, number: int) -> Step:
+def _with_key(dice: random.Random, step: PlannedStep, number: int) -> PlannedStep:
     step = replace(step, key=Key(dice.choice(get_args(KeyKind)), number))
     match dice.randrange(_DISTURBED):
         case 0:
-            return replace(step, children=(Step("stuck", cancels_parent=True), Step("quick", ((0, "after"),))))
+            return replace(
+                step, children=(PlannedStep("stuck", cancels_parent=True), PlannedStep("quick", ((0, "after"),)))
+            )
         case 1:
             return replace(step, expires=True)
         case 2:
@@ -102,12 +104,12 @@ def _with_key(dice: random.Random, step: Step, number: int) -> Step:
             return step
 
 
-def step_ids(last: str, steps: tuple[Step, ...]) -> list[str]:
+def step_ids(last: str, steps: tuple[PlannedStep, ...]) -> list[str]:
     """Return the ids of a flow's jobs, given that of the last one."""
     return [*(f"{last}{_SEPARATOR}{place}" for place in range(len(steps) - 1)), last]
 
 
-def cancel_target(job: str, step: Step) -> str:
+def cancel_target(job: str, step: PlannedStep) -> str:
     """Return the id that the operator cancels if this job is stuck."""
     last, _, place = job.rpartition(_SEPARATOR)
     if step.cancels_parent:

@@ -11,8 +11,8 @@ from dibs.current import current_job
 from dibs.job import Ended, Prepared
 from dibs.limit import Limit, Unique
 from dibs.outcome import Bury, Retry
-from dibs.tools.chaos.flow_plan import Key, KeyKind, Step, cancel_target, fan_id, result_of, step_ids
-from dibs.tools.chaos.tasks import EVENTS, PLAIN, PULSE, SOON, app, die_once, plain_app, recorded
+from dibs.tools.chaos.flow_plan import Key, KeyKind, PlannedStep, cancel_target, fan_id, result_of, step_ids
+from dibs.tools.chaos.tasks import EVENTS, PULSE, SOON, SYNC, app, die_once, plain_app, recorded
 
 #: A `stuck` step must not use up its retries before it is cancelled.
 _RETRIES = 10_000
@@ -25,7 +25,7 @@ _COVERING: dict[KeyKind, dict[str, Any]] = {
 }
 
 
-def _step(step: Step, results: list[str], ends: list[Ended[str]]) -> str:
+def _step(step: PlannedStep, results: list[str], ends: list[Ended[str]]) -> str:
     job = current_job()
     with recorded() as run:
         given = [(end.id, end.status, end.result() if end.status == "done" else None) for end in ends]
@@ -50,18 +50,18 @@ def _step(step: Step, results: list[str], ends: list[Ended[str]]) -> str:
         return result_of(job.id, run)
 
 
-def _covering(key: Key, step: Step, results: list[str], ends: list[Ended[str]]) -> str:
+def _covering(key: Key, step: PlannedStep, results: list[str], ends: list[Ended[str]]) -> str:
     EVENTS.write("free", key.name)
     return _step(step, results, ends)
 
 
 for _app in (plain_app, app):
-    _app.task(name="step", queue=PLAIN, retries=_RETRIES, backoff=SOON)(_step)
+    _app.task(name="step", queue=SYNC, retries=_RETRIES, backoff=SOON)(_step)
     for _kind, _options in _COVERING.items():
-        _app.task(name=f"covering_{_kind}", queue=PLAIN, backoff=SOON, **_options)(_covering)
+        _app.task(name=f"covering_{_kind}", queue=SYNC, backoff=SOON, **_options)(_covering)
 
 
-def prepare_flow(last: str, steps: tuple[Step, ...], *, uses_keys: bool = True) -> Prepared[str]:
+def prepare_flow(last: str, steps: tuple[PlannedStep, ...], *, uses_keys: bool = True) -> Prepared[str]:
     """Return the last call of a flow, which has the id `last`."""
     calls: list[Prepared[Any]] = []
     for job, step in zip(step_ids(last, steps), steps, strict=True):

@@ -11,11 +11,11 @@ import msgspec
 
 from dibs.tools.chaos.account import Account, RecordedRun
 from dibs.tools.chaos.fault_injector import Strike
-from dibs.tools.chaos.flow_plan import Key, Step, cancel_target, fan_id, flow_of, result_of, step_ids
+from dibs.tools.chaos.flow_plan import Key, PlannedStep, cancel_target, fan_id, flow_of, result_of, step_ids
 from dibs.tools.chaos.limits import Overlap
 from dibs.tools.chaos.plan import PlannedJob, order_id
 from dibs.tools.chaos.server import Outage
-from dibs.tools.chaos.spans import Span, at_each_start, span_of
+from dibs.tools.chaos.spans import RunSpan, at_each_start, span_of
 
 #: A run's results, and the id, status and result of each of its `Ended` values.
 _Given = tuple[list[str], list[tuple[str, str, str | None]]]
@@ -96,13 +96,13 @@ class FlowCheck:
             unfinished=self.unfinished if is_whole else [],
         )
 
-    def _check_flow(self, last: str, steps: tuple[Step, ...]) -> _Fate:
+    def _check_flow(self, last: str, steps: tuple[PlannedStep, ...]) -> _Fate:
         fates: list[_Fate] = []
         for job, step in zip(step_ids(last, steps), steps, strict=True):
             fates.append(self._check_step(job, step, fates))
         return fates[-1]
 
-    def _check_step(self, job: str, step: Step, earlier: list[_Fate]) -> _Fate:
+    def _check_step(self, job: str, step: PlannedStep, earlier: list[_Fate]) -> _Fate:
         self._jobs += 1
         runs, acted = self._account.runs.get(job, []), self._account.acted
         needed = [earlier[place] for place, edge in step.inputs if edge != "ended"]
@@ -129,7 +129,7 @@ class FlowCheck:
         dead = min([died, *(fate.dead for fate in needed)])
         return _Fate(job, succeeds, results, dead, min([ordered, *(fate.cancelled for fate in needed)]))
 
-    def _check_fan_out(self, job: str, step: Step, runs: list[RecordedRun]) -> _Fate:
+    def _check_fan_out(self, job: str, step: PlannedStep, runs: list[RecordedRun]) -> _Fate:
         self._fan_outs += 1
         lasts = {fan_id(job, run.id): run for run in runs if run.is_full}
         started = [
@@ -160,7 +160,7 @@ class FlowCheck:
         )
 
 
-def _cancellers(job: str, step: Step) -> Iterator[tuple[str, str]]:
+def _cancellers(job: str, step: PlannedStep) -> Iterator[tuple[str, str]]:
     """Yield the operator's actions that cancel a job, each with its target."""
     yield "drop", job
     yield "cancel", cancel_target(job, step)
@@ -191,7 +191,7 @@ def check_covering(
 
     An outage excuses only a job that ran in it: a pending job needs no connection.
     """
-    by_key: defaultdict[str, list[Span]] = defaultdict(list)
+    by_key: defaultdict[str, list[RunSpan]] = defaultdict(list)
     for key, run in flows.keyed_runs:
         span = span_of(run, strikes, outages)
         by_key[key.name].append(span._replace(end=max(span.end, flows.pending_until.get(run.id, span.end))))

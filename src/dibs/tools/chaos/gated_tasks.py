@@ -10,7 +10,7 @@ from dibs.limit import Limit
 from dibs.task import AnyTask
 from dibs.tools.chaos.once_tasks import run_once
 from dibs.tools.chaos.plan import LIMIT, PlannedJob
-from dibs.tools.chaos.tasks import ASYNC, EVENTS, PLAIN, PULSE, SOON, app, awork, call_of, plain_app, saving, work
+from dibs.tools.chaos.tasks import ASYNC, EVENTS, PULSE, SOON, SYNC, app, awork, call_of, plain_app, saving, work
 
 _PER_KEY = Limit("chaos", running=LIMIT).by("key")
 
@@ -34,10 +34,10 @@ def _limited_saving(key: int, items: int, *, last: Checkpoint[int] = Checkpoint(
 
 
 for _app in (plain_app, app):
-    _app.task(name="limited", queue=PLAIN, backoff=SOON, limit=_PER_KEY)(run_planned)
-    _app.task(name="limited_saving", queue=PLAIN, backoff=SOON, limit=_PER_KEY)(_limited_saving)
-    _app.task(name="limited_once", queue=PLAIN, backoff=SOON, limit=_PER_KEY, on_crash="bury")(run_once)
-    _app.task(name="unique", queue=PLAIN, backoff=SOON, limit=_PER_KEY, unique="unique_key")(_unique)
+    _app.task(name="limited", queue=SYNC, backoff=SOON, limit=_PER_KEY)(run_planned)
+    _app.task(name="limited_saving", queue=SYNC, backoff=SOON, limit=_PER_KEY)(_limited_saving)
+    _app.task(name="limited_once", queue=SYNC, backoff=SOON, limit=_PER_KEY, on_crash="bury")(run_once)
+    _app.task(name="unique", queue=SYNC, backoff=SOON, limit=_PER_KEY, unique="unique_key")(_unique)
 
 
 @app.task(queue=ASYNC, backoff=SOON, limit=_PER_KEY)

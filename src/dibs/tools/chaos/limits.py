@@ -12,7 +12,7 @@ from dibs.tools.chaos.account import Account, RecordedRun
 from dibs.tools.chaos.fault_injector import Strike
 from dibs.tools.chaos.plan import LIMIT, SERIAL, PlannedJob, order_id
 from dibs.tools.chaos.server import Outage
-from dibs.tools.chaos.spans import Span, at_each_start, span_of
+from dibs.tools.chaos.spans import RunSpan, at_each_start, span_of
 
 
 class Overlap(msgspec.Struct, frozen=True):
@@ -102,6 +102,6 @@ class LimitCheck:
     def _order(self, job: str) -> PlannedJob:
         return self._orders[order_id(job)]
 
-    def _starts(self, runs: Sequence[RecordedRun]) -> Iterator[list[Span]]:
+    def _starts(self, runs: Sequence[RecordedRun]) -> Iterator[list[RunSpan]]:
         """Yield the runs that were in progress at each start."""
         return at_each_start(span_of(run, self._strikes, self._outages) for run in runs)

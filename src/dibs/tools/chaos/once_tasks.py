@@ -8,7 +8,7 @@ import msgspec
 
 from dibs.task import AnyTask
 from dibs.tools.chaos.plan import PlannedJob
-from dibs.tools.chaos.tasks import EVENTS, PLAIN, SOON, app, call_of, plain_app
+from dibs.tools.chaos.tasks import EVENTS, SOON, SYNC, app, call_of, plain_app
 
 
 class Witness(msgspec.Struct, frozen=True):
@@ -28,7 +28,7 @@ def run_once(key: int | None, order: PlannedJob, witness: Witness) -> None:
 
 
 for _app in (plain_app, app):
-    _app.task(name="once", queue=PLAIN, backoff=SOON, on_crash="bury")(run_once)
+    _app.task(name="once", queue=SYNC, backoff=SOON, on_crash="bury")(run_once)
 
 
 def once_call_of(job: str, order: PlannedJob, *, is_enforced: bool) -> tuple[AnyTask, tuple[Any, ...]]:

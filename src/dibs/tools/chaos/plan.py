@@ -14,7 +14,7 @@ from typing import Literal, NamedTuple, TypeVar
 import msgspec
 
 from dibs.errors import BadOption
-from dibs.tools.chaos.flow_plan import Step, make_flow, with_keys
+from dibs.tools.chaos.flow_plan import PlannedStep, make_flow, with_keys
 
 PRODUCERS = 3
 #: With `--flows --limits`: the number of flows per producer that share one key of each kind.
@@ -29,7 +29,7 @@ K = TypeVar("K", bound=str)
 #: after each.
 Kind = Literal["quick", "medium", "long", "async", "flaky", "hopeless", "killer", "poison", "saving"]
 #: The kinds of fault. `session` kills a supervisor and its executors at once. `stop` sends SIGTERM to a supervisor.
-#: `freeze` suspends a supervisor for a while (SIGSTOP). `everybody` kills all workers and producers at once. `owner`
+#: `freeze` suspends a supervisor for a while (SIGSTOP). `everybody` kills all workers and producers at once. `leader`
 #: kills the supervisor that coordinates unique jobs, limits and flows on RabbitMQ.
 FaultKind = Literal["executor", "supervisor", "session", "producer", "freeze", "stop", "everybody", "broker", "owner"]
 #: What holds for the jobs of a series. With `serial_rate`, the limit also has `running=1`.
@@ -89,7 +89,7 @@ _SERIES: dict[Rule, tuple[int, int, float, float]] = {
 _SERIES_JOBS: dict[Kind, int] = {"quick": 6, "medium": 5, "flaky": 3, "hopeless": 1, "killer": 1}
 
 
-class Series(NamedTuple):
+class PlannedSeries(NamedTuple):
     """A few calls that share a key with a rate, an order or debouncing."""
 
     rule: Rule
@@ -114,8 +114,8 @@ class PlannedJob(msgspec.Struct, frozen=True):
     key: int | None = None
     unique_key: int | None = None
     #: The flow whose last job it is.
-    flow: tuple[Step, ...] = ()
-    series: Series | None = None
+    flow: tuple[PlannedStep, ...] = ()
+    series: PlannedSeries | None = None
     #: Its task has `on_crash="bury"`.
     is_once: bool = False
 
@@ -139,7 +139,7 @@ class PlannedBatch(msgspec.Struct, frozen=True):
     orders: tuple[PlannedJob, ...]
 
 
-class Fault(msgspec.Struct, frozen=True):
+class PlannedFault(msgspec.Struct, frozen=True):
     """A planned fault."""
 
     #: Seconds since the start of the run.
@@ -186,7 +186,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         """Whether single jobs have keys. In flows, the jobs that fan out have them instead."""
         return self.limits is not None and not self.has_flows
 
-    def handovers(self, producer: int) -> list[PlannedBatch]:
+    def batches(self, producer: int) -> list[PlannedBatch]:
         """Return the batches that a producer enqueues, in order of time. Producers are numbered from 1."""
         dice = random.Random(f"{self.seed} producer {producer}")
         count = self.jobs // PRODUCERS + (producer <= self.jobs % PRODUCERS)
@@ -231,14 +231,14 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
                 math.ceil(self.jobs / every) if self.has_keyed_jobs and 2 * lasts <= self.seconds else 0
             ):
                 begin = dice.uniform(0, self.seconds * _PRODUCING - lasts)
-                orders = [_in_series(dice, kinds, Series(rule, number)) for _ in range(calls)]
+                orders = [_in_series(dice, kinds, PlannedSeries(rule, number)) for _ in range(calls)]
                 while orders:
                     at, size = begin + dice.uniform(0, calling), dice.choice((1, 1, 2))
                     if dice.randint(1, PRODUCERS) == producer:
                         yield at, tuple(orders[:size])
                     del orders[:size]
 
-    def faults(self) -> list[Fault]:
+    def faults(self) -> list[PlannedFault]:
         """Return the faults in order of time, about one per second."""
         dice = random.Random(f"{self.seed} faults")
         kinds = _deal(dice, _FAULTS | _GATE_FAULTS if self.uses_gate else _FAULTS)
@@ -258,18 +258,18 @@ def producer_of(job: str) -> str:
     return job.split(".")[1]
 
 
-def job_id(run: str, producer: int, handover: PlannedBatch, index: int, attempt: int) -> str:
+def job_id(run: str, producer: int, batch: PlannedBatch, index: int, attempt: int) -> str:
     """Return a job's id, made of the run, the producer, the job's place in the plan, and the enqueue attempt."""
-    return f"{run}.{producer}.{handover.number}.{index}.{attempt}"
+    return f"{run}.{producer}.{batch.number}.{index}.{attempt}"
 
 
 def orders_by_id(plan: Plan, run: str) -> dict[str, PlannedJob]:
     """Return each planned job by the prefix of its id, which lacks only the enqueue attempt."""
     return {
-        order_id(job_id(run, producer, handover, index, 0)): order
+        order_id(job_id(run, producer, batch, index, 0)): order
         for producer in range(1, PRODUCERS + 1)
-        for handover in plan.handovers(producer)
-        for index, order in enumerate(handover.orders)
+        for batch in plan.batches(producer)
+        for index, order in enumerate(batch.orders)
     }
 
 
@@ -306,14 +306,14 @@ def _with_key(dice: random.Random, order: PlannedJob, turn: int) -> PlannedJob:
     return msgspec.structs.replace(order, key=key)
 
 
-def _in_series(dice: random.Random, kinds: Iterator[Kind], series: Series) -> PlannedJob:
+def _in_series(dice: random.Random, kinds: Iterator[Kind], series: PlannedSeries) -> PlannedJob:
     order = _order(dice, "medium" if series.rule in {"debounce", "slow_rate"} else next(kinds))
     return msgspec.structs.replace(order, series=series, delay=order.delay if series.rule == "order" else None)
 
 
-def _fault(dice: random.Random, at: float, kind: FaultKind) -> Fault:
+def _fault(dice: random.Random, at: float, kind: FaultKind) -> PlannedFault:
     longest = 4.0 if kind == "freeze" else 1.5
-    return Fault(at, kind, dice.random(), dice.uniform(0.0, longest))
+    return PlannedFault(at, kind, dice.random(), dice.uniform(0.0, longest))
 
 
 def _spread(dice: random.Random, seconds: float, every: float, part: float) -> Iterator[float]:

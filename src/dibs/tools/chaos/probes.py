@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from dibs.errors import BrokerError
 from dibs.model.message import new_id
 from dibs.tools.chaos.account import Account
-from dibs.tools.chaos.flow_plan import Step
+from dibs.tools.chaos.flow_plan import PlannedStep
 from dibs.tools.chaos.flow_tasks import prepare_flow
 from dibs.tools.chaos.gated_tasks import fill, gated_call_of
 from dibs.tools.chaos.plan import LIMIT, PlannedJob
@@ -47,7 +47,7 @@ class Probes:
         if not self._is_enqueued:
             calls = [fill.prepare(key, place) for key in self._keys.values() for place in range(LIMIT)]
             unique = (gated_call_of(replace(order, seconds=0.0)) for order in self._unique.values())
-            covering = [prepare_flow(new_id(), (Step("quick", key=key),)) for key in self._covering.values()]
+            covering = [prepare_flow(new_id(), (PlannedStep("quick", key=key),)) for key in self._covering.values()]
             with suppress(BrokerError):  # the broker has not restarted yet
                 app.enqueue_many([*calls, *covering, *(task.prepare(*args) for task, args in unique)])
                 self._is_enqueued = True

@@ -107,7 +107,7 @@ class Processes:
         """Whether any producer has not finished its plan."""
         return any(post.kind == "producer" for post in (*self._living, *self._due))
 
-    def find_owner(self) -> Post | None:
+    def find_leader(self) -> Post | None:
         """Return the live worker that was elected last, if any. Log lines begin with their time."""
         lines = ((line, post) for post in self.workers for line in self._living[post].said().splitlines())
         elections = [(line, post) for line, post in lines if _ELECTED in line]
@@ -164,11 +164,11 @@ class Processes:
         self._living[post].signal(signal.SIGTERM)
 
     def freeze(self, post: Post, *, until: float) -> None:
-        """Suspend a process (SIGSTOP). `tend` resumes it at `until`."""
+        """Suspend a process (SIGSTOP). `maintain` resumes it at `until`."""
         self._living[post].signal(signal.SIGSTOP)
         self._frozen[post] = until
 
-    def tend(self) -> None:
+    def maintain(self) -> None:
         """Resume the frozen processes that are due, detect exits, and restart the processes that are due."""
         now = time.monotonic()
         for post in [post for post, until in self._frozen.items() if until <= now]:
@@ -198,7 +198,7 @@ class Processes:
         """Resume frozen processes, stop the workers, kill the producers, and wait for all of them."""
         for post in list(self._frozen):
             self._frozen[post] = 0.0
-        self.tend()
+        self.maintain()
         self._due.clear()
         for post in self.producers:
             self._living.pop(post).kill()

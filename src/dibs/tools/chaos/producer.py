@@ -46,23 +46,23 @@ class Brief(msgspec.Struct, frozen=True):
 def produce(brief: Brief) -> None:
     """Enqueue the batches that no predecessor of this producer has attempted."""
     asked = {event.job for event in Evidence(EVENTS.directory).news() if event.kind == "ask"}
-    for handover in brief.plan.handovers(EVENTS.number):
-        key = f"{brief.run}.{EVENTS.number}.{handover.number}"
+    for batch in brief.plan.batches(EVENTS.number):
+        key = f"{brief.run}.{EVENTS.number}.{batch.number}"
         if key in asked:
             continue
-        time.sleep(max(0.0, brief.begin + handover.at - time.monotonic()))
+        time.sleep(max(0.0, brief.begin + batch.at - time.monotonic()))
         EVENTS.write("ask", key)
         for attempt in itertools.count():
-            if _hand_over(brief, handover, attempt):
+            if _enqueue(brief, batch, attempt):
                 break
             time.sleep(_PAUSE)
 
 
-def _hand_over(brief: Brief, handover: PlannedBatch, attempt: int) -> bool:
+def _enqueue(brief: Brief, batch: PlannedBatch, attempt: int) -> bool:
     """Try once to enqueue a batch. Return True if the jobs are or may be stored."""
     calls, is_enforced = [], brief.plan.limits == "enforced"
-    ids = [job_id(brief.run, EVENTS.number, handover, index, attempt) for index in range(len(handover.orders))]
-    for name, order in zip(ids, handover.orders, strict=True):
+    ids = [job_id(brief.run, EVENTS.number, batch, index, attempt) for index in range(len(batch.orders))]
+    for name, order in zip(ids, batch.orders, strict=True):
         if order.flow:
             calls.append(prepare_flow(name, order.flow, uses_keys=is_enforced))
             continue

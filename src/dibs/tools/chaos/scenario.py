@@ -35,17 +35,17 @@ from dibs.tools.chaos.processes import WORKERS, Processes
 from dibs.tools.chaos.producer import Brief
 from dibs.tools.chaos.series import SeriesCheck
 from dibs.tools.chaos.server import Server
-from dibs.tools.chaos.tasks import ASYNC, CALM, NAMESPACE, PLAIN, app
+from dibs.tools.chaos.tasks import ASYNC, CALM, NAMESPACE, SYNC, app
 from dibs.tools.chaos.ticks import TickReport, Ticks
 from dibs.tools.chaos.verdict import Findings, Verdict, judge, lines
 from dibs.tools.harness.event_log import Evidence
 from dibs.tools.harness.screen import Screen, table
 
-_QUEUES = (PLAIN, ASYNC)
+_QUEUES = (SYNC, ASYNC)
 #: RabbitMQ's delay levels route a job to this queue's dead letters if the job's own queue is gone.
 _ASTRAY = "dibs"
 #: Seconds between two polls of the events and the processes.
-_LOOK_EVERY = 0.02
+_POLL_INTERVAL = 0.02
 #: Seconds between two progress lines without a terminal, and between two reads of the dead letters.
 _SAY_EVERY, _COUNT_EVERY = 5.0, 1.0
 #: Seconds between two updates of the status line.
@@ -110,12 +110,12 @@ def run_chaos(options: ChaosOptions) -> int:
         app.use(url)
         module = "flow_tasks" if options.plan.has_flows else "series_tasks" if options.plan.limits else "once_tasks"
         fleet = Processes(directory, evidence, url, module=module, preloads=options.preloads)
-        trial = _Trial(options, directory, fleet, evidence, interruption)
-        stack.callback(trial.leave)
-        return trial.run()
+        chaos = _Run(options, directory, fleet, evidence, interruption)
+        stack.callback(chaos.leave)
+        return chaos.run()
 
 
-class _Trial:
+class _Run:
     """One run."""
 
     def __init__(
@@ -160,7 +160,7 @@ class _Trial:
         except Aborted:
             self._say("Interrupted: stopping all processes. Unfinished jobs do not count as lost.")
             self._fleet.end()
-            self._server.mend()
+            self._server.restore()
             self._count()
             return self._close(is_whole=False)
         return self._close(is_whole=True)
@@ -173,7 +173,7 @@ class _Trial:
             stack.callback(app.close)
             stack.callback(self._ticks.close)
             stack.callback(self._operator.stop)
-            stack.callback(self._server.mend)
+            stack.callback(self._server.restore)
             stack.callback(self._fleet.kill_all)
 
     # Phases
@@ -228,7 +228,7 @@ class _Trial:
         self._fleet.start_workers()
         deadline = time.monotonic() + _START_TIMEOUT
         while not (self._account.ready >= WORKERS.keys() and self._account.firsts >= len(_QUEUES)):
-            self._look()
+            self._poll()
             if self._fleet.surprises or time.monotonic() > deadline:
                 said = next((one.said for one in self._fleet.surprises), "no output")
                 raise BrokerError(f"The workers ran no job within {_START_TIMEOUT:.0f} s: {said}")
@@ -238,13 +238,13 @@ class _Trial:
             self._operator.start()
 
     def _make_faults(self) -> None:
-        pace = FaultThrottle(self._account, self._orders)
+        throttle = FaultThrottle(self._account, self._orders)
         for fault in self._plan.faults():
-            self._look_until(self._begin + fault.at)
-            is_paced = self._plan.uses_gate and fault.kind != "broker"
-            if not is_paced or pace.admit(self._fleet.count_ready(self._account)):
+            self._poll_until(self._begin + fault.at)
+            is_throttled = self._plan.uses_gate and fault.kind != "broker"
+            if not is_throttled or throttle.admit(self._fleet.count_ready(self._account)):
                 self._injector.strike(fault)
-        self._look_until(self._begin + self._plan.seconds)
+        self._poll_until(self._begin + self._plan.seconds)
 
     def _finish(self) -> None:
         """Wait for the remaining jobs, stop the workers, and count the messages that are left.
@@ -259,11 +259,11 @@ class _Trial:
             if restart:
                 self._say(f"Starting the workers again for messages that appeared late: {self._left}.")
                 self._fleet.start_workers()
-                self._look_until(time.monotonic() + _SHORTEST_RESTART)
+                self._poll_until(time.monotonic() + _SHORTEST_RESTART)
             is_drained = self._drain()
             self._say("Stopping all processes.")
             self._fleet.end()
-            self._server.mend()
+            self._server.restore()
             if not self._plan.uses_gate:  # without a worker, RabbitMQ's count of gated jobs is an estimate
                 self._count()
             if not (is_drained and self._left) or app.broker.capabilities.counts_held:
@@ -273,7 +273,7 @@ class _Trial:
         """Wait until every job is accounted for. Return False if there was no progress within the timeout."""
         seen, deadline = -1, 0.0
         while not self._is_drained():
-            self._look()
+            self._poll()
             if (came := self._account.progress + self._ticks.progress + len(self._dead)) != seen:
                 seen, deadline = came, time.monotonic() + self._options.timeout
             if time.monotonic() > deadline:
@@ -305,7 +305,7 @@ class _Trial:
         self._operator.stop()
         deadline = time.monotonic() + (_COUNT_TIMEOUT if is_whole else 0.0)
         while self._left != 0 and time.monotonic() < deadline:  # a server's count may lag behind
-            time.sleep(_LOOK_EVERY)
+            time.sleep(_POLL_INTERVAL)
             self._count()
         self._account.add(self._evidence.news())
         report = judge(
@@ -337,18 +337,18 @@ class _Trial:
 
     # Monitoring
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Read new events, restart processes, show the progress, and sleep briefly."""
         self._interruption.check()
         self._account.add(self._evidence.news())
-        self._fleet.tend()
-        self._server.tend(self._account.last_told)
+        self._fleet.maintain()
+        self._server.maintain(self._account.last_told)
         self._show_progress()
-        time.sleep(_LOOK_EVERY)
+        time.sleep(_POLL_INTERVAL)
 
-    def _look_until(self, moment: float) -> None:
+    def _poll_until(self, moment: float) -> None:
         while time.monotonic() < moment:
-            self._look()
+            self._poll()
 
     def _count(self) -> None:
         """Ask the broker for its dead letters, and for the number of its other messages."""

@@ -17,9 +17,9 @@ import msgspec
 
 from dibs.tools.chaos.account import Account
 from dibs.tools.chaos.fault_injector import Strike
-from dibs.tools.chaos.plan import RATES, PlannedJob, Series, order_id, producer_of
+from dibs.tools.chaos.plan import RATES, PlannedJob, PlannedSeries, order_id, producer_of
 from dibs.tools.chaos.server import Outage
-from dibs.tools.chaos.spans import Span, meets_outage, span_of
+from dibs.tools.chaos.spans import RunSpan, meets_outage, span_of
 
 #: Seconds by which a broker's times may differ from the records: it rounds them, and reads another clock.
 _ROUNDING = 0.01
@@ -71,7 +71,7 @@ class SeriesCheck:
         self._account = account
         self._strikes = strikes
         self._outages = outages
-        self._jobs: defaultdict[Series, list[str]] = defaultdict(list)
+        self._jobs: defaultdict[PlannedSeries, list[str]] = defaultdict(list)
         for job in account.offered:
             if (series := orders[order_id(job)].series) is not None and job not in account.refused:
                 self._jobs[series].append(job)
@@ -114,10 +114,10 @@ class SeriesCheck:
                     breaches.append(Breach(series.name, last))
         return breaches
 
-    def _select(self, *rules: str) -> dict[Series, list[str]]:
+    def _select(self, *rules: str) -> dict[PlannedSeries, list[str]]:
         return {series: jobs for series, jobs in self._jobs.items() if series.rule in rules}
 
-    def _spans(self, *jobs: str) -> list[Span]:
+    def _spans(self, *jobs: str) -> list[RunSpan]:
         runs = (run for job in jobs for run in self._account.runs.get(job, ()))
         return sorted(span_of(run, self._strikes, self._outages) for run in runs)
 
@@ -130,7 +130,7 @@ class SeriesCheck:
             return offered[first] < offered[second]
         return confirmed[first] + _ROUNDING < offered[second]
 
-    def _may_be_duplicate(self, span: Span) -> bool:
+    def _may_be_duplicate(self, span: RunSpan) -> bool:
         """Return True if an outage may have made the broker hand out this job again."""
         has_others = len(self._account.runs[span.job]) > 1
         return has_others and meets_outage(self._account.offered[span.job], span.end, self._outages)
@@ -143,7 +143,7 @@ class SeriesCheck:
         late = (span for span in self._spans(first) if span.end > start and span.end >= span.start)
         return any(not (has_ended and self._may_be_duplicate(span)) for span in late)
 
-    def _find_excess(self, series: Series) -> list[str]:
+    def _find_excess(self, series: PlannedSeries) -> list[str]:
         """Return the jobs of more starts than fit between the beginning of one window and the end of another."""
         interval, burst = RATES[series.rule]
         windows = list(self._windows(series))
@@ -154,7 +154,7 @@ class SeriesCheck:
                     return [each.job for each in inside[:count]]
         return []
 
-    def _windows(self, series: Series) -> Iterator[_Window]:
+    def _windows(self, series: PlannedSeries) -> Iterator[_Window]:
         """Yield the window of each start, in the order of their ends."""
         ends: dict[str, float] = {}
         for span in self._spans(*self._jobs[series]):

@@ -8,8 +8,8 @@ from typing import Any
 from dibs.limit import Limit, Unique
 from dibs.task import AnyTask
 from dibs.tools.chaos.gated_tasks import run_planned
-from dibs.tools.chaos.plan import DEBOUNCE, MAX_WAIT, RATES, PlannedJob, Rule, Series
-from dibs.tools.chaos.tasks import EVENTS, PLAIN, SOON, app, plain_app, recorded
+from dibs.tools.chaos.plan import DEBOUNCE, MAX_WAIT, RATES, PlannedJob, PlannedSeries, Rule
+from dibs.tools.chaos.tasks import EVENTS, SOON, SYNC, app, plain_app, recorded
 
 
 def _rate(rule: Rule, running: int | None = None) -> Limit:
@@ -35,12 +35,12 @@ _OPTIONS: dict[Rule, dict[str, Any]] = {
 for _app in (plain_app, app):
     for _rule, _options in _OPTIONS.items():
         _function = _debounced if _rule == "debounce" else run_planned
-        _app.task(name=_rule, queue=PLAIN, backoff=SOON, **_options)(_function)
-        _app.task(name=f"unenforced_{_rule}", queue=PLAIN, backoff=SOON)(_function)
+        _app.task(name=_rule, queue=SYNC, backoff=SOON, **_options)(_function)
+        _app.task(name=f"unenforced_{_rule}", queue=SYNC, backoff=SOON)(_function)
 
 
 def series_call_of(
-    job: str, order: PlannedJob, series: Series, *, is_enforced: bool
+    job: str, order: PlannedJob, series: PlannedSeries, *, is_enforced: bool
 ) -> tuple[AnyTask, tuple[Any, ...]]:
     """Return the task and the arguments for a job of a series. A debounced call has its own id as an argument."""
     task = app.get_task(("" if is_enforced else "unenforced_") + series.rule)

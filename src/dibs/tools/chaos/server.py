@@ -26,7 +26,7 @@ class Outage(msgspec.Struct, frozen=True):
 
 
 class Server:
-    """Kills and restarts the broker. Never blocks: `tend` takes each step when it is due.
+    """Kills and restarts the broker. Never blocks: `maintain` takes each step when it is due.
 
     The start command may return immediately, or never (a server in the foreground). So the broker counts as back when
     it accepts a job.
@@ -54,7 +54,7 @@ class Server:
         self._pause, self._started = pause, None
         self._run(self._kill_command, self._on_killed)
 
-    def tend(self, told: float) -> None:
+    def maintain(self, told: float) -> None:
         """Take the next step, if it is due.
 
         Args:
@@ -73,7 +73,7 @@ class Server:
         if self.is_down and self._started is not None and told > self._started:
             self.outages[-1] = msgspec.structs.replace(self.outages[-1], until=told)
 
-    def mend(self) -> None:
+    def restore(self) -> None:
         """Leave the user's broker as it was found: restart it if it was killed.
 
         Raises:

@@ -16,7 +16,7 @@ from dibs.tools.chaos.server import Outage
 _DYING = 1.0
 
 
-class Span(NamedTuple):
+class RunSpan(NamedTuple):
     """An interval in which a job certainly ran. It ends before its start if the run began after its worker's kill."""
 
     start: float
@@ -25,18 +25,18 @@ class Span(NamedTuple):
     is_disconnected: bool
 
 
-def span_of(run: RecordedRun, strikes: Sequence[Strike], outages: Sequence[Outage]) -> Span:
+def span_of(run: RecordedRun, strikes: Sequence[Strike], outages: Sequence[Outage]) -> RunSpan:
     """Return the span of a run."""
     last = run.end or run.pulse or run.start
     end = min(
         (each.at for each in strikes if run.pid in each.pids and each.at < last < each.at + _DYING), default=last
     )
-    return Span(run.start, end, run.job, meets_outage(run.start, end, outages))
+    return RunSpan(run.start, end, run.job, meets_outage(run.start, end, outages))
 
 
-def at_each_start(spans: Iterable[Span]) -> Iterator[list[Span]]:
+def at_each_start(spans: Iterable[RunSpan]) -> Iterator[list[RunSpan]]:
     """Yield the spans that were in progress at each start, with the new one last."""
-    running: list[Span] = []
+    running: list[RunSpan] = []
     for span in sorted(spans):
         if span.start <= span.end:
             running = [*(other for other in running if other.end > span.start), span]

@@ -28,7 +28,7 @@ R = TypeVar("R")
 #: Prefixes every name in the broker, so that other applications' data is not touched.
 NAMESPACE = "dibs-chaos"
 #: The queue for plain functions, and the queue for coroutines.
-PLAIN, ASYNC = "plain", "async"
+SYNC, ASYNC = "plain", "async"
 #: A short backoff, so that the run does not wait long for retries.
 SOON = Backoff(first=0.2, limit=1.0)
 #: Seconds between the records of a running job. They show how long a killed run lasted.
@@ -52,8 +52,8 @@ def get_ready() -> None:
 
 def _task(*, retries: int = 8) -> Callable[[Callable[P, R]], Task[P, R, R]]:
     def register(function: Callable[P, R]) -> Task[P, R, R]:
-        plain_app.task(queue=PLAIN, retries=retries, backoff=SOON)(function)
-        made: Task[P, R, R] = app.task(queue=PLAIN, retries=retries, backoff=SOON)(function)
+        plain_app.task(queue=SYNC, retries=retries, backoff=SOON)(function)
+        made: Task[P, R, R] = app.task(queue=SYNC, retries=retries, backoff=SOON)(function)
         return made
 
     return register

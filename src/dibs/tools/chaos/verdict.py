@@ -20,7 +20,7 @@ from dibs.tools.chaos.redelivery import SETTLING, Waits, measure
 from dibs.tools.chaos.series import SeriesCheck, SeriesReport
 from dibs.tools.chaos.server import Outage
 from dibs.tools.chaos.ticks import TickReport
-from dibs.tools.harness.screen import Line
+from dibs.tools.harness.screen import Figure
 
 #: The exit code when a guarantee was broken.
 BROKEN = 4
@@ -131,8 +131,8 @@ def judge(account: Account, findings: Findings) -> Verdict:
     """Return the report."""
     dead, plan = findings.dead, findings.plan
     open_jobs = account.open_for(dead)
-    set_aside = [job for job in account.told if job in dead and job not in account.done]
-    wrongly = [job for job in set_aside if not _is_expected(account, findings, job)]
+    buried = [job for job in account.told if job in dead and job not in account.done]
+    wrongly = [job for job in buried if not _is_expected(account, findings, job)]
     stored = {flow_of(job) for job in (*account.runs, *dead)}
     done = account.done & account.told.keys()
     limits, series = _judge_keys(account, findings) if plan.has_keyed_jobs else (None, None)
@@ -146,7 +146,7 @@ def judge(account: Account, findings: Findings) -> Verdict:
         is_whole=findings.is_whole,
         told=len(account.told),
         done=len(done),
-        dead=dict(sorted(Counter(dead[job] for job in set_aside if job not in wrongly).items())),
+        dead=dict(sorted(Counter(dead[job] for job in buried if job not in wrongly).items())),
         wrongly_dead=wrongly,
         lost=open_jobs if findings.is_whole else [],
         open=[] if findings.is_whole else open_jobs,
@@ -206,28 +206,28 @@ def _distribution(counts: Iterable[int]) -> dict[int, int]:
     return dict(sorted(Counter(counts).items()))
 
 
-def lines(report: Verdict) -> list[Line]:
+def lines(report: Verdict) -> list[Figure]:
     """Return the table."""
     rows = [
-        Line("stored", str(report.told), f"confirmed to producers; {report.in_doubt} more in doubt, {report.refused} "
-             "refused"),
-        Line("done", str(report.done), _times(report.completed)),
-        Line("dead", str(sum(report.dead.values())), _list(report.dead)),
-        Line("open", str(len(report.open)), "unfinished when interrupted"),
+        Figure("stored", str(report.told), f"confirmed to producers; {report.in_doubt} more in doubt, "
+               f"{report.refused} refused"),
+        Figure("done", str(report.done), _times(report.completed)),
+        Figure("dead", str(sum(report.dead.values())), _list(report.dead)),
+        Figure("open", str(len(report.open)), "unfinished when interrupted"),
         _none("wrongly dead", report.wrongly_dead),
         _none("lost", report.lost),
         _none("refused but stored", report.stored_though_refused),
-        Line("left over", "?" if report.left is None else str(report.left),
+        Figure("left over", "?" if report.left is None else str(report.left),
              is_kept=report.left == 0 if report.is_whole else None),
         _none("unexpected exits", [f"{one.who} (code {one.code})" for one in report.surprises]),
-        Line("started", str(sum(count * jobs for count, jobs in report.begun.items())), _times(report.begun)),
-        Line("faults", str(sum(report.faults.values())), _list(report.faults)),
+        Figure("started", str(sum(count * jobs for count, jobs in report.begun.items())), _times(report.begun)),
+        Figure("faults", str(sum(report.faults.values())), _list(report.faults)),
     ]  # fmt: skip
     if (ticks := report.ticks).due or ticks.beyond_catch_up:
         is_excused = bool(ticks.twice) and "broker" in report.faults
         beyond = f"; {ticks.beyond_catch_up} more were too old to catch up" if ticks.beyond_catch_up else ""
-        rows += [Line("ticks", str(ticks.due), f"of schedules{beyond}"), _none("missing ticks", ticks.lost)]
-        excused = Line("duplicate ticks", str(len(ticks.twice)), "allowed after a kill of the broker")
+        rows += [Figure("ticks", str(ticks.due), f"of schedules{beyond}"), _none("missing ticks", ticks.lost)]
+        excused = Figure("duplicate ticks", str(len(ticks.twice)), "allowed after a kill of the broker")
         rows.append(excused if is_excused else _none(excused.name, ticks.twice))
     if report.checkpoints.jobs:
         rows += _checkpoint_lines(report.checkpoints)
@@ -244,37 +244,37 @@ def lines(report: Verdict) -> list[Line]:
     if report.is_whole:
         rows = [row for row in rows if row.name != "open"]
     return rows + [
-        Line(f"{who} to rerun", _ms(waits.median), f"median of {waits.count}; 99 %: {_ms(waits.p99)}, worst: "
+        Figure(f"{who} to rerun", _ms(waits.median), f"median of {waits.count}; 99 %: {_ms(waits.p99)}, worst: "
              f"{_ms(waits.worst)}")
         for who, waits in report.redelivery.items()
     ]  # fmt: skip
 
 
-def _checkpoint_lines(checkpoints: CheckpointReport) -> list[Line]:
+def _checkpoint_lines(checkpoints: CheckpointReport) -> list[Figure]:
     skipped = [f"{item} of {job}" for job, items in checkpoints.skipped.items() for item in items]
     return [
-        Line("items", str(checkpoints.items), f"of {checkpoints.jobs} jobs with a checkpoint; "
+        Figure("items", str(checkpoints.items), f"of {checkpoints.jobs} jobs with a checkpoint; "
              f"{checkpoints.repeated_items} repeated"),
-        Line("continued runs", str(checkpoints.continued), f"{checkpoints.continued_after_kill} after the kill of a "
-             "worker"),
+        Figure("continued runs", str(checkpoints.continued), f"{checkpoints.continued_after_kill} after the kill "
+               "of a worker"),
         _none("skipped items", skipped),
     ]  # fmt: skip
 
 
-def _once_lines(once: OnceReport) -> list[Line]:
+def _once_lines(once: OnceReport) -> list[Figure]:
     return [
-        Line("not to repeat", str(once.jobs), f"{once.buried} buried; {once.allowed} documented exceptions"),
+        Figure("not to repeat", str(once.jobs), f"{once.buried} buried; {once.allowed} documented exceptions"),
         _none("repeated", once.repeated),
         _none("buried unstarted", once.unstarted),
     ]
 
 
-def _limit_lines(limits: LimitReport) -> list[Line]:
+def _limit_lines(limits: LimitReport) -> list[Figure]:
     return [
-        Line(
+        Figure(
             "limited jobs", str(limits.jobs), f"{limits.keys} keys; {limits.full_keys} reached the limit of {LIMIT}"
         ),
-        Line("unique calls", str(limits.unique_calls), f"{limits.unique_keys} keys; {limits.unique_jobs} jobs ran"),
+        Figure("unique calls", str(limits.unique_calls), f"{limits.unique_keys} keys; {limits.unique_jobs} jobs ran"),
         _none("over the limit", [overlap.key for overlap in limits.overlaps]),
         _none("missed calls", limits.missed_calls),
         _none("blocked keys", limits.blocked_keys),
@@ -282,15 +282,15 @@ def _limit_lines(limits: LimitReport) -> list[Line]:
     ]
 
 
-def _series_lines(series: SeriesReport) -> list[Line]:
+def _series_lines(series: SeriesReport) -> list[Figure]:
     return [
-        Line("starts with a rate", str(series.rated_starts), f"{series.rated_keys} keys"),
+        Figure("starts with a rate", str(series.rated_starts), f"{series.rated_keys} keys"),
         _none("over the rate", [breach.key for breach in series.over_rate]),
-        Line(
+        Figure(
             "ordered jobs", str(series.ordered_jobs), f"{series.ordered_keys} keys; {series.ordered_reruns} ran again"
         ),
         _none("out of order", list(dict.fromkeys(breach.key for breach in series.out_of_order))),
-        Line(
+        Figure(
             "debounced calls",
             str(series.debounced_calls),
             f"{series.debounced_keys} keys; {series.debounced_runs} runs",
@@ -299,11 +299,11 @@ def _series_lines(series: SeriesReport) -> list[Line]:
     ]
 
 
-def _flow_lines(flows: FlowReport) -> list[Line]:
+def _flow_lines(flows: FlowReport) -> list[Figure]:
     actions = {"replayed": flows.replayed, "dropped": flows.dropped, "cancelled": flows.cancelled}
     return [
-        Line("jobs of flows", str(flows.jobs), f"{flows.flows} flows; {flows.fan_outs} fan-outs"),
-        Line("failed", str(flows.failed), _list(actions)),
+        Figure("jobs of flows", str(flows.jobs), f"{flows.flows} flows; {flows.fan_outs} fan-outs"),
+        Figure("failed", str(flows.failed), _list(actions)),
         _none("started early", flows.started_early),
         _none("wrong arguments", flows.wrong_arguments),
         _none("fanned out twice", flows.fanned_out_twice),
@@ -311,22 +311,22 @@ def _flow_lines(flows: FlowReport) -> list[Line]:
     ]
 
 
-def _covering_lines(covering: CoveringReport) -> list[Line]:
+def _covering_lines(covering: CoveringReport) -> list[Figure]:
     return [
-        Line("covering jobs", str(covering.jobs), f"{covering.keys} keys"),
+        Figure("covering jobs", str(covering.jobs), f"{covering.keys} keys"),
         _none("over the limit", [overlap.key for overlap in covering.overlaps]),
         _none("blocked keys", covering.blocked_keys),
         *_allowed_overlaps(covering.allowed_overlaps),
     ]
 
 
-def _allowed_overlaps(count: int) -> list[Line]:
-    return [Line("allowed overlaps", str(count), "with jobs of disconnected workers")] if count else []
+def _allowed_overlaps(count: int) -> list[Figure]:
+    return [Figure("allowed overlaps", str(count), "with jobs of disconnected workers")] if count else []
 
 
-def _none(name: str, those: Sequence[str]) -> Line:
+def _none(name: str, those: Sequence[str]) -> Figure:
     more = f" and {len(those) - 2} more" if len(those) > 2 else ""
-    return Line(name, str(len(those)), ", ".join(those[:2]) + more, not those)
+    return Figure(name, str(len(those)), ", ".join(those[:2]) + more, not those)
 
 
 def _times(distribution: Mapping[int, int]) -> str:

@@ -115,7 +115,7 @@ class DemoHistory(msgspec.Struct, frozen=True):
         return None if self.again is None else self.again.start - self.kill.at
 
     @property
-    def handover(self) -> float | None:
+    def recovery(self) -> float | None:
         """The part of `restart` that was spent in the broker and the workers, not waiting for a free slot."""
         return None if self.again is None else max(0.0, self.again.start - self.free_at)
 

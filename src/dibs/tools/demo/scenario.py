@@ -23,7 +23,7 @@ from dibs.system.signals import HANG_UP
 from dibs.tools.demo.fleet import Fleet
 from dibs.tools.demo.history import DemoHistory, DemoRun, Kill, Sent, collect
 from dibs.tools.demo.tasks import NAMESPACE, QUEUE, RELEASE, VICTIM, app, work, work_in_items
-from dibs.tools.demo.timeline import DRAWN, PLAIN, TextTimeline
+from dibs.tools.demo.timeline import ASCII, DRAWN, TextTimeline
 from dibs.tools.demo.verdict import FILE_RESTART_LIMIT, SERVER_RESTART_LIMIT, FinalState, judge
 from dibs.tools.harness.event_log import Event, Evidence
 from dibs.tools.harness.screen import Screen, table
@@ -40,12 +40,12 @@ _VICTIM_ITEMS = 13
 #: Seconds that another worker must be idle before the kill.
 _IDLE_FOR = 0.05
 #: Seconds between two reads of the event logs.
-_LOOK_EVERY = 0.01
+_POLL_INTERVAL = 0.01
 #: Seconds after which a step fails the demo. This is many times a step's usual duration.
 _TIMEOUT = 60.0
 
 
-class Stuck(Exception):
+class DemoStuck(Exception):
     """A required event did not happen."""
 
 
@@ -112,7 +112,7 @@ class _Play:
         self._open()
         try:
             ending = self._acts()
-        except Stuck as stuck:
+        except DemoStuck as stuck:
             self._screen.line(("BROKEN: ", "1;31"), f"{stuck}. Worker output:")
             self._screen.line(self._fleet.said())
             return 1
@@ -169,10 +169,10 @@ class _Play:
         self._send(FIRST_BATCH)
         app.close()
         if held := _descriptors_below(app.broker.location if self._is_file else None):
-            raise Stuck(f"the file was not closed: {', '.join(held)}")
+            raise DemoStuck(f"the file was not closed: {', '.join(held)}")
         found = self._count(lambda count: count == len(FIRST_BATCH))
         if found != len(FIRST_BATCH):
-            raise Stuck(f"{found} of {len(FIRST_BATCH)} jobs were found after reopening {self._name_of_it()}")
+            raise DemoStuck(f"{found} of {len(FIRST_BATCH)} jobs were found after reopening {self._name_of_it()}")
         self._say(f"{len(FIRST_BATCH)} jobs enqueued, {self._name_of_it()} closed and reopened: {found} still there")
         if not self._is_file:
             self._say("jobs also survive a restart of the server")
@@ -208,11 +208,11 @@ class _Play:
         deadline = time.monotonic() + _TIMEOUT
         while not is_true(now := self._now()):
             if time.monotonic() > deadline:
-                raise Stuck(f"{otherwise} within {_TIMEOUT:.0f} s")
+                raise DemoStuck(f"{otherwise} within {_TIMEOUT:.0f} s")
             if not self._fleet.is_alive:
-                raise Stuck("a worker exited unexpectedly")
+                raise DemoStuck("a worker exited unexpectedly")
             self._show_progress(now)
-            time.sleep(_LOOK_EVERY)
+            time.sleep(_POLL_INTERVAL)
 
     def _count(self, is_enough: Callable[[int], bool]) -> int:
         """Count the jobs over a separate connection. A server's count may lag behind, so retry for a while."""
@@ -282,7 +282,7 @@ class _Play:
     def _draw(self, ending: FinalState) -> bool:
         """Draw the timeline and the table. Return True if every guarantee held."""
         history, screen = self._now(), self._screen
-        glyphs = DRAWN if screen.has_drawing else PLAIN
+        glyphs = DRAWN if screen.has_drawing else ASCII
         screen.line()
         for line in TextTimeline(history, width=screen.width, glyphs=glyphs).lines():
             screen.line(*line)
@@ -322,7 +322,7 @@ def _recover(broker: Broker) -> None:
             info.running for info in broker.queues([QUEUE]) if info.name == QUEUE
         ):
             consumer.receive(0)
-            time.sleep(_LOOK_EVERY)
+            time.sleep(_POLL_INTERVAL)
 
 
 def _count(broker: Broker) -> int:

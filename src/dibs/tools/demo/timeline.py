@@ -36,7 +36,7 @@ class Glyphs(msgspec.Struct, frozen=True):
 
 DRAWN = Glyphs()
 #: For encodings that have no box drawing.
-PLAIN = Glyphs("=", "|", "-", ".", "^", "v", "X", "-", "+", "+", "-")
+ASCII = Glyphs("=", "|", "-", ".", "^", "v", "X", "-", "+", "+", "-")
 
 
 class TextTimeline:

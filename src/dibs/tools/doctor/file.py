@@ -39,7 +39,7 @@ def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
             severity="problem",
             what=store.trouble,
             why="Jobs cannot be enqueued or run.",
-            mend=_mend(snapshot, store),
+            mend=_fix(snapshot, store),
         )
     yield from _place(store)
     yield from _schema(snapshot, store)
@@ -50,7 +50,7 @@ def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     yield from _rows(store)
 
 
-def _mend(snapshot: DoctorSnapshot, store: SqliteDiagnostics) -> str:
+def _fix(snapshot: DoctorSnapshot, store: SqliteDiagnostics) -> str:
     """Return the fix for an unusable file."""
     if store.is_missing:
         return f"{snapshot.worker_command()}  # creates it; or set {url_setting()} to the right file"

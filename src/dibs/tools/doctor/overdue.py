@@ -66,14 +66,14 @@ def compare(jobs: Iterable[JobInfo], queue: QueueInfo, workers: Sequence[WorkerI
 
 def find_overdue(broker: Broker, names: Sequence[str], now: int) -> list[MissingJobs]:
     """Return the missing jobs of these queues, which are available or deleted. Two comparisons must agree."""
-    first = _look(broker, names, now)
+    first = _count_missing(broker, names, now)
     if not first:
         return []
     time.sleep(_PAUSE)
-    return _look(broker, [each.queue for each in first], now)
+    return _count_missing(broker, [each.queue for each in first], now)
 
 
-def _look(broker: Broker, names: Sequence[str], now: int) -> list[MissingJobs]:
+def _count_missing(broker: Broker, names: Sequence[str], now: int) -> list[MissingJobs]:
     """Count before and after reading the ledger, so that a job that moves meanwhile is counted at least once."""
     waited = [name for name, since in broker.ledger.ready_since(names).items() if since < now - _LATE]
     if not waited:

@@ -34,7 +34,7 @@ def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
             severity="warning",
             what=f"{count(len(asleep), 'schedule')} will not tick: {_names(asleep)}.",
             why="No worker both declares them and consumes their queue. Remove those that are obsolete.",
-            mend=_mend_idle(snapshot, asleep),
+            mend=_fix_idle(snapshot, asleep),
         )
     failing: defaultdict[str, list[ScheduleInfo]] = defaultdict(list)
     for schedule in enabled:
@@ -47,7 +47,7 @@ def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
             severity="warning",
             what=f"{count(len(alike), 'failing schedule')}: {_names(alike)}.",
             why=f"The error of {alike[0].name!r} is: {alike[0].error}",
-            mend=_mend_failing(snapshot, kind, alike[0]),
+            mend=_fix_failing(snapshot, kind, alike[0]),
         )
     if enabled:
         yield from report_too_old(snapshot.workers, "schedules", "They enqueue no ticks.")
@@ -55,7 +55,7 @@ def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
 
 def _overdue(snapshot: DoctorSnapshot, queue: str, schedules: Sequence[ScheduleInfo]) -> Finding:
     _, since = min((to_ms(each.next_at), format_time(each.next_at, each)) for each in schedules if each.next_at)
-    mend = _mend_idle(snapshot, schedules)
+    mend = _fix_idle(snapshot, schedules)
     if all(map(is_too_old, snapshot.workers)):
         why = "Ticks are only enqueued while a worker of dibs 0.2 or newer runs."
     elif any(each.is_asleep for each in schedules):
@@ -75,7 +75,7 @@ def _overdue(snapshot: DoctorSnapshot, queue: str, schedules: Sequence[ScheduleI
     )
 
 
-def _mend_idle(snapshot: DoctorSnapshot, schedules: Sequence[ScheduleInfo]) -> str:
+def _fix_idle(snapshot: DoctorSnapshot, schedules: Sequence[ScheduleInfo]) -> str:
     """Return a command that the present app accepts. A stored schedule can name a queue of an earlier deployment."""
     if snapshot.tasks is None:
         return snapshot.worker_command(schedules[0].queue)
@@ -87,7 +87,7 @@ def _mend_idle(snapshot: DoctorSnapshot, schedules: Sequence[ScheduleInfo]) -> s
     return f"{remove}  # not declared by this app; if another app declares them, start its worker instead"
 
 
-def _mend_failing(snapshot: DoctorSnapshot, kind: str, schedule: ScheduleInfo) -> str:
+def _fix_failing(snapshot: DoctorSnapshot, kind: str, schedule: ScheduleInfo) -> str:
     queue = schedule.queue
     if kind == "skipping" and any(each.name == queue and each.is_paused for each in snapshot.queues):
         return snapshot.command("resume", queue)

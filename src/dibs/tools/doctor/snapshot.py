@@ -21,7 +21,7 @@ from dibs.model.diagnostics import Diagnostics
 from dibs.model.headers import FLOW
 from dibs.model.names import family_of, is_family
 from dibs.model.pauses import PausedTask
-from dibs.operations.reports.status import LedgerUnread, RollCall, call_roll, gather_status, refresh_within
+from dibs.operations.reports.status import LedgerUnread, PingResult, gather_status, ping_workers, refresh_within
 from dibs.operations.schedule_report import describe
 from dibs.schedules.info import ScheduleInfo
 from dibs.schedules.records import Definition, Record
@@ -41,7 +41,7 @@ _PAUSE = 1.1
 #: A job is stuck if it has waited this many ms while a worker could run it, and still waits after the pause.
 _STUCK_AFTER = 60_000
 #: How far back dead letters are counted, in ms.
-_LOOK_BACK = 2 * 3600 * 1000
+_RECENT = 2 * 3600 * 1000
 
 _WAITING: frozenset[Status] = frozenset({"ready", "delayed"})
 _RUNNING: frozenset[Status] = frozenset({"running"})
@@ -215,14 +215,16 @@ def _ask_queues(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) 
     if not snapshot.diagnostics.has_queues:
         return snapshot
     # Discovery would read the ledger without a time limit. `_ask_former_queues` adds the queues with waiting jobs.
-    status = gather_status(broker, names, roll_call=RollCall(workers=snapshot.workers), discovers_queues=False)
+    status = gather_status(broker, names, ping=PingResult(workers=snapshot.workers), discovers_queues=False)
     return msgspec.structs.replace(snapshot, queues=status.queues)
 
 
 def _ask_former_queues(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     """Add the queues that only waiting jobs name, and members with dead letters. RabbitMQ cannot list them."""
-    members = {job.queue for job in snapshot.dead if family_of(job.queue, snapshot.named)}
-    others = members.union(queue for queue, _ in snapshot.backlog.counts) - {queue.name for queue in snapshot.queues}
+    of_families = {job.queue for job in snapshot.dead if family_of(job.queue, snapshot.named)}
+    others = of_families.union(queue for queue, _ in snapshot.backlog.counts) - {
+        queue.name for queue in snapshot.queues
+    }
     return _ask_queues(snapshot, broker, [*names, *others]) if others else snapshot
 
 
@@ -231,16 +233,14 @@ def _ask_workers(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str])
     if not snapshot.diagnostics.has_workers:
         return snapshot
     try:
-        roll_call = call_roll(broker)
+        ping = ping_workers(broker)
     except BrokerError as error:  # any error is a finding here
-        roll_call = RollCall(no_workers=str(error))
-    if roll_call.no_workers is None:
-        return msgspec.structs.replace(snapshot, workers=roll_call.workers)
+        ping = PingResult(no_workers=str(error))
+    if ping.no_workers is None:
+        return msgspec.structs.replace(snapshot, workers=ping.workers)
     # Otherwise the checks would conclude that no worker answers.
     diagnostics = msgspec.structs.replace(snapshot.diagnostics, has_workers=False)
-    return msgspec.structs.replace(
-        snapshot, diagnostics=diagnostics, troubles=[*snapshot.troubles, roll_call.no_workers]
-    )
+    return msgspec.structs.replace(snapshot, diagnostics=diagnostics, troubles=[*snapshot.troubles, ping.no_workers])
 
 
 def _ask_pauses(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
@@ -299,7 +299,7 @@ def _ask_jobs(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) ->
         refresh_within(broker.ledger, _LONGEST_REFRESH)
     except LedgerUnread as error:
         return msgspec.structs.replace(snapshot, unread=(error.read, error.total))
-    since = snapshot.now - _LOOK_BACK
+    since = snapshot.now - _RECENT
     dead = _jobs(broker, JobSelection(statuses=frozenset({"dead"}), since=since))
     snapshot = msgspec.structs.replace(
         snapshot,

@@ -88,8 +88,8 @@ def _can_encode(out: TextIO, text: str) -> bool:
     return True
 
 
-class Line(msgspec.Struct, frozen=True):
-    """A line of the table. `is_kept` is None if the figure has no guarantee."""
+class Figure(msgspec.Struct, frozen=True):
+    """A line of a verdict's table. `is_kept` is None if the figure has no guarantee."""
 
     name: str
     value: str
@@ -97,7 +97,7 @@ class Line(msgspec.Struct, frozen=True):
     is_kept: bool | None = None
 
 
-def table(lines: Sequence[Line], *, has_drawing: bool = True) -> list[list[Span]]:
+def table(lines: Sequence[Figure], *, has_drawing: bool = True) -> list[list[Span]]:
     """Return the table as text with colours."""
     kept, broken = ("✓", "✗") if has_drawing else ("ok", "NO")
     names = max(len(line.name) for line in lines)

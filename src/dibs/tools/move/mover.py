@@ -18,7 +18,7 @@ from dibs.errors import BrokerError, DibsError, HandoverUncertain, UnknownSchedu
 from dibs.model.names import family_of
 from dibs.model.pauses import without_pause_delay
 from dibs.schedules.changes import Remove, Restore, Sleep
-from dibs.tools.move.tally import MoveCounts, Refused
+from dibs.tools.move.tally import MoveCounts, RefusedMessage
 
 #: "ready" appears twice, because delayed jobs may become ready while the delayed jobs are being moved.
 _ORDER: tuple[MoveState, ...] = ("ready", "delayed", "ready", "dead")
@@ -69,7 +69,9 @@ class Mover:
         """Whether `stop` was called."""
         return self._stopped.is_set()
 
-    def look(self, names: Collection[str]) -> tuple[dict[str, dict[MoveState, int | None]], dict[str, int | None]]:
+    def count_left(
+        self, names: Collection[str]
+    ) -> tuple[dict[str, dict[MoveState, int | None]], dict[str, int | None]]:
         """Return the number of waiting and dead jobs, by queue and state, and the number of running jobs, by queue.
 
         Raises:
@@ -85,7 +87,7 @@ class Mover:
         """Count each queue's jobs: by state those that would move, and as "running" and "in_flows" those that stay.
 
         Raises:
-            UnknownQueue, UsageError: as for `look`.
+            UnknownQueue, UsageError: as for `count_left`.
         """
         with closing(_source(self._origin)) as source, closing(_sink(self._target)) as sink:
             _check_apart(self._origin, source, sink)
@@ -117,7 +119,8 @@ class Mover:
 
         Raises:
             BrokerError: the move cannot continue. Each unmoved job is in the source or in `MoveCounts.in_doubt`.
-            UnknownQueue, UsageError: as for `look`. Also if `waits` is set and the source cannot count running jobs.
+            UnknownQueue, UsageError: as for `count_left`. Also if `waits` is set and the source cannot count running
+                jobs.
         """
         with closing(_source(self._origin)) as source, closing(_sink(self._target)) as sink:
             _check_apart(self._origin, source, sink)
@@ -227,7 +230,7 @@ class Mover:
         """Leave the refused items in the source and report them. Return the others."""
         for piece in pieces:
             if piece.id in refused:
-                self.tally.refused[piece.id] = Refused(piece.id, piece.message.queue, refused[piece.id])
+                self.tally.refused[piece.id] = RefusedMessage(piece.id, piece.message.queue, refused[piece.id])
         source.give_back([piece for piece in pieces if piece.id in refused])
         return [piece for piece in pieces if piece.id not in refused]
 

@@ -14,7 +14,7 @@ from dibs.brokers.move_contract import MoveItem, MoveState
 STATES: tuple[MoveState, ...] = ("ready", "delayed", "dead")
 
 
-class Refused(msgspec.Struct, frozen=True):
+class RefusedMessage(msgspec.Struct, frozen=True):
     """A message that the target cannot store. It stays in the source."""
 
     id: str
@@ -36,7 +36,7 @@ class MoveCounts:
         self.in_doubt: list[str] = []
         #: The names of the moved schedules.
         self.schedules: list[str] = []
-        self.refused: dict[str, Refused] = {}
+        self.refused: dict[str, RefusedMessage] = {}
 
     @property
     def total(self) -> int:

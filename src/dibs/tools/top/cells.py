@@ -68,6 +68,6 @@ def fit(spans: Iterable[Span], room: int) -> StyledLine:
     return tuple(fitted)
 
 
-def plain(line: StyledLine) -> str:
+def unstyled(line: StyledLine) -> str:
     """Return a line without its styles."""
     return "".join(text for text, _ in line).rstrip()

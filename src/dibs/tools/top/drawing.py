@@ -67,7 +67,7 @@ def draw(view: View, width: int, height: int) -> list[StyledLine]:
     return [fit(line, width) for line in lines[:height]]
 
 
-def snapshot(view: View, width: int) -> list[StyledLine]:
+def draw_once(view: View, width: int) -> list[StyledLine]:
     """Return all panes without a limit on the height, for a pipe or a dumb terminal."""
     head = _head(view, min(width, width_of(view.location) + _AROUND_LOCATION))
     lines = [head, _summary(view), *_notice(view, width)]
@@ -92,37 +92,40 @@ def _head(view: View, width: int) -> StyledLine:
 
 
 def _summary(view: View) -> StyledLine:
-    look = view.look
+    snapshot = view.snapshot
     if view.trouble:
         return (
             (
-                "no answer" if look is None else f"no answer; showing data from {wording.clock(look.at)}",
+                "no answer" if snapshot is None else f"no answer; showing data from {wording.clock(snapshot.at)}",
                 "bad",
             ),
         )
-    if look is None:
+    if snapshot is None:
         return (("connecting …", "dim"),)
-    ready = sum(info.ready for info in look.queues)
-    dead = sum(info.dead for info in look.queues)
-    slots = sum(worker.slots for worker in look.workers)
-    taken = sum(map(busy, look.workers))
-    pace = view.rates.total
+    ready = sum(info.ready for info in snapshot.queues)
+    dead = sum(info.dead for info in snapshot.queues)
+    slots = sum(worker.slots for worker in snapshot.workers)
+    taken = sum(map(busy, snapshot.workers))
+    throughput = view.rates.total
     return (
         (f"{wording.number(ready)} ready   {taken} of {slots} slots busy   ", ""),
-        (f"{wording.per_second(pace.done if pace else None)} done   ", ""),
-        (f"{wording.per_second(pace.failed if pace else None)} failed", "bad" if pace and pace.failed else ""),
+        (f"{wording.per_second(throughput.done if throughput else None)} done   ", ""),
+        (
+            f"{wording.per_second(throughput.failed if throughput else None)} failed",
+            "bad" if throughput and throughput.failed else "",
+        ),
         (f"   {wording.number(dead)} dead", "bad" if dead else ""),
     )
 
 
 def _notice(view: View, width: int) -> list[StyledLine]:
     """Return the lines for the error or note, and for queues whose ready jobs cannot start."""
-    note = view.look.note if view.look is not None else ""
+    note = view.snapshot.note if view.snapshot is not None else ""
     text, style = (view.trouble, "bad") if view.trouble else (note, "warn")
     wrong: list[StyledLine] = [((line, style),) for line in textwrap.wrap(text, width)[:_NOTICE]]
-    if view.look is None or view.trouble:
+    if view.snapshot is None or view.trouble:
         return wrong
-    waiting = sorted((info for info in view.look.queues if info.ready), key=lambda info: -info.ready)
+    waiting = sorted((info for info in view.snapshot.queues if info.ready), key=lambda info: -info.ready)
     paused = [info for info in waiting if info.is_paused]
     lonely = [info for info in waiting if not info.consumers and not info.is_paused]
     return wrong + _named("no consumer", lonely, "bad") + _named("paused", paused, "warn")

@@ -14,7 +14,7 @@ from dibs.tools.top.drawing import draw, page_rows
 from dibs.tools.top.key_bindings import press
 from dibs.tools.top.panes import rows
 from dibs.tools.top.poller import OperationResult, Poller, PollerEvent, Trouble
-from dibs.tools.top.snapshot import TopSnapshot, look, rates, recent
+from dibs.tools.top.snapshot import TopSnapshot, rates, recent, take_snapshot
 from dibs.tools.top.terminal import Terminal
 from dibs.tools.top.view import PANES, UiState, View
 
@@ -26,13 +26,13 @@ _GAP = 1.5
 
 def peek(app: Dibs, tags: Mapping[str, str], sleep: Callable[[float], None] = time.sleep) -> View:
     """Return the current view. It takes two snapshots to measure the rates."""
-    first = look(app, tags, now_ms)
+    first = take_snapshot(app, tags, now_ms)
     sleep(_GAP)
-    last = look(app, tags, now_ms)
+    last = take_snapshot(app, tags, now_ms)
     return View(
         location=one_line(app.broker.location),
         now=last.at,
-        look=last,
+        snapshot=last,
         rates=rates([first, last]),
         state=UiState(tags=tags),
     )
@@ -46,17 +46,17 @@ class Live:
         self._interval = interval
         self._location = one_line(app.broker.location)
         self._state = UiState(tags=tags, pane="failures" if tags else "queues")
-        self._looks: list[TopSnapshot] = []
+        self._snapshots: list[TopSnapshot] = []
         self._trouble = ""
-        self._heard = time.monotonic()
+        self._last_event = time.monotonic()
         self._poller = Poller(app, tags, interval, terminal.wake)
 
     def run(self) -> None:
         """Show the screen until the user quits."""
         try:
             while not self._state.is_quitting:
-                for news in self._poller.take():
-                    self._hear(news)
+                for event in self._poller.take():
+                    self._on_event(event)
                 view, size = self._view(), self._terminal.size
                 self._terminal.paint(draw(view, *size), size)
                 for key in self._terminal.read(1.0):
@@ -68,29 +68,29 @@ class Live:
         finally:
             self._poller.close()
 
-    def _hear(self, news: PollerEvent) -> None:
-        match news:
+    def _on_event(self, event: PollerEvent) -> None:
+        match event:
             case TopSnapshot():
-                self._looks = recent([*self._looks, news])
+                self._snapshots = recent([*self._snapshots, event])
                 self._trouble = ""
             case Trouble(text):
                 self._trouble = one_line(text)
             case OperationResult(text):
                 self._state = replace(self._state, said=text)
             case Exception():
-                raise news
-        self._heard = time.monotonic()
+                raise event
+        self._last_event = time.monotonic()
 
     def _view(self) -> View:
         trouble = self._trouble
-        silence = time.monotonic() - self._heard
+        silence = time.monotonic() - self._last_event
         if silence > max(_SILENCE, 2 * self._interval) and not trouble:
             trouble = f"No answer for {silence:.0f} s."
         return View(
             location=self._location,
             now=now_ms(),
-            look=self._looks[-1] if self._looks else None,
-            rates=rates(self._looks),
+            snapshot=self._snapshots[-1] if self._snapshots else None,
+            rates=rates(self._snapshots),
             state=self._state,
             trouble=trouble,
         )

@@ -13,7 +13,7 @@ from dibs.operations.flows.place import shown_status
 from dibs.operations.tag_search import format_tags
 from dibs.tools.top import wording
 from dibs.tools.top.cells import Span, StyledLine, cut, fit, left, one_line, right, width_of
-from dibs.tools.top.snapshot import Failed, FoundJob, Rates
+from dibs.tools.top.snapshot import FailedJob, FoundJob, Rates
 from dibs.tools.top.view import Operation, Pane, View
 
 #: The width of a progress bar.
@@ -79,10 +79,10 @@ def _none(what: str, *, is_known: bool) -> str:
 
 def _breadth(view: View, width: int) -> int:
     """Return the common width of the tables of queues and workers."""
-    if view.look is None:
+    if view.snapshot is None:
         return width
-    queues = [width_of(one_line(info.name)) + 7 * info.is_paused for info in view.look.queues]
-    workers = [width_of(f"{one_line(worker.worker)}  {_names(worker)}") + 9 for worker in view.look.workers]
+    queues = [width_of(one_line(info.name)) + 7 * info.is_paused for info in view.snapshot.queues]
+    workers = [width_of(f"{one_line(worker.worker)}  {_names(worker)}") + 9 for worker in view.snapshot.workers]
     needed = max(queues, default=0) + _QUEUE_NUMBERS, max(workers, default=0) + _WORKER_NUMBERS
     return min(width, max(_NARROWEST, *needed))
 
@@ -97,12 +97,12 @@ def _names(worker: WorkerInfo) -> str:
 
 
 def _queues(view: View, width: int) -> PaneContent:
-    found = view.look.queues if view.look else ()
-    workers = view.look.workers if view.look else ()
+    found = view.snapshot.queues if view.snapshot else ()
+    workers = view.snapshot.workers if view.snapshot else ()
     room = max(_breadth(view, width) - _QUEUE_NUMBERS, 8)
     heads = "".join(right(name, 8) for name in ("ready", "running", "delayed")) + right("dead", 6)
     heads += right("done", 8) + right("change", 9) + right("consumers", 10)
-    forecasts = {name: each.text for name, each in view.look.forecasts.items()} if view.look else {}
+    forecasts = {name: each.text for name, each in view.snapshot.forecasts.items()} if view.snapshot else {}
     spare = width - room - _QUEUE_NUMBERS - 2
     spare = spare if spare >= _FORECAST and any(forecasts.values()) else 0
     heads += "  forecast" * bool(spare)
@@ -145,7 +145,7 @@ def _why(info: QueueInfo, workers: Sequence[WorkerInfo]) -> str:
 
 
 def _workers(view: View, width: int) -> PaneContent:
-    found = view.look.workers if view.look else ()
+    found = view.snapshot.workers if view.snapshot else ()
     slots = max([_SLOTS, *(len(f" {worker.slots}/{worker.slots}") for worker in found)])
     room = max(_breadth(view, width) - _WORKER_NUMBERS - (slots - _SLOTS), 20)
     heads = right("slots", slots) + right("done", 8) + right("failed", 9)
@@ -161,19 +161,19 @@ def _workers(view: View, width: int) -> PaneContent:
         heads,
         made,
         len(found),
-        _none("workers", is_known=view.look is None or (view.look.has_ledger and view.look.has_workers)),
+        _none("workers", is_known=view.snapshot is None or (view.snapshot.has_ledger and view.snapshot.has_workers)),
     )
 
 
 def _worker(worker: WorkerInfo, view: View, room: int, slots: int) -> Row:
-    pace = view.rates.workers.get(worker.worker)
+    throughput = view.rates.workers.get(worker.worker)
     taken = busy(worker)
     name, queues = one_line(worker.worker), _names(worker)
-    failed = pace.failed if pace else None
+    failed = throughput.failed if throughput else None
     line = (
         *_filled(((name, "title"), (" stopping" * worker.is_ending, "warn"), (f"  {queues}", "dim")), room),
         (right(f"{taken}/{worker.slots}", slots), "good" if taken else "dim"),
-        (right(wording.per_second(pace.done if pace else None), 8), ""),
+        (right(wording.per_second(throughput.done if throughput else None), 8), ""),
         (right(wording.per_second(failed), 9), "bad" if failed else "dim"),
         (right(wording.megabytes(total_memory(worker)), 9), ""),
         (right(wording.age(view.now - worker.started), 6), "dim"),
@@ -212,12 +212,12 @@ def _running(job: Running, worker: WorkerInfo, now: int, width: int) -> Row:
 
 
 def _search_results(view: View, width: int) -> PaneContent:
-    look, heads = view.look, f"with {format_tags(view.state.tags)}"
-    if look is None or look.tags != view.state.tags:
+    snapshot, heads = view.snapshot, f"with {format_tags(view.state.tags)}"
+    if snapshot is None or snapshot.tags != view.state.tags:
         return PaneContent("JOBS", 11, heads, [], 0, "searching …")
-    made = [_search_result(found, width, view.now) for found in look.found]
-    heads += " (newest only)" * look.has_more
-    return PaneContent("JOBS", 11, heads, made, len(made), _none("matching jobs", is_known=look.has_ledger))
+    made = [_search_result(found, width, view.now) for found in snapshot.found]
+    heads += " (newest only)" * snapshot.has_more
+    return PaneContent("JOBS", 11, heads, made, len(made), _none("matching jobs", is_known=snapshot.has_ledger))
 
 
 def _search_result(found: FoundJob, width: int, now: int) -> Row:
@@ -241,20 +241,25 @@ def _search_result(found: FoundJob, width: int, now: int) -> Row:
 
 
 def _failures(view: View, width: int) -> PaneContent:
-    found = view.look.failures if view.look else ()
+    found = view.snapshot.failures if view.snapshot else ()
     names = _column(map(_task_of, found), 26 if width < _WIDE else 40, width)
     made = [_failure(info, names, width, view.now) for info in found]
     heads = left("task", names) + " error"
     return PaneContent(
-        "FAILURES", 17, heads, made, len(found), _none("failures", is_known=view.look is None or view.look.has_ledger)
+        "FAILURES",
+        17,
+        heads,
+        made,
+        len(found),
+        _none("failures", is_known=view.snapshot is None or view.snapshot.has_ledger),
     )
 
 
-def _task_of(info: Failed) -> str:
+def _task_of(info: FailedJob) -> str:
     return one_line(info.task or f"plain message of {info.queue}")
 
 
-def _failure(info: Failed, names: int, width: int, now: int) -> Row:
+def _failure(info: FailedJob, names: int, width: int, now: int) -> Row:
     task = _task_of(info)
     is_dead = info.outcome == "dead"
     line = fit(

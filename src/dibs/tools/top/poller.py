@@ -18,7 +18,7 @@ from dibs.model.backoff import Backoff
 from dibs.model.message import now_ms
 from dibs.operations.actions import audit, impact
 from dibs.tools.top.cells import one_line
-from dibs.tools.top.snapshot import TopSnapshot, look
+from dibs.tools.top.snapshot import TopSnapshot, take_snapshot
 from dibs.tools.top.view import Operation
 
 #: The most seconds between two polls while the broker is unavailable.
@@ -87,7 +87,7 @@ class Poller:
         try:
             while True:
                 began = time.monotonic()
-                failures = 0 if self._look() else failures + 1
+                failures = 0 if self._poll() else failures + 1
                 pause = backoff.delay_after(failures) if failures else self._interval
                 # Polling takes at most half of the time, so a slow broker is polled less often.
                 took = time.monotonic() - began
@@ -96,9 +96,9 @@ class Poller:
         except Exception as error:  # noqa: BLE001 -- the screen's thread raises it again
             self._say(error)
 
-    def _look(self) -> bool:
+    def _poll(self) -> bool:
         try:
-            self._say(look(self._app, self._tags, now_ms))
+            self._say(take_snapshot(self._app, self._tags, now_ms))
         except DibsError as error:
             self._say(Trouble(str(error)))
             self._app.broker.close()  # the next poll reconnects, even if the file was replaced
@@ -123,8 +123,8 @@ class Poller:
             self._say(OperationResult(f"could not {request.verb} {request.name}: {one_line(str(error))}"))
         return True
 
-    def _say(self, news: PollerEvent) -> None:
-        self._news.put(news)
+    def _say(self, event: PollerEvent) -> None:
+        self._news.put(event)
         self._on_news()
 
 

@@ -27,7 +27,7 @@ _WINDOW = 6_000
 _BACK = 300_000
 
 
-class Failed(msgspec.Struct, frozen=True, kw_only=True):
+class FailedJob(msgspec.Struct, frozen=True, kw_only=True):
     """A job whose last run failed. The full error is left out, because it can take a megabyte."""
 
     id: str
@@ -59,7 +59,7 @@ class TopSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     #: By queue.
     forecasts: Mapping[str, Forecast] = {}
     #: Newest first.
-    failures: Sequence[Failed] = ()
+    failures: Sequence[FailedJob] = ()
     #: The search, its results, and whether more jobs may match.
     tags: Mapping[str, str] = {}
     found: Sequence[FoundJob] = ()
@@ -74,7 +74,7 @@ class TopSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     note: str = ""
 
 
-class Pace(msgspec.Struct, frozen=True):
+class Throughput(msgspec.Struct, frozen=True):
     """Outcomes per second."""
 
     done: float
@@ -85,24 +85,24 @@ class Rates(msgspec.Struct, frozen=True):
     """The current rates. A rate that is not known yet is left out."""
 
     #: By worker.
-    workers: dict[str, Pace] = {}
+    workers: dict[str, Throughput] = {}
     #: Jobs done per second, by queue.
     queues: dict[str, float] = {}
     #: The growth of the ready count per second, by queue.
     changes: dict[str, float] = {}
 
     @property
-    def total(self) -> Pace | None:
+    def total(self) -> Throughput | None:
         """The sum over all workers."""
         if not self.workers:
             return None
-        return Pace(sum(p.done for p in self.workers.values()), sum(p.failed for p in self.workers.values()))
+        return Throughput(sum(p.done for p in self.workers.values()), sum(p.failed for p in self.workers.values()))
 
 
-def look(app: Dibs, tags: Mapping[str, str], now: Callable[[], int]) -> TopSnapshot:
+def take_snapshot(app: Dibs, tags: Mapping[str, str], now: Callable[[], int]) -> TopSnapshot:
     """Query everything that is shown, including the jobs with these tags."""
     broker, page = app.broker, Page([], None)
-    failures: Sequence[Failed] = ()
+    failures: Sequence[FailedJob] = ()
     minutes: Sequence[Minute] = ()
 
     def read_ledger() -> None:
@@ -142,8 +142,8 @@ def _found(job: JobInfo) -> FoundJob:
     return FoundJob(msgspec.structs.replace(job, error=None), one_line(error))
 
 
-def _failed(failure: Failure) -> Failed:
-    return Failed(
+def _failed(failure: Failure) -> FailedJob:
+    return FailedJob(
         id=failure.id,
         task=failure.task,
         queue=failure.queue,
@@ -164,28 +164,28 @@ def _gist(failure: Failure) -> str:
     return one_line(said if failure.reason in {None, "failed"} else f"{failure.reason}: {said}")
 
 
-def recent(looks: Iterable[TopSnapshot]) -> list[TopSnapshot]:
+def recent(snapshots: Iterable[TopSnapshot]) -> list[TopSnapshot]:
     """Return the snapshots from which rates are computed: those within `_WINDOW`, and at least two."""
-    kept = list(looks)
+    kept = list(snapshots)
     while len(kept) > 2 and kept[-1].at - kept[1].at >= _WINDOW:
         del kept[0]
     return kept
 
 
-def rates(looks: Sequence[TopSnapshot]) -> Rates:
+def rates(snapshots: Sequence[TopSnapshot]) -> Rates:
     """Return the rates between the first and the last of these snapshots."""
-    if len(looks) < 2 or looks[-1].at <= looks[0].at:
+    if len(snapshots) < 2 or snapshots[-1].at <= snapshots[0].at:
         return Rates()
-    last = looks[-1]
-    seconds = (last.at - looks[0].at) / 1000
-    ready = {info.name: info.ready for info in looks[0].queues}
-    paces = {
-        worker.worker: pace
+    last = snapshots[-1]
+    seconds = (last.at - snapshots[0].at) / 1000
+    ready = {info.name: info.ready for info in snapshots[0].queues}
+    throughputs = {
+        worker.worker: throughput
         for worker in last.workers
-        if (pace := _pace(worker, [then for old in looks[:-1] for then in old.workers])) is not None
+        if (throughput := _throughput(worker, [then for old in snapshots[:-1] for then in old.workers])) is not None
     }
     changes = {info.name: (info.ready - ready[info.name]) / seconds for info in last.queues if info.name in ready}
-    return Rates(paces, {name: count / seconds for name, count in _done(looks[0], last).items()}, changes)
+    return Rates(throughputs, {name: count / seconds for name, count in _done(snapshots[0], last).items()}, changes)
 
 
 def _done(first: TopSnapshot, last: TopSnapshot) -> dict[str, int]:
@@ -200,16 +200,16 @@ def _done(first: TopSnapshot, last: TopSnapshot) -> dict[str, int]:
     return done
 
 
-def _pace(worker: WorkerInfo, before: Iterable[WorkerInfo]) -> Pace | None:
+def _throughput(worker: WorkerInfo, before: Iterable[WorkerInfo]) -> Throughput | None:
     """Return a worker's rates by its own clock, because its report is up to a second old when it is read."""
     mine = [then for then in before if then.worker == worker.worker and then.started == worker.started]
     if not mine:
         return None
     seconds = (worker.at - mine[0].at) / 1000
     if seconds <= 0:
-        return Pace(0.0, 0.0)
+        return Throughput(0.0, 0.0)
     done, failed = (_ended(worker, kinds) - _ended(mine[0], kinds) for kinds in (("done",), ("retry", "dead")))
-    return Pace(done / seconds, failed / seconds)
+    return Throughput(done / seconds, failed / seconds)
 
 
 def _ended(worker: WorkerInfo, kinds: Iterable[str]) -> int:

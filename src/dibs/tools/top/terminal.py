@@ -13,7 +13,7 @@ from typing import Any, TextIO
 
 from dibs.system.polling import Waker
 from dibs.system.terminal import RESIZE, SUSPEND, read_single_keys, suspend, wait_for_key
-from dibs.tools.top.cells import StyledLine, plain, width_of
+from dibs.tools.top.cells import StyledLine, unstyled, width_of
 
 #: The SGR codes of each style: its attributes, and its colour, which NO_COLOR leaves out.
 STYLES: dict[str, tuple[str, str]] = {
@@ -27,7 +27,7 @@ STYLES: dict[str, tuple[str, str]] = {
     "bad": ("1", "31"),
 }
 #: Replacements for characters that the terminal's encoding lacks.
-_PLAIN = str.maketrans("▸█░…·–−↑↓", ">#.~.--^v")
+_ASCII = str.maketrans("▸█░…·–−↑↓", ">#.~.--^v")
 #: Switch to the alternate screen, without a cursor or line wrapping; and switch back.
 _ENTER, _LEAVE = "\x1b[?1049h\x1b[?25l\x1b[?7l\x1b[2J", "\x1b[?7h\x1b[?25h\x1b[?1049l"
 _SIGNALS = (RESIZE, SUSPEND, signal.SIGTERM)
@@ -85,7 +85,7 @@ class Terminal:
     def paint(self, lines: Sequence[StyledLine], size: tuple[int, int]) -> None:
         """Show these lines. Unchanged lines are not sent again."""
         # A full line is not followed by "erase the rest": the cursor is still on its last character.
-        rendered = [self._render(line) + "\x1b[K" * (width_of(plain(line)) < size[0]) for line in lines]
+        rendered = [self._render(line) + "\x1b[K" * (width_of(unstyled(line)) < size[0]) for line in lines]
         text = ""
         if size != self._size:
             self._size, self._shown = size, []
@@ -130,7 +130,7 @@ class Terminal:
         self.wake()
 
     def _render(self, line: StyledLine) -> str:
-        if line and not plain(line):
+        if line and not unstyled(line):
             return ""
         return "".join(self._styled(text, style) for text, style in line)
 
@@ -144,7 +144,7 @@ class Terminal:
         try:
             text.encode(self._encoding)
         except UnicodeEncodeError:
-            text = text.translate(_PLAIN).encode(self._encoding, "replace").decode(self._encoding)
+            text = text.translate(_ASCII).encode(self._encoding, "replace").decode(self._encoding)
         self._out.write(text)
         self._out.flush()
 

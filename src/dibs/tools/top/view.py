@@ -68,7 +68,7 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     #: In ms since 1970.
     now: int
     #: None: there has been no answer yet.
-    look: TopSnapshot | None
+    snapshot: TopSnapshot | None
     rates: Rates = Rates()
     state: UiState = UiState()
     #: Why the broker is unavailable, or "".

@@ -11,7 +11,7 @@ from collections.abc import Collection
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.queries import IN_SCOPE, scope
 from dibs.brokers.tables.states import CANCELLED, PARKED, PENDING, STALLED
-from dibs.ledger.forecast import Arrivals
+from dibs.ledger.forecast import RecentArrivals
 from dibs.model.headers import FLOW
 
 #: The jobs that are read, in all queues together.
@@ -44,11 +44,11 @@ SELECT max(enqueued) FROM (SELECT enqueued FROM dibs_jobs ORDER BY seq DESC LIMI
 
 def count(
     connection: Connection, since: int, *, now: int, prefix: str = "", hidden: Collection[str] = ()
-) -> Arrivals:
+) -> RecentArrivals:
     """Return the numbers of jobs that arrived or were cancelled since then. See `Ledger.arrivals`."""
     wanted = {"since": since, "soon": now + _SOON, "newest": _NEWEST, **scope(prefix, hidden)}
     (unread,) = connection.execute(LAST_UNREAD, wanted).fetchone()
-    found = Arrivals({}, since if unread is None else max(since, unread + 1))
+    found = RecentArrivals({}, since if unread is None else max(since, unread + 1))
     rows = connection.execute(COUNTS, wanted | {"reach": since - (unread or 0)}).fetchall()
     for queue, arrived, cancelled, number in rows:
         for counts, second in ((found.counts, arrived), (found.cancelled, cancelled)):

@@ -22,7 +22,7 @@ from dibs.model.message import now_ms
 if TYPE_CHECKING:
     from dibs.ledger.audit import AuditRecord
     from dibs.ledger.error_report import ErrorReport
-    from dibs.ledger.forecast import Arrivals
+    from dibs.ledger.forecast import RecentArrivals
     from dibs.ledger.periods import Window
     from dibs.ledger.releases import Release
     from dibs.ledger.task_sums import SumsByStart
@@ -134,7 +134,7 @@ class TableLedger(ABC):
         """Return 0: the counts are complete."""
         return 0
 
-    def arrivals(self, since: int) -> Arrivals:
+    def arrivals(self, since: int) -> RecentArrivals:
         """Return the numbers of jobs that were enqueued since then."""
         from dibs.brokers.tables.ledger.arrivals import count  # noqa: PLC0415
 
