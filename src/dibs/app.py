@@ -10,61 +10,50 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, cast, overload
 from uuid import UUID
 
-import msgspec
 from msgspec.structs import force_setattr
 
 from dibs.brokers.contract import Broker, Queue
 from dibs.client import logins
 from dibs.client.connection import LazyBroker
 from dibs.client.consumer_parameters import warn_of_parameters
-from dibs.client.gating import Gating, require_ledger
+from dibs.client.enqueuer import Enqueuer
 from dibs.client.guard import guarded
-from dibs.client.queues import Queues, QueueType
+from dibs.client.queues import QueueType
 from dibs.client.registry import Registry
+from dibs.client.state import AppState, Framework, state_of
 from dibs.control import Control
-from dibs.current import IMPORT_WARNING, RUNNING, CurrentJob, message_of
+from dibs.current import CurrentJob
 from dibs.errors import BadOption, BadTask, UnknownTask
-from dibs.execution.hooks import Around, Hooks, JobCall, Send
+from dibs.execution.hooks import Around, Hooks, JobCall
 from dibs.functions.listener import Listener, make_listener
-from dibs.functions.module import find_app
-from dibs.functions.origins import Origins
 from dibs.header import Header
 from dibs.job import Job, Prepared, check_calls
 from dibs.ledger.job_info import Page
 from dibs.limit import Limit, Unique
-from dibs.model import sizes
 from dibs.model.amounts import ABOVE_ZERO, FINITE, check_seconds
 from dibs.model.backoff import Backoff
 from dibs.model.deaths import DeadJob, DeathHandler
-from dibs.model.keys import read_keys
 from dibs.model.lazy_types import lazy_type
-from dibs.model.merging import HeaderWarnings, Merges, mark_follow_up, start_debounce
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
-from dibs.model.names import check_id, check_queue_name, warn_if_too_long
+from dibs.model.names import check_id, check_queue_name
 from dibs.model.options import Options, Policy, TaskOptions, split_options
-from dibs.model.privacy import PrivateTasks
 from dibs.model.serialization import codec
 from dibs.operations.schedules import Schedules
-from dibs.operations.search import JobFilters, check_timeout, find_jobs
+from dibs.operations.search import JobFilters, check_timeout, search_jobs
 from dibs.outcome import FannedOut, Outcome
 from dibs.process.deadlines import within
-from dibs.process.threads import in_thread, in_timed_thread
-from dibs.schedules.records import Definition
+from dibs.process.threads import in_timed_thread
 from dibs.schedules.rules import Cron, Every
-from dibs.task import AnyTask, Task, TaskDecorator, make_task, without_draft
+from dibs.task import AnyTask, Task, TaskDecorator, make_task
 from dibs.text import migration_hints, notices
-from dibs.text.commands import command
-from dibs.text.module_names import advise_renaming
 
 if TYPE_CHECKING:
-    from dibs.client.deferred import FrameworkTransactions
     from dibs.embedded.worker import EmbeddedWorker
     from dibs.execution.runner import Runner
     from dibs.flows.deadlocks import FindRule
     from dibs.flows.graph import Batch
     from dibs.functions.keys import KeyRule
 else:
-    FrameworkTransactions = lazy_type("dibs.client.deferred", "FrameworkTransactions")
     EmbeddedWorker = lazy_type("dibs.embedded.worker", "EmbeddedWorker")
 
 P = ParamSpec("P")
@@ -103,8 +92,8 @@ class Dibs:
         BadOption: a value is invalid.
     """
 
-    #: Set by `dibs.django`, so that writes follow Django's transactions.
-    _transactions: FrameworkTransactions | None = None
+    #: See `set_framework`.
+    _framework: Framework | None = None
 
     @migration_hints.explain_options
     def __init__(
@@ -126,47 +115,33 @@ class Dibs:
         self.unknown_task_limit = check_seconds(
             "unknown_task_limit", unknown_task_limit, 0, FINITE, "0 seconds or more, and finite"
         )
-        self._keep_dead_seconds = None if keep_dead is None else _check_keep_dead(keep_dead)
+        keep_dead = None if keep_dead is None else _check_keep_dead(keep_dead)
         self.may_declare = declare
-        self._connection = LazyBroker(
+        connection = LazyBroker(
             url,
             namespace=self.namespace,
             handover_timeout=handover_timeout,
             may_declare=declare,
-            locator=self._locator(url, password),
+            locator=logins.locator(url, password) if self._framework is None else self._framework.locator,
         )
-        self._tasks: dict[str, AnyTask] = {}
-        self._private_tasks = PrivateTasks()
-        #: An operator's command uses this app, so `broker` is the same as `_view`.
-        self._is_in_command = False
-        #: The tasks that no worker can import, until their first job has had its warning.
-        self._interactive: set[str] = set()
-        self._listeners: dict[str, Listener] = {}
-        self._queues = Queues()
         # `dibs.django` calls this method again if `settings.py` used the app before the settings were complete.
         if is_new := not hasattr(self, "_hooks"):
             self._hooks = Hooks()
-        self._gating = Gating()
-        self._header_warnings = HeaderWarnings()
+        self._app_state = AppState(
+            connection, self._hooks, framework=self._framework, find_task=find_task, keep_dead=keep_dead
+        )
+        self._app_state.origins.record()
         self._covering_warnings: dict[str | None, list[str]] = {}
-        self._schedules: dict[str, Callable[[], Definition]] = {}
-        self._origins = Origins()
-        self._origins.record()
         try:
             self._defaults: dict[str, Any] = {**(defaults or {})}
             options, self._default_policy = split_options(self._defaults)
         except TypeError as error:
             raise BadOption(f"defaults= takes TaskOptions. {error}") from None
-        self._find_task = find_task
         if find_task is not None:
             self._accept_hook(find_task, "the task's name")
-            self._queues.add_tasks(options.queue)
+            self._app_state.queues.add_tasks(options.queue)
         if is_new:
             APPS.add(self)
-
-    def _locator(self, url: str | None, password: Callable[[], str] | None) -> logins.Locator:
-        """`dibs.django` replaces this, so that the database backend supplies the login."""
-        return logins.locator(url, password)
 
     # Registering
 
@@ -235,11 +210,28 @@ class Dibs:
                 enqueue_many=self.enqueue_many,
             )
             task._has_priority = "priority" in options  # noqa: SLF001
-            if schedule is not None and task.name not in self._tasks:
+            if schedule is not None and task.name not in self._app_state.tasks:
                 self.schedules._declare_task(task, schedule)  # noqa: SLF001
             return self._register(task, is_named=name is not None)
 
         return register if function is None else register(function)
+
+    def _register(self, task: AnyTask, *, is_named: bool) -> AnyTask:
+        from dibs.functions.signature import is_interactive  # noqa: PLC0415 -- keeps `import dibs` light
+
+        state = self._app_state
+        if (other := state.tasks.get(task.name)) is not None:
+            raise BadTask(f"A task named {task.name!r} already exists: {other.function!r}. Give name=.")
+        if (rule := task._key_rule) is not None:  # noqa: SLF001 -- not part of the public interface
+            is_unique, is_fair = rule.select_unique is not None, rule.select_fair is not None
+            state.gating.add(task.name, rule.limit, is_unique=is_unique, is_fair=is_fair)
+        state.private_tasks.declare(task.name, is_private=bool(task.options.private))
+        state.tasks[task.name] = task
+        state.origins.record()
+        if not is_named and is_interactive(task.function):  # a given name may be that of a worker's task
+            state.interactive_tasks.add(task.name)
+        state.queues.add_tasks(task.options.queue)
+        return task
 
     @migration_hints.explain_options
     def consumer(
@@ -269,12 +261,14 @@ class Dibs:
 
         def register(function: Callable[[Message], R]) -> Callable[[Message], R]:
             listener = make_listener(function, policy, options)
-            if queue in self._listeners:
-                raise BadTask(f"Queue {queue!r} already has a consumer: {self._listeners[queue].function!r}.")
+            if queue in self._app_state.listeners:
+                raise BadTask(
+                    f"Queue {queue!r} already has a consumer: {self._app_state.listeners[queue].function!r}."
+                )
             warn_of_parameters(function)
-            self._listeners[queue] = listener
-            self._queues.add_plain(queue)
-            self._origins.record()
+            self._app_state.listeners[queue] = listener
+            self._app_state.queues.add_plain(queue)
+            self._app_state.origins.record()
             return function
 
         return register
@@ -294,12 +288,19 @@ class Dibs:
         Raises:
             BadName, BadOption: a value is invalid.
         """
-        self._queues.choose(name, type)
-        self._origins.record()
+        self._app_state.queues.choose(name, type)
+        self._app_state.origins.record()
 
     def on_start(self, hook: F) -> F:
         """Run `hook` in each executor before its first job. It may be `async`, or return a context manager."""
         self._hooks.on_start.append(self._accept_hook(hook))
+        return hook
+
+    def _accept_hook(self, hook: F, argument: str = "") -> F:
+        from dibs.execution.lifespan import check_hook  # noqa: PLC0415 -- keeps `import dibs` light
+
+        check_hook(hook, argument=argument)
+        self._app_state.origins.record()
         return hook
 
     def on_stop(self, hook: F) -> F:
@@ -346,7 +347,7 @@ class Dibs:
         from dibs.execution.lifespan import as_enqueue_hook  # noqa: PLC0415 -- keeps `import dibs` light
 
         self._hooks.on_enqueue.append(as_enqueue_hook(hook))
-        self._origins.record()
+        self._app_state.origins.record()
         return hook
 
     @overload
@@ -381,7 +382,102 @@ class Dibs:
         )
         return register if function is None else register(function)
 
+    def _add_death_handler(
+        self,
+        function: Callable[[DeadJob], Any],
+        *,
+        name: str | None,
+        options: Options,
+        policy: Policy,
+        same_queue: bool,
+    ) -> AnyTask:
+        task = make_task(
+            function,
+            name,
+            options=options,
+            policy=policy,
+            tags=(),
+            namespace=self.namespace,
+            enqueue=self._enqueue,
+            enqueue_many=self.enqueue_many,
+        )
+        task.signature.expect_one(DeadJob)
+        self._register(task, is_named=name is not None)
+        template, now = options.make_template(content_type="application/json", task=task.name), now_ms()
+        expires_ms = None if (deadline := options.deadline(now)) is None else deadline - now
+        is_integration = task.name in self._hooks.integration_tasks
+        self._hooks.on_dead.append(DeathHandler(template, expires_ms, is_integration, same_queue or is_integration))
+        return task
+
     # Enqueuing
+
+    def _enqueue(self, messages: Sequence[Message]) -> list[Job[Any]]:
+        """Enqueue calls that wait for no others. `Task.enqueue` calls this."""
+        enqueuer = Enqueuer(self)
+        return Job.of(enqueuer.send(enqueuer.with_headers(messages)), self, is_ours=True)
+
+    def enqueue_many(self, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
+        """Enqueue many calls in one batch. SQLite and PostgreSQL store all of them or none.
+
+        The calls that they wait for are enqueued too, each once. Every broker stores a flow whole or not at all.
+
+        Args:
+            prepared: results of `task.prepare(...)`, of any tasks. The result has a job for each of them.
+
+        Raises:
+            UsageError: an item is not a prepared call.
+            BrokerError: no job was stored. After `HandoverUncertain` some may be stored.
+        """
+        calls, has_flows = check_calls(prepared)
+        if has_flows:
+            batch, enqueuer = _batch_of(calls), Enqueuer(self)
+            jobs = Job.of(batch.send(enqueuer.with_headers, enqueuer.send), self, is_ours=True)
+            batch.mark_stored()
+            return jobs
+        jobs = self._enqueue([call.message for call in calls])
+        for call in calls:
+            force_setattr(call, "_stored_in", call.message.id)
+        return jobs
+
+    def enqueue_in(self, connection: object, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
+        """Enqueue jobs inside your own database transaction, so that they exist only if it commits.
+
+        An idle worker notices them within a second of the commit. After an error of dibs, the transaction can
+        continue. An error that ends it, such as a serialization failure, is raised as your driver's error.
+
+        Args:
+            connection: a connection to the database of this app's broker. For PostgreSQL, one of psycopg or psycopg2.
+                For SQLite, one of `sqlite3`, and the URL needs `?share=1`. A SQLAlchemy session or connection works
+                for both.
+            prepared: results of `task.prepare(...)`.
+
+        Raises:
+            BadOption: this app's broker is neither SQLite nor PostgreSQL.
+            UsageError: the connection is to another database, or is in autocommit mode without a transaction.
+            JobExists: an id is taken. Nothing was stored, and the transaction is unchanged.
+        """
+        # Unlike `self.broker`, this declares no queues. That would wait for the caller's own write lock.
+        broker, enqueuer = self._app_state.connection.broker, Enqueuer(self)
+        send = functools.partial(enqueuer.send_with, functools.partial(broker.send_in, connection))
+        calls, has_flows = check_calls(prepared)
+        if has_flows:
+            messages: Sequence[Message] = _batch_of(calls).send(enqueuer.with_headers, send)
+        else:
+            messages = send(enqueuer.with_headers([call.message for call in calls]))
+        return Job.of(messages, self, is_ours=False)  # they do not exist until the caller commits
+
+    async def aenqueue_in(self, connection: object, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
+        """Enqueue jobs inside your own asynchronous PostgreSQL transaction. See `enqueue_in`.
+
+        Args:
+            connection: a connection of asyncpg, psycopg's `AsyncConnection`, or SQLAlchemy's `AsyncSession` or
+                `AsyncConnection`.
+            prepared: results of `task.prepare(...)`.
+        """
+        from dibs.process.lending import lend  # noqa: PLC0415 -- keeps `import dibs` light
+
+        calls = list(prepared)  # a generator may use the caller's objects, which belong to this thread
+        return await lend(connection, notices.from_here(lambda lent: self.enqueue_in(lent, calls)))
 
     def send(
         self,
@@ -411,245 +507,9 @@ class Dibs:
         """
         text_id = cast("str | None", id)  # `Options` converts a UUID
         options = Options(queue=queue, priority=priority, delay=delay, at=at, expires=expires, id=text_id)
-        return self._send_all((body,), options, headers)[0]
+        return Enqueuer(self).send_raw((body,), options, headers)[0]
 
-    def enqueue_many(self, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
-        """Enqueue many calls in one batch. SQLite and PostgreSQL store all of them or none.
-
-        The calls that they wait for are enqueued too, each once. Every broker stores a flow whole or not at all.
-
-        Args:
-            prepared: results of `task.prepare(...)`, of any tasks. The result has a job for each of them.
-
-        Raises:
-            UsageError: an item is not a prepared call.
-            BrokerError: no job was stored. After `HandoverUncertain` some may be stored.
-        """
-        calls, has_flows = check_calls(prepared)
-        if has_flows:
-            batch = _batch_of(calls)
-            jobs = Job.of(batch.send(self._with_headers, self._send), self, is_ours=True)
-            batch.mark_stored()
-            return jobs
-        jobs = self._enqueue([call.message for call in calls])
-        for call in calls:
-            force_setattr(call, "_stored_in", call.message.id)
-        return jobs
-
-    def enqueue_in(self, connection: object, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
-        """Enqueue jobs inside your own database transaction, so that they exist only if it commits.
-
-        An idle worker notices them within a second of the commit. After an error of dibs, the transaction can
-        continue. An error that ends it, such as a serialization failure, is raised as your driver's error.
-
-        Args:
-            connection: a connection to the database of this app's broker. For PostgreSQL, one of psycopg or psycopg2.
-                For SQLite, one of `sqlite3`, and the URL needs `?share=1`. A SQLAlchemy session or connection works
-                for both.
-            prepared: results of `task.prepare(...)`.
-
-        Raises:
-            BadOption: this app's broker is neither SQLite nor PostgreSQL.
-            UsageError: the connection is to another database, or is in autocommit mode without a transaction.
-            JobExists: an id is taken. Nothing was stored, and the transaction is unchanged.
-        """
-        broker = self._connection.broker  # which declares nothing: that would wait for the caller's own write lock
-        send = functools.partial(self._check_and_pass_on, functools.partial(broker.send_in, connection))
-        calls, has_flows = check_calls(prepared)
-        if has_flows:
-            messages: Sequence[Message] = _batch_of(calls).send(self._with_headers, send)
-        else:
-            messages = send(self._with_headers([call.message for call in calls]))
-        return Job.of(messages, self, is_ours=False)  # they do not exist until the caller commits
-
-    async def aenqueue_in(self, connection: object, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
-        """Enqueue jobs inside your own asynchronous PostgreSQL transaction. See `enqueue_in`.
-
-        Args:
-            connection: a connection of asyncpg, psycopg's `AsyncConnection`, or SQLAlchemy's `AsyncSession` or
-                `AsyncConnection`.
-            prepared: results of `task.prepare(...)`.
-        """
-        from dibs.process.lending import lend  # noqa: PLC0415 -- keeps `import dibs` light
-
-        calls = list(prepared)  # a generator may use the caller's objects, which belong to this thread
-        return await lend(connection, notices.from_here(lambda lent: self.enqueue_in(lent, calls)))
-
-    # Asking
-
-    def job(self, id: str | UUID) -> Job[Any]:  # noqa: A002
-        """Return the job with this id, whichever program enqueued it. This call does not contact the broker.
-
-        The job's result is decoded to the task's annotation if this app has the task. Otherwise it is plain JSON.
-
-        Raises:
-            BadName: the id is empty, is over 200 bytes or has control characters.
-        """
-        return Job(check_id(id), self)
-
-    @guarded
-    def jobs(
-        self,
-        *,
-        limit: int = 50,
-        after: str | None = None,
-        timeout: float | None = None,
-        **filters: Unpack[JobFilters],
-    ) -> Page:
-        """Return a page of the jobs that match all filters, newest first.
-
-        Args:
-            limit: the most jobs to return.
-            after: `next` of the previous page, with the same filters.
-            timeout: seconds after which a long search returns a partial page with `is_cut`; None for no limit.
-                A broker that is silent until then, and for at least two seconds, causes a `BrokerError`.
-            filters: `status` (one or several), `queue`, `task` (its full name), `reason` (of death), `error` (the id
-                of a group of errors), `tags` (a dict; a value that ends in `*` is a prefix), and `since` and `until`
-                (enqueued, started or ended between them; each is an aware datetime, or an age as seconds or a
-                timedelta).
-
-        Raises:
-            BadOption: a filter, the limit or the cursor is invalid.
-            BrokerError: the broker failed; `LedgerUnavailable` if it keeps no ledger.
-        """
-        timeout = check_timeout(timeout)
-        return within(timeout, lambda: self._search(limit=limit, after=after, timeout=timeout, **filters))
-
-    def _search(
-        self, *, limit: int, after: str | None = None, timeout: float | None, **filters: Unpack[JobFilters]
-    ) -> Page:
-        """Do as `jobs`, but wait for a slow broker. An operator needs the list most when the broker is overloaded."""
-        ledger = None if self._connection.is_default_missing() else self._view.ledger
-        return find_jobs(ledger, filters, limit=limit, after=after, timeout=timeout)
-
-    async def ajobs(
-        self,
-        *,
-        limit: int = 50,
-        after: str | None = None,
-        timeout: float | None = None,
-        **filters: Unpack[JobFilters],
-    ) -> Page:
-        """Call `jobs` without blocking the event loop."""
-        return await in_timed_thread(
-            check_timeout(timeout), lambda: self.jobs(limit=limit, after=after, timeout=timeout, **filters)
-        )
-
-    @property
-    def control(self) -> Control:
-        """The operator's commands: list queues and workers, pause, purge, and list, replay or drop dead letters."""
-        return Control(self)
-
-    @property
-    def schedules(self) -> Schedules:
-        """The periodic jobs: declare, add, pause, run, remove and list them."""
-        return Schedules(self, self._schedules)
-
-    # What a worker asks
-
-    @property
-    def broker(self) -> Broker:
-        """The broker, with this app's queues declared. It is created at first use."""
-        if self._transactions is not None and (transaction := self._transactions.current()) is not None:
-            from dibs.client.deferred import DeferredBroker  # noqa: PLC0415 -- keeps `import dibs` light
-
-            broker = cast("Broker", DeferredBroker(self._connection.broker, self._declared_broker, transaction))
-        else:
-            broker = self._declared_broker()
-        return self._conceal(broker) if self._is_in_command else broker
-
-    @property
-    def _view(self) -> Broker:
-        """The broker for everything that shows a job, or selects by tag. See `dibs.client.private_view`."""
-        return self.broker if self._is_in_command else self._conceal(self.broker)
-
-    def _conceal(self, broker: Broker) -> Broker:
-        if not self._private_tasks.names:
-            return broker
-        from dibs.client.private_view import private_view  # noqa: PLC0415 -- keeps `import dibs` light
-
-        return private_view(broker, self._private_tasks)
-
-    def _declared_broker(self) -> Broker:
-        broker = self._connection.broker
-        if not self._queues.is_declared:
-            self._queues.declare(broker)  # in each thread: waiting for another one could exceed the timeout
-            for queue in self._queues.names:
-                warn_if_too_long(self.namespace, queue)
-        return broker
-
-    @property
-    def url(self) -> str:
-        """The broker's URL, with its password. To show the broker, use `broker.location`."""
-        return self._connection.url
-
-    @property
-    def tasks(self) -> Mapping[str, AnyTask]:
-        """The tasks by name."""
-        return self._tasks
-
-    @property
-    def listeners(self) -> Mapping[str, Listener]:
-        """The functions registered with `consumer`, by queue."""
-        return self._listeners
-
-    @property
-    def hooks(self) -> tuple[tuple[Callable[[], Any], ...], tuple[Callable[[], Any], ...]]:
-        """The `on_start` hooks and the `on_stop` hooks, in order."""
-        return tuple(self._hooks.on_start), tuple(self._hooks.on_stop)
-
-    @property
-    def queue_names(self) -> frozenset[str]:
-        """Every queue that this app names."""
-        return self._queues.names
-
-    def declared(self) -> list[Queue]:
-        """Return every queue and every family of queues that this app names, with its type."""
-        return self._queues.all()
-
-    def get_task(self, name: str) -> AnyTask:
-        """Return the task with this name, or raise `UnknownTask`."""
-        try:
-            return self._tasks[name]
-        except KeyError:
-            known = ", ".join(sorted(self._tasks)) or "none"
-            raise UnknownTask(f"This app has no task {name!r}; it has: {known}.") from None
-
-    def read_result(self, task: str | None, result: bytes) -> Any:
-        """Decode a task's result from JSON."""
-        known = self._tasks.get(task or "")
-        return codec.decode(result) if known is None else known.signature.decode_result(result)
-
-    def use(self, url: str | None = None, *, may_create: bool | None = None, patience: float = math.inf) -> None:
-        """Switch to another broker. `memory://` gives an empty one each time, for the next test.
-
-        Args:
-            url: None reconnects to the same broker.
-            may_create: whether to create a missing SQLite file or PostgreSQL schema. By default, one that a URL names
-                is created.
-            patience: lowers `handover_timeout` to this many seconds.
-        """
-        self._connection.use(url, may_create=may_create, timeout=patience)
-        self._queues.forget()
-
-    def drain(self) -> list[Outcome]:
-        """Run the ready jobs in this process and return their outcomes in order. For tests.
-
-        Delayed jobs and retries that are not due stay in their queues. All hooks run as in a worker. Inside a
-        running event loop, the jobs run in another thread. Outside tests, a failure is printed unless your own
-        logging takes it.
-        """
-        from dibs.execution.drain import drain  # noqa: PLC0415 -- a producer does not need asyncio
-
-        outcomes: list[Outcome] = []
-        drained = frozenset[str]()
-        while self.declared() and not (queues := self._queues.in_use(self.broker)) <= drained:
-            catalog = self.schedules._pack_catalog()  # noqa: SLF001
-            outcomes += drain(self.broker, sorted(queues), self._runner(), self._hooks, self._gating, catalog=catalog)
-            if not self._queues.families:  # otherwise a job may have used a new member
-                break
-            drained = queues
-        return outcomes
+    # Running
 
     def worker(
         self,
@@ -699,10 +559,10 @@ class Dibs:
             raise BadOption("queue_order='strict' needs a list, the most urgent queue first: queues=['high', 'low'].")
         return EmbeddedWorker(
             self,
-            self._origins,
-            () if self._find_task else self._tasks,
+            self._app_state.origins,
+            () if self._app_state.find_task else self._app_state.tasks,
             is_sandboxed=lambda: bool(APPS.sandboxes),
-            url=self._connection.absolute_url,
+            url=self._app_state.connection.absolute_url,
             app=import_path,
             hook_names=self._hooks.names_in_worker,
             queues=queues,
@@ -716,198 +576,210 @@ class Dibs:
             logs_json=log == "json",
         )
 
+    def drain(self) -> list[Outcome]:
+        """Run the ready jobs in this process and return their outcomes in order. For tests.
+
+        Delayed jobs and retries that are not due stay in their queues. All hooks run as in a worker. Inside a
+        running event loop, the jobs run in another thread. Outside tests, a failure is printed unless your own
+        logging takes it.
+        """
+        from dibs.execution.drain import drain  # noqa: PLC0415 -- a producer does not need asyncio
+
+        outcomes: list[Outcome] = []
+        drained = frozenset[str]()
+        while self.declared() and not (queues := self._app_state.queues.in_use(self.broker)) <= drained:
+            catalog = self.schedules._pack_catalog()  # noqa: SLF001
+            gating = self._app_state.gating
+            outcomes += drain(self.broker, sorted(queues), make_runner(self), self._hooks, gating, catalog=catalog)
+            if not self._app_state.queues.families:  # otherwise a job may have used a new queue of a family
+                break
+            drained = queues
+        return outcomes
+
+    # Results and operations
+
+    def job(self, id: str | UUID) -> Job[Any]:  # noqa: A002
+        """Return the job with this id, whichever program enqueued it. This call does not contact the broker.
+
+        The job's result is decoded to the task's annotation if this app has the task. Otherwise it is plain JSON.
+
+        Raises:
+            BadName: the id is empty, is over 200 bytes or has control characters.
+        """
+        return Job(check_id(id), self)
+
+    def read_result(self, task: str | None, result: bytes) -> Any:
+        """Decode a task's result from JSON."""
+        known = self._app_state.tasks.get(task or "")
+        return codec.decode(result) if known is None else known.signature.decode_result(result)
+
+    @guarded
+    def jobs(
+        self,
+        *,
+        limit: int = 50,
+        after: str | None = None,
+        timeout: float | None = None,
+        **filters: Unpack[JobFilters],
+    ) -> Page:
+        """Return a page of the jobs that match all filters, newest first.
+
+        Args:
+            limit: the most jobs to return.
+            after: `next` of the previous page, with the same filters.
+            timeout: seconds after which a long search returns a partial page with `is_cut`; None for no limit.
+                A broker that is silent until then, and for at least two seconds, causes a `BrokerError`.
+            filters: `status` (one or several), `queue`, `task` (its full name), `reason` (of death), `error` (the id
+                of a group of errors), `tags` (a dict; a value that ends in `*` is a prefix), and `since` and `until`
+                (enqueued, started or ended between them; each is an aware datetime, or an age as seconds or a
+                timedelta).
+
+        Raises:
+            BadOption: a filter, the limit or the cursor is invalid.
+            BrokerError: the broker failed; `LedgerUnavailable` if it keeps no ledger.
+        """
+        timeout = check_timeout(timeout)
+        return within(timeout, lambda: search_jobs(self, limit=limit, after=after, timeout=timeout, **filters))
+
+    async def ajobs(
+        self,
+        *,
+        limit: int = 50,
+        after: str | None = None,
+        timeout: float | None = None,
+        **filters: Unpack[JobFilters],
+    ) -> Page:
+        """Call `jobs` without blocking the event loop."""
+        return await in_timed_thread(
+            check_timeout(timeout), lambda: self.jobs(limit=limit, after=after, timeout=timeout, **filters)
+        )
+
+    @property
+    def control(self) -> Control:
+        """The operator's commands: list queues and workers, pause, purge, and list, replay or drop dead letters."""
+        return Control(self)
+
+    @property
+    def schedules(self) -> Schedules:
+        """The periodic jobs: declare, add, pause, run, remove and list them."""
+        return Schedules(self, self._app_state.schedules)
+
+    # What is registered
+
+    @property
+    def tasks(self) -> Mapping[str, AnyTask]:
+        """The tasks by name."""
+        return self._app_state.tasks
+
+    @property
+    def listeners(self) -> Mapping[str, Listener]:
+        """The functions registered with `consumer`, by queue."""
+        return self._app_state.listeners
+
+    @property
+    def hooks(self) -> tuple[tuple[Callable[[], Any], ...], tuple[Callable[[], Any], ...]]:
+        """The `on_start` hooks and the `on_stop` hooks, in order."""
+        return tuple(self._hooks.on_start), tuple(self._hooks.on_stop)
+
+    @property
+    def queue_names(self) -> frozenset[str]:
+        """Every queue that this app names."""
+        return self._app_state.queues.names
+
+    def declared(self) -> list[Queue]:
+        """Return every queue and every family of queues that this app names, with its type."""
+        return self._app_state.queues.all()
+
+    def get_task(self, name: str) -> AnyTask:
+        """Return the task with this name, or raise `UnknownTask`."""
+        tasks: Mapping[str, AnyTask] = self._app_state.tasks
+        try:
+            return tasks[name]
+        except KeyError:
+            known = ", ".join(sorted(tasks)) or "none"
+            raise UnknownTask(f"This app has no task {name!r}; it has: {known}.") from None
+
+    # The connection
+
+    @property
+    def broker(self) -> Broker:
+        """The broker, with this app's queues declared. It is created at first use."""
+        state = self._app_state
+        if state.framework is not None and (transaction := state.framework.transactions.current()) is not None:
+            from dibs.client.deferred import DeferredBroker  # noqa: PLC0415 -- keeps `import dibs` light
+
+            declared = functools.partial(state.declared_broker, self.namespace)
+            broker = cast("Broker", DeferredBroker(state.connection.broker, declared, transaction))
+        else:
+            broker = state.declared_broker(self.namespace)
+        return state.conceal(broker) if state.is_in_command else broker
+
+    @property
+    def url(self) -> str:
+        """The broker's URL, with its password. To show the broker, use `broker.location`."""
+        return self._app_state.connection.url
+
+    def use(self, url: str | None = None, *, may_create: bool | None = None, patience: float = math.inf) -> None:
+        """Switch to another broker. `memory://` gives an empty one each time, for the next test.
+
+        Args:
+            url: None reconnects to the same broker.
+            may_create: whether to create a missing SQLite file or PostgreSQL schema. By default, one that a URL names
+                is created.
+            patience: lowers `handover_timeout` to this many seconds.
+        """
+        self._app_state.connection.use(url, may_create=may_create, timeout=patience)
+        self._app_state.queues.forget()
+
     @guarded
     def close(self) -> None:
         """Close the broker's connections; the next use opens them again. Safe to call twice."""
-        self._connection.close()
+        self._app_state.connection.close()
 
-    async def _in_thread(self, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Make a blocking call that must see the caller's transaction."""
-        call = functools.partial(function, *args, **kwargs)
-        return await (in_thread(call) if self._transactions is None else self._transactions.in_thread(call))
 
-    def _send_all(
-        self, bodies: Iterable[Any], options: Options, headers: Mapping[str, Any] | None = None
-    ) -> list[str]:
-        """Send plain messages as one batch, and return their ids."""
-        if listener := self._listeners.get(options.queue):
-            kept = listener.options
-            options = msgspec.structs.replace(options, keep=kept.keep, private=kept.private)
-        headers = codec.check_headers(headers or {})
-        messages = [
-            options.fill(options.make_template(content_type=content_type, headers=headers), data)
-            for data, content_type in map(codec.encode_plain, bodies)
-        ]
-        self._send(messages)
-        return [message.id for message in messages]
+def set_framework(app: Dibs, framework: Framework) -> None:
+    """Make an app follow a framework's transactions and login. Call this before `Dibs.__init__`."""
+    app._framework = framework  # noqa: SLF001
 
-    def _enqueue(self, messages: Sequence[Message]) -> list[Job[Any]]:
-        return Job.of(self._send(self._with_headers(messages)), self, is_ours=True)
 
-    def _with_headers(
-        self, messages: Sequence[Message], inherited: Mapping[str, Any] | None = None
-    ) -> Sequence[Message]:
-        if self._hooks.on_enqueue:
-            tasks = self._tasks
-            messages = [self._hooks.add_headers(each, tasks.get(each.task or ""), inherited) for each in messages]
-        elif inherited:
-            messages = [msgspec.structs.replace(each, headers={**inherited, **each.headers}) for each in messages]
-        for message in messages:
-            if message.headers:
-                return list(map(without_draft, messages))
-        return messages
+def hooks_of(app: Dibs) -> Hooks:
+    """Return all hooks of an app. For the rest of its state, see `dibs.client.state`."""
+    return app._hooks  # noqa: SLF001
 
-    @guarded
-    def _send(self, messages: Sequence[Message]) -> Sequence[Message]:
-        if messages:
-            self._check(messages)
-            self._create_default()
-            return self._pass_on(messages, self.broker.send)
-        return messages
 
-    @guarded
-    def _check_and_pass_on(self, send: Send, messages: Sequence[Message]) -> Sequence[Message]:
-        self._check(messages)
-        return self._pass_on(messages, send)
+def make_runner(app: Dibs) -> Runner:
+    """Return a new `Runner`, which runs the app's jobs in this process."""
+    from dibs.execution.runner import Runner  # noqa: PLC0415 -- a producer does not need it
 
-    def _fan_out(self, message: Message, result: Any, rule: KeyRule | None, *, find_rule: FindRule) -> FannedOut:
-        """Return the outcome of a job whose result has placeholders. Its children pass the hooks as in an enqueue."""
-        from dibs.flows.fan_out import fan_out, warn_if_undecided  # noqa: PLC0415 -- only flows need it
+    state = state_of(app)
+    return Runner(
+        state.tasks,
+        state.listeners,
+        hooks_of(app),
+        fan_out=functools.partial(_fan_out, app),
+        find_task=state.find_task,
+        default_policy=app._default_policy,  # noqa: SLF001
+        unknown_task_limit=app.unknown_task_limit,
+        private_tasks=state.private_tasks,
+    )
 
-        def capture(messages: Sequence[Message]) -> Sequence[Message]:
-            children: list[Message] = []
-            self._check_and_pass_on(children.extend, messages)
-            return children
 
-        outcome = fan_out(
-            message,
-            result,
-            rule,
-            namespace=self.namespace,
-            add_headers=self._with_headers,
-            send=capture,
-            find_rule=find_rule,
-        )
-        warn_if_undecided(message, rule, self._covering_warnings)
-        return outcome
+def _fan_out(app: Dibs, message: Message, result: Any, rule: KeyRule | None, *, find_rule: FindRule) -> FannedOut:
+    """Return the outcome of a job whose result has placeholders. Its children pass the hooks as in an enqueue."""
+    from dibs.flows.fan_out import fan_out, warn_if_undecided  # noqa: PLC0415 -- only flows need it
 
-    def _check(self, messages: Sequence[Message]) -> None:
-        if (notify := IMPORT_WARNING.get()) is not None:
-            notify()
-        self._check_messages(messages)
-
-    def _check_messages(self, messages: Sequence[Message]) -> None:
-        self._queues.check(messages)
-        for message in messages:
-            if message.headers or message.properties:
-                sizes.check_headers(message)
-                if (keys := read_keys(message.headers)) and keys.unique:
-                    require_ledger(self._connection.broker, message.task)
-                if message.task is None and (change := sizes.find_amqp_change(message.headers)):
-                    notices.warn(f"{change} Put the value into the body.")
-        if self._interactive and self._connection.scheme.is_shared:
-            for name in self._interactive.intersection(message.task for message in messages):
-                notices.warn(
-                    f"Task {name} was defined in a REPL, a notebook or `python -c`, so no worker can import it. "
-                    "Move it to a module and import it from there, or run its jobs here with app.drain()."
-                )
-                self._interactive.discard(name)
-
-    def _create_default(self) -> None:
-        if not self._connection.create_default() or IMPORT_WARNING.get() is not None:  # a worker has its own warning
-            return
-        functions = [task.function for task in self._tasks.values()]
-        functions += [listener.function for listener in self._listeners.values()]
-        app = find_app(self, [getattr(function, "__module__", "") for function in functions])
-        notices.log(
-            f"Created the database {self._connection.broker.location}, because DIBS_URL is not set. "
-            f"{advise_renaming(app)}To run its jobs, start a worker in that directory: {command('worker', app)}"
-        )
-
-    def _pass_on(self, messages: Sequence[Message], send: Send) -> Sequence[Message]:
-        """Send messages, and return them with the ids of the jobs that do their work."""
-        for integration in self._hooks.integrations.values():
-            if integration.around_send is not None:
-                send = functools.partial(integration.around_send, send)
-        for message in messages:
-            if message.headers:
-                messages = list(map(start_debounce, messages))
-                break
-        if (job := RUNNING.get(None)) is not None:
-            messages = [mark_follow_up(message, message_of(job)) for message in messages]
-        if not (merged := send(messages)):
-            return messages
-        if isinstance(merged, Merges):
-            self._header_warnings.log(merged.dropped)
-        return [msgspec.structs.replace(each, id=merged.get(each.id, each.id)) for each in messages]
-
-    def _expects(self, other: Dibs) -> bool:  # noqa: ARG002
-        """Tell whether a second app is known to be intended. `dibs.django` replaces this."""
-        return False
-
-    def _runner(self) -> Runner:
-        from dibs.execution.runner import Runner  # noqa: PLC0415 -- a producer does not need it
-
-        return Runner(
-            self._tasks,
-            self._listeners,
-            self._hooks,
-            fan_out=self._fan_out,
-            find_task=self._find_task,
-            default_policy=self._default_policy,
-            unknown_task_limit=self.unknown_task_limit,
-            private_tasks=self._private_tasks,
-        )
-
-    def _add_death_handler(
-        self,
-        function: Callable[[DeadJob], Any],
-        *,
-        name: str | None,
-        options: Options,
-        policy: Policy,
-        same_queue: bool,
-    ) -> AnyTask:
-        task = make_task(
-            function,
-            name,
-            options=options,
-            policy=policy,
-            tags=(),
-            namespace=self.namespace,
-            enqueue=self._enqueue,
-            enqueue_many=self.enqueue_many,
-        )
-        task.signature.expect_one(DeadJob)
-        self._register(task, is_named=name is not None)
-        template, now = options.make_template(content_type="application/json", task=task.name), now_ms()
-        expires_ms = None if (deadline := options.deadline(now)) is None else deadline - now
-        is_integration = task.name in self._hooks.integration_tasks
-        self._hooks.on_dead.append(DeathHandler(template, expires_ms, is_integration, same_queue or is_integration))
-        return task
-
-    def _register(self, task: AnyTask, *, is_named: bool) -> AnyTask:
-        from dibs.functions.signature import is_interactive  # noqa: PLC0415 -- keeps `import dibs` light
-
-        if (other := self._tasks.get(task.name)) is not None:
-            raise BadTask(f"A task named {task.name!r} already exists: {other.function!r}. Give name=.")
-        if (rule := task._key_rule) is not None:  # noqa: SLF001 -- not part of the public interface
-            is_unique, is_fair = rule.select_unique is not None, rule.select_fair is not None
-            self._gating.add(task.name, rule.limit, is_unique=is_unique, is_fair=is_fair)
-        self._private_tasks.declare(task.name, is_private=bool(task.options.private))
-        self._tasks[task.name] = task
-        self._origins.record()
-        if not is_named and is_interactive(task.function):  # a given name may be that of a worker's task
-            self._interactive.add(task.name)
-        self._queues.add_tasks(task.options.queue)
-        return task
-
-    def _accept_hook(self, hook: F, argument: str = "") -> F:
-        from dibs.execution.lifespan import check_hook  # noqa: PLC0415 -- keeps `import dibs` light
-
-        check_hook(hook, argument=argument)
-        self._origins.record()
-        return hook
+    enqueuer = Enqueuer(app)
+    outcome = fan_out(
+        message,
+        result,
+        rule,
+        namespace=app.namespace,
+        add_headers=enqueuer.with_headers,
+        send=enqueuer.capture,
+        find_rule=find_rule,
+    )
+    warn_if_undecided(message, rule, app._covering_warnings)  # noqa: SLF001
+    return outcome
 
 
 def _check_keep_dead(value: object) -> float:

@@ -11,9 +11,9 @@ from uuid import UUID
 
 import msgspec
 
-from dibs.brokers.contract import Broker, Queue, QueueInfo, known_queues
-from dibs.client.connection import LazyBroker
+from dibs.brokers.contract import Broker, QueueInfo, known_queues
 from dibs.client.guard import guarded_methods
+from dibs.client.state import App, state_of, view_of
 from dibs.errors import BadOption, UnknownQueue
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.lazy_types import lazy_type
@@ -55,16 +55,8 @@ class RetryFilters(TypedDict, total=False):
     error: str
 
 
-class _App(Protocol):
-    _connection: LazyBroker
-
-    @property
-    def _view(self) -> Broker: ...
-    @property
-    def tasks(self) -> Mapping[str, object]: ...
-    def declared(self) -> list[Queue]: ...
+class _App(App, Protocol):
     def job(self, id: str | UUID) -> Job[object]: ...  # noqa: A002
-    async def _in_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
 
 
 @migration_hints.explain_attributes(migration_hints.CONTROL_ATTRIBUTES)
@@ -77,7 +69,7 @@ class Control:
 
     def __init__(self, app: _App) -> None:
         self._app = app
-        self._in_thread = app._in_thread  # noqa: SLF001
+        self._in_thread = state_of(app).in_thread
 
     def queues(self, *names: str, workers: Collection[WorkerInfo] | None = None) -> list[QueueInfo]:
         """Return the queues with their counts, sorted by name.
@@ -477,7 +469,7 @@ class Control:
 
     @property
     def _broker(self) -> Broker:
-        return self._app._view  # noqa: SLF001 -- not part of the public interface
+        return view_of(self._app)
 
     def _record(self, action: str, target: str) -> None:
         from dibs.operations.actions.audit import record  # noqa: PLC0415 -- keeps `import dibs` light
@@ -512,10 +504,10 @@ class Control:
             return sum(self._in_each(filters.get("queue"), change_one))
 
     def _has_app(self) -> bool:
-        return not self._app._connection.shows_all_apps  # noqa: SLF001 -- not part of the public interface
+        return not state_of(self._app).connection.shows_all_apps
 
     def _is_empty(self) -> bool:
-        return self._app._connection.is_default_missing()  # noqa: SLF001 -- not part of the public interface
+        return state_of(self._app).connection.is_default_missing()
 
     def _in_each(self, queue: str | None, call: Callable[[str], T]) -> list[T]:
         """Return the result of `call` for this queue, or for each of the app's queues that may have dead letters."""

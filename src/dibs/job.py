@@ -6,13 +6,14 @@ import itertools
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, TypeVar, assert_never, cast
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, assert_never, cast
 
 import msgspec
 
 from dibs.brokers.contract import Broker
 from dibs.client import unserved
 from dibs.client.guard import guarded, wait_until_done
+from dibs.client.state import JobReader, state_of, view_of
 from dibs.client.watch import LAG, Watcher
 from dibs.current import watch_here
 from dibs.errors import (
@@ -53,29 +54,8 @@ _CHECK_AFTER, _CHECK_EVERY = 5.0, 60.0
 #: In seconds: 63 bits of nanoseconds.
 _LONGEST_TIMEOUT = 9_223_372_036
 
-P = ParamSpec("P")
-T = TypeVar("T")
 #: What its task returns.
 R_co = TypeVar("R_co", covariant=True)
-
-
-class Source(Protocol):
-    """The part of an app that a job needs."""
-
-    @property
-    def _view(self) -> Broker:
-        """The app's broker, without the data of private jobs."""
-        ...
-
-    def read_result(self, task: str | None, result: bytes) -> Any:
-        """Return what a task returned, from its JSON: as the task's annotation says, where the task is known.
-
-        Raises:
-            BadArguments, BadTask: it does not fit the annotation, or the annotation has no JSON form.
-        """
-        ...
-
-    async def _in_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
 
 
 @migration_hints.explain_attributes(migration_hints.JOB_ATTRIBUTES)
@@ -87,7 +67,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
 
     #: UUIDv7, or the caller's own.
     id: str
-    _source: Source
+    _source: JobReader
     #: The task's name; "" if only the id is known.
     task: str = ""
     #: The queue's name; "" if only the id is known.
@@ -96,14 +76,14 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
     _handed_over: tuple[int, float] | None = None
 
     @classmethod
-    def of(cls, messages: Sequence[Message], source: Source, *, is_ours: bool) -> list[Job[Any]]:
+    def of(cls, messages: Sequence[Message], source: JobReader, *, is_ours: bool) -> list[Job[Any]]:
         """Return the jobs of these messages. `is_ours` means that this process has just enqueued them."""
         handed_over = (PID.get(), time.monotonic()) if is_ours else None
         return [cls(each.id, source, each.task or "", each.queue, handed_over) for each in messages]
 
     @property
     def _broker(self) -> Broker:
-        return self._source._view  # noqa: SLF001 -- not part of the public interface
+        return view_of(self._source)
 
     def __repr__(self) -> str:
         """Never shows the arguments."""
@@ -198,7 +178,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
 
     async def acancel(self) -> Literal["cancelled", "requested", "over"]:
         """Call `cancel` without blocking the event loop."""
-        return await self._source._in_thread(self.cancel)  # noqa: SLF001
+        return await state_of(self._source).in_thread(self.cancel)
 
     async def aresult(self, timeout: float | None = None) -> R_co:
         """Wait as `result` does, without blocking the event loop or a thread."""

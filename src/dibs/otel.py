@@ -16,12 +16,14 @@ from contextlib import ExitStack
 
 import msgspec
 
-from dibs.app import Dibs
+from dibs.app import Dibs, hooks_of
 from dibs.brokers.contract import Merged
 from dibs.brokers.schemes import SCHEMES
 from dibs.brokers.url import parse
+from dibs.client.enqueuer import Send
+from dibs.client.state import state_of
 from dibs.current import CurrentJob, message_of, watch_here
-from dibs.execution.hooks import Around, Integration, Send
+from dibs.execution.hooks import Around, Integration
 from dibs.model.message import Message
 from dibs.model.options import find_snooze
 from dibs.outcome import Retry
@@ -49,8 +51,8 @@ def instrument(app: Dibs, *, tracer_provider: TracerProvider | None = None) -> N
         tracer_provider: the provider of the spans. Default: the global one, which may be set later.
     """
     tracing = Tracing(app, tracer_provider)
-    app._hooks.install("otel", Integration(Around(tracing.process), around_send=tracing.send))  # noqa: SLF001
-    app._origins.record()  # noqa: SLF001
+    hooks_of(app).install("otel", Integration(Around(tracing.process), around_send=tracing.send))
+    state_of(app).origins.record()
 
 
 class Tracing:

@@ -14,7 +14,7 @@ from contextvars import ContextVar
 from functools import cache, partial, wraps
 from typing import TYPE_CHECKING, Any, cast
 
-from dibs.app import Dibs
+from dibs.app import Dibs, hooks_of
 from dibs.current import RUNNING, CurrentJob, current_job, message_of, watch_here
 from dibs.execution.hooks import Around, Integration
 from dibs.model.deaths import DeadJob
@@ -51,7 +51,7 @@ def instrument(app: Dibs) -> None:
     Args:
         app: the app. Call this and `sentry_sdk.init` next to its definition, so that workers call them too.
     """
-    hooks = app._hooks  # noqa: SLF001
+    hooks = hooks_of(app)
     hooks.install("sentry", Integration(Around(_isolate), on_failure=_report_exception, flush=_flush, check=_check))
     if _drop_django_line not in global_event_processors:
         # Before the SDK's deduplication, which would keep Django's event and drop the report.

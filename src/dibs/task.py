@@ -15,7 +15,6 @@ from dibs.header import Header, name_of
 from dibs.job import Ended, Job, Prepared
 from dibs.model.checkpoints import UNSAVED
 from dibs.model.headers import CHECKPOINT, KEYWORDS, MAX_TAGS, NO_DEBOUNCE, OWN_TAGS, RETRIES, TAGS, TAGS_OFF, TIMEOUT
-from dibs.model.keys import DRAFT
 from dibs.model.lazy_types import lazy_type
 from dibs.model.message import Message
 from dibs.model.names import check_task_name
@@ -350,15 +349,6 @@ def _add_advice(error: BadArguments, args: Sequence[Any], kwargs: Mapping[str, A
     from dibs.flows.inputs import explain_mistake  # noqa: PLC0415 -- only a refused call needs it
 
     error.args = (f"{error}{explain_mistake([*args, *kwargs.values()])}",)
-
-
-def without_draft(message: Message) -> Message:
-    """Return a prepared call as it is stored, once its headers are complete. See `dibs.functions.key_parts`."""
-    if DRAFT not in message.headers:
-        return message
-    from dibs.functions.key_parts import finish_draft  # noqa: PLC0415 -- few tasks need it
-
-    return finish_draft(message)
 
 
 def _check_debounce(debounce: object) -> None:

@@ -185,7 +185,7 @@ def test_a_job_of_a_task_that_the_asking_app_does_not_know_is_plain_json(app: Di
         return (1, 2)
 
     job = ended(app, work)
-    app._tasks.clear()
+    app.tasks.clear()
 
     assert app.job(job.id).result() == [1, 2]
     assert job.result() == [1, 2]

@@ -16,6 +16,7 @@ from opentelemetry.semconv._incubating.attributes import messaging_attributes
 from opentelemetry.trace import SpanKind, StatusCode
 
 from dibs import Bury, Dead, Dibs, Done, Message, Retry, RetryIn, Snooze, UnknownQueue
+from dibs.app import hooks_of
 from dibs.otel import _describe, instrument
 from dibs.testing import Sandbox
 from tests.support.handovers import HANDLINGS, save_once
@@ -231,13 +232,13 @@ def test_strangers_headers_make_no_trouble(traced: Traced) -> None:
     traced.app.consumer("plain")(heard.append)
     broken = {"tracestate": "dibs=zz, =,,", "number": 3}
     traced.app.send("plain", "x", headers=broken)
-    sent = traced.app._hooks.integrations.pop("otel")
+    sent = hooks_of(traced.app).integrations.pop("otel")
     for state in ("dibs=zz", "dibs=-1", "dibs=" + "f" * 40, "=,"):
         parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
         traced.app.send("plain", "x", headers={"traceparent": parent, "tracestate": state})
     traced.app.send("plain", "x", headers={"traceparent": "nonsense"})
     traced.app.send("plain", "x", headers={"traceparent": ["00"]})
-    traced.app._hooks.integrations["otel"] = sent
+    hooks_of(traced.app).integrations["otel"] = sent
 
     traced.app.drain()
 

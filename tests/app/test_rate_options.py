@@ -8,6 +8,8 @@ import msgspec
 import pytest
 
 from dibs import BadOption, Dibs, Header, Limit, Retry, Unique
+from dibs.app import make_runner
+from dibs.client.state import state_of
 from dibs.model.keys import KEYS, MAX_RUNNING, Keys, RateOverride, Terms, read_keys, with_keys
 from dibs.outcome import RetryIn
 
@@ -98,7 +100,7 @@ def test_a_worker_declares_a_plain_number_unless_the_limit_has_more():
     for limit in (Limit("a", running=2), Limit("b", rate=3), ORDERED):
         declare(limit.name, app, limit=limit)
 
-    sent = msgspec.msgpack.decode(msgspec.msgpack.encode(app._gating), type=type(app._gating))
+    sent = msgspec.msgpack.decode(msgspec.msgpack.encode(state_of(app).gating), type=type(state_of(app).gating))
 
     assert sent.limits == {"a": 2, "b": Terms(rate=3), "books": Terms(running=1, is_ordered=True)}
 
@@ -131,7 +133,7 @@ def test_a_job_with_only_fair_has_a_limit_that_only_old_versions_see():
 
 def test_a_worker_adds_a_missing_fair_value_once():
     app = Dibs("memory://")
-    task, runner = declare(app=app, fair="account"), app._runner()
+    task, runner = declare(app=app, fair="account"), make_runner(app)
 
     requeued = runner.begin(declare().prepare(7).message)
 
@@ -146,7 +148,7 @@ def test_an_undeclared_rate_is_replaced_and_the_fair_value_stays(limit):
     old = declare(fair="account", limit=Limit("api", rate=1)).prepare(7).message
     undeclared = with_keys(old, msgspec.structs.replace(read_keys(old.headers), is_undeclared=True))
 
-    assert read_keys(app._runner().begin(undeclared).message.headers) == keys_of(task, 7)
+    assert read_keys(make_runner(app).begin(undeclared).message.headers) == keys_of(task, 7)
 
 
 @pytest.mark.parametrize("field", ["rate", "per", "burst", "debounce", "max_wait", "first_call"])

@@ -6,6 +6,7 @@ import pytest
 
 from dibs import BadOption, BadURL, Dibs, MessageTooLarge
 from dibs.cli.main import main
+from dibs.client.state import state_of
 from dibs.dashboard import dashboard
 from dibs.tools.chaos.plan import Plan
 
@@ -42,7 +43,7 @@ def test_the_longest_handover_timeout_fits_into_sqlite(tmp_path):
     app = Dibs(f"sqlite:///{tmp_path}/dibs.db", handover_timeout=1e300)
 
     assert app.task(name="work")(lambda: None).enqueue().status() == "ready"
-    assert app._connection._handover_timeout * 1000 < 2**31
+    assert state_of(app).connection._handover_timeout * 1000 < 2**31
     app.close()
 
 

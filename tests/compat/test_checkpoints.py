@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from dibs import Backoff, Bury, Checkpoint, Dibs, Snooze
+from dibs.app import make_runner
 from dibs.execution.run import Unwatched
 from dibs.ledger.job_info import Note
 from tests.compat.versions import Version
@@ -88,7 +89,7 @@ def test_a_snoozed_job_is_an_ordinary_delayed_job_for_the_old_version(app, old):
     later, soon = (app.get_task("work").enqueue(delay) for delay in ("4000", "1"))
     with closing(app.broker.consume(["default"], limit=2)) as consumer:
         for delivery in receive(consumer, 2):
-            call = app._runner().begin(delivery.message)
+            call = make_runner(app).begin(delivery.message)
             outcome = call.run(Unwatched())
             saved = replace(delivery, message=call.saver.message)
             consumer.note([(saved, Note(checkpoint=call.saver.encode()))])

@@ -5,6 +5,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Dead, Dibs
+from dibs.app import make_runner
 from dibs.model.message import new_id
 from tests.compat.versions import Version
 from tests.conformance.asking import drain_until, status
@@ -65,7 +66,7 @@ def test_jobs_that_the_released_version_enqueues_or_replays_wait_for_their_key(s
 
     (delivery,) = receive(shop.consumer, 1)
     assert delivery.message.id == keyless.id
-    shop.consumer.settle([(delivery, shop.app._runner().begin(delivery.message))])
+    shop.consumer.settle([(delivery, make_runner(shop.app).begin(delivery.message))])
     until(lambda: not shop.consumer.receive(1) and shop.counts("unique") == (1, 2, 0))
     shop.end(running)
     shop.close()

@@ -1,6 +1,7 @@
 """A shop whose task `sync` changes its options, and workers of each version that reconcile by hand."""
 
 from dibs import Dibs, Limit, Unique
+from dibs.app import make_runner
 from dibs.model.message import now_ms
 from dibs.schedules.registrations import Registration
 from tests.conformance.gated import Shop, work
@@ -20,7 +21,7 @@ class Deployments(Shop):
 
     def produce(self, **options):
         """Return the task as a producer with these options has it."""
-        self.app._tasks.pop("sync", None)
+        self.app.tasks.pop("sync", None)
         return self.task("sync", **options)
 
     def deploy(self, name="sync", *, guard=None, queues=("default",), **options):
@@ -46,7 +47,7 @@ class Worker:
         code = Dibs("memory://")
         code.task(name=name, **options)(work)
         member = Registration(started=started, queues=tuple(queues), catalog=code.schedules._pack_catalog())
-        self.revise = code._runner().revise_waiting
+        self.revise = make_runner(code).revise_waiting
         self.consumer = consumer
         self.reconciler = consumer.reconcile(member)
         self.batches = []
@@ -92,7 +93,7 @@ class LongJobs(Deployments):
         """Start a worker that derives the same keys as the producers, which depend on the app."""
         worker = super().deploy(**options)
         self.produce(**options)
-        worker.revise = self.app._runner().revise_waiting
+        worker.revise = make_runner(self.app).revise_waiting
         return worker
 
 

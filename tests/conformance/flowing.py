@@ -4,7 +4,9 @@ from contextlib import closing, contextmanager
 from unittest.mock import patch
 
 from dibs import Backoff, Bury, Ended, current_job
+from dibs.app import hooks_of, make_runner
 from dibs.brokers.contract import DrainCheck
+from dibs.client.state import state_of
 from dibs.execution.drain import drain
 from tests.conformance.asking import life, status
 from tests.support.waiting import receive, until
@@ -72,7 +74,7 @@ class Mill:
             return all(status(app.broker, job.id) == wanted for job in jobs)
 
         def run():
-            drain(app.broker, ["default"], app._runner(), app._hooks, app._gating)
+            drain(app.broker, ["default"], make_runner(app), hooks_of(app), state_of(app).gating)
             return is_reached()
 
         # On RabbitMQ, a drain would wait for the jobs whose keys are in use.

@@ -70,7 +70,7 @@ class Shop:
 
     def catch_up(self):
         """Wait until the gate has read the calls that were made so far."""
-        self.task(name := f"marker{len(self.app._tasks)}", unique=True).using(delay=3600).enqueue(0)
+        self.task(name := f"marker{len(self.app.tasks)}", unique=True).using(delay=3600).enqueue(0)
         self.has(name, delayed=1)
 
     def starts_nothing(self, on=None):

@@ -135,7 +135,7 @@ def test_a_retry_that_is_due_is_not_postponed_and_runs_with_the_last_arguments(s
     shop.start(job := debounced(shop, 0.01).enqueue(7, "first"))
     shop.fail(job, 0)
     shop.has("index", waiting=1)
-    del shop.app._tasks["index"]
+    del shop.app.tasks["index"]
 
     shop.has_merged(debounced(shop, HOUR).enqueue(7, "last"), job)
 

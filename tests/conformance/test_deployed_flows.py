@@ -7,8 +7,10 @@ from unittest.mock import patch
 import pytest
 
 from dibs import Bury, Done, Limit, Unique
+from dibs.app import hooks_of, make_runner
 from dibs.brokers.contract import DrainCheck
 from dibs.client.gating import Gating
+from dibs.client.state import state_of
 from dibs.execution.drain import DrainReconciling, drain
 from dibs.flows import deadlocks
 from dibs.model.message import now_ms
@@ -26,8 +28,8 @@ class Release:
 
     def __init__(self, app, *, sync=(), chapter=(), page=(), is_broken=False):
         self.app = app
-        app._tasks.clear()
-        app._gating = Gating()
+        app.tasks.clear()
+        state_of(app).gating = Gating()
 
         @app.task(name="page", queue="pages", **dict(page))
         def read_page(shop: int, after: int = 0) -> int:
@@ -70,7 +72,7 @@ class Release:
 
         def run():
             catalog = app.schedules._pack_catalog()
-            drain(app.broker, list(queues), app._runner(), app._hooks, app._gating, catalog=catalog)
+            drain(app.broker, list(queues), make_runner(app), hooks_of(app), state_of(app).gating, catalog=catalog)
             return condition()
 
         # On RabbitMQ, a drain would wait for the jobs whose keys are in use.
@@ -83,8 +85,8 @@ class Release:
         app, queues = self.app, ("default", "pages")
         member = Registration(started=now_ms(), queues=queues, catalog=app.schedules._pack_catalog())
         with (
-            closing(app._gating.consume(app.broker, queues, limit=4)) as consumer,
-            closing(DrainReconciling(consumer, app._runner(), member)) as reconciling,
+            closing(state_of(app).gating.consume(app.broker, queues, limit=4)) as consumer,
+            closing(DrainReconciling(consumer, make_runner(app), member)) as reconciling,
         ):
             reconciling.catch_up()
             yield consumer

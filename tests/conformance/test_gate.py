@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 
 from dibs import BadOption, Cancelled, Dead, Dibs, Done, Released, ResultCancelled, RetryIn
+from dibs.app import make_runner
 from dibs.brokers.gate import Blocker, KeyInfo
 from dibs.model.message import now_ms
 from dibs.tools.move.mover import Mover
@@ -444,7 +445,7 @@ def test_jobs_without_keys_wait_for_them_and_lose_no_attempt(shop):
     sent = [message("default", b'{"kwargs": {"key": 7}}', task="unique", headers=each) for each in ({}, invalid)]
     shop.app.broker.send(sent)
 
-    runner = shop.app._runner()
+    runner = make_runner(shop.app)
     shop.consumer.settle([(each, runner.begin(each.message)) for each in receive(shop.consumer, 2)])
 
     shop.has("unique", running=1, waiting=2)

@@ -5,6 +5,8 @@ from contextlib import closing
 import pytest
 
 from dibs import Limit
+from dibs.app import make_runner
+from dibs.client.state import state_of
 from dibs.execution.run import Call
 from dibs.model.keys import read_keys
 from tests.conformance.gated import API, Shop, work
@@ -21,10 +23,10 @@ def shop(app):
 
 def deploy(shop, name, **options):
     """Replace a task, and return the runner of an executor with the new code."""
-    del shop.app._tasks[name]
-    shop.app._gating.limits.clear()
+    del shop.app.tasks[name]
+    state_of(shop.app).gating.limits.clear()
     shop.app.task(name=name, **options)(work)
-    return shop.app._runner()
+    return make_runner(shop.app)
 
 
 def start(shop, runner, count):

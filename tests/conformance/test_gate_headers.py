@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from dibs import BadArguments, BadOption, Dibs, Every, Header, current_job
+from dibs.app import make_runner
 from dibs.model.keys import DRAFT, read_keys
 from tests.conformance.asking import drain_until, found
 from tests.conformance.gated import API, Shop, work
@@ -135,7 +136,7 @@ def test_a_worker_gives_a_job_without_keys_those_of_its_headers(app):
     prepared = sync.using(headers={"tenant": "a"}).prepare(7).message
     foreign = replace(prepared, headers={"tenant": "a"})
 
-    completed = app._runner().begin(foreign).message
+    completed = make_runner(app).begin(foreign).message
     app.broker.send([foreign])
     until(lambda: app.drain() is not None and found(app, status="done", tags={"tenant": "a"}))
 

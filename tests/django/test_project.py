@@ -31,16 +31,11 @@ def test_the_package_uses_only_the_public_api_with_named_exceptions():
     others = {"dibs", "dibs.dashboard", "dibs.current", "dibs.functions.decorators", "dibs.text.spelling"}
     others.add("dibs.worker.django_advice")  # where a line of manage.py belongs
     others |= {"dibs.execution.error_text", "dibs.model.tracebacks"}  # the cause of a `Retry`
+    others |= {"dibs.app", "dibs.client.state"}  # the transactions, the login and `before_save`
     assert ours == {*others, *for_names, *for_flows, *for_systems, *for_logins}
-    assert private.intersection(re.findall(r"(?:\.|def )(_\w+)", source)) == {
-        "_transactions",
-        "_connection",
-        "_locator",
-        "_expects",
-        "_hooks",  # `before_save`
-    }
+    assert private.intersection(re.findall(r"(?:\.|def )(_\w+)", source)) == set()
     exempt = [line for line in source.splitlines() if "SLF001" in line]  # ruff refuses other objects' private members
-    assert all("._connection.locat" in line or "._has_priority" in line for line in exempt)
+    assert all("._has_priority" in line for line in exempt)
 
 
 @pytest.mark.long

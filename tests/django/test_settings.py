@@ -16,7 +16,7 @@ def test_the_options_annotations_and_on_crash_are_defaults_of_the_tasks(project)
 def test_the_option_keep_dead_reaches_the_app(project):
     project.configure("import datetime\nbackend['OPTIONS'] = {'keep_dead': datetime.timedelta(days=1)}")
 
-    assert project.shell("print(app._keep_dead_seconds)") == "86400.0"
+    assert project.shell("from dibs.client.state import state_of; print(state_of(app).keep_dead)") == "86400.0"
 
 
 @pytest.mark.long

@@ -23,6 +23,7 @@ from dibs import (
     Unique,
     current_job,
 )
+from dibs.app import hooks_of, make_runner
 from dibs.execution.async_as_sync import as_sync
 from dibs.execution.run import Unwatched
 from dibs.model import covering, flows
@@ -82,7 +83,7 @@ def test_a_coroutine_and_a_decorated_function_can_fan_out(app, echo):
     app.drain()
 
     assert [job.result(0) for job in jobs] == [1, 2]
-    assert type(as_sync(app._runner().begin(app.tasks["later"].prepare().message)).run(Unwatched())) is FannedOut
+    assert type(as_sync(make_runner(app).begin(app.tasks["later"].prepare().message)).run(Unwatched())) is FannedOut
 
 
 def test_the_job_waits_without_its_keys_and_its_expiry(app, echo):
@@ -106,7 +107,7 @@ def test_on_enqueue_sees_the_job_and_the_context_of_its_hooks(app, echo, is_asyn
 
     job = app.task(name="split")(later if is_async else lambda: child.output).enqueue()
     app.on_enqueue(lambda headers: headers.update(tenant=tenant.get(), parent=current_job().id))
-    if has_hooks := bool(app._hooks.arounds):
+    if has_hooks := bool(hooks_of(app).arounds):
 
         @app.around
         @contextmanager
@@ -178,13 +179,13 @@ def test_a_filled_in_result_over_the_limit_is_not_kept(app):
 def test_a_job_that_never_got_its_inputs_does_not_run(app, echo):
     message = flows.with_membership(echo.prepare(echo.prepare().output).message, "flow", 1)
 
-    outcome = app._runner().begin(flows.release(message, [], 0))
+    outcome = make_runner(app).begin(flows.release(message, [], 0))
 
     assert (outcome.reason, "Enqueue the flow again" in outcome.error) == ("bad-arguments", True)
 
 
 def test_only_a_member_of_a_flow_can_carry_a_result(app, echo):
-    assert app._runner().begin(replace(echo.prepare().message, body=b'{"result":1}')).reason == "unreadable"
+    assert make_runner(app).begin(replace(echo.prepare().message, body=b'{"result":1}')).reason == "unreadable"
 
 
 def test_a_cancel_request_discards_the_children(echo):
@@ -221,7 +222,7 @@ def test_a_fan_out_that_an_older_version_released_ends_without_a_call(app, echo)
 
     released = flows.release(app.drain()[0].message, [flows.InputEnd(child.id, "done", b"7")], 0)
 
-    assert app._runner().begin(released) == Done(b"[7]")
+    assert make_runner(app).begin(released) == Done(b"[7]")
 
 
 @pytest.mark.parametrize("wrap", [lambda call: call, lambda call: [call] * 3, lambda call: {"a": (Box([call]),)}])
@@ -299,7 +300,7 @@ def test_a_limit_moves_to_delayed_children_in_the_sandbox(app, still_covers, sta
     with Sandbox() as sandbox:
         job = sync.enqueue()
         sandbox.advance(1)
-        app._tasks.clear()
+        app.tasks.clear()
         app.task(name="page", limit=limit)(lambda: 1)
         app.task(name="sync", limit=limit if still_covers else None)(lambda: None)
         sandbox.advance(60)

@@ -23,6 +23,7 @@ from dibs import (
     TaskOptions,
     current_job,
 )
+from dibs.app import make_runner
 from dibs.model.options import Options, Policy
 from tests.support.waiting import job
 
@@ -215,7 +216,7 @@ def test_a_call_wins_over_its_task_and_a_task_over_the_defaults():
     own = app.task(name="own", timeout=None, retries=2)(lambda: None)
     tasks = [plain, own, plain.using(timeout=None), own.using(timeout=5).using(retries=0, queue=None)]
 
-    calls = [app._runner().begin(task.prepare().message) for task in tasks]
+    calls = [make_runner(app).begin(task.prepare().message) for task in tasks]
 
     assert [(call.policy.timeout, call.policy.retries) for call in calls] == [(60, 1), (None, 2), (None, 1), (5, 0)]
     assert {call.message.queue for call in calls} == {"mail"}

@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from dibs import Dibs, Header, Limit, RetryIn, Unique
+from dibs.app import make_runner
 from dibs.brokers.reconciling import Precedence
 from dibs.execution.run import Call
 from dibs.model.flows import with_membership
@@ -38,7 +39,7 @@ def version(**options):
     @app.task(name="work", **options)
     def work(shop, key: int = 0): ...
 
-    return work, app._runner()
+    return work, make_runner(app)
 
 
 def keys_of(message):

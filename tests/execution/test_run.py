@@ -26,6 +26,7 @@ from dibs import (
     UsageError,
     current_job,
 )
+from dibs.app import make_runner
 from dibs.execution.run import Call, Unwatched
 from dibs.model.message import now_ms
 from dibs.model.tracebacks import raised_in
@@ -41,7 +42,7 @@ class Stage:
         self.app = Dibs("memory://", unknown_task_limit=unknown_task_limit)
 
     def run(self, message: Message) -> Outcome:
-        begun = self.app._runner().begin(message)
+        begun = make_runner(self.app).begin(message)
         if not isinstance(begun, Call):
             return begun
         return asyncio.run(begun.arun(Unwatched())) if begun.is_async else begun.run(Unwatched())
@@ -287,7 +288,7 @@ def test_leaving_the_program_is_a_failure_of_the_task(stage: Stage) -> None:
 def test_an_interrupt_of_the_tasks_own_is_a_failure_unless_it_is_to_pass(stage: Stage) -> None:
     stage.app.task(name="work", retries=0)(raising(KeyboardInterrupt()))
     message = Message(body=b"{}", queue="default", id="1", task="work")
-    call = stage.app._runner().begin(message)
+    call = make_runner(stage.app).begin(message)
     assert isinstance(call, Call)
 
     assert isinstance(call.run(Unwatched()), Dead)
@@ -314,7 +315,7 @@ def test_a_run_that_is_cancelled_is_seen_cancelled(stage: Stage) -> None:
 
     stage.app.task(name="long")(work)
     message = Message(body=b"{}", queue="default", id="1", task="long")
-    call = stage.app._runner().begin(message)
+    call = make_runner(stage.app).begin(message)
     assert isinstance(call, Call)
 
     async def cancel_it() -> None:

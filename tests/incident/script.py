@@ -13,6 +13,7 @@ from unittest import mock
 from zoneinfo import ZoneInfo
 
 from dibs import __version__
+from dibs.app import make_runner
 from dibs.execution.run import Unwatched
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import now_ms
@@ -42,7 +43,7 @@ class Script:
     def __init__(self, shop, zone):
         self._shop, self._app = shop, shop.app
         self._clock = Clock()
-        self._runner = shop.app._runner()
+        self._runner = make_runner(shop.app)
         self._orders = 0
         one = dt.datetime.now(zone).replace(hour=1, minute=0, second=0, microsecond=0)
         self._start = round(one.timestamp() * 1000)

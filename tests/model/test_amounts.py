@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 
 from dibs import Backoff, BadOption, Dibs, Every, Limit, Retry
+from dibs.client.state import state_of
 from dibs.current import CurrentJob
 from dibs.execution.run import Unwatched
 from dibs.model.message import Message
@@ -52,9 +53,11 @@ DURATIONS = {
     "Backoff first": lambda value: Backoff(first=value, jitter=False).delay_after(1),
     "Backoff limit": lambda value: Backoff(first=1, limit=value, jitter=False).delay_after(9),
     "Retry": lambda value: Retry(delay=value).delay,
-    "handover_timeout": lambda value: float(Dibs("memory://", handover_timeout=value)._connection._handover_timeout),
+    "handover_timeout": lambda value: float(
+        state_of(Dibs("memory://", handover_timeout=value)).connection._handover_timeout
+    ),
     "unknown_task_limit": lambda value: float(Dibs("memory://", unknown_task_limit=value).unknown_task_limit),
-    "keep_dead": lambda value: float(Dibs("memory://", keep_dead=value)._keep_dead_seconds),
+    "keep_dead": lambda value: float(state_of(Dibs("memory://", keep_dead=value)).keep_dead),
     "patience": lambda value: Dibs("memory://").use(patience=value),
     "result": lambda value: finished_job().result(value),
     "jobs timeout": lambda value: Dibs("memory://").jobs(timeout=value),

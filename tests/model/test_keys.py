@@ -9,6 +9,7 @@ import pydantic
 import pytest
 
 from dibs import BadOption, Dibs, Header, Limit, RetryIn, Unique
+from dibs.app import make_runner
 from dibs.model.keys import KEYS, read_keys
 
 pytestmark = pytest.mark.core
@@ -133,7 +134,7 @@ def test_equal_arguments_give_equal_keys_in_producer_and_worker(annotation, one,
     app = Dibs("memory://")
     task = app.task(name="work", unique=True, limit=API.by("value"))(taking(annotation))
 
-    requeued = app._runner().begin(msgspec.structs.replace(task.prepare(other).message, headers={}))
+    requeued = make_runner(app).begin(msgspec.structs.replace(task.prepare(other).message, headers={}))
 
     assert keys(task, one) == keys(task, other)
     assert read_keys(requeued.message.headers) == msgspec.structs.replace(keys(task, one), is_late=True)
@@ -177,10 +178,10 @@ def test_a_worker_adds_missing_keys_and_replaces_outdated_ones():
     app = Dibs("memory://")
     app.task(name="work", unique="a", limit=Limit("renamed", running=1))(work)
 
-    requeued = app._runner().begin(register(limit=API).prepare(7).message).message
+    requeued = make_runner(app).begin(register(limit=API).prepare(7).message).message
 
     assert (requeued.headers[KEYS]["limit"], requeued.headers[KEYS]["unique_label"]) == ("renamed", "a=7")
-    assert not isinstance(app._runner().begin(requeued), RetryIn)
+    assert not isinstance(make_runner(app).begin(requeued), RetryIn)
 
 
 @pytest.mark.parametrize("header", [None, "x", [], {}, {"unique": 7}, {"unique": "a:"}, {"limit": "a\0"}])

@@ -101,7 +101,7 @@ def test_without_the_app_a_keyword_is_found_by_its_name_and_never_by_a_guessed_p
 def test_the_keywords_of_a_decorated_task_are_found_and_shown_by_name_after_a_deployment(app):
     app.task(name="cached")(functools.cache(lambda account, dry_run=False: None))
     sent = send(app, "cached", account=7, dry_run=True)
-    app._tasks.pop("cached")
+    app.tasks.pop("cached")
     app.task(name="cached")(functools.cache(lambda account, force=False, dry_run=False: None))
     names, info = ArgumentNames(app.tasks), app.job(sent).info()
 

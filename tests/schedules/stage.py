@@ -7,6 +7,7 @@ from contextlib import ExitStack, closing, suppress
 import pytest
 
 from dibs import BrokerBusy, Dibs, WorkerInfo, current_job
+from dibs.client.state import state_of
 from dibs.model.message import new_id, now_ms
 from dibs.schedules.registrations import Registration
 from tests.support.waiting import until
@@ -45,7 +46,7 @@ class Stage:
     def app(self, broker=None, **options):
         """Return an app as another process would have it, with a task `app.note` that has these options."""
         app = Dibs(self.world.url)
-        app._connection._broker = broker or self.world.open()
+        state_of(app).connection._broker = broker or self.world.open()
         self._stack.callback(app.close)
 
         @app.task(name="note", **options)

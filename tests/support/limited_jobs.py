@@ -1,6 +1,7 @@
 """Jobs that have a limit, and jobs that wait for a key, a rate, a pause or their turn."""
 
 from dibs import Dead, Limit
+from dibs.client.state import view_of
 from dibs.model.keys import Keys, with_keys
 from dibs.model.message import now_ms
 from dibs.operations.reports.status import gather_app_status
@@ -42,7 +43,7 @@ def hold_back(shop):
 
 
 def stuck(app):
-    return find_stuck(app._view, gather_app_status(app))
+    return find_stuck(view_of(app), gather_app_status(app))
 
 
 def pause_key(shop, **options):

@@ -4,19 +4,20 @@ import asyncio
 from collections.abc import Sequence
 
 from dibs import CurrentJob, Message
+from dibs.app import make_runner
 from dibs.execution.run import Call, Unwatched
 from dibs.model.checkpoints import with_checkpoint
 
 
 def run(app, message, watch=None):
-    begun, watch = app._runner().begin(message), watch or Unwatched()
+    begun, watch = make_runner(app).begin(message), watch or Unwatched()
     if not isinstance(begun, Call):
         return begun
     return asyncio.run(begun.arun(watch)) if begun.is_async else begun.run(watch)
 
 
 def job_of(app, function, header=None, **options):
-    app._tasks.pop("walk", None)
+    app.tasks.pop("walk", None)
     message = app.task(name="walk", **options)(function).prepare().message
     return message if header is None else with_checkpoint(message, header)
 

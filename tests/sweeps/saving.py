@@ -10,6 +10,7 @@ import sys
 import threading
 
 from dibs import Checkpoint, Dibs, UsageError
+from dibs.app import make_runner
 from dibs.model.checkpoints import read_saved
 from dibs.model.headers import CHECKPOINT
 from dibs.worker.executor.runs.alarms import Alarms
@@ -55,7 +56,7 @@ class Saves:
     def first(self):
         """This save is sent at once."""
         self._link = link = FakeLink()
-        call = app._runner().begin(work.prepare().message)
+        call = make_runner(app).begin(work.prepare().message)
         call.saver.watch = ExecutorWatch(link, ProgressSender(link, self._alarms), 1, call.message)
         self.last = call.kwargs["last"]
         return functools.partial(self.last.save, 1), []

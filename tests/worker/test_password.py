@@ -10,6 +10,7 @@ import pytest
 
 from dibs import AccessRefused, BadOption, Dibs
 from dibs.brokers.rabbitmq.queues.consumer import outcomes
+from dibs.client.state import state_of
 from dibs.errors import BrokerUnavailable
 from dibs.outcome import Done
 from dibs.worker.frames import LoginAnswer, LoginBegun, pack
@@ -134,7 +135,7 @@ def test_a_fixed_password_is_refused_without_being_shown():
 def test_another_url_gets_the_function_only_if_it_lacks_a_password(url, is_used):
     app = Dibs("postgresql://u:stale@pooled/db", password=lambda: "token")
 
-    assert (app._connection.locate(url).login is not None) == is_used
+    assert (state_of(app).connection.locate(url).login is not None) == is_used
 
 
 def test_the_last_login_serves_while_no_executor_answers_and_a_late_answer_is_skipped():

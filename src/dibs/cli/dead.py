@@ -35,6 +35,7 @@ from dibs.cli.output import dead_letter_format
 from dibs.cli.output.formatting import room_for, span
 from dibs.cli.output.job_format import print_others
 from dibs.cli.output.location import describe_broker, print_broker
+from dibs.client.state import state_of
 from dibs.errors import AccessRefused, BadOption, LedgerUnavailable, UnknownQueue, UsageError
 from dibs.ledger.privacy import conceal_letters
 from dibs.model.error_groups import group_letters
@@ -365,7 +366,7 @@ def _next_page(options: argparse.Namespace, filters: DeadFilters, after: str) ->
 
 def _summarize(app: Dibs, options: argparse.Namespace, queues: list[str], filters: DeadFilters) -> None:
     rows, selection = [], select_dead((), filters)
-    private = app._private_tasks.names  # noqa: SLF001 -- not part of the public interface
+    private = state_of(app).private_tasks.names
     for queue in queues:
         if app.broker.capabilities.is_ledger_exact:
             groups = app.broker.ledger.letter_groups(queue, selection)

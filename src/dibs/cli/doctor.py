@@ -16,6 +16,7 @@ from dibs.brokers.contract import Queue
 from dibs.cli.input.arguments import add_broker, add_json, print_json, read_queue, require_shared
 from dibs.cli.input.padding import remove_padding
 from dibs.client.private_view import private_view
+from dibs.client.state import state_of
 from dibs.errors import BrokerError
 from dibs.model.names import check_queue_name
 from dibs.system.shell import user_shell
@@ -213,7 +214,7 @@ def _examine(options: argparse.Namespace) -> DoctorSnapshot:
     app = load_app(options.app) if options.app else Dibs()
     require_shared(options.url or app.url)
     broker = connect(
-        app._connection.locate(options.url),  # noqa: SLF001 -- not part of the public interface
+        state_of(app).connection.locate(options.url),
         namespace=app.namespace,
         handover_timeout=_TIMEOUT,
         may_declare=False,
@@ -224,15 +225,15 @@ def _examine(options: argparse.Namespace) -> DoctorSnapshot:
         with suppress(BrokerError):  # the examination reports it
             remove_padding(options, broker)
         snapshot = gather(
-            private_view(broker, app._private_tasks),  # noqa: SLF001
+            private_view(broker, state_of(app).private_tasks),
             _queues(app, options.names),
             tasks=set(app.tasks) if options.app else None,
             version=VERSION,
             app=options.app,
             url=options.url,
             may_declare=app.may_declare,
-            gating=app._gating,  # noqa: SLF001
-            schedules=[define() for define in app._schedules.values()],  # noqa: SLF001
+            gating=state_of(app).gating,
+            schedules=[define() for define in state_of(app).schedules.values()],
             is_deep=options.deep,
         )
         found = [each for task in app.tasks.values() for each in task.signature.find_bad_annotations()]

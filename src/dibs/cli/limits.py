@@ -20,6 +20,7 @@ from dibs.cli.input.arguments import add_broker, add_json, add_verb, find_worker
 from dibs.cli.input.filters import warn_if_unknown
 from dibs.cli.output.formatting import clock, count, iso, span
 from dibs.cli.output.location import describe_broker, print_broker
+from dibs.client.state import state_of
 from dibs.errors import BadOption, BrokerBusy, BrokerUnavailable
 from dibs.model.keys import MAX_RUNNING, SECOND
 from dibs.model.message import now_ms
@@ -108,7 +109,7 @@ def list_limits(options: argparse.Namespace) -> int:
 
     with open_app(options) as app:
         report, location = _read(app), describe_broker(app)
-        workers, gating = find_workers(app), app._gating  # noqa: SLF001
+        workers, gating = find_workers(app), state_of(app).gating
         findings = list(check_gate(report, workers, gating))
         fanned_out = find_fanned_out(app.broker, (key for limit in report.limits for key in limit.busiest))
     if options.json:
@@ -230,7 +231,7 @@ def _period(limit: LimitInfo | None) -> int | None:
 
 
 def _read(app: Dibs) -> GateReport:
-    return read_limits(app.broker, app._gating.limits)  # noqa: SLF001
+    return read_limits(app.broker, state_of(app).gating.limits)
 
 
 def _as_json(limit: LimitInfo) -> dict[str, Any]:

@@ -19,6 +19,7 @@ from dibs.cli.input.arguments import DECLINED, add_json, add_yes, confirm_remova
 from dibs.cli.input.filters import suggesting_queues
 from dibs.cli.input.padding import remove_padding
 from dibs.cli.output.formatting import count
+from dibs.client.state import state_of
 from dibs.errors import BrokerError, DibsError, UsageError
 from dibs.model.names import is_family
 from dibs.model.url import mask
@@ -160,7 +161,7 @@ def _open(options: argparse.Namespace) -> Iterator[tuple[Broker, Broker, list[Qu
             stack.enter_context(
                 closing(
                     connect(
-                        url if app is None else app._connection.locate(url),  # noqa: SLF001
+                        url if app is None else state_of(app).connection.locate(url),
                         namespace=namespace,
                         handover_timeout=_TIMEOUT,
                         may_create=may_create,

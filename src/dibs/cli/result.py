@@ -12,10 +12,10 @@ from dibs.brokers.contract import Broker
 from dibs.cli.input.amounts import LONGEST_WAIT, read_seconds
 from dibs.cli.input.arguments import add_broker, open_app
 from dibs.cli.output.formatting import pretty
+from dibs.client.state import state_of
 from dibs.errors import JobFailed
 from dibs.job import Job
 from dibs.process.deadlines import within
-from dibs.process.threads import in_thread
 from dibs.text.escaping import ascii_json, visible
 
 _DESCRIPTION = """\
@@ -49,7 +49,7 @@ def run(options: argparse.Namespace) -> int:
     """Print the result, or raise what there is instead: `main` has an exit code for each."""
     with open_app(options) as app:
         app.job(options.id)  # tells an id that can't be one
-        job: Job[bytes] = Job(options.id, _RawResults(within(options.wait or None, lambda: app.broker)))
+        job: Job[bytes] = Job(options.id, _RawResults(app, within(options.wait or None, lambda: app.broker)))
         if not options.wait:  # a login may take longer than `result(0)` allows, and the command cannot poll
             app.broker.ledger.job(options.id)
         try:
@@ -65,7 +65,7 @@ def run(options: argparse.Namespace) -> int:
 
 def _conceal(error: JobFailed, app: Dibs) -> JobFailed:
     """The handle of an unmarked job has its error, even if the app now says that the job or its cause is private."""
-    job = app.broker.ledger.job(error.id) if app._private_tasks.names else None  # noqa: SLF001
+    job = app.broker.ledger.job(error.id) if state_of(app).private_tasks.names else None
     if job is None or not (job.is_private or job.reason == "dependency"):
         return error
     hidden = "; its error is hidden because the task is private" * (job.error is None)
@@ -74,11 +74,11 @@ def _conceal(error: JobFailed, app: Dibs) -> JobFailed:
 
 
 class _RawResults:
-    """Asks for results as they are stored, whatever the app knows of their tasks."""
+    """A `JobReader` that returns results as they are stored, whatever the app knows of their tasks."""
 
-    def __init__(self, broker: Broker) -> None:
-        self._view = broker
-        self._in_thread = in_thread
+    def __init__(self, app: Dibs, broker: Broker) -> None:
+        self._app_state = state_of(app)
+        self.broker = broker
 
     def read_result(self, task: str | None, result: bytes) -> Any:
         """Return the JSON itself."""

@@ -9,6 +9,7 @@ from dibs.app import Dibs
 from dibs.cli.input.amounts import read_seconds
 from dibs.cli.input.arguments import add_broker, has_terminal, open_app, read_queue, tell
 from dibs.cli.input.lines import read_lines
+from dibs.client.enqueuer import Enqueuer
 from dibs.errors import DibsError, UsageError
 from dibs.model.options import Options
 from dibs.text.commands import command
@@ -77,7 +78,7 @@ def _send_lines(app: Dibs, options: argparse.Namespace) -> None:
         for lines in read_lines(sys.stdin.fileno(), longest=_LONGEST_LINE):
             for start in range(0, len(lines), _BATCH):
                 batch = lines[start : start + _BATCH]
-                if ids := app._send_all(filter(trimmed, batch), sending):  # noqa: SLF001 -- not public API
+                if ids := Enqueuer(app).send_raw(filter(trimmed, batch), sending):
                     tell("\n".join(ids))
                 done += len(batch)
     except (DibsError, KeyboardInterrupt):

@@ -1,6 +1,6 @@
 """The broker of an app that has private tasks. It treats all their jobs as private, also those without the mark.
 
-Every tool reads through `Dibs._view`, so none needs a check of its own. Nothing that is stored changes: a replay or
+Every tool reads through `view_of`, so none needs a check of its own. Nothing that is stored changes: a replay or
 a move finds the whole job. A new query that returns a job's data, or selects by tag, must be added here.
 """
 

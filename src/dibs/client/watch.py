@@ -8,10 +8,10 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Protocol, Self
+from typing import TYPE_CHECKING, Self
 
-from dibs.brokers.contract import Broker
 from dibs.client.guard import guarded, wait_until_done
+from dibs.client.state import JobReader, view_of
 from dibs.ledger.job_info import ENDED, JobInfo
 from dibs.process.threads import wrap_future
 from dibs.system.forks import PerProcess
@@ -26,15 +26,10 @@ _FEW = 10
 LAG = 2.0
 
 
-class _App(Protocol):
-    @property
-    def _view(self) -> Broker: ...
-
-
 class Watcher:
     """Iterates over the states of one job, with `for` or `async for`. See `Job.watch`."""
 
-    def __init__(self, app: _App, job_id: str, unknown: Callable[[], Exception]) -> None:
+    def __init__(self, app: JobReader, job_id: str, unknown: Callable[[], Exception]) -> None:
         self._app = app
         self._id = job_id
         self._unknown = unknown
@@ -118,9 +113,9 @@ class _Poller:
     def __init__(self) -> None:
         self._lock = threading.RLock()  # entering a condition can be interrupted, and entering its lock cannot
         self._changed = threading.Condition(self._lock)
-        self._requests: dict[_App, list[_Request]] = {}
+        self._requests: dict[JobReader, list[_Request]] = {}
 
-    def submit(self, app: _App, request: _Request) -> None:
+    def submit(self, app: JobReader, request: _Request) -> None:
         """Poll for this request until its future is resolved or cancelled."""
         with self._lock:
             if app not in self._requests:
@@ -131,7 +126,7 @@ class _Poller:
             if request.is_urgent:
                 self._changed.notify_all()
 
-    def _run(self, app: _App, requests: list[_Request]) -> None:
+    def _run(self, app: JobReader, requests: list[_Request]) -> None:
         next_poll = time.monotonic() + _SHORT_INTERVAL
         while True:
             with self._lock:
@@ -148,15 +143,15 @@ class _Poller:
             if is_due:
                 next_poll = time.monotonic() + (_SHORT_INTERVAL if len(batch) <= _FEW else _INTERVAL)
 
-    def _urgent(self, app: _App) -> list[_Request]:
+    def _urgent(self, app: JobReader) -> list[_Request]:
         return [each for each in self._requests[app] if each.is_urgent]
 
 
-def _poll(app: _App, requests: Sequence[_Request]) -> None:
+def _poll(app: JobReader, requests: Sequence[_Request]) -> None:
     for request in requests:
         request.is_urgent = False
     try:
-        broker = app._view  # noqa: SLF001 -- not part of the public interface
+        broker = view_of(app)
         lag = 0.0 if broker.capabilities.is_ledger_exact else LAG
         found = broker.ledger.find({request.id for request in requests})
     except Exception as error:  # noqa: BLE001 -- each watcher raises it

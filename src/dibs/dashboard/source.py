@@ -14,6 +14,7 @@ import msgspec
 
 from dibs.brokers.contract import Broker, CancelAnswer
 from dibs.brokers.gate import KeyInfo
+from dibs.client.state import state_of, view_of
 from dibs.control import Control
 from dibs.dashboard.caches import CountCache, CountsByKey, DepthSamples, FirstRead, TaskNames
 from dibs.errors import BadName, BadOption, UnknownJob
@@ -39,7 +40,7 @@ from dibs.operations.limits import find_fanned_out, read_limits
 from dibs.operations.reports.forecast import forecast_queues
 from dibs.operations.reports.status import StatusSnapshot, gather_app_status
 from dibs.operations.schedules import Schedules
-from dibs.operations.search import DeadFilters, JobFilters, select_dead, select_jobs
+from dibs.operations.search import DeadFilters, JobFilters, search_jobs, select_dead, select_jobs
 from dibs.operations.tag_hints import explain_no_match
 from dibs.operations.tag_search import parse_search
 from dibs.process.cache import Cached, CachedByKey
@@ -68,7 +69,7 @@ class DataSource:
         self._recorded_tasks = TaskNames()
         self._answers = CachedByKey(size=_ANSWERS)
         self._flows = CountsByKey(self.why_late, size=_FLOWS)
-        self.limits = Cached(lambda: read_limits(self.broker, app._gating.limits))  # noqa: SLF001
+        self.limits = Cached(lambda: read_limits(self.broker, state_of(app).gating.limits))
         #: The time of the read, and all schedules.
         self.schedule_list = Cached(lambda: (now_ms(), list(app.schedules)))
         self.schedule_metrics = Cached(lambda: measure_schedules(self.broker))
@@ -76,7 +77,7 @@ class DataSource:
     @property
     def broker(self) -> Broker:
         """The app's broker, without the data of private jobs."""
-        return self._app._view  # noqa: SLF001 -- not part of the public interface
+        return view_of(self._app)
 
     @property
     def control(self) -> Control:
@@ -96,7 +97,7 @@ class DataSource:
 
     def describe_namespaces(self, queues: Collection[str]) -> str:
         """Return a warning if no app is named and these queues are in namespaces, or else ""."""
-        is_mixed = self._app._connection.shows_all_apps and self.broker.capabilities.lists_queues  # noqa: SLF001
+        is_mixed = state_of(self._app).connection.shows_all_apps and self.broker.capabilities.lists_queues
         return describe_namespaces(queues) if is_mixed else ""
 
     def _catch_up(self) -> None:
@@ -214,7 +215,7 @@ class DataSource:
         if self.status().no_ledger:
             return Page([], None)
         self._catch_up()
-        page = self._app._search(limit=limit, after=after, timeout=0, **filters)  # noqa: SLF001
+        page = search_jobs(self._app, limit=limit, after=after, timeout=0, **filters)
         return msgspec.structs.replace(page, jobs=[self._redact(job) for job in page.jobs])
 
     def letters(self, *, limit: int, after: str | None, **filters: Unpack[JobFilters]) -> Page:
@@ -324,6 +325,6 @@ class DataSource:
 
     def _read_queue_names(self) -> None:
         """Catch up with the ledger if the names of the queues must come from it."""
-        needs_ledger = self._app._queues.families or not self._app.queue_names  # noqa: SLF001
+        needs_ledger = state_of(self._app).queues.families or not self._app.queue_names
         if needs_ledger and not self.broker.capabilities.lists_queues:
             self._catch_up()

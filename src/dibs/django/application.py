@@ -17,8 +17,10 @@ from django.db import connections
 from msgspec.structs import force_setattr, replace
 
 from dibs import BrokerError, Dibs, Job, Prepared, Task
+from dibs.app import hooks_of, set_framework
 from dibs.brokers.url import scheme_of
-from dibs.client.logins import Locator, refusing_on_error
+from dibs.client.logins import refusing_on_error
+from dibs.client.state import Framework, state_of
 from dibs.django.config import (
     MEMORY,
     Config,
@@ -52,16 +54,15 @@ class DjangoApp(Dibs):
         self.awaits_settings = are_settings_loading()
         #: The part of the settings that the app got if `settings.py` needed more than hooks.
         self.early_config: Config | None = None
-        self.transactions = self._transactions = AtomicBlocks(
-            lambda: self.config.database, self._is_shared, self._follow_commit
-        )
+        self.transactions = AtomicBlocks(lambda: self.config.database, self._is_shared, self._follow_commit)
+        set_framework(self, Framework(self.transactions, self._locate, _is_intended))
         #: The commit callback of each Django task that was enqueued in an open transaction. A rollback discards it.
         self.uncommitted: WeakValueDictionary[str, Any] = WeakValueDictionary()
         self._accepts_schedules = True
         self._postponed: list[Callable[[], object]] = []
         self._configure(Config() if self.awaits_settings else self._read_config())
         self.around(ConnectionScope)
-        self._hooks.before_save.append(refuse_save_in_atomic)
+        hooks_of(self).before_save.append(refuse_save_in_atomic)
 
     def load_settings(self) -> None:
         """Read the settings if the app was created without them."""
@@ -83,12 +84,6 @@ class DjangoApp(Dibs):
         self._real_url = config.url
         super().__init__(config.url, find_task=self.find, **config.arguments)
         self.add_queues(config.queues)
-
-    def _locator(self, url: str | None, password: Callable[[], str] | None) -> Locator:  # noqa: ARG002
-        return self._locate
-
-    def _expects(self, other: Dibs) -> bool:
-        return isinstance(other, DjangoApp) or "dibs.W004" in settings.SILENCED_SYSTEM_CHECKS
 
     def _locate(self, url: str, address: Address) -> Address:
         """Let the database backend supply the login for its own database, also for `database_url()` in tests."""
@@ -208,7 +203,7 @@ class DjangoApp(Dibs):
         return super().enqueue_in(connection, prepared)
 
     def _follow_commit(self, connection: object, callback: Any) -> None:
-        self._connection.follow_commit(connection, callback)
+        state_of(self).connection.follow_commit(connection, callback)
 
     def _is_shared(self) -> bool:
         return self.config.is_shared and scheme_of(self.url).is_database
@@ -238,6 +233,11 @@ class DjangoApp(Dibs):
             return nullcontext()
         options.setdefault("import_path", self.import_path)
         return super().worker(**options)
+
+
+def _is_intended(other: object) -> bool:
+    """Tell whether a second app in this process is no mistake."""
+    return isinstance(other, DjangoApp) or "dibs.W004" in settings.SILENCED_SYSTEM_CHECKS
 
 
 @functools.cache

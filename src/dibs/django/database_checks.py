@@ -9,6 +9,7 @@ from django.core import checks
 
 from dibs import DibsError
 from dibs.brokers import connect
+from dibs.client.state import state_of
 from dibs.django.config import entries, is_dibs, read_config
 from dibs.django.registry import app_for
 from dibs.model.url import Address
@@ -24,7 +25,7 @@ def check_databases(databases: Sequence[str] | None = None, **_: object) -> Iter
         config = read_config(alias)
         if config.is_shared and config.database in (databases or ()):
             app = app_for(alias)
-            address = app._connection.locate(config.url)  # noqa: SLF001 -- not part of the public interface
+            address = state_of(app).connection.locate(config.url)
             if address.default_port:
                 yield from _check_server(alias, address, app.import_path)
 

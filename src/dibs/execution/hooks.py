@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from msgspec.structs import replace
 
 from dibs.brokers.contract import Merged
+from dibs.client.enqueuer import Send
 from dibs.current import CurrentJob, arguments_of
 from dibs.errors import BadArguments
 from dibs.model.deaths import DeathHandler
@@ -23,8 +24,6 @@ if TYPE_CHECKING:
     from dibs.task import AnyTask
 else:
     Signature = lazy_type("dibs.functions.signature", "Signature")
-
-Send = Callable[[Sequence[Message]], Merged]
 
 
 class JobCall:

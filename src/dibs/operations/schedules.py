@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import datetime as dt
 import functools
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Protocol
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from typing import Any
 
 from msgspec.structs import replace
 
 from dibs.brokers.contract import Broker
+from dibs.client.enqueuer import Enqueuer, without_draft
 from dibs.client.guard import guarded_methods
+from dibs.client.state import App, state_of, view_of
 from dibs.errors import BadName, BadOption, BadTask, MessageTooLarge, UnknownSchedule
-from dibs.functions.origins import Origins
-from dibs.job import Job, Prepared, Source
-from dibs.model.message import Message, new_id, now_ms
+from dibs.job import Job, Prepared
+from dibs.model.message import new_id, now_ms
 from dibs.model.names import check_name
 from dibs.model.options import Options
 from dibs.model.serialization import codec
@@ -25,20 +26,7 @@ from dibs.schedules.records import CALL_BYTES, NAME_BYTES, Definition, Record, t
 from dibs.schedules.registrations import pack
 from dibs.schedules.rules import Cron, Every
 from dibs.schedules.task_catalog import Catalog, Origin, follow, pack_catalog, with_origin
-from dibs.task import AnyTask, without_draft
-
-
-class _App(Source, Protocol):
-    _origins: Origins
-    _find_task: Callable[[str], AnyTask | None] | None
-
-    @property
-    def queue_names(self) -> frozenset[str]: ...
-    @property
-    def tasks(self) -> Mapping[str, AnyTask]: ...
-    def _with_headers(self, messages: Sequence[Message]) -> Sequence[Message]: ...
-    def _check_messages(self, messages: Sequence[Message]) -> None: ...
-    def _create_default(self) -> None: ...
+from dibs.task import AnyTask
 
 
 @guarded_methods
@@ -48,14 +36,14 @@ class Schedules:
     Every method except `declare` can raise `BrokerError`. In a coroutine, iterate with `async for`.
     """
 
-    def __init__(self, app: _App, declared: dict[str, Callable[[], Definition]]) -> None:
+    def __init__(self, app: App, declared: dict[str, Callable[[], Definition]]) -> None:
         self._app = app
-        self._in_thread = app._in_thread  # noqa: SLF001
+        self._in_thread = state_of(app).in_thread
         self._declared = declared
 
     @property
     def _broker(self) -> Broker:
-        return self._app._view  # noqa: SLF001 -- not part of the public interface
+        return view_of(self._app)
 
     def declare(self, name: str, rule: Cron | Every, call: Prepared[Any]) -> None:
         """Declare a schedule at import. Workers store it when they start, and end it when the code no longer has it.
@@ -72,7 +60,7 @@ class Schedules:
         """
         definition = _check_size(_define(name, rule, call, is_declared=True))
         self._declare(name, lambda: definition)
-        self._app._origins.record()  # noqa: SLF001
+        state_of(self._app).origins.record()
 
     def put(self, name: str, rule: Cron | Every, call: Prepared[Any]) -> None:
         """Store a schedule at run time. Arguments and errors are those of `declare`.
@@ -83,10 +71,11 @@ class Schedules:
         definition = _define(name, rule, call, is_declared=False)
         if name in self._declared:
             raise changes.declared_error(name)
-        (template,) = self._app._with_headers([definition.template])  # noqa: SLF001
+        enqueuer = Enqueuer(self._app)
+        (template,) = enqueuer.with_headers([definition.template])
         definition = _check_size(replace(definition, template=template))
-        self._app._check_messages([template])  # noqa: SLF001
-        self._app._create_default()  # noqa: SLF001
+        enqueuer.check([template])
+        enqueuer.create_default()
         if task := self._app.tasks.get(template.task or ""):
             from dibs.operations.schedule_catalog import selection_of  # noqa: PLC0415 -- keeps `import dibs` light
 
@@ -109,7 +98,7 @@ class Schedules:
         This ignores a pause, a delay and an unfinished job, and does not change the next time.
         """
         if _check_name(name) in self._declared:
-            self._app._create_default()  # noqa: SLF001
+            Enqueuer(self._app).create_default()
         if not (records := self._read(name)):
             raise changes.unknown_error(name, self._declared)
         definition, now = self._follow(records[0].definition), now_ms()
@@ -200,7 +189,7 @@ class Schedules:
         if not self._declared:
             return b""
         definitions = [define() for define in self._declared.values()]
-        self._app._check_messages([definition.template for definition in definitions])  # noqa: SLF001
+        Enqueuer(self._app).check([definition.template for definition in definitions])
         return pack(definitions)
 
     def _pack_catalog(self) -> bytes:
@@ -210,7 +199,7 @@ class Schedules:
     def _catalog(self, tasks: Iterable[AnyTask]) -> Catalog:
         from dibs.operations.schedule_catalog import make_catalog  # noqa: PLC0415 -- keeps `import dibs` light
 
-        return make_catalog(tasks, self._app.queue_names, is_complete=self._app._find_task is None)  # noqa: SLF001
+        return make_catalog(tasks, self._app.queue_names, is_complete=state_of(self._app).find_task is None)
 
     def _follow(self, definition: Definition) -> Definition:
         task = self._app.tasks.get(definition.template.task or "")
@@ -219,7 +208,7 @@ class Schedules:
     def _change(self, change: Change) -> None:
         first: list[Change] = []
         if define := self._declared.get(change.name):  # no worker may have stored it yet
-            self._app._create_default()  # noqa: SLF001
+            Enqueuer(self._app).create_default()
             first.append(Restore(change.name, Record.new(define(), now_ms())))
         try:
             self._broker.schedules.change([*first, change])

@@ -6,11 +6,12 @@ import datetime as dt
 import math
 import time
 from collections.abc import Collection, Iterable, Mapping
-from typing import Any, Literal, TypedDict, cast
+from typing import Any, Literal, TypedDict, Unpack, cast
 from uuid import UUID
 
 import msgspec
 
+from dibs.client.state import App, state_of, view_of
 from dibs.errors import BadArguments, BadOption
 from dibs.ledger.job_info import STATUSES, JobInfo, JobSelection, Page, Status, read_cursor
 from dibs.ledger.ledger import Ledger
@@ -99,6 +100,14 @@ def select_ids(given: Iterable[object]) -> frozenset[str]:
     """Return the ids among these ids and lists of ids, or raise `BadOption`."""
     ids = (each for group in given for each in _several(group))
     return frozenset(str(each) if isinstance(each, UUID) else check_text("id", each) for each in ids)
+
+
+def search_jobs(
+    app: App, *, limit: int, after: str | None = None, timeout: float | None, **filters: Unpack[JobFilters]
+) -> Page:
+    """Do as `app.jobs`, but wait for a slow broker. An operator needs the list most when the broker is overloaded."""
+    ledger = None if state_of(app).connection.is_default_missing() else view_of(app).ledger
+    return find_jobs(ledger, filters, limit=limit, after=after, timeout=timeout)
 
 
 def find_jobs(

@@ -109,7 +109,7 @@ class SandboxBroker(SqlBroker):
     def awaiting(self, job: RecordedJob | None) -> SandboxBroker:
         """Return a view of this broker whose consumers deliver this job first, and nothing after it."""
         view = copy.copy(self)
-        view._awaited = job
+        view._awaited = job  # noqa: SLF001 -- of this class
         return view
 
     def consume(self, queues: Sequence[str], *, limit: int) -> Consumer:

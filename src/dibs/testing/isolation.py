@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from dibs.app import APPS, Dibs
 from dibs.brokers.contract import Broker
 from dibs.client.connection import CommitCallback, LazyBroker
+from dibs.client.state import state_of
 from dibs.model import message
 from dibs.testing.clock import Clock
 from dibs.testing.worker import InlineWorker
@@ -28,8 +29,8 @@ def isolated(worker: InlineWorker, clock: Clock) -> Iterator[None]:
         message.clock = outer_clock
         APPS.sandboxes.remove(isolate)
         for app in APPS.all():
-            if isinstance(app._connection, _SandboxConnection):
-                _connect(app, app._connection.outer)
+            if isinstance(connection := state_of(app).connection, _SandboxConnection):
+                _connect(app, connection.outer)
 
 
 def _isolate_all(isolate: Callable[[Dibs], None]) -> None:
@@ -40,8 +41,8 @@ def _isolate_all(isolate: Callable[[Dibs], None]) -> None:
 
 
 def _connect(app: Dibs, connection: LazyBroker) -> None:
-    app._connection = connection
-    app._queues.forget()
+    state_of(app).connection = connection
+    state_of(app).queues.forget()
 
 
 class _SandboxConnection(LazyBroker):
@@ -53,7 +54,7 @@ class _SandboxConnection(LazyBroker):
             may_declare=True,
             locator=lambda _, address: address,
         )
-        self.outer = app._connection
+        self.outer = state_of(app).connection
         self._app = app
         self._worker = worker
 

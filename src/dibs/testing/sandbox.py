@@ -8,6 +8,7 @@ from contextlib import ExitStack, closing
 from typing import Any, Literal, Self, get_args
 
 from dibs.app import APPS, Dibs
+from dibs.client.state import state_of
 from dibs.errors import BadOption, UnknownTask, UsageError
 from dibs.model.message import Message
 from dibs.outcome import Outcome
@@ -216,7 +217,7 @@ class Sandbox:
         while self._clock.stop() < end:
             ticks = ticker.poll()  # a job may have changed a schedule
             brokers = self._worker.brokers.copy().items()
-            deadlines = [time for app, each in brokers for time in each.deadlines(app._queues.in_use(each))]
+            deadlines = [time for app, each in brokers for time in each.deadlines(state_of(app).queues.in_use(each))]
             self._clock.set(min([end, *ticks, *deadlines]))
             ticker.poll()
             outcomes += self._worker.drain()

@@ -38,7 +38,7 @@ class SqlAlchemyBlocks:
             outer, block = target.get_transaction(), target.get_nested_transaction()
             while block is not None:
                 blocks.append(block)
-                block = block._previous_nested  # no public name leads outwards
+                block = block._previous_nested  # noqa: SLF001 -- no public name leads outwards
         else:
             return
         self._wait(blocks, partial(self._report, action, lambda: bool(outer.is_active)))

@@ -9,6 +9,7 @@ from typing import cast
 
 from dibs.app import APPS, Dibs
 from dibs.brokers.sql.schedules.scheduler import SqlScheduler
+from dibs.client.state import state_of
 from dibs.model.message import now_ms
 from dibs.schedules.registrations import Registration
 from dibs.testing.worker import InlineWorker
@@ -27,7 +28,8 @@ class Ticker:
         now = now_ms()
         for app, broker in self._worker.brokers.copy().items():
             if app not in self._schedulers:
-                member = Registration(started=now, queues=tuple(app.queue_names), declared=app.schedules._pack())
+                declared = app.schedules._pack()  # noqa: SLF001 -- not part of the public interface
+                member = Registration(started=now, queues=tuple(app.queue_names), declared=declared)
                 consumer = self._consumers.enter_context(closing(broker.consume([], limit=0)))
                 self._schedulers[app] = cast("SqlScheduler", consumer.schedule(member))
         for scheduler in self._schedulers.values():
@@ -54,6 +56,6 @@ def add_scheduled_apps(worker: InlineWorker) -> None:
 
 def _unused_scheduled_apps(worker: InlineWorker) -> list[Dibs]:
     newest = {
-        (app.namespace, name): app for app in [*APPS.all(), *worker.brokers] for name in app.schedules._declared
+        (app.namespace, name): app for app in [*APPS.all(), *worker.brokers] for name in state_of(app).schedules
     }
     return [app for app in newest.values() if app not in worker.brokers]

@@ -13,7 +13,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import Context, ContextVar, copy_context
 
-from dibs.app import Dibs
+from dibs.app import Dibs, hooks_of, make_runner
+from dibs.client.state import state_of
 from dibs.current import watch_here
 from dibs.execution.drain import drain
 from dibs.model.message import Message
@@ -90,7 +91,7 @@ class InlineWorker:
 
     def queues_of(self, app: Dibs) -> frozenset[str]:
         """Return an app's queues, with the members of its families that have been used."""
-        return app._queues.in_use(self.brokers[app])
+        return state_of(app).queues.in_use(self.brokers[app])
 
     def failed_jobs(self) -> list[Message]:
         """Return the jobs that have raised an exception and have not succeeded since."""
@@ -115,7 +116,7 @@ class InlineWorker:
 
     def _drain_app(self, app: Dibs, awaited: RecordedJob | None = None) -> list[Outcome]:
         """Drain without the caller's context variables, which a real worker would not have either."""
-        broker, hooks = self.brokers[app], copy.copy(app._hooks)
+        broker, hooks = self.brokers[app], copy.copy(hooks_of(app))
         if broker.count_consumers():
             context = self._contexts.get(app, Context())
             hooks.on_start, hooks.on_stop = [lambda: [each.set(value) for each, value in context.items()]], []
@@ -123,7 +124,7 @@ class InlineWorker:
             hooks.on_start = [self._enter, *hooks.on_start, lambda: self._contexts.update({app: copy_context()})]
             hooks.on_stop = [lambda: _wait_while(lambda: broker.count_consumers() > 1), *hooks.on_stop]
         queues = sorted(self.queues_of(app))
-        return Context().run(drain, broker.awaiting(awaited), queues, app._runner(), hooks, app._gating)
+        return Context().run(drain, broker.awaiting(awaited), queues, make_runner(app), hooks, state_of(app).gating)
 
     def _enter(self) -> None:
         _IS_INSIDE.set(True)

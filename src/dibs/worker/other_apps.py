@@ -2,7 +2,6 @@
 
 The second app may have its own worker, or only enqueue for another code base. So it is reported, and never refused.
 """
-# ruff: noqa: SLF001 -- this module compares the registrations of two apps
 
 from __future__ import annotations
 
@@ -11,7 +10,8 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
-from dibs.app import APPS, Dibs
+from dibs.app import APPS, Dibs, hooks_of
+from dibs.client.state import state_of
 from dibs.errors import BadURL
 from dibs.functions.module import find_app
 from dibs.text.commands import command
@@ -45,13 +45,15 @@ def find_other_apps(app: Dibs) -> Iterator[OtherApp]:
     for other in APPS.all():
         if other is app:
             continue
-        tasks = sorted(set(other.tasks).difference(app.tasks, other._hooks.integration_tasks))
-        schedules = sorted(set(other._schedules).difference(app._schedules))
+        tasks = sorted(set(other.tasks).difference(app.tasks, hooks_of(other).integration_tasks))
+        schedules = sorted(set(state_of(other).schedules).difference(state_of(app).schedules))
         consumers = sorted(set(other.listeners).difference(app.listeners))
         if (tasks or schedules or consumers) and not _is_internal(other):
             is_apart = _is_apart(app, other)
             fix = _advise(app, other, is_apart=is_apart)
-            yield OtherApp(_home(other), tasks, schedules, consumers, is_apart, app._expects(other), fix)
+            framework = state_of(app).framework
+            is_intended = framework is not None and framework.expects(other)
+            yield OtherApp(_home(other), tasks, schedules, consumers, is_apart, is_intended, fix)
 
 
 def advise_unknown(name: str, known: Collection[str], others: Iterable[OtherApp]) -> str:
@@ -68,7 +70,8 @@ def _is_internal(app: Dibs) -> bool:
 
 def _is_apart(app: Dibs, other: Dibs) -> bool:
     with suppress(BadURL, OSError):  # DIBS_URL may be invalid, or the working directory deleted
-        return (app.namespace, app._connection.absolute_url) != (other.namespace, other._connection.absolute_url)
+        url, other_url = state_of(app).connection.absolute_url, state_of(other).connection.absolute_url
+        return (app.namespace, url) != (other.namespace, other_url)
     return True
 
 
@@ -102,7 +105,7 @@ def _home(app: Dibs) -> str:
 
 
 def _modules(app: Dibs) -> list[str]:
-    return [module for chain in list(app._origins.chains) for module in chain]
+    return [module for chain in list(state_of(app).origins.chains) for module in chain]
 
 
 def _file(module: str) -> str | None:

@@ -10,6 +10,7 @@ from dibs import Dibs
 from dibs.brokers.postgres import database
 from dibs.brokers.postgres.consumer import lease
 from dibs.brokers.postgres.tables.gate_table import PostgresGateTable
+from dibs.client.state import state_of
 from tests.conformance.gated import Shop
 from tests.support.waiting import TIMEOUT, until
 
@@ -66,7 +67,7 @@ def open_shop_fixture(postgres_world, race):
 
     def open_shop():
         app = Dibs(postgres_world.url)
-        app._connection._broker = postgres_world.open(handover_timeout=TIMEOUT)
+        state_of(app).connection._broker = postgres_world.open(handover_timeout=TIMEOUT)
         shops.append(Shop(app))
         return shops[-1]
 

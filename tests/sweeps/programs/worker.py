@@ -8,8 +8,10 @@ import traceback
 
 from msgspec.structs import replace
 
+from dibs.app import make_runner
 from dibs.brokers.rabbitmq.gate.consumer import consumer as rabbit_consumer
 from dibs.brokers.rabbitmq.queues.consumer import checkpoints as rabbit_checkpoints
+from dibs.client.state import state_of
 from dibs.execution.run import Call, Unwatched
 from dibs.ledger.job_info import Note
 from dibs.model.checkpoints import count_snoozes
@@ -73,8 +75,8 @@ class _Stopping(Unwatched):
 class _Slots:
     def __init__(self, app):
         self._app = app
-        self._runner = app._runner()
-        self.consumer = app._gating.consume(app.broker, QUEUES, limit=_SLOTS)
+        self._runner = make_runner(app)
+        self.consumer = state_of(app).gating.consume(app.broker, QUEUES, limit=_SLOTS)
         member = Registration(started=now_ms(), queues=QUEUES, catalog=app.schedules._pack_catalog())
         self._reconciler = self.consumer.reconcile(member)
         #: The delivery and the call of each running job.

@@ -16,6 +16,7 @@ from dibs.brokers.contract import Broker, known_queues
 from dibs.brokers.url import scheme_of
 from dibs.cli.input.padding import has_padding, remove_padding
 from dibs.cli.output.location import broker_advice, with_broker
+from dibs.client.state import state_of
 from dibs.errors import LedgerUnavailable, StoreUnusable, UnknownJob, UnknownQueue, UnknownSchedule, UsageError
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import now_ms
@@ -120,8 +121,8 @@ def open_app(options: argparse.Namespace, *, timeout: float = _TIMEOUT, enqueues
     """
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # a failure is raised, so it needs no log line
     app = load_app(options.app) if options.app else Dibs()
-    app._connection.shows_all_apps = not options.app  # noqa: SLF001 -- not part of the public interface
-    app._is_in_command = True  # noqa: SLF001
+    state_of(app).connection.shows_all_apps = not options.app
+    state_of(app).is_in_command = True
     app.use(options.url, may_create=None if enqueues else False, patience=timeout)
     warnings = logging.StreamHandler()
     warnings.setFormatter(logging.Formatter("dibs: %(message)s"))
@@ -178,7 +179,7 @@ def find_queues(app: Dibs, names: Collection[str] = ()) -> frozenset[str]:
     from dibs.cli.output.catching_up import catching_up  # noqa: PLC0415 -- keeps `dibs enqueue` fast
 
     found = app.queue_names.union(names)
-    if (families := app._queues.families) or not found:  # noqa: SLF001 -- not part of the public interface
+    if (families := state_of(app).queues.families) or not found:
         with suppress(LedgerUnavailable), catching_up(app.broker.ledger):
             found = known_queues(app.broker, found | families)
     require_queues(app, found)

@@ -22,7 +22,7 @@ from dibs.errors import LedgerUnavailable, UnknownJob, UnknownQueue, UsageError
 from dibs.ledger.task_sums import OTHER
 from dibs.model.parsing.ranges import Range
 from dibs.operations.arguments import ArgumentNames
-from dibs.operations.search import JobFilters
+from dibs.operations.search import JobFilters, search_jobs
 from dibs.operations.tag_hints import explain_no_match
 from dibs.operations.tag_search import is_term, parse_terms
 from dibs.text.escaping import visible
@@ -138,7 +138,7 @@ def _check_names(app: Dibs, options: argparse.Namespace) -> None:
     if queue is not None and queue not in (queues := app.queue_names | ledger.queues()):
         warn_if_unknown("queue", queue, queues.union(*(worker.queues for worker in find_workers(app) or ())))
     # Listing the tasks reads every job, so the cheap ways to recognise a name come first.
-    if task is not None and task not in app.tasks and not app._search(task=task, limit=1, timeout=0).jobs:  # noqa: SLF001
+    if task is not None and task not in app.tasks and not search_jobs(app, task=task, limit=1, timeout=0).jobs:
         served = (worker.tasks or () for worker in find_workers(app) or ())
         options.task = resolve_task(task, ledger.tasks().union(app.tasks, *served))
 

@@ -8,26 +8,17 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Iterable
-from typing import Protocol
 
 import msgspec
 
-from dibs.brokers.contract import Broker, Queue, QueueInfo, attended, known_queues
+from dibs.brokers.contract import Broker, QueueInfo, attended, known_queues
 from dibs.brokers.faults import WorkersUnknown
-from dibs.client.connection import LazyBroker
+from dibs.client.state import App, state_of, view_of
 from dibs.errors import AccessRefused, BrokerBusy, LedgerUnavailable
 from dibs.ledger import slots
 from dibs.ledger.ledger import Ledger
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import now_ms
-
-
-class _App(Protocol):
-    _connection: LazyBroker
-
-    @property
-    def _view(self) -> Broker: ...
-    def declared(self) -> list[Queue]: ...
 
 
 class LedgerUnread(Exception):
@@ -95,13 +86,13 @@ class StatusSnapshot(PingResult, frozen=True, kw_only=True):
 
 
 def gather_app_status(
-    app: _App, names: Iterable[str] = (), *, read_ledger: Callable[[], None] | None = None
+    app: App, names: Iterable[str] = (), *, read_ledger: Callable[[], None] | None = None
 ) -> StatusSnapshot:
     """Call `gather_status` for an app's queues and these. A default file that does not exist yet counts as empty."""
-    if app._connection.is_default_missing():  # noqa: SLF001 -- not part of the public interface
-        return StatusSnapshot(at=now_ms(), location=app._view.location, queues=[])  # noqa: SLF001
+    if state_of(app).connection.is_default_missing():
+        return StatusSnapshot(at=now_ms(), location=view_of(app).location, queues=[])
     queues = {queue.name for queue in app.declared()}.union(names)
-    return gather_status(app._view, queues, read_ledger=read_ledger)  # noqa: SLF001
+    return gather_status(view_of(app), queues, read_ledger=read_ledger)
 
 
 def gather_status(

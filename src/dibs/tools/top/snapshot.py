@@ -15,6 +15,7 @@ from dibs.ledger.statistics import MINUTE, Failure, Minute
 from dibs.model.tracebacks import gist
 from dibs.operations.reports.forecast import forecast_queues
 from dibs.operations.reports.status import gather_app_status
+from dibs.operations.search import search_jobs
 from dibs.operations.tag_hints import explain_no_match
 from dibs.tools.top.cells import one_line
 
@@ -108,7 +109,7 @@ def take_snapshot(app: Dibs, tags: Mapping[str, str], now: Callable[[], int]) ->
     def read_ledger() -> None:
         nonlocal page, failures, minutes
         if tags:
-            page = app._search(tags=tags, limit=_ROWS, timeout=0)  # noqa: SLF001
+            page = search_jobs(app, tags=tags, limit=_ROWS, timeout=0)
         failures = [_failed(failure) for failure in broker.ledger.failures(limit=_ROWS)]
         minutes = broker.ledger.minutes(now() - _BACK)
 

@@ -13,7 +13,8 @@ from collections.abc import Callable
 from contextvars import Context, copy_context
 from typing import Any, NoReturn
 
-from dibs.app import Dibs
+from dibs.app import Dibs, hooks_of, make_runner
+from dibs.client.state import state_of
 from dibs.execution.hooks import name_of
 from dibs.execution.lifespan import Lifespan
 from dibs.execution.outcome_log import has_handlers
@@ -92,7 +93,7 @@ class Executor:
         self.alarms = Alarms()
         self.sender = ProgressSender(link, self.alarms)
         self.lifespan = Lifespan(*app.hooks)
-        self.runner = app._runner()  # noqa: SLF001 -- not part of the public interface
+        self.runner = make_runner(app)
         self._schedules = app.schedules._pack()  # noqa: SLF001
         self._catalog = app.schedules._pack_catalog()  # noqa: SLF001
         self._app = app
@@ -131,11 +132,11 @@ class Executor:
         listen(
             self._own_code, self.link.warn, as_json=self._logs_json
         )  # after the hooks, which may configure logging
-        for warning in app._hooks.check_integrations():  # noqa: SLF001
+        for warning in hooks_of(app).check_integrations():
             self.link.warn(warning)
         for task in app.tasks.values():
             self._check_task(task)
-        address = app._connection.locate()  # noqa: SLF001
+        address = state_of(app).connection.locate()
         if address.login is not None:
             serve_logins(self.link, address.login)
         self.link.on_reconcile = functools.partial(self._on_reconcile, copy_context())
@@ -146,15 +147,15 @@ class Executor:
                 may_declare=app.may_declare,
                 queues=app.declared(),
                 tasks=sorted(app.tasks),
-                on_dead=app._hooks.on_dead,  # noqa: SLF001
-                hooks=app._hooks.names_in_worker(),  # noqa: SLF001
+                on_dead=hooks_of(app).on_dead,
+                hooks=hooks_of(app).names_in_worker(),
                 schedules=self._schedules,
                 catalog=self._catalog,
                 logs_outcomes=logs_outcomes,
                 setting=address.setting,
                 unknown_task_limit=app.unknown_task_limit,
-                keep_dead=app._keep_dead_seconds,  # noqa: SLF001
-                gating=app._gating,  # noqa: SLF001
+                keep_dead=state_of(app).keep_dead,
+                gating=state_of(app).gating,
                 private_tasks=sorted(self.runner.private_tasks.names),
             )
         )

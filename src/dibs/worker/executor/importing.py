@@ -10,6 +10,7 @@ from contextlib import suppress
 
 from dibs.app import Dibs
 from dibs.brokers.url import scheme_of
+from dibs.client.state import state_of
 from dibs.current import IMPORT_WARNING
 from dibs.errors import BadURL
 from dibs.system.thread_stacks import calls, innermost_frames
@@ -55,7 +56,7 @@ def import_app(setup: Setup, link: SupervisorLink) -> Dibs:
 
 def absolute_url(app: Dibs) -> str:
     """Return the app's URL in a form that does not depend on the working directory."""
-    return app._connection.absolute_url  # noqa: SLF001 -- not part of the public interface
+    return state_of(app).connection.absolute_url
 
 
 def _importing_line() -> str:

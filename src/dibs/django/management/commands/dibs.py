@@ -19,6 +19,7 @@ from django.core.management.base import BaseCommand, CommandError
 from django.db import connections
 
 from dibs import Dibs, DibsError
+from dibs.client.state import state_of
 from dibs.django.application import DjangoApp
 from dibs.django.config import is_dibs, is_test_run, project_directory, settings_module
 from dibs.django.registry import app_for
@@ -162,7 +163,7 @@ def _undeclared_queues(app: DjangoApp) -> list[str]:
     try:
         # On RabbitMQ, only an app without queues takes the names from the ledger.
         with closing(Dibs(app.url, **app.config.arguments)) as bare:
-            bare._connection.locator = app._connection.locator  # noqa: SLF001 -- for the backend's login
+            state_of(bare).connection.locator = state_of(app).connection.locator
             names = {queue.name for queue in bare.control.queues()} - app.queue_names
             jobs = [job for name in names for job in bare.jobs(queue=name, limit=1).jobs]
     except DibsError as error:
