@@ -126,7 +126,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run it."""
+    """Run the chaos test."""
     require_linux()
 
     from dibs.tools.chaos.plan import Plan  # noqa: PLC0415 -- needs Linux

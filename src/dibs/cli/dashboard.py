@@ -18,9 +18,9 @@ from dibs.text.extras import install_command
 if TYPE_CHECKING:
     from dibs.dashboard.access import Access
 
-#: Where it listens, unless told otherwise: for this machine alone.
+#: The default address, which only this machine can reach.
 _BIND = "127.0.0.1:5555"
-#: A longer file is not the file that was meant.
+#: A longer file is not a secret, so its path is a mistake.
 _LONGEST_SECRET = 1_000_000
 
 _DESCRIPTION = """\
@@ -91,7 +91,7 @@ def run(options: argparse.Namespace) -> int:
             target=target,
             root_path=options.root_path,
         )
-        # Not the broker's own word, which may not be there yet.
+        # Not `broker.location`, because the broker may be unreachable.
         print(f"dibs dashboard at {server.address} shows {mask(app.url)}; press Ctrl-C to stop", flush=True)
         server.serve()
     return 0
@@ -101,7 +101,7 @@ def read_address(text: str) -> tuple[str, int]:
     """Read HOST:PORT, or [HOST]:PORT.
 
     Raises:
-        BadOption: it is none.
+        BadOption: the text has neither form.
     """
     host, colon, port = text.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
@@ -117,7 +117,7 @@ def _read_access(options: argparse.Namespace) -> Access:
     if options.user is None:
         if options.password is not None:
             raise BadOption("--password needs --user.")
-        if os.environ.get("DIBS_DASHBOARD_PASSWORD"):  # else it would let in everybody, who was told otherwise
+        if os.environ.get("DIBS_DASHBOARD_PASSWORD"):  # otherwise the dashboard would silently have no login
             raise BadOption("$DIBS_DASHBOARD_PASSWORD needs --user. Name the user, or unset the variable.")
     token = _read_secret(options.token, "DIBS_DASHBOARD_TOKEN") if options.user is None else None
     if options.user is not None and options.token is not None:
@@ -129,14 +129,14 @@ def _read_access(options: argparse.Namespace) -> Access:
 
 
 def _read_secret(path: Path | None, variable: str) -> str | None:
-    """Return what a file has, else a variable of the environment; None: neither was given."""
+    """Return the secret from a file, or else from an environment variable. None if neither was given."""
     if path is None:
         secret = os.environ.get(variable)
         if not secret:
             return None
     else:
         secret = _read_file(path if os.path.lexists(path) else Path(trimmed(str(path))))
-    secret = trimmed(secret)  # if nothing is left it is too short; it must not count as not given
+    secret = trimmed(secret)  # an empty secret is too short; it must not count as missing
     if not secret.isprintable():
         where = path or f"${variable}"
         print(f"dibs: The secret in {where} contains a line break or an invisible character.", file=sys.stderr)

@@ -49,7 +49,7 @@ from dibs.outcome import DeadLetter, Reason
 from dibs.text.commands import command
 from dibs.text.escaping import visible
 
-#: What a table of the dead takes beside its names and errors, and what an error has at least.
+#: The width of the table without its names and errors, and the minimum width of an error.
 _TABLE_REST, _LEAST_ERROR = 25, 20
 
 T = TypeVar("T")
@@ -264,7 +264,7 @@ def _queues(app: Dibs, options: argparse.Namespace, *, skips_empty: bool = True)
     """Return the queues to look in. Those without dead letters are skipped, where the broker's count is exact.
 
     Raises:
-        UsageError: none is named, and nobody knows any.
+        UsageError: no queue is named or known.
     """
     if options.queue is not None:
         return [options.queue]
@@ -277,7 +277,7 @@ def _if_there(options: argparse.Namespace, found: Iterable[T]) -> Generator[T]:
         yield from found
     except UnknownQueue:
         if options.queue is not None:
-            raise  # else it was deleted just now, or is a stranger's and never had a dead letter
+            raise  # else it was just deleted, or is another program's and never had a dead letter
 
 
 def list_dead(options: argparse.Namespace) -> int:
@@ -341,7 +341,7 @@ def _print_page(
 
 
 def _warn_of_group(options: argparse.Namespace) -> None:
-    """Say where to look if `--error` has found no dead letter."""
+    """Suggest another search if `--error` has found no dead letter."""
     if options.error is not None:
         errors = command("errors", app=options.app, url=options.url)
         print(f"dibs: No matching dead letter is in the group {options.error}. See {errors}", file=sys.stderr)
@@ -385,7 +385,7 @@ def _summarize(app: Dibs, options: argparse.Namespace, queues: list[str], filter
 
 
 def show_dead(options: argparse.Namespace) -> int:
-    """Print one dead letter with its error and its message as it came."""
+    """Print one dead letter with its error and its original message."""
     with _open(options) as app:
         queues = _queues(app, options, skips_empty=False)
         letter = _find_any(app, options, [options.id])
@@ -411,7 +411,7 @@ def replay(options: argparse.Namespace) -> int:
 
 
 def drop(options: argparse.Namespace) -> int:
-    """Delete dead letters for good."""
+    """Delete dead letters."""
     return _change(options, "drop")
 
 

@@ -29,7 +29,7 @@ from dibs.version import VERSION
 from dibs.worker.loading import load_app
 from dibs.worker.other_apps import find_other_apps
 
-#: The exit code where a problem was found.
+#: The exit code if a problem was found.
 _SICK = 9
 #: Seconds that the broker may take to answer.
 _TIMEOUT = 5.0
@@ -196,7 +196,7 @@ def _read_management(text: str) -> str:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Examine, and print what was found."""
+    """Run the checks, and print their findings."""
     snapshot = _examine(options)
     findings = diagnose(snapshot)
     if options.json:
@@ -209,8 +209,8 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _examine(options: argparse.Namespace) -> DoctorSnapshot:
-    """Gather all that is to be known, through a broker that may make nothing."""
-    logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong is among the findings
+    """Gather the snapshot, through a broker that may create nothing."""
+    logging.getLogger("dibs").addHandler(logging.NullHandler())  # the findings report each error
     app = load_app(options.app) if options.app else Dibs()
     require_shared(options.url or app.url)
     broker = connect(

@@ -81,7 +81,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print it."""
+    """Print the job."""
     with open_app(options) as app:
         job = app.job(options.id)
         with catching_up(app.broker.ledger):

@@ -38,7 +38,7 @@ _NARROW_TAGS = 32
 #: The column "details" is left out if it would be narrower than this.
 _LEAST_DETAILS = 16
 _CANCEL_MARK = "cancel requested"
-#: Seconds between two looks with `--follow`, and how far each looks back: clocks differ.
+#: Seconds between two polls with `--follow`, and their overlap, because clocks differ.
 _INTERVAL, _OVERLAP = 1.0, 5.0
 #: The most jobs and seconds per check with `--follow`.
 _FOLLOW_LIMIT, _FOLLOW_TIMEOUT = 2000, 0.25
@@ -106,7 +106,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print the list, and what happens afterwards if asked."""
+    """Print the list. With `--follow`, print the later changes too."""
     if options.follow and options.cursor is not None:
         raise UsageError("--follow and --after cannot be combined. Use one of them.")
     if options.follow and options.end:
@@ -186,7 +186,7 @@ def _mark_cancels(rows: list[dict[str, Any]], ids: frozenset[str]) -> None:
 
 
 def _fit(rows: list[dict[str, Any]], width: int) -> list[dict[str, Any]]:
-    """Leave out of a table what a terminal has no room for; the ids never: they are there to be copied."""
+    """Fit a table to the terminal's width. Ids are never cut, so that they can be copied."""
     rows = [row | {name: cut(row[name], _NARROW_TAGS) for name in row.keys() & {"tags", "arguments"}} for row in rows]
     widths = {name: max(len(name), *(len(str(row[name])) for row in rows)) + 2 for name in (rows[0] if rows else ())}
     room = width + 2 - sum(widths.values()) + widths.get("details", 0)

@@ -1,4 +1,4 @@
-"""`dibs`: reads the command line, runs the command, turns errors into one line and an exit code.
+"""`dibs`: parses the command line, runs the command, and turns an error into one line and an exit code.
 
 Only the command that runs is imported. `dibs.cli.commands` has the table.
 """
@@ -66,9 +66,9 @@ environment:
   DIBS_DASHBOARD_PASSWORD  the password for dibs dashboard
 """
 
-#: So many characters of what a failed job's task said make the line that ends the command.
+#: The most characters of a failed job's error in the command's last line.
 _LONGEST_FAILURE = 300
-#: Why there is no result, as exit codes.
+#: The exit code for each reason why a job has no result.
 _NO_RESULT: tuple[tuple[type[ResultError], int], ...] = (
     (ResultCancelled, 6),
     (ResultPending, 7),
@@ -78,13 +78,13 @@ _NO_RESULT: tuple[tuple[type[ResultError], int], ...] = (
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code."""
-    # Python would look through all objects once more before it goes, which takes a fifth of a short command.
+    # Skips Python's garbage collection at exit, which takes a fifth of a short command's time.
     atexit.register(gc.freeze)
     sys.stdout, sys.stderr = sys.stdout or _nowhere(), sys.stderr or _nowhere()
     codecs.register_error("dibs-escape", _escape)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(errors="dibs-escape")  # a name that the terminal's encoding lacks is no error
+            stream.reconfigure(errors="dibs-escape")  # a character that the encoding lacks is not an error
     words = sys.argv[1:] if arguments is None else list(arguments)
     try:
         options = _parse(words)
@@ -97,7 +97,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return code
     except BrokerError as error:
         return complain(error, 1)
-    except JobFailed as error:  # its message is the task's own, of any length; the whole of it is printed above
+    except JobFailed as error:  # the task's message can have any length, and is already printed in full
         return complain(cut(str(error), _LONGEST_FAILURE), 5)
     except ResultError as error:
         return complain(error, next((code for kind, code in _NO_RESULT if isinstance(error, kind)), 2))
@@ -121,12 +121,12 @@ def _escape(error: UnicodeError) -> tuple[str, int]:
 
 
 def _nowhere() -> TextIO:
-    """Return what stands in for a stream that was closed (`>&-`)."""
+    """Return a replacement for a closed stream (`>&-`)."""
     return open(os.open(os.devnull, os.O_WRONLY), "w", closefd=False)  # it has no path
 
 
 def _drop_output() -> None:
-    """Let what stdout did not take go: Python would complain once more when it flushes at exit."""
+    """Discard the unwritten output. Otherwise Python reports the error again when it flushes at exit."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
@@ -175,7 +175,7 @@ def _complain(error: Exception | str, code: int) -> int:
 
 
 def _log(error: Exception | str, code: int) -> int:
-    """Complain as a worker does whose log programs read: why it ended is what they are asked for first."""
+    """Log the error, so that a worker's JSON log has the reason for its exit."""
     import logging  # noqa: PLC0415 -- keeps `dibs --help` fast
 
     logging.getLogger("dibs.worker").critical("%s", visible(mask(str(error))))

@@ -30,9 +30,9 @@ from dibs.tools.move.mover import Mover
 from dibs.tools.move.tally import STATES, MoveCounts
 from dibs.worker.loading import load_app
 
-#: Seconds that handing a batch over may take.
+#: Seconds that the enqueue of a batch may take.
 _TIMEOUT = 30.0
-#: Seconds between two pictures of the bar, and how wide it is.
+#: Seconds between two updates of the progress bar, and its width.
 _EVERY, _WIDTH = 0.1, 24
 _FLOWS_STAY = "Unfinished flows stay in {}. Keep a worker there until they have finished."
 
@@ -123,7 +123,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show what there is, ask, and carry it."""
+    """Show the plan, ask for confirmation, and move the jobs."""
     with _open(options) as (origin, target, declared):
         bar = _Bar(Screen(sys.stderr))
         types = {queue.name: queue for queue in declared}
@@ -151,8 +151,8 @@ def run(options: argparse.Namespace) -> int:
 
 @contextmanager
 def _open(options: argparse.Namespace) -> Iterator[tuple[Broker, Broker, list[Queue]]]:
-    """Yield both brokers, in the app's namespace where one is named, and how its queues are to be made."""
-    logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
+    """Yield both brokers, in the app's namespace if an app is named, and the app's declared queues."""
+    logging.getLogger("dibs").addHandler(logging.NullHandler())  # a failure is raised, so it needs no log line
     app = load_app(options.app) if options.app else None
     namespace = app.namespace if app is not None else ""
     own_queues = [queue.name for queue in app.declared()] if app is not None else None
@@ -175,7 +175,7 @@ def _open(options: argparse.Namespace) -> Iterator[tuple[Broker, Broker, list[Qu
 
 
 def _names(options: argparse.Namespace, origin: Broker, known: Collection[str]) -> Collection[str]:
-    """Return the queues that are meant; empty: all that the source can list.
+    """Return the queues to move. An empty collection means all that the source can list.
 
     Raises:
         UsageError: none is named, and the source can't list them.
@@ -216,7 +216,7 @@ def _recording(origin: Broker, target: Broker, tally: MoveCounts) -> Iterator[No
 
 @contextmanager
 def _stopping(mover: Mover) -> Iterator[None]:
-    """Have Ctrl-C and SIGTERM end it between two batches; a second one ends it at once."""
+    """Stop the move between two batches on Ctrl-C or SIGTERM. A second signal stops it at once."""
 
     def stop(number: int, _: object) -> None:
         mover.stop()
@@ -231,7 +231,7 @@ def _stopping(mover: Mover) -> Iterator[None]:
 
 
 def _tell_doubt(pieces: Sequence[MoveItem]) -> None:
-    """Name those that are sent though they may have been sent before: at once, as this may be killed too."""
+    """Print the jobs that may be sent twice. It prints at once, because this process may be killed too."""
     for piece in pieces:
         print(visible(f"possibly twice: {piece.id} in queue {piece.message.queue}"), file=sys.stderr)
     sys.stderr.flush()
@@ -252,12 +252,12 @@ def _show_plan(options: argparse.Namespace, origin: Broker, found: dict[str, dic
 def _report(
     options: argparse.Namespace, origin: Broker, mover: Mover, names: Collection[str], error: Exception | None
 ) -> None:
-    """Say what was done, what is left, and how to go on."""
+    """Print the moved and the remaining jobs, and how to continue."""
     tally = mover.tally
     try:
         left, running = mover.count_left(names)
         has_flows = mover.has_flows()
-    except DibsError:  # the source is what is wrong
+    except DibsError:  # the source has failed
         left, running, has_flows = {}, {}, False
     rows = tally.rows(left)
     if options.json:
@@ -303,16 +303,16 @@ def _remarks(origin: Broker, tally: MoveCounts, running: dict[str, int | None], 
 
 
 class _Bar:
-    """A line that shows how far it is, at a terminal."""
+    """The progress bar at a terminal."""
 
     def __init__(self, screen: Screen) -> None:
         self._screen = screen
         self._began = self._shown = time.monotonic()
-        #: About how many there are.
+        #: The estimated number of jobs.
         self.total = 0
 
     def show(self, tally: MoveCounts) -> None:
-        """Draw it, not too often."""
+        """Draw the bar, unless it was just drawn."""
         now = time.monotonic()
         if now - self._shown < _EVERY:
             return
@@ -324,5 +324,5 @@ class _Bar:
         self._screen.transient(f"{full * done}{empty * (_WIDTH - done)} {tally.total:,} of {total:,}  {rate:,.0f}/s")
 
     def clear(self) -> None:
-        """Take it away."""
+        """Erase the bar."""
         self._screen.clear()

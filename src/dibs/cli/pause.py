@@ -52,7 +52,7 @@ def add_options(parser: argparse.ArgumentParser, *, is_pause: bool) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Do it, and say so for each."""
+    """Pause or resume, and print a line for each queue or task."""
     if bool(options.queues) == (options.task is not None):
         raise UsageError("Name queues, or a task with --task" + (", but not both." if options.queues else "."))
     for name in options.queues:

@@ -30,7 +30,7 @@ from dibs.system.console import accepts_escapes
 from dibs.text.commands import command
 from dibs.text.spelling import did_you_mean
 
-#: Seconds between two looks, where nothing else is said.
+#: The default seconds between two polls.
 _INTERVAL = 2.0
 
 _DESCRIPTION = """\
@@ -75,7 +75,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print the table, once or again and again."""
+    """Print the table, once or repeatedly."""
     with open_app(options) as app:
         names = find_queues(app, options.names)
         found = _read(app, names)
@@ -98,7 +98,7 @@ def _report_missing(app: Dibs, shown: set[str], options: argparse.Namespace) -> 
 
 
 def _watch(app: Dibs, names: Collection[str], options: argparse.Namespace) -> None:
-    """Print it until somebody has seen enough: in place at a terminal, else one table below the other."""
+    """Print the table until interrupted: in place at a terminal, or else one below the other."""
     is_terminal = accepts_escapes(sys.stdout)
     is_first = True
     while True:

@@ -46,9 +46,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print the result, or raise what there is instead: `main` has an exit code for each."""
+    """Print the result, or raise the reason why there is none. `main` has an exit code for each reason."""
     with open_app(options) as app:
-        app.job(options.id)  # tells an id that can't be one
+        app.job(options.id)  # refuses an invalid id
         job: Job[bytes] = Job(options.id, _RawResults(app, within(options.wait or None, lambda: app.broker)))
         if not options.wait:  # a login may take longer than `result(0)` allows, and the command cannot poll
             app.broker.ledger.job(options.id)

@@ -1,4 +1,4 @@
-"""`dibs send`: publish plain messages."""
+"""`dibs send`: publish raw messages."""
 
 from __future__ import annotations
 

@@ -24,9 +24,9 @@ from dibs.text.commands import command
 from dibs.text.escaping import visible
 from dibs.text.spelling import did_you_mean
 
-#: The exit code of `--check` where a queue has nobody.
+#: The exit code of `--check` if a queue has no worker.
 UNATTENDED = 9
-#: Seconds that a probe waits for each thing it asks: its caller has a deadline of its own.
+#: Seconds to wait for each response. It is short, because a probe's caller has its own deadline.
 _TIMEOUT = 1.0
 
 _DESCRIPTION = """\
@@ -73,7 +73,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print it, and tell by the exit code what is asked for."""
+    """Print the status. With `--check`, the exit code reports the health."""
     for name in options.names:
         check_queue_name(name)
     with open_app(options, timeout=_TIMEOUT + sockets.REFUSAL_DELAY) as app:
@@ -81,9 +81,9 @@ def run(options: argparse.Namespace) -> int:
         require_queues(app, wanted)
         snapshot = gather_app_status(app, options.names)
         status = _summarize(app, snapshot, options.names, wanted)
-        # A probe prints one line, and asks for nothing that its result does not need.
+        # A probe prints one line, and makes only the queries that its result needs.
         stuck = Stuck() if options.check or options.json else _find_stuck(app, snapshot, wanted)
-        can_store = _can_store(app)  # last: an alarm blocks the connection that asks
+        can_store = _can_store(app)  # last: an alarm blocks the connection of this check
     can_store &= _can_workers_store(snapshot, wanted)
     status["ok"] = status["ok"] and can_store
     if options.json:

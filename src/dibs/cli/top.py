@@ -14,7 +14,7 @@ from dibs.system.console import CAN_READ_KEYS
 from dibs.tools.top.cells import unstyled
 from dibs.tools.top.drawing import draw_once
 
-#: Seconds between two looks, where nothing else is said.
+#: The default seconds between two polls.
 _INTERVAL = 1.0
 
 _DESCRIPTION = """\
@@ -64,7 +64,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show it until the user quits, or once."""
+    """Show the screen until the user quits, or print it once."""
     if not CAN_READ_KEYS:
         raise UsageError("dibs top needs Linux or macOS, so use dibs dashboard or dibs queues --watch.")
 

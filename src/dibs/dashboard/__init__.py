@@ -4,8 +4,10 @@
 
     application = dashboard(app, token="…")     # an ASGI application to serve or mount
 
-Pages work without JavaScript. With it, server-sent events keep them up to date. `source.py` queries the app, `pages/`
-prepares each page, `watch.py` polls for all viewers, `gate.py` and `access.py` authenticate, and `site.py` routes.
+Pages work without JavaScript. With it, server-sent events keep them up to date.
+
+Begin with `site.py`, which routes requests after `auth_middleware.py` has authenticated them. `source.py` queries the
+app, `pages/` prepares each page, `view.py` renders it, and `watch.py` keeps it live. `actions.py` has the buttons.
 """
 
 from __future__ import annotations

@@ -47,7 +47,7 @@ class BadQuery(UsageError):
 
 
 def read_name(typed: str) -> str:
-    """Return a name without invisible characters around it. Plain spaces stay: they may belong to the name."""
+    """Return a name without invisible characters around it. Ordinary spaces stay: they may belong to the name."""
     return typed if typed.isprintable() and not typed.isspace() else trimmed(typed)
 
 

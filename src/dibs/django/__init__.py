@@ -2,6 +2,8 @@
 
 With few exceptions, the package uses only the public API of dibs. Its names load on demand: Django imports it before
 the settings are usable, and Django 5.2 has no `django.tasks`.
+
+Begin with `application.py`, the project's `Dibs`. `backend.py` enqueues a Django task, and `runs.py` runs it.
 """
 
 from __future__ import annotations

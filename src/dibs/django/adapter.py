@@ -115,7 +115,7 @@ class TasksApp(DjangoApp):
         return self.adapt(found) if isinstance(found, Task) else self.tasks.get(name)
 
     def django_task(self, name: str | None) -> Task | None:
-        """Return the Django task of a job. None means a plain message or a job of `@app.task`."""
+        """Return the Django task of a job. None means a raw message or a job of `@app.task`."""
         if name is None:
             return None
         found = self.tasks.get(name)
@@ -154,7 +154,7 @@ class TasksApp(DjangoApp):
 
 
 def _stand_in(task: Task) -> Callable[..., Any]:
-    """Return a function without annotations, so that the arguments arrive as plain JSON."""
+    """Return a function without annotations, so that the arguments arrive as untyped JSON."""
 
     def call(*args, **kwargs):  # type: ignore[no-untyped-def]
         __tracebackhide__ = True

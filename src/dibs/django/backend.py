@@ -34,7 +34,7 @@ _LEDGER_LAG = 1.0
 
 
 class _Queues(set[str]):
-    """The names in `QUEUES`. Django's check of a task's queue also finds the members of a family in it."""
+    """The names in `QUEUES`. Django's check of a task's queue also finds the queues of a family in it."""
 
     def __contains__(self, name: object) -> bool:
         return super().__contains__(name) or (isinstance(name, str) and family_of(name, self) is not None)

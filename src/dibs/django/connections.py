@@ -48,7 +48,7 @@ _this_thread = _ThreadConnections()
 
 
 class ConnectionScope:
-    """An `around` hook. A plain task is like a WSGI request, and a coroutine task is like an ASGI request."""
+    """An `around` hook. A sync task is like a WSGI request, and a coroutine task is like an ASGI request."""
 
     def __init__(self, _: CurrentJob) -> None:
         #: The connections in a transaction of the caller of `app.drain()`, and those of a test, which may block them.

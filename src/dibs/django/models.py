@@ -1,4 +1,4 @@
-"""The owner of the dashboard's permissions. It has no table and no migration."""
+"""The model that has the dashboard's permissions. It has no table and no migration."""
 
 from __future__ import annotations
 

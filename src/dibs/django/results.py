@@ -106,7 +106,7 @@ def read_result(declared: Task, alias: str, info: JobInfo) -> Result:
     elif info.status == "running":
         runs.append((info.worker, info.started_at))
     starts = [project_time(start) for _, start in runs if start is not None] or [None]
-    first_start = project_time(info.runs[0].started_at) if info.runs else None  # it may have been handed over
+    first_start = project_time(info.runs[0].started_at) if info.runs else None  # it may have been interrupted
     update(
         result,
         status=_STATUSES[info.status],

@@ -1,4 +1,4 @@
-"""The record of one action of an operator, how long it is kept, and its words. The caller escapes them."""
+"""The record of one action of an operator, how long it is kept, and its description, which the caller escapes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The answer to "what is failing?": groups of errors in a range of time. Times are ms since 1970."""
+"""The result of `app.control.errors`: groups of errors in a range of time. Times are ms since 1970."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class ErrorGroup(msgspec.Struct, Value, frozen=True, kw_only=True):
 
     #: The value for the filter `error=`. It is the same on every machine and broker.
     id: str
-    #: None for plain messages.
+    #: None for raw messages.
     task: str | None
     #: As in `DeadJob.reason`. A run that is retried has "failed" or "crashed".
     reason: str

@@ -100,7 +100,7 @@ class JobInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     """
 
     id: str
-    #: None for a plain message.
+    #: None for a raw message.
     task: str | None
     #: Without the namespace.
     queue: str
@@ -128,9 +128,9 @@ class JobInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     is_private: bool = False
     #: Empty for a private job.
     tags: dict[str, str] = {}
-    #: The arguments as JSON, or the body of a plain message. None if private or not kept.
+    #: The arguments as JSON, or the body of a raw message. None if private or not kept.
     body: bytes | None = None
-    #: Empty for a private job and for a plain message. RabbitMQ's ledger keeps up to 16 KiB of them.
+    #: Empty for a private job and for a raw message. RabbitMQ's ledger keeps up to 16 KiB of them.
     headers: dict[str, Any] = {}
     #: The result as JSON, if there is one.
     result: bytes | None = None
@@ -142,7 +142,7 @@ class JobInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     runs: list[RunInfo] = []
     #: The last lines that the job logged.
     log: list[str] = []
-    #: The last stored value of each checkpoint, as plain JSON by parameter. Empty if private, done or cancelled.
+    #: The last stored value of each checkpoint, as untyped JSON by parameter. Empty if private, done or cancelled.
     checkpoints: dict[str, Any] = {}
     #: How often the job has snoozed since it was enqueued or replayed.
     snoozes: int = 0
@@ -252,7 +252,7 @@ class Matches(NamedTuple):
 
 
 #: A job's position, id, task, headers as JSON, and body. The body is empty if it exceeds `BODY_BYTES` or was not
-#: recorded. It is None for a private job, a plain message and a skipped task.
+#: recorded. It is None for a private job, a raw message and a skipped task.
 StoredCall = tuple[int, str, str, str | None, bytes | None]
 
 
@@ -267,7 +267,7 @@ class Calls(NamedTuple):
 class Backlog(msgspec.Struct, frozen=True):
     """The number of jobs that have not ended and are not known to be running."""
 
-    #: By queue and task; the task of a plain message is None.
+    #: By queue and task; the task of a raw message is None.
     counts: dict[tuple[str, str | None], int]
     #: Counting timed out, so the counts are incomplete.
     is_cut: bool = False

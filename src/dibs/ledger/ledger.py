@@ -111,7 +111,7 @@ class Ledger(Protocol):
         ...
 
     def oldest_waiting(self, queues: Collection[str]) -> dict[str, tuple[str, int]]:
-        """Do as `ready_since`, but include the due jobs at the gate. Return each job's id with its time.
+        """Return the id and time of each queue's oldest ready job. Unlike `ready_since`, include gated jobs.
 
         Held by `tests/conformance/test_stuck.py`.
         """

@@ -1,4 +1,4 @@
-"""What is shown of a private job: its task, its state and its times, but none of its data. No I/O.
+"""Hides the data of private jobs. Their task, state and times are still shown. No I/O.
 
 A broker leaves out the data of a job with the stored mark. The functions with `private` do the same for an unmarked
 job of such a task. A progress note and a result that exists are only for the job's handle.

@@ -1,4 +1,4 @@
-"""Which jobs of a worker's snapshot are running. An executor also prefetches short jobs, and those still wait."""
+"""Finds the running jobs in a worker's snapshot, which also lists the jobs that executors have prefetched."""
 
 from __future__ import annotations
 

@@ -77,7 +77,7 @@ class MinuteSums:
             sums.longest = max(sums.longest, waited)
 
     def add_first_runs(self, runs: FirstRunsByTask, *, prefix: str, now: int) -> None:
-        """Do as `add_all` for these jobs, without a step for each."""
+        """Count these jobs as `add_all` does, but without a loop over them."""
         for (queue, _), own in runs.items():
             sums = self._sums.setdefault((now - now % MINUTE, prefix + queue), Sums())
             sums.done += len(own.waits)

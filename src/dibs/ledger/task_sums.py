@@ -1,4 +1,4 @@
-"""The sums of each task's runs. They can be added up, also their histograms. They count in ms."""
+"""The sums of each task's runs, in ms. Sums of several periods can be added up, including their histograms."""
 
 from __future__ import annotations
 

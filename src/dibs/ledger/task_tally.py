@@ -45,7 +45,7 @@ class TaskTally:
             at = start + span
 
     def add_first_runs(self, runs: FirstRunsByTask, earliest: int, *, now: int) -> bool:
-        """Do as `add_all` without a step for each job. False: the `earliest` start is too old, so nothing counted."""
+        """Count as `add_all` does, without a loop. If `earliest` is too old, count nothing and return False."""
         minute = now - now % MINUTE
         if earliest < minute:
             return False

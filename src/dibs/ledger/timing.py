@@ -12,5 +12,5 @@ class Timing(msgspec.Struct, gc=False):
 
     status: Status
     enqueued: int | None
-    #: The start and the end of each run. A run that goes on ends at the time of the read.
+    #: The start and the end of each run. An unfinished run ends at the time of the read.
     runs: tuple[tuple[int, int], ...]

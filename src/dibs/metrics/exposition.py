@@ -1,4 +1,4 @@
-"""The text that Prometheus reads, format 0.0.4. Knows the form and not what is measured.
+"""Renders metrics in Prometheus' text format 0.0.4. It knows no metric of dibs.
 
 Source: https://prometheus.io/docs/instrumenting/exposition_formats/
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Literal, NamedTuple
 
-#: What an answer in this form says it is.
+#: The content type of this format.
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 Kind = Literal["counter", "gauge", "histogram"]
@@ -19,7 +19,7 @@ class Sample(NamedTuple):
 
     labels: Mapping[str, str]
     value: float
-    #: Behind the family's name: "_bucket", "_sum", "_count" of a histogram.
+    #: The suffix of the family's name: "_bucket", "_sum", "_count" of a histogram.
     suffix: str = ""
 
 
@@ -55,5 +55,5 @@ def _escape(text: str) -> str:
 
 
 def _quote(value: str) -> str:
-    """Return a label's value as it stands between quotes: a stranger may have chosen it."""
+    """Escape a label's value, which may be untrusted."""
     return _escape(value.encode("utf-8", "backslashreplace").decode()).replace('"', r"\"")

@@ -75,10 +75,10 @@ class QueueAges:
 
 
 def of_workers(snapshots: Sequence[WorkerInfo], *, is_own: bool = False) -> list[Family]:
-    """Return how workers are, by what they last said.
+    """Return the metrics of workers, from their latest snapshots.
 
     Args:
-        is_own: it is the one worker that is asked, which the scraper knows by its address: no `worker` label.
+        is_own: the worker serves its own metrics. The scraper knows its address, so there is no `worker` label.
     """
 
     def labels(snapshot: WorkerInfo) -> dict[str, str]:
@@ -140,7 +140,7 @@ def _longest_running(snapshot: WorkerInfo) -> dict[str, float]:
 
 
 def _ended(snapshots: Sequence[WorkerInfo]) -> Family:
-    """Return how many jobs ended in each worker; of one that is asked itself `dibs_jobs_total` says it better."""
+    """Return how many jobs ended in each worker. A worker's own metrics have `dibs_jobs_total` instead."""
     return Family(
         "dibs_worker_jobs_total",
         "counter",

@@ -1,7 +1,7 @@
-"""Counts what came of jobs, how long they ran and how long they waited.
+"""Counts the outcomes of a worker's jobs, with their run times and waiting times.
 
-Fed by one thread, a batch at a time; any thread may read it meanwhile. What it keeps is bounded by what the app
-names: tasks that it does not have, as strangers may send them, are counted as one.
+One thread adds batches, and any thread may read. Its memory is bounded by the app's names: other programs may send
+any task, so all unknown tasks are counted as one.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _NAMES: dict[type[Outcome], str] = {
     Cancelled: "cancelled",
     FannedOut: "fan-out",
 }
-#: The `task` of plain messages, and of jobs whose task the app does not have. No function is named so.
+#: The `task` of raw messages, and of jobs whose task the app does not have. No function has these names.
 RAW, UNKNOWN = "(plain)", "(unknown)"
 #: Buckets end at powers of two milliseconds, 1 ms to 2^22 ms (70 minutes): a number's place is its length in bits.
 _BUCKETS = 23
@@ -32,7 +32,7 @@ _MOST = 1 << (_BUCKETS - 1)
 
 
 class Spread:
-    """How some durations are spread."""
+    """A histogram of durations."""
 
     __slots__ = ("counts", "total")
 
@@ -43,7 +43,7 @@ class Spread:
         self.total = 0
 
     def add(self, duration: int, times: int = 1) -> None:
-        """Count one, in ms. Clocks of several hosts may differ: what began before it was handed over waited 0."""
+        """Count one duration in ms. A negative one counts as 0, because the clocks of hosts may differ."""
         if duration > 0:
             self.counts[duration.bit_length() if duration < _MOST else _BUCKETS] += times
             self.total += duration * times
@@ -51,7 +51,7 @@ class Spread:
             self.counts[0] += times
 
     def samples(self, labels: dict[str, str]) -> list[Sample]:
-        """Return it as a histogram has it, in seconds."""
+        """Return the histogram's samples, in seconds."""
         samples, below = [], 0
         for bits, count in enumerate(self.counts[:-1]):
             below += count
@@ -144,7 +144,7 @@ class OutcomeCounters:
         return {queue: since for since, queue in times if since}
 
     def families(self) -> list[Family]:
-        """Return what was counted."""
+        """Return the counts as metrics."""
         series = list(self._series.items())
         spreads = [({"queue": queue, "task": task}, both) for (queue, task), both in list(self._spreads.items())]
         return [

@@ -1,4 +1,5 @@
-"""What operators ask and change: the code behind `app.control`, `app.jobs`, `app.schedules` and the tools.
+"""The operators' queries and actions: the code behind `app.control`, `app.jobs`, `app.schedules` and the tools.
 
-Each module answers one question on any broker, and returns values. The callers format them.
+`reports/` only reads, `actions/` changes jobs and queues, and `flows/` describes flows. The search for jobs begins in
+`search.py` and `finding.py`. Each module works on any broker, and returns values that its callers format.
 """

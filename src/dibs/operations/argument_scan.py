@@ -142,7 +142,7 @@ class ArgumentScan:
         return not (self.next or self._has_older or self.gap)
 
     def describe(self) -> str:
-        """Say how far the search has looked, and which jobs it could not check."""
+        """Say how far the search has read, and which jobs it could not check."""
         text = f"Searched all tags, and the arguments of the newest {_jobs(self.searched)}"
         if self._has_older:
             text += ". To reach older jobs, narrow the filter. A tag would reach them all: add tags= to the task."

@@ -28,7 +28,7 @@ Moment = dt.datetime | dt.timedelta | float
 
 #: Jobs that one read of the ledger returns at most. Other threads wait for its connection.
 _READ_LIMIT = 500
-#: So many seconds are a timestamp that was given by mistake. As an age it would match every job.
+#: A number this large is a timestamp that was given by mistake. As an age it would match every job.
 _TIMESTAMP = 1e9
 #: The most characters in a filter, and the most tags in a search. Both are far above what a job can have.
 _LONGEST_TEXT, _MOST_TAGS = 100_000, 1000

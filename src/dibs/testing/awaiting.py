@@ -31,7 +31,7 @@ _READY = f"SELECT {CLAIMED} FROM dibs_jobs WHERE id = ? AND +state = {READY}"  #
 
 
 class AwaitingConsumer(SqlConsumer):
-    """Delivers the awaited job if it can start, and other jobs only while it is ready but cannot, or pending."""
+    """Delivers the awaited job if it can start. While it is blocked or pending, delivers other jobs."""
 
     def __init__(self, engine: MemoryEngine, queues: Sequence[str], awaited: RecordedJob) -> None:
         self._table = _AwaitingJobTable(queues)
@@ -63,7 +63,7 @@ class AwaitingConsumer(SqlConsumer):
             for keys in rated:
                 if (state := states.get(keys.limit_key)) is not None:
                     states[keys.limit_key] = replace(state, free_at_us=state.free_at_us - interval_us(keys.own_terms))
-            table.forget(connection, states)  # ends the timers of their lines
+            table.forget(connection, states)  # ends the timers of their wait queues
             table.store(connection, states)
 
 

@@ -65,12 +65,12 @@ class SandboxBroker(SqlBroker):
 
     @property
     def interrupts(self) -> bool:
-        """Whether a drain of this broker hands a job over at each new checkpoint."""
+        """Whether a drain of this broker interrupts a job at each new checkpoint."""
         return self._observer.interrupts
 
     @property
     def commit_advice(self) -> str:
-        """What to add to `UnknownJob` for a job that was enqueued in a transaction."""
+        """The text to add to `UnknownJob` for a job that was enqueued in a transaction."""
         return self._observer.transactions.advice()
 
     def send(self, messages: Sequence[Message]) -> Merged:
@@ -147,7 +147,7 @@ class SandboxBroker(SqlBroker):
         return [time for time in times if time > now_ms()]
 
     def _has_startable(self, queues: Collection[str], now: int) -> bool:
-        """Ask the gate in a trial, because choosing an expired job takes it out of its line."""
+        """Ask the gate and roll back, because choosing an expired job takes it out of its wait queue."""
         database = self.engine.database
         choose = functools.partial(choosing.choose, database.connection, JOBS.gate, queues, "", limit=1, now=now)
         with database.write(is_trial=True):
@@ -155,7 +155,7 @@ class SandboxBroker(SqlBroker):
         if choice.jobs or choice.is_cut:
             return True
         with database.write():
-            choose()  # lines up the jobs that became due, whose times would hide the later ones from `deadlines`
+            choose()  # queues the jobs that became due, whose times would hide the later ones from `deadlines`
         return False
 
 

@@ -31,12 +31,12 @@ class DjangoTask(Protocol):
 
 
 class EnqueuedJob(msgspec.Struct, Value, frozen=True, kw_only=True):
-    """A job or a plain message in a `Sandbox`, at the time of the call that returned it."""
+    """A job or a raw message in a `Sandbox`, at the time of the call that returned it."""
 
     id: str
-    #: The task's name; None for a plain message.
+    #: The task's name; None for a raw message.
     task: str | None
-    #: By parameter name, as the task receives them, with defaults. Empty for a plain message. An argument that
+    #: By parameter name, as the task receives them, with defaults. Empty for a raw message. An argument that
     #: still waits for the result of another job is `...`.
     arguments: dict[str, Any]
     status: Status
@@ -44,11 +44,11 @@ class EnqueuedJob(msgspec.Struct, Value, frozen=True, kw_only=True):
     priority: int
     #: The end of its delay or backoff, if it has one.
     due_at: dt.datetime | None
-    #: The time limit of a run in seconds, from the call or its task. None without a limit, and for a plain message.
+    #: The time limit of a run in seconds, from the call or its task. None without a limit, and for a raw message.
     timeout: float | None
     headers: dict[str, Any]
     tags: dict[str, str]
-    #: The encoded arguments, or the body of a plain message.
+    #: The encoded arguments, or the body of a raw message.
     body: bytes
 
 

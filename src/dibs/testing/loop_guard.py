@@ -1,4 +1,4 @@
-"""Stops a job that books its next run by the real clock while the sandbox's clock is ahead.
+"""Stops a job that enqueues its next run by the real clock while the sandbox's clock is ahead.
 
 Each such run is due at once, so the test would never end.
 """
@@ -11,7 +11,7 @@ from dibs.current import RUNNING
 from dibs.errors import UsageError
 from dibs.model.message import Message, now_ms
 
-#: The most jobs of a chain that may book the next for a time that only the sandbox has reached.
+#: The most jobs of a chain that may enqueue the next for a time that only the sandbox has reached.
 _LONGEST_CHAIN = 100
 
 
@@ -19,12 +19,12 @@ class LoopGuard:
     """Follows the chains of such jobs in one sandbox."""
 
     def __init__(self) -> None:
-        #: By job id: the length of the chain up to that job, and the real time of its booking in ms.
+        #: By job id: the length of the chain up to that job, and the real time of its enqueue in ms.
         self._links: dict[str, tuple[int, int]] = {}
         self._error: str | None = None
 
     def check(self, message: Message) -> None:
-        """Note a message with `at=`, and raise `UsageError` in a job that books one link too many."""
+        """Note a message with `at=`, and raise `UsageError` in a job that makes the chain too long."""
         if (job := RUNNING.get(None)) is None or message.due is None:
             return
         real_now = time.time_ns() // 1_000_000

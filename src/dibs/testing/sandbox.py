@@ -103,7 +103,7 @@ class Sandbox:
 
     @property
     def interrupts(self) -> bool:
-        """Whether each `Checkpoint.save` that changes a value hands the job over. Assign to it at any time.
+        """Whether each `Checkpoint.save` that changes a value interrupts the job. Assign to it at any time.
 
         The job then continues in a new run, as after a deployment, so one test resumes it at every point.
         """
@@ -146,7 +146,7 @@ class Sandbox:
         A retry, or a call that was merged into a unique job, adds nothing. A purged or dropped job is left out.
 
         Args:
-            task: a task or its name. Default: all tasks, and plain messages.
+            task: a task or its name. Default: all tasks, and raw messages.
 
         Raises:
             BadTask, UnknownTask: `task` is not a task, or no app has a task of that name.

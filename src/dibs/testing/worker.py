@@ -90,7 +90,7 @@ class InlineWorker:
                 self._loop_guard.raise_if_endless()
 
     def queues_of(self, app: Dibs) -> frozenset[str]:
-        """Return an app's queues, with the members of its families that have been used."""
+        """Return an app's queues, including those of its families that have been used."""
         return state_of(app).queues.in_use(self.brokers[app])
 
     def failed_jobs(self) -> list[Message]:

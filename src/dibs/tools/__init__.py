@@ -1,1 +1,4 @@
-"""The operator's tools behind `dibs top`, `doctor`, `move`, `demo` and `chaos`."""
+"""The operators' tools behind `dibs top`, `doctor`, `move`, `demo` and `chaos`, one folder each.
+
+`harness/` has the parts that the demo and chaos share. No job needs any of them.
+"""

@@ -109,7 +109,7 @@ def add_yes(parser: argparse.ArgumentParser) -> None:
 def open_app(options: argparse.Namespace, *, timeout: float = _TIMEOUT, enqueues: bool = False) -> Iterator[Dibs]:
     """Yield the named app, or an app without tasks, and close it afterwards.
 
-    Stray spaces around the names in `options` are removed here, so read them inside the block.
+    Spaces around the names in `options` are removed here, so read them inside the block.
 
     Args:
         options: the command's options.

@@ -63,7 +63,7 @@ class Parser(argparse.ArgumentParser):
         if self._may_intermix:
             self._words = args or ()
         self._suggest_quotes(args or [])
-        # The plain way comes first: before Python 3.12 the intermixed way drops a leading "--".
+        # Ordinary parsing comes first: before Python 3.12, intermixed parsing drops a leading "--".
         options, rest = super().parse_known_args(args, namespace)
         if not rest or not self._may_intermix:
             return options, rest
@@ -131,6 +131,6 @@ def _clean(text: str, option: str) -> str:
         return trimmed(text)
     if any("\ud800" <= sign <= "\udfff" for sign in text):
         raise argparse.ArgumentTypeError(f"{text!r} is not UTF-8 text.")
-    # A plain space may belong to a name, and any character to an id from another client. `dibs.cli.input.padding` and
-    # `dibs.text.spelling` decide once the existing names are known.
+    # An ordinary space may belong to a name, and any character to an id from another client. `dibs.cli.input.padding`
+    # and `dibs.text.spelling` decide once the existing names are known.
     return text if option in ID_OPTIONS or (text.isprintable() and option != "reason") else trimmed(text)

@@ -1,4 +1,4 @@
-"""Taking in what the ledger has recorded, with a bar at a terminal where that takes a while."""
+"""Shows a progress bar while a command loads the ledger, and warns of missing history (RabbitMQ)."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from dibs.cli.output.formatting import clock_seconds
 from dibs.ledger.ledger import Ledger
 from dibs.tools.harness.screen import Screen
 
-#: Seconds before which no bar is drawn: most often there is next to nothing to take in.
+#: Seconds before the bar appears. Most commands have very few records to load.
 _TIMEOUT = 0.4
 _WIDTH = 30
 
 
 @contextmanager
 def catching_up(ledger: Ledger) -> Iterator[Ledger]:
-    """Yield the ledger, with a bar while a question takes in much. Says so where some of it went unread."""
+    """Yield the ledger, with a bar while a query loads many records. Warn if records were deleted unread."""
     screen, begun = Screen(sys.stderr), time.monotonic()
 
     def draw(read: int, total: int) -> None:
@@ -44,7 +44,7 @@ def catching_up(ledger: Ledger) -> Iterator[Ledger]:
 
 
 def warn_if_incomplete(app: Dibs, start: int) -> None:
-    """Say so if the counts of a range with this start lack runs that the ledger no longer has."""
+    """Warn if the counts of a range with this start lack runs that the ledger no longer has."""
     if not app.broker.capabilities.is_ledger_exact and start < (since := app.broker.ledger.counted_since()):
         print(
             f"dibs: Counts before {clock_seconds(since)} are incomplete: the server has deleted the ledger's oldest "

@@ -1,1 +1,1 @@
-"""What operators change: cancel, purge, retry, pause and drop."""
+"""The operators' actions: cancel, purge, retry, pause and drop. `audit.py` records each of them."""

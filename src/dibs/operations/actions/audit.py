@@ -1,4 +1,4 @@
-"""Records the actions of operators. A tool says who acts, and the code that acts says what it did:
+"""Records the actions of operators. A tool names the actor, and each action records itself:
 
     with acting("dashboard", user="ada", origin="10.0.0.7"):
         record(broker, "replay", [queue], count=12, details=describe_filters(filters))
@@ -87,7 +87,7 @@ def is_operator() -> bool:
 def count_others(action: str, count: Callable[[], int | None]) -> None:
     """Before an action inside `acting`, count the other jobs that it will change.
 
-    Only the first call counts. A tool that acts in parts calls this for the whole, since parts reach the same jobs.
+    Only the first call counts. A tool that acts in parts calls this for the whole, since parts affect the same jobs.
     """
     actor = _ACTOR.get()
     if actor is not None and action not in actor.others:

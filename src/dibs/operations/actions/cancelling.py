@@ -25,7 +25,7 @@ from dibs.operations.search import JobFilters, select_ids, select_jobs
 
 _WAITING: frozenset[Status] = frozenset({"ready", "delayed"})
 _TAKEN: frozenset[CancelAnswer] = frozenset({"cancelled", "requested"})
-#: A job that has started and may not be stopped can fail at once, and wait again. It gets this many more looks, with
+#: A job that has started and may not be stopped can fail at once, and wait again. It gets this many more checks, with
 #: a pause of this many seconds before each.
 _CHECKS, _PAUSE = 10, 0.1
 
@@ -112,7 +112,7 @@ class BulkCancel:
                 ids += [job.id for job in read_stalled(self._broker.ledger, JobSelection(ids=dead))]
             taken: dict[str, CancelAnswer]
             taken = {job_id: answer for job_id, answer in self._broker.cancel(ids).items() if answer in _TAKEN}
-            # Another selected job of its flow may have taken a job along.
+            # The cancel of another member of its flow may have cancelled a job.
             rest = read_again(self._broker.ledger, [job for job in batch if job.id not in taken])
             taken.update((job.id, "cancelled") for job in rest if job.status == "cancelled")
             answers.update(taken)
@@ -128,7 +128,7 @@ class BulkCancel:
 def leave_out_requested(ledger: Ledger, jobs: list[SelectedJob]) -> tuple[list[SelectedJob], str]:
     """Return the jobs without a cancel request, and a sentence on the others if there are any.
 
-    On RabbitMQ a cancelled job waits until a worker receives it. A question does not offer such a job again.
+    On RabbitMQ a cancelled job waits until a worker receives it. A confirmation does not offer such a job again.
     """
     requested = ledger.awaiting_cancel(jobs)
     noun = "job" if len(requested) == 1 else "jobs"
@@ -146,7 +146,7 @@ def cancel_flow(broker: Broker, job_id: str) -> bool:
         return False
     flow, members = found
     left = [member for member in members if member.state == "stalled" or member.state not in SEEN]
-    # A cancel takes the inputs of a waiting job along. In one call, no cancelled input can release a cleanup.
+    # Cancelling a waiting job cancels its inputs. In one call, no cancelled input can release a cleanup.
     waiting = (member.inputs for member in left if member.inputs and member.state in {"pending", "stalled"})
     inputs = {job for lines in waiting for job in lines.split("\n")}
     last_jobs = [member.job for member in left if member.job not in inputs] if members else [flow.id]

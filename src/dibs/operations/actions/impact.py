@@ -1,6 +1,6 @@
 """Counts the other jobs of their flows that an action on some jobs would change, and puts that number in words.
 
-Ask before acting. The number is None if the broker cannot tell, which never prevents the action.
+Count before the action. The number is None if the broker cannot tell, which never prevents the action.
 """
 
 from __future__ import annotations
@@ -60,5 +60,5 @@ def as_sentence(action: str, others: int | None) -> str:
 def _ask(count: Callable[[], int | None]) -> int | None:
     try:
         return count()
-    except (BrokerError, UsageError):  # on RabbitMQ: no worker runs, or gevent has no thread for the question
+    except (BrokerError, UsageError):  # on RabbitMQ: no worker runs, or gevent has no thread for the query
         return None

@@ -17,7 +17,7 @@ from dibs.model.headers import FLOW
 
 
 class FlowPlace(msgspec.Struct, frozen=True):
-    """What is known about a job's flow."""
+    """The known details of a job's flow."""
 
     #: None if the job is in no flow, if its flow has finished, or if the broker did not answer.
     links: Links | None = None

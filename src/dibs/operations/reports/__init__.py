@@ -1,1 +1,1 @@
-"""What operators ask: the status, errors, tasks, forecasts, stacks, and what is stuck."""
+"""The operators' reports: errors, tasks, forecasts, stacks and stuck work. Begin with `status.py`."""

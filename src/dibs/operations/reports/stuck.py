@@ -1,4 +1,4 @@
-"""What keeps jobs from starting, for the overview and `dibs status`: the oldest job, paused keys and stalled flows.
+"""Finds stuck work for the overview and `dibs status`: the oldest waiting job, paused keys and stalled flows.
 
 A query that fails is not an error here, because the queues must still be shown. `unknown` has its cause.
 """
@@ -73,7 +73,7 @@ def find_stuck(broker: Broker, status: StatusSnapshot, *, timeout: float | None 
         limits = broker.gate.paused([queue.name for queue in status.queues if queue.ready or queue.delayed])
         stuck = msgspec.structs.replace(stuck, paused_keys=list(map(_describe, limits)))
         stuck = msgspec.structs.replace(stuck, stalled_flows=broker.flows.summary(is_thorough=True).stalled_flows)
-    except (BrokerError, UsageError) as error:  # under gevent there is no thread for a question
+    except (BrokerError, UsageError) as error:  # under gevent there is no thread for the query
         stuck = msgspec.structs.replace(stuck, unknown=str(error))
     try:
         queues = [queue for queue in status.queues if queue.ready and status.no_ledger is None]

@@ -46,7 +46,7 @@ def find_pauses(broker: Broker, jobs: Collection[SelectedJob]) -> dict[HoldingPa
 
 
 def _find_paused_keys(broker: Broker, jobs: Collection[SelectedJob]) -> dict[HoldingPause, list[str]]:
-    """Each job costs a question, so only the jobs of limits with paused keys are checked."""
+    """Each job costs a query, so only the jobs of limits with paused keys are checked."""
     tasks = {task for limit in broker.gate.report().limits if limit.paused_keys for task in limit.tasks}
     labels: dict[str, dict[str, str]] = {}
     for job in jobs:

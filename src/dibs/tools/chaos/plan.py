@@ -57,7 +57,7 @@ _LENGTHS: dict[Kind, tuple[float, float]] = {"medium": (0.01, 0.08), "long": (1.
 #: Every second long job becomes a `saving` one, with these durations in turn. On RabbitMQ, a checkpoint outlasts a
 #: worker only after five seconds.
 _SAVING_LENGTHS = (12.0, None, 2.0, None)
-#: The seconds that one of its items takes. An executor sends each save at once at this pace, so no older value can
+#: The seconds that one of its items takes. An executor sends each save at once at this rate, so no older value can
 #: hide a wrong one.
 ITEM = 0.125
 #: Every `_ONCE`th job of each of these kinds has `on_crash="bury"`.
@@ -178,7 +178,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def uses_gate(self) -> bool:
-        """Whether the jobs pass RabbitMQ's gate, whose owner is then killed too."""
+        """Whether the jobs pass RabbitMQ's gate, whose leader is then killed too."""
         return self.has_flows or self.limits is not None
 
     @property

@@ -29,7 +29,7 @@ _GRACE = 2.0
 _END_TIMEOUT = 20.0
 #: A worker logs this when it is ready.
 _READY = "worker ready"
-#: A worker logs this when it becomes the gate's owner on RabbitMQ.
+#: A worker logs this when it becomes the gate's leader on RabbitMQ.
 _ELECTED = "coordinates unique and limited jobs"
 #: Seconds before a process that exited by itself is restarted.
 _PAUSE = 0.5

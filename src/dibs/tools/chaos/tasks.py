@@ -27,7 +27,7 @@ R = TypeVar("R")
 
 #: Prefixes every name in the broker, so that other applications' data is not touched.
 NAMESPACE = "dibs-chaos"
-#: The queue for plain functions, and the queue for coroutines.
+#: The queue for sync functions, and the queue for coroutines.
 SYNC, ASYNC = "plain", "async"
 #: A short backoff, so that the run does not wait long for retries.
 SOON = Backoff(first=0.2, limit=1.0)

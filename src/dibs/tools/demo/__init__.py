@@ -1,1 +1,4 @@
-"""`dibs demo`: shows the queue's main function on real processes, from the events that the jobs record."""
+"""`dibs demo`: shows the queue's main function on real processes, from the events that the jobs record.
+
+Begin with `scenario.py`.
+"""

@@ -8,7 +8,7 @@ from dibs.tools.doctor.finding import Finding, count
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 from dibs.tools.doctor.workers import report_too_old
 
-#: With more unfinished jobs, RabbitMQ's owner needs about a minute to take over.
+#: With more unfinished jobs, RabbitMQ's leader needs about a minute to take over.
 _MANY_JOBS = 500_000
 
 

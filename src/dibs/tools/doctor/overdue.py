@@ -80,7 +80,7 @@ def _count_missing(broker: Broker, names: Sequence[str], now: int) -> list[Missi
         return []
     before, workers = _count(broker, waited), broker.ledger.workers()
     deadline = time.monotonic() + _LONGEST_LISTING
-    paused = {pause.task for pause in broker.paused_tasks()}  # no queue counts the jobs that the owner holds back
+    paused = {pause.task for pause in broker.paused_tasks()}  # no queue counts the jobs that the leader holds back
     listed = {name: _ready(broker, name, paused, deadline) for name in waited if before[name].ready < _MOST_JOBS}
     after = _count(broker, waited)
     found = (

@@ -93,7 +93,7 @@ class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     minutes: list[Minute] = []
     #: Jobs that were started in the last two hours.
     started: list[JobInfo] = []
-    #: Why the broker refused a trial job.
+    #: Why the broker refused the job of the storage check.
     refusal: str | None = None
     #: The broker's error for each query that failed.
     troubles: list[str] = []
@@ -190,7 +190,7 @@ def add_management(snapshot: DoctorSnapshot, broker: Broker, url: str | None) ->
 
 
 def _try_job(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
-    """Store a job and roll it back. The diagnostics about RabbitMQ already include a trial."""
+    """Store a job and roll it back. The diagnostics about RabbitMQ already include this check."""
     del names
     diagnostics = snapshot.diagnostics
     if diagnostics.rabbitmq is not None or not diagnostics.has_jobs:
@@ -220,7 +220,7 @@ def _ask_queues(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) 
 
 
 def _ask_former_queues(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
-    """Add the queues that only waiting jobs name, and members with dead letters. RabbitMQ cannot list them."""
+    """Add the queues that only waiting jobs name, and a family's with dead letters. RabbitMQ cannot list them."""
     of_families = {job.queue for job in snapshot.dead if family_of(job.queue, snapshot.named)}
     others = of_families.union(queue for queue, _ in snapshot.backlog.counts) - {
         queue.name for queue in snapshot.queues

@@ -257,7 +257,7 @@ class Mover:
         self.tally.in_doubt += [piece.id for piece in pieces]
 
     def _make_queues(self, pieces: Sequence[MoveItem]) -> None:
-        """Create the target's queues. A queue of plain messages is classic, as other programs declare it."""
+        """Create the target's queues. A queue of raw messages is classic, as other programs declare it."""
         for piece in pieces:
             name = piece.message.queue
             if name not in self._made:
