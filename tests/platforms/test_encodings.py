@@ -2,7 +2,7 @@
 
 import json
 
-from dibs.cli.input.arguments import print_json, print_json_list
+from dibs.cli.output.printing import print_json, print_json_list
 
 TEXT = "Zoë 店 \U0001f600 \x9b31m \u202e \x7f"
 APP = f"""

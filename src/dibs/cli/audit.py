@@ -7,19 +7,11 @@ import datetime as dt
 import sys
 from typing import Any
 
-from dibs.cli.input.arguments import (
-    add_broker,
-    add_json,
-    add_range,
-    at_least_one,
-    open_app,
-    print_json,
-    print_table,
-    typed_range,
-)
+from dibs.cli.input.arguments import add_broker, add_json, add_range, at_least_one, open_app, typed_range
 from dibs.cli.output.catching_up import catching_up
 from dibs.cli.output.formatting import clock, iso
 from dibs.cli.output.location import print_broker
+from dibs.cli.output.printing import print_json, print_table
 from dibs.ledger.audit import KEEP, AuditRecord, describe_action, describe_source, describe_user
 from dibs.text.commands import command
 

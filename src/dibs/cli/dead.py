@@ -24,9 +24,6 @@ from dibs.cli.input.arguments import (
     confirm_removal,
     find_queues,
     open_app,
-    print_json,
-    print_json_list,
-    print_table,
     read_queue,
 )
 from dibs.cli.input.filters import add_error, resolve_task, suggesting_queues, warn_if_unknown, warn_of_tags
@@ -35,6 +32,7 @@ from dibs.cli.output import dead_letter_format
 from dibs.cli.output.formatting import room_for, span
 from dibs.cli.output.job_format import print_others
 from dibs.cli.output.location import describe_broker, print_broker
+from dibs.cli.output.printing import print_json, print_json_list, print_table
 from dibs.client.state import state_of
 from dibs.errors import AccessRefused, BadOption, LedgerUnavailable, UnknownQueue, UsageError
 from dibs.ledger.privacy import conceal_letters

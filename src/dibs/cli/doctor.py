@@ -13,8 +13,9 @@ import msgspec
 from dibs.app import Dibs
 from dibs.brokers import connect
 from dibs.brokers.contract import Queue
-from dibs.cli.input.arguments import add_broker, add_json, print_json, read_queue, require_shared
+from dibs.cli.input.arguments import add_broker, add_json, read_queue, require_shared
 from dibs.cli.input.padding import remove_padding
+from dibs.cli.output.printing import print_json
 from dibs.client.private_view import private_view
 from dibs.client.state import state_of
 from dibs.errors import BrokerError

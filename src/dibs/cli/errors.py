@@ -10,11 +10,12 @@ from typing import Any
 from msgspec.structs import asdict
 
 from dibs.app import Dibs
-from dibs.cli.input.arguments import add_broker, add_json, add_range, at_least_one, open_app, print_json, typed_range
+from dibs.cli.input.arguments import add_broker, add_json, add_range, at_least_one, open_app, typed_range
 from dibs.cli.input.filters import add_error, known_tasks, resolve_task
 from dibs.cli.output.catching_up import catching_up, warn_if_incomplete
 from dibs.cli.output.formatting import age, clock, count, cut, iso, room_for, span
 from dibs.cli.output.location import print_broker
+from dibs.cli.output.printing import print_json
 from dibs.ledger.error_report import ErrorGroup, ErrorReport
 from dibs.model.parsing.ranges import Range
 from dibs.text.commands import command

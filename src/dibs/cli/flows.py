@@ -13,11 +13,12 @@ from typing import Any
 
 import msgspec
 
-from dibs.cli.input.arguments import add_broker, add_json, at_least_one, open_app, print_json, print_table
+from dibs.cli.input.arguments import add_broker, add_json, at_least_one, open_app
 from dibs.cli.output import job_format
 from dibs.cli.output.catching_up import catching_up
 from dibs.cli.output.formatting import age, clock_seconds, iso, span
 from dibs.cli.output.location import print_broker
+from dibs.cli.output.printing import print_json, print_table
 from dibs.errors import LedgerUnavailable, UsageError
 from dibs.ledger.flow_info import FLOW_STATUSES, MOST_FLOWS, FlowBox, FlowInfo
 from dibs.model.tracebacks import gist

@@ -9,11 +9,12 @@ import time
 
 import msgspec
 
-from dibs.cli.input.arguments import add_broker, add_json, open_app, print_json
+from dibs.cli.input.arguments import add_broker, add_json, open_app
 from dibs.cli.output import job_format
 from dibs.cli.output.catching_up import catching_up
 from dibs.cli.output.formatting import describe_pause
 from dibs.cli.output.job_format import flow_lines
+from dibs.cli.output.printing import print_json
 from dibs.ledger.privacy import for_operator
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.flows.place import read_place

@@ -16,10 +16,11 @@ from msgspec.structs import asdict
 from dibs.app import Dibs
 from dibs.brokers.gate import GateReport, KeyInfo, LimitInfo
 from dibs.cli.input.amounts import read_rate
-from dibs.cli.input.arguments import add_broker, add_json, add_verb, find_workers, open_app, print_json, print_table
+from dibs.cli.input.arguments import add_broker, add_json, add_verb, find_workers, open_app
 from dibs.cli.input.filters import warn_if_unknown
 from dibs.cli.output.formatting import clock, count, iso, span
 from dibs.cli.output.location import describe_broker, print_broker
+from dibs.cli.output.printing import print_json, print_table
 from dibs.client.state import state_of
 from dibs.errors import BadOption, BrokerBusy, BrokerUnavailable
 from dibs.model.keys import MAX_RUNNING, SECOND

@@ -15,10 +15,11 @@ from typing import Any
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker, Queue, known_queues
 from dibs.brokers.move_contract import MoveItem
-from dibs.cli.input.arguments import DECLINED, add_json, add_yes, confirm_removal, print_json, print_table
+from dibs.cli.input.arguments import DECLINED, add_json, add_yes, confirm_removal
 from dibs.cli.input.filters import suggesting_queues
 from dibs.cli.input.padding import remove_padding
 from dibs.cli.output.formatting import count
+from dibs.cli.output.printing import print_json, print_table
 from dibs.client.state import state_of
 from dibs.errors import BrokerError, DibsError, UsageError
 from dibs.model.names import is_family

@@ -11,11 +11,12 @@ from contextlib import suppress
 from dibs.app import Dibs
 from dibs.brokers.contract import QueueInfo
 from dibs.cli.input.amounts import read_span
-from dibs.cli.input.arguments import add_broker, find_workers, open_app, read_queue, tell
+from dibs.cli.input.arguments import add_broker, find_workers, open_app, read_queue
 from dibs.cli.input.filters import known_tasks, warn_if_unknown
 from dibs.cli.output.catching_up import catching_up
 from dibs.cli.output.formatting import clock_seconds
 from dibs.cli.output.location import print_broker, with_broker
+from dibs.cli.output.printing import tell
 from dibs.errors import LedgerUnavailable, UsageError
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.names import check_queue_name

@@ -13,17 +13,10 @@ from msgspec import to_builtins
 
 from dibs.app import Dibs
 from dibs.cli.input.amounts import read_interval
-from dibs.cli.input.arguments import (
-    add_broker,
-    add_json,
-    find_queues,
-    open_app,
-    print_json,
-    read_queue,
-    table,
-)
+from dibs.cli.input.arguments import add_broker, add_json, find_queues, open_app, read_queue
 from dibs.cli.output.formatting import describe_pause
 from dibs.cli.output.location import describe_broker
+from dibs.cli.output.printing import print_json, table
 from dibs.operations.reports.forecast import forecast_queues
 from dibs.operations.reports.status import gather_app_status
 from dibs.system.console import accepts_escapes

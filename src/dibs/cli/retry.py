@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 from dibs.app import Dibs
-from dibs.cli.input.arguments import add_broker, add_json, open_app, print_json
+from dibs.cli.input.arguments import add_broker, add_json, open_app
 from dibs.cli.input.filters import (
     add_error,
     add_ids_or_terms,
@@ -23,6 +23,7 @@ from dibs.cli.input.filters import (
 from dibs.cli.output.catching_up import catching_up
 from dibs.cli.output.formatting import count
 from dibs.cli.output.location import print_broker
+from dibs.cli.output.printing import print_json
 from dibs.errors import UsageError
 from dibs.ledger.job_info import JobInfo, SelectedJob
 from dibs.operations.actions.retry_now import retry

@@ -7,23 +7,11 @@ import datetime as dt
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
-from dibs.cli.input.arguments import (
-    DECLINED,
-    add_broker,
-    add_json,
-    add_verb,
-    add_yes,
-    confirm,
-    open_app,
-    print_json,
-    print_json_list,
-    print_table,
-    table,
-    tell,
-)
+from dibs.cli.input.arguments import DECLINED, add_broker, add_json, add_verb, add_yes, confirm, open_app
 from dibs.cli.output.formatting import count, cut, iso, room_for, span, text_of
 from dibs.cli.output.job_format import format_arguments
 from dibs.cli.output.location import describe_broker
+from dibs.cli.output.printing import print_json, print_json_list, print_table, table, tell
 from dibs.errors import UnknownSchedule
 from dibs.model.message import now_ms
 from dibs.operations.arguments import ArgumentNames

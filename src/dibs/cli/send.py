@@ -7,8 +7,9 @@ import sys
 
 from dibs.app import Dibs
 from dibs.cli.input.amounts import read_seconds
-from dibs.cli.input.arguments import add_broker, has_terminal, open_app, read_queue, tell
+from dibs.cli.input.arguments import add_broker, has_terminal, open_app, read_queue
 from dibs.cli.input.lines import read_lines
+from dibs.cli.output.printing import tell
 from dibs.client.enqueuer import Enqueuer
 from dibs.errors import DibsError, UsageError
 from dibs.model.options import Options

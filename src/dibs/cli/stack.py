@@ -8,9 +8,10 @@ import sys
 
 import msgspec
 
-from dibs.cli.input.arguments import add_broker, add_json, open_app, print_json
+from dibs.cli.input.arguments import add_broker, add_json, open_app
 from dibs.cli.output.catching_up import catching_up
 from dibs.cli.output.formatting import iso, span
+from dibs.cli.output.printing import print_json
 from dibs.ledger.stack import JobStack, format_stack
 from dibs.text.commands import command
 from dibs.text.escaping import visible

@@ -12,9 +12,10 @@ from msgspec.structs import replace
 
 from dibs.app import Dibs
 from dibs.brokers.faults import STORAGE
-from dibs.cli.input.arguments import add_broker, add_json, open_app, print_json, read_queue, require_queues
+from dibs.cli.input.arguments import add_broker, add_json, open_app, read_queue, require_queues
 from dibs.cli.output.formatting import clock_seconds, count, span
 from dibs.cli.output.location import describe_broker
+from dibs.cli.output.printing import print_json
 from dibs.errors import AccessRefused, BrokerError
 from dibs.model.names import check_queue_name
 from dibs.operations.reports.status import StatusSnapshot, gather_app_status

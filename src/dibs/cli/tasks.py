@@ -9,10 +9,11 @@ from typing import Any
 
 from msgspec import to_builtins
 
-from dibs.cli.input.arguments import add_broker, add_json, add_range, open_app, print_json, print_table, typed_range
+from dibs.cli.input.arguments import add_broker, add_json, add_range, open_app, typed_range
 from dibs.cli.output.catching_up import catching_up, warn_if_incomplete
 from dibs.cli.output.formatting import clock, count, iso, span
 from dibs.cli.output.location import describe_broker
+from dibs.cli.output.printing import print_json, print_table
 from dibs.ledger.task_sums import OTHER, TaskReport, TaskStats
 from dibs.model.parsing.ranges import Range
 from dibs.text.commands import command
