@@ -161,7 +161,7 @@ def test_an_executor_that_dies_with_a_job_that_was_to_be_cancelled_is_no_crash_o
 def test_an_executor_in_which_a_cancel_is_ignored_is_killed_for_it_and_no_sooner() -> None:
     executor = FakeExecutor(2, "stubborn", "innocent")
     executor.cancels.deadlines[0] = INTERRUPT_TIMEOUT
-    watchdog = Watchdog()
+    watchdog = Watchdog(Slots(1, 1))
 
     assert not watchdog.kill_if_overdue(cast("ExecutorHandle", executor), INTERRUPT_TIMEOUT - 0.01)
     assert watchdog.kill_if_overdue(cast("ExecutorHandle", executor), INTERRUPT_TIMEOUT)
@@ -175,7 +175,7 @@ def test_one_that_is_overdue_and_cancelled_is_cancelled() -> None:
     executor = FakeExecutor(1, "stubborn")
     executor.cancels.deadlines[0] = 100.0
     executor.time_limits.deadlines[0] = 0.0, TimerStarted(0, 0.1, 1.0, "failed")
-    watchdog = Watchdog()
+    watchdog = Watchdog(Slots(1, 1))
 
     assert watchdog.kill_if_overdue(cast("ExecutorHandle", executor), 1.0)
 

@@ -13,7 +13,7 @@ import os
 import selectors
 import socket
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from typing import TYPE_CHECKING
 
@@ -90,6 +90,20 @@ _MOST_FAILED_STARTS = 5
 _COLLECT_AFTER = 10_000
 
 
+def _nothing(*_: float) -> None:
+    pass
+
+
+class _Timer(msgspec.Struct, frozen=True, gc=False):
+    """Work of one part of the supervisor that no socket announces. `Supervisor._timers` lists them all."""
+
+    #: Returns the seconds until the part needs a turn, or None. The argument is `time.monotonic()`.
+    timeout: Callable[[float], float | None] = _nothing
+    #: The work to do before a turn stores outcomes and receives jobs, and the work to do afterwards.
+    before: Callable[[], None] = _nothing
+    after: Callable[[float], None] = _nothing
+
+
 class Supervisor:
     """One lifetime of a worker, from the start of its first executor to the exit of its last."""
 
@@ -112,7 +126,7 @@ class Supervisor:
         self._client = BrokerClient(self._selector)
         self._starts = SlowStarts()
         self._template = TemplateHandle(self._selector, self._on_frame, self._starts) if options.preloads else None
-        self._watchdog = Watchdog()
+        self._watchdog = Watchdog(self._slots)
         self._canceller = HeldJobCanceller(self._slots, self._client)
         self._collector = NoteCollector(self._client)
         self._saves = AwaitedSaves(self._client)
@@ -134,8 +148,8 @@ class Supervisor:
         self._shutdown = Shutdown(self._signals, options.grace)
         self._failure: Exception | None = None
         self._quiet_since = time.monotonic()
-        #: Whether the last turn ended without upkeep.
-        self._is_routine = False
+        #: Whether the last turn ended with a timer, and when to wake even without one. See `_timers`.
+        self._has_timers, self._wake_at = True, math.inf
         #: The state that the metrics server reports. None without `--metrics`.
         self._health: Health | None = None
         self._serving: AbstractContextManager[None] = nullcontext()
@@ -190,10 +204,10 @@ class Supervisor:
 
     def _turn(self) -> None:
         has_signal = False
-        self._gather()
-        news = self._selector.select(self._timeout())
-        heard = time.monotonic()
-        for key, events in news:
+        self._let_outcomes_accumulate()
+        ready = self._selector.select(self._timeout())
+        woken = time.monotonic()
+        for key, events in ready:
             if key.data is None:
                 has_signal = True
             elif isinstance(key.data, ExecutorHandle):
@@ -207,62 +221,78 @@ class Supervisor:
             self._resize()
             self._reap()
         for executor in self._slots.executors:
-            if len(executor.running) > executor.slots or heard >= executor.mirror_due:
-                self._look_at_backlog(executor, heard)
-        if self._has_upkeep():
-            self._client.outcome_log.send(self._slots.executors, self._options.slots)  # before an executor is stopped
-            self._replace()
-            self._collector.flush()
-        self._hand_out()
+            if len(executor.running) > executor.slots or woken >= executor.mirror_due:
+                self._check_backlog(executor, woken)
+        for timer in self._timers(woken, only_before=True):
+            timer.before()
+        self._receive()
         now = time.monotonic()
-        self._stacks.poll(now)
-        if self._activity is not None:
-            self._activity.tick(now)
-        self._is_routine = not self._has_upkeep()
-        if not self._is_routine:
-            self._look_at_the_clock(now)
+        if job_ids := self._client.take_stack_requests():
+            self._stacks.on_requests(job_ids, now)
+        self._has_timers = False
+        for timer in self._timers(now):
+            self._has_timers = True
+            timer.after(now)
         self._client.record()  # store the jobs that were just recalled: the next turn may be far off
         if self._client.failure is not None:
             self._fail(self._client.failure)
 
-    def _look_at_backlog(self, executor: ExecutorHandle, heard: float) -> None:
+    def _check_backlog(self, executor: ExecutorHandle, woken: float) -> None:
         """Keep a long job from delaying the outcomes before it and the jobs behind it.
 
-        Jobs may have ended since `heard`. Judged by a later time, a slow broker would look like a long job.
+        Jobs may have ended since `woken`. Judged by a later time, a slow broker would look like a long job.
         """
-        if heard >= executor.mirror_due:
+        if woken >= executor.mirror_due:
             held = len(executor.running)
             self._read(executor, with_mirror=True)
             self._snapshots.is_stale |= len(executor.running) < held
-        if executor.window.is_stale(len(executor.running), heard):
+        if executor.window.is_stale(len(executor.running), woken):
             self._recall(executor)
 
-    def _has_upkeep(self) -> bool:
-        """Return whether anything needs attention, apart from jobs that begin and end.
+    def _timers(self, now: float, *, only_before: bool = False) -> Iterator[_Timer]:  # noqa: C901 -- a flat list
+        """Yield the timers of the parts that have work, in the order in which they run.
 
-        Usually nothing does. Calling each part to find that out would be slow, because the processor's caches are
-        cold after a wait. So a part with a timer must be listed here, and in `_upkeep_timeouts`.
+        Usually no part has work. The conditions read attributes, because calls are slow while the processor's caches
+        are cold after a wait. For the same reason, a time that plain jobs keep pending only sets `_wake_at`.
         """
+        client, snapshots, shutdown = self._client, self._snapshots, self._shutdown
+        if client.outcome_log.count:  # before `_replace` stops an executor
+            yield _Timer(client.outcome_log.timeout, before=self._send_outcome_log)
+        if shutdown.is_begun or not self._slots.is_steady:
+            yield _Timer(lambda _: self._spawn_pause.left, before=self._replace)
+        if self._collector.has_notes:
+            yield _Timer(self._collector.timeout, before=self._collector.flush)
+        if only_before:  # the timers below have no `before`
+            return
+        if now >= self._stacks.due:
+            yield _Timer(after=self._stacks.poll)
+        self._wake_at = self._stacks.due
+        if self._activity is not None and self._activity.unlogged:
+            yield _Timer(self._activity.timeout, after=self._activity.tick)
         for executor in self._slots.executors:
             if executor.time_limits.deadlines or executor.cancels.deadlines:
-                return True
-        snapshots = self._snapshots
-        return bool(
-            self._options.is_burst
-            or self._has_changed
-            or self._signals.stops
-            or self._shutdown.is_begun
-            or self._leaving
-            or self._starts.awaited
-            or self._collector.has_notes
-            or self._client.outcome_log.count
-            or self._client.faults.has_any
-            or (snapshots.last is not None and snapshots.last.errors)
-            or (snapshots.is_stale and (snapshots.due is None or time.monotonic() >= snapshots.due))
-            or not self._slots.is_steady
-        )
+                yield _Timer(self._watchdog.timeout, after=self._watchdog.kill_overdue)
+                yield _Timer(self._canceller.timeout, after=self._canceller.wake)
+                break
+        if self._starts.awaited:
+            yield _Timer(self._starts.timeout, after=self._starts.warn)
+        if self._leaving:
+            yield _Timer(lambda now: min(self._leaving.values()) - now, after=self._kill_late_leavers)
+        if shutdown.is_begun or self._signals.stops or self._has_changed or self._options.is_burst:
+            yield _Timer(self._shutdown_timeout, after=self._check_for_shutdown)
+        is_failing = client.faults.has_any or (snapshots.last is not None and snapshots.last.errors)
+        if is_failing or (snapshots.is_stale and (snapshots.due is None or now >= snapshots.due)):
+            yield _Timer(snapshots.timeout, after=self._publish_status)
+        elif snapshots.due is not None and snapshots.due < self._wake_at:
+            self._wake_at = snapshots.due
 
-    def _gather(self) -> None:
+    def _publish_status(self, now: float) -> None:
+        self._snapshots.publish_if_due(now, is_ending=self._shutdown.is_begun)
+
+    def _send_outcome_log(self) -> None:
+        self._client.outcome_log.send(self._slots.executors, self._options.slots)
+
+    def _let_outcomes_accumulate(self) -> None:
         """Let outcomes accumulate for up to 2 ms while every executor has prefetched jobs.
 
         A turn costs as much as dozens of short jobs. Woken by each outcome, the supervisor would fill a processor
@@ -281,11 +311,10 @@ class Supervisor:
     def _timeout(self) -> float:
         """Return how long this turn may wait for events."""
         now = time.monotonic()
-        waits = [self._client.timeout(), self._stacks.due - now]
-        if not self._is_routine:
-            waits += self._upkeep_timeouts(now)
-        elif self._snapshots.due is not None:
-            waits.append(self._snapshots.due - now)
+        waits = [self._client.timeout()]
+        if self._has_timers:
+            waits += [timer.timeout(now) for timer in self._timers(now)]
+        waits.append(self._wake_at - now)
         for executor in self._slots.executors:
             waits.append(executor.mirror_due - now)
             if len(executor.running) > executor.slots:
@@ -294,29 +323,19 @@ class Supervisor:
             self._health.turn()
             self._health.has_executor = self._slots.has_executor
             waits.append(self._health.timeout)
-        if self._activity is not None:
-            waits.append(self._activity.timeout(now))
         shortest = _LONGEST_WAIT
         for wait in waits:
             if wait is not None and wait < shortest:
                 shortest = wait
         return shortest if shortest > 0 else 0.0
 
-    def _upkeep_timeouts(self, now: float) -> list[float | None]:
-        waits = [self._spawn_pause.left, self._shutdown.left, self._starts.timeout(now), self._canceller.timeout(now)]
-        waits += [self._collector.timeout(now), self._snapshots.timeout(now), self._client.outcome_log.timeout(now)]
-        waits += [
-            self._watchdog.timeout(executor, now)
-            for executor in self._slots.executors
-            if executor.time_limits.deadlines
-        ]
-        if self._leaving:
-            waits.append(min(self._leaving.values()) - now)
+    def _shutdown_timeout(self, _: float) -> float | None:
+        waits = [self._shutdown.left]
         if self._options.is_burst and self._client.is_connected:
             waits.append(_BURST_SILENCE)
         if self._has_changed is not None:
             waits.append(0.5)
-        return waits
+        return min((wait for wait in waits if wait is not None), default=None)
 
     def _on_socket(self, executor: ExecutorHandle, events: int) -> None:
         if events & selectors.EVENT_WRITE:
@@ -508,7 +527,7 @@ class Supervisor:
         links = [executor.link for executor in self._slots.executors.copy()]
         return [link.login_channel for link in links if link.login_channel is not None]
 
-    def _hand_out(self) -> None:
+    def _receive(self) -> None:
         """Store the outcomes, receive jobs for the free slots, and start them."""
         free = 0 if self._shutdown.is_begun else self._slots.free
         deliveries = self._canceller.filter_cancelled(self._client.receive(free, self._slots.executors))
@@ -516,7 +535,7 @@ class Supervisor:
             for delivery, outcome in ended:
                 self._client.end(delivery, outcome)
             self._client.record()  # before any assigned job starts, because it may kill this worker
-            self._client.outcome_log.send(self._slots.executors, self._options.slots)
+            self._send_outcome_log()
         if deliveries:
             self._snapshots.is_stale = True
         if self._options.is_burst and (deliveries or not self._slots.is_idle):
@@ -699,32 +718,29 @@ class Supervisor:
 
     # Timers and shutdown
 
-    def _look_at_the_clock(self, now: float) -> None:
-        for executor in self._slots.executors:
-            self._watchdog.kill_if_overdue(executor, now)
-        self._canceller.wake(now)
-        self._starts.warn(now)
+    def _kill_late_leavers(self, now: float) -> None:
         for executor, deadline in self._leaving.items():
             if now >= deadline:
                 executor.process.kill()
                 self._leaving[executor] = now + STOP_TIMEOUT
-        was_ending = self._shutdown.is_begun
-        self._look_for_the_end(now)
-        if self._shutdown.is_begun and not was_ending:
+
+    def _check_for_shutdown(self, now: float) -> None:
+        was_begun = self._shutdown.is_begun
+        self._begin_shutdown_if_due(now)
+        if self._shutdown.is_begun and not was_begun:
             self._client.withdraw()
             self._snapshots.hurry()
-        self._snapshots.publish_if_due(now, is_ending=self._shutdown.is_begun)
 
-    def _look_for_the_end(self, now: float) -> None:
+    def _begin_shutdown_if_due(self, now: float) -> None:
         if self._shutdown.begin_if_signalled():
             log.info("stopping; running jobs have %.0f s to finish jobs=%d", self._options.grace, self._slots.held)
-            self._hand_back_unstarted()
+            self._recall_all()
         if self._shutdown.is_begun:
             return
         if self._has_changed is not None and self._has_changed():
             log.info("a file changed; restarting when running jobs have finished jobs=%d", self._slots.held)
             self._shutdown.begin(grace=None, is_to_restart=True)
-            self._hand_back_unstarted()
+            self._recall_all()
             running = [delivery for executor in self._slots.executors for delivery in executor.running.values()]
             suggest_cancel(running, self._options.app, self._options.url)
         elif self._options.is_burst and now - self._quiet_since >= _BURST_SILENCE:
@@ -732,7 +748,7 @@ class Supervisor:
             if self._client.is_drained():
                 self._shutdown.begin(grace=None)
 
-    def _hand_back_unstarted(self) -> None:
+    def _recall_all(self) -> None:
         """Requeue the jobs that no executor has started (guarantee P5, fair dispatch), and those that save."""
         for executor in self._slots.executors:
             self._recall(executor)

@@ -10,6 +10,7 @@ from dibs.worker.frames import TimerStarted
 from dibs.worker.options import INTERRUPT_TIMEOUT
 from dibs.worker.supervisor.crashes import judge_overtime
 from dibs.worker.supervisor.executors.handle import ExecutorHandle
+from dibs.worker.supervisor.slots import Slots
 
 log = logging.getLogger("dibs.worker")
 
@@ -20,10 +21,18 @@ _SILENCE = 2.0
 class Watchdog:
     """Checks the deadlines of each executor."""
 
-    @staticmethod
-    def timeout(executor: ExecutorHandle, now: float) -> float | None:
-        """Return the seconds until the next check of an executor's time limits, or None if it has been killed."""
-        return executor.time_limits.next_deadline(now) - now if executor.verdicts is None else None
+    def __init__(self, slots: Slots) -> None:
+        self._slots = slots
+
+    def timeout(self, now: float) -> float | None:
+        """Return the seconds until the next check of a time limit, or None if there is none."""
+        watched = [each for each in self._slots.executors if each.time_limits.deadlines and each.verdicts is None]
+        return min((each.time_limits.next_deadline(now) - now for each in watched), default=None)
+
+    def kill_overdue(self, now: float) -> None:
+        """Kill the executors that have missed a deadline."""
+        for executor in self._slots.executors:
+            self.kill_if_overdue(executor, now)
 
     @staticmethod
     def begin(executor: ExecutorHandle, began: TimerStarted) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import linecache
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from itertools import dropwhile, takewhile
 from pathlib import Path
 
@@ -82,12 +82,14 @@ class StackTaker:
             self._next_overrun = min(self._next_overrun, _overrun_at(executor, began.number))
             self.due = min(self.due, self._next_overrun)
 
-    def poll(self, now: float) -> None:
-        """Handle the operators' requests, and the steps that are due."""
-        if not (requested := self._client.take_stack_requests()) and now < self.due:
-            return
-        for job_id in requested:
+    def on_requests(self, job_ids: Iterable[str], now: float) -> None:
+        """Accept the operators' requests, and make `poll` due."""
+        for job_id in job_ids:
             self._request(job_id, now)
+        self.due = now
+
+    def poll(self, now: float) -> None:
+        """Take the steps that are due."""
         if now >= self._next_overrun:
             self._ask_about_overruns(now)
         for executor, question in list(self._questions.items()):

@@ -95,7 +95,8 @@ class Activity:
     def __init__(self) -> None:
         self._period_end = 0.0
         self._lines_left = 0
-        self._unlogged: Counter[str] = Counter()
+        #: The number of jobs of each task that wait for a summary.
+        self.unlogged: Counter[str] = Counter()
 
     def add_all(self, outcomes: Iterable[Ended], now: float) -> None:
         """Log or count those of these jobs that are done."""
@@ -110,7 +111,7 @@ class Activity:
             self._period_end, self._lines_left = now + _PERIOD, _MOST_LINES
         task = message.task or "none"
         if not self._lines_left:
-            self._unlogged[task] += 1
+            self.unlogged[task] += 1
             return
         self._lines_left -= 1
         log.info(
@@ -122,18 +123,18 @@ class Activity:
 
     def timeout(self, now: float) -> float | None:
         """Return the seconds until a summary is due, or None if no job waits for one."""
-        return self._period_end - now if self._unlogged else None
+        return self._period_end - now if self.unlogged else None
 
     def tick(self, now: float) -> None:
         """Log the summary if it is due. After a busy period, the next one gets only a summary too."""
-        if self._unlogged and now >= self._period_end:
-            if self._unlogged.total() > _MOST_LINES:
+        if self.unlogged and now >= self._period_end:
+            if self.unlogged.total() > _MOST_LINES:
                 self._period_end = now + _PERIOD
             self.flush()
 
     def flush(self) -> None:
         """Log the summary now."""
-        if self._unlogged:
-            tasks = ",".join(f"{task}:{count}" for task, count in self._unlogged.most_common(_MOST_TASKS))
-            log.info("jobs done count=%d busiest=%s", self._unlogged.total(), one_line(tasks))
-            self._unlogged.clear()
+        if self.unlogged:
+            tasks = ",".join(f"{task}:{count}" for task, count in self.unlogged.most_common(_MOST_TASKS))
+            log.info("jobs done count=%d busiest=%s", self.unlogged.total(), one_line(tasks))
+            self.unlogged.clear()
