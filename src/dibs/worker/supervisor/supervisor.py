@@ -1,7 +1,8 @@
-"""The supervisor: one thread that owns the broker connection, the slots and the signals.
+"""The supervisor: one thread that has the broker connection, the slots and the signals.
 
 It never imports or runs user code, so no task can starve its heartbeat, block its outcomes, leak its memory or crash
-it. In each turn it waits for events, stores outcomes, receives jobs for the free slots and dispatches them.
+it. In each turn it waits for events, stores outcomes, receives jobs for the free slots and assigns them. The methods
+follow a job's life. The starts and deaths of executors come after them, and then the shutdown.
 """
 
 from __future__ import annotations
@@ -194,12 +195,6 @@ class Supervisor:
         """Whether the worker stopped in order to restart."""
         return self._shutdown.is_to_restart
 
-    @property
-    def _is_idle(self) -> bool:
-        client = self._client
-        is_empty = self._slots.is_idle and not self._marks.orphans
-        return is_empty and not client.has_outcomes and not client.outcome_log.is_busy(self._slots.executors)
-
     # A turn
 
     def _turn(self) -> None:
@@ -236,18 +231,6 @@ class Supervisor:
         self._client.record()  # store the jobs that were just recalled: the next turn may be far off
         if self._client.failure is not None:
             self._fail(self._client.failure)
-
-    def _check_backlog(self, executor: ExecutorHandle, woken: float) -> None:
-        """Keep a long job from delaying the outcomes before it and the jobs behind it.
-
-        Jobs may have ended since `woken`. Judged by a later time, a slow broker would look like a long job.
-        """
-        if woken >= executor.mirror_due:
-            held = len(executor.running)
-            self._read(executor, with_mirror=True)
-            self._snapshots.is_stale |= len(executor.running) < held
-        if executor.window.is_stale(len(executor.running), woken):
-            self._recall(executor)
 
     def _timers(self, now: float, *, only_before: bool = False) -> Iterator[_Timer]:  # noqa: C901 -- a flat list
         """Yield the timers of the parts that have work, in the order in which they run.
@@ -286,28 +269,6 @@ class Supervisor:
         elif snapshots.due is not None and snapshots.due < self._wake_at:
             self._wake_at = snapshots.due
 
-    def _publish_status(self, now: float) -> None:
-        self._snapshots.publish_if_due(now, is_ending=self._shutdown.is_begun)
-
-    def _send_outcome_log(self) -> None:
-        self._client.outcome_log.send(self._slots.executors, self._options.slots)
-
-    def _let_outcomes_accumulate(self) -> None:
-        """Let outcomes accumulate for up to 2 ms while every executor has prefetched jobs.
-
-        A turn costs as much as dozens of short jobs. Woken by each outcome, the supervisor would fill a processor
-        with small batches.
-        """
-        now, slack = time.monotonic(), math.inf
-        for executor in self._slots.executors:
-            if len(executor.running) < executor.slots + BATCHES:
-                return
-            slack = min(slack, executor.window.slack(len(executor.running), now))
-            if slack <= 0 or executor.link.is_clogged:
-                return
-        if self._slots.executors:
-            time.sleep(slack)
-
     def _timeout(self) -> float:
         """Return how long this turn may wait for events."""
         now = time.monotonic()
@@ -329,13 +290,82 @@ class Supervisor:
                 shortest = wait
         return shortest if shortest > 0 else 0.0
 
-    def _shutdown_timeout(self, _: float) -> float | None:
-        waits = [self._shutdown.left]
-        if self._options.is_burst and self._client.is_connected:
-            waits.append(_BURST_SILENCE)
-        if self._has_changed is not None:
-            waits.append(0.5)
-        return min((wait for wait in waits if wait is not None), default=None)
+    def _publish_status(self, now: float) -> None:
+        self._snapshots.publish_if_due(now, is_ending=self._shutdown.is_begun)
+
+    # Receiving and assigning jobs
+
+    def _receive(self) -> None:
+        """Store the outcomes, receive jobs for the free slots, and start them."""
+        free = 0 if self._shutdown.is_begun else self._slots.free
+        deliveries = self._canceller.filter_cancelled(self._client.receive(free, self._slots.executors))
+        if deliveries and (ended := self._slots.assign(deliveries)):
+            for delivery, outcome in ended:
+                self._client.end(delivery, outcome)
+            self._client.record()  # before any assigned job starts, because it may kill this worker
+            self._send_outcome_log()
+        if deliveries:
+            self._snapshots.is_stale = True
+        if self._options.is_burst and (deliveries or not self._slots.is_idle):
+            self._quiet_since = time.monotonic()
+        if self._marks.requests or self._marks.orphans:
+            self._marks.serve()
+        if self._saves.requests:
+            self._saves.serve()
+        known, self._lost = self._lost, self._client.lost()
+        for executor in self._slots.executors:
+            if self._lost != known:
+                executor.notify_lost(self._lost)
+            if executor.link.flush() != executor.link.is_clogged:  # `_flush` without a call
+                self._toggle_clogged(executor)
+        if deliveries and self._options.max_jobs is not None:
+            self._replace()  # an executor may have received its last job
+
+    def _flush(self, executor: ExecutorHandle) -> None:
+        if executor.link.flush() != executor.link.is_clogged:
+            self._toggle_clogged(executor)
+
+    def _toggle_clogged(self, executor: ExecutorHandle) -> None:
+        """Begin or stop waiting for an executor's socket to accept more frames."""
+        link = executor.link
+        is_clogged = not link.is_clogged
+        link.set_clogged(is_on=is_clogged)
+        if link in self._selector.get_map():
+            self._selector.modify(link, selectors.EVENT_READ | (selectors.EVENT_WRITE if is_clogged else 0), executor)
+
+    def _check_backlog(self, executor: ExecutorHandle, woken: float) -> None:
+        """Keep a long job from delaying the outcomes before it and the jobs behind it.
+
+        Jobs may have ended since `woken`. Judged by a later time, a slow broker would look like a long job.
+        """
+        if woken >= executor.mirror_due:
+            held = len(executor.running)
+            self._read(executor, with_mirror=True)
+            self._snapshots.is_stale |= len(executor.running) < held
+        if executor.window.is_stale(len(executor.running), woken):
+            self._recall(executor)
+
+    def _recall(self, executor: ExecutorHandle) -> None:
+        """Requeue the jobs that an executor has not started."""
+        self._client.release(map(as_unstarted, executor.recall()))
+
+    # Reading the executors' frames
+
+    def _let_outcomes_accumulate(self) -> None:
+        """Let outcomes accumulate for up to 2 ms while every executor has prefetched jobs.
+
+        A turn costs as much as dozens of short jobs. Woken by each outcome, the supervisor would fill a processor
+        with small batches.
+        """
+        now, slack = time.monotonic(), math.inf
+        for executor in self._slots.executors:
+            if len(executor.running) < executor.slots + BATCHES:
+                return
+            slack = min(slack, executor.window.slack(len(executor.running), now))
+            if slack <= 0 or executor.link.is_clogged:
+                return
+        if self._slots.executors:
+            time.sleep(slack)
 
     def _on_socket(self, executor: ExecutorHandle, events: int) -> None:
         if events & selectors.EVENT_WRITE:
@@ -423,6 +453,20 @@ class Supervisor:
             self._collector.on_frame(executor, frame.number, Note(checkpoint=frame.header))
             self._saves.on_frame(executor, frame.number, frame.serial)
 
+    def _on_overdue(self, executor: ExecutorHandle, number: int) -> None:
+        """Send no more jobs to an executor in which a run ignores its time limit. Its other runs may finish."""
+        if number in executor.time_limits.deadlines:
+            executor.time_limits.mark_overdue(number)
+            executor.lifecycle.retire()
+            self._recall(executor)
+
+    def _on_warned(self, warning: Warned) -> None:
+        if warning not in self._warnings:  # every executor sends the same ones
+            self._warnings.add(warning)
+            log.warning(warning.text, *warning.values)
+
+    # Outcomes, which the next `_receive` settles
+
     def _on_batch(
         self, executor: ExecutorHandle, returned: Sequence[Returned], timers: Sequence[TimerStarted]
     ) -> None:
@@ -455,109 +499,10 @@ class Supervisor:
         if self._activity is not None:
             self._activity.add_all([(delivery, outcome)], time.monotonic())
 
-    def _on_warned(self, warning: Warned) -> None:
-        if warning not in self._warnings:  # every executor sends the same ones
-            self._warnings.add(warning)
-            log.warning(warning.text, *warning.values)
+    def _send_outcome_log(self) -> None:
+        self._client.outcome_log.send(self._slots.executors, self._options.slots)
 
-    def _on_ready(self, executor: ExecutorHandle, ready: Ready) -> None:
-        self._failed_starts = 0
-        self._starts.end(executor.process.pid)
-        executor.lifecycle.mark_ready()  # even if connecting fails, its stop hooks must run
-        if not self._client.is_connected and self._failure is None:
-            try:
-                self._connect(ready)
-            except Stopped:
-                return
-            except DibsError as error:
-                self._fail(error)
-                return
-        executor.window.most = most_held(ready.url)
-        if descriptors := self._client.descriptors:
-            executor.process.keep_open(descriptors)
-        if self._client.reconciling is not None:
-            self._client.reconciling.on_ready(executor)
-        self._slots.start_suspects()
-
-    def _on_refused(self, executor: ExecutorHandle, error: str) -> None:
-        executor.lifecycle.mark_refused()
-        if not self._client.is_connected:
-            self._fail(AppNotFound(error))
-        elif self._slots.has_executor:
-            log.error("an executor could not be replaced; the others continue\n%s", error)
-        else:
-            log.error("an executor could not be replaced; no executor is left to take jobs\n%s", error)
-
-    def _on_overdue(self, executor: ExecutorHandle, number: int) -> None:
-        """Send no more jobs to an executor in which a run ignores its time limit. Its other runs may finish."""
-        if number in executor.time_limits.deadlines:
-            executor.time_limits.mark_overdue(number)
-            executor.lifecycle.retire()
-            self._recall(executor)
-
-    def _connect(self, ready: Ready) -> None:
-        options = self._options
-        if self._report_import is not None:
-            self._report_import(ready)
-        login = ExecutorLogin(self._login_channels) if self._login_channels() else None
-        address = msgspec.structs.replace(read(ready.url), login=login, setting=ready.setting)
-        with self._signals.interrupting():
-            self._client.connect(address, ready, options)
-        if scheme_of(ready.url).is_file:  # later executors must use the same file
-            self._url = ready.url
-        self._slots.returns = self._client.returns
-        self._slots.has_atomic_settle = self._client.has_atomic_settle
-        if self._health is not None:
-            self._health.has_executor = True
-            self._health.on_connect(address, ready)
-        self._replace()  # the executors that `_may_spawn` has held back
-        log.info(
-            "worker ready worker=%s broker=%s queues=%s slots=%d tasks=%d",
-            f"{socket.gethostname()}:{os.getpid()}",
-            self._client.location,
-            ",".join(self._client.queues),
-            self._slots.total,
-            len(ready.tasks),
-        )
-        if self._report_ready is not None:
-            self._report_ready(ready)
-
-    def _login_channels(self) -> list[LoginChannel]:
-        """Any thread may call this."""
-        links = [executor.link for executor in self._slots.executors.copy()]
-        return [link.login_channel for link in links if link.login_channel is not None]
-
-    def _receive(self) -> None:
-        """Store the outcomes, receive jobs for the free slots, and start them."""
-        free = 0 if self._shutdown.is_begun else self._slots.free
-        deliveries = self._canceller.filter_cancelled(self._client.receive(free, self._slots.executors))
-        if deliveries and (ended := self._slots.assign(deliveries)):
-            for delivery, outcome in ended:
-                self._client.end(delivery, outcome)
-            self._client.record()  # before any assigned job starts, because it may kill this worker
-            self._send_outcome_log()
-        if deliveries:
-            self._snapshots.is_stale = True
-        if self._options.is_burst and (deliveries or not self._slots.is_idle):
-            self._quiet_since = time.monotonic()
-        if self._marks.requests or self._marks.orphans:
-            self._marks.serve()
-        if self._saves.requests:
-            self._saves.serve()
-        known, self._lost = self._lost, self._client.lost()
-        for executor in self._slots.executors:
-            if self._lost != known:
-                executor.notify_lost(self._lost)
-            if executor.link.flush() != executor.link.is_clogged:  # `_flush` without a call
-                self._toggle_clogged(executor)
-        if deliveries and self._options.max_jobs is not None:
-            self._replace()  # an executor may have received its last job
-
-    def _recall(self, executor: ExecutorHandle) -> None:
-        """Requeue the jobs that an executor has not started."""
-        self._client.release(map(as_unstarted, executor.recall()))
-
-    # Executors
+    # Starting executors
 
     def _replace(self) -> None:
         """Start executors to replace dead or worn ones, and for suspects. Stop the surplus ones."""
@@ -624,34 +569,104 @@ class Supervisor:
         except OSError as error:
             self._on_not_started(error)
 
-    def _on_not_started(self, error: OSError) -> None:
-        self._note_failed_start()
-        if not self._shutdown.is_begun:
-            log.error("executor not started; trying again in %.1f s: %s", self._spawn_pause.seconds, error)
-
     def _add(self, executor: ExecutorHandle) -> None:
         executor.lifecycle.set_quarantine(is_on=self._slots.lacks_quarantine)
         self._slots.executors.append(executor)
         self._starts.begin("executor", executor.process.pid)
         self._selector.register(executor.link, selectors.EVENT_READ, executor)
 
-    def _flush(self, executor: ExecutorHandle) -> None:
-        if executor.link.flush() != executor.link.is_clogged:
-            self._toggle_clogged(executor)
+    def _on_ready(self, executor: ExecutorHandle, ready: Ready) -> None:
+        self._failed_starts = 0
+        self._starts.end(executor.process.pid)
+        executor.lifecycle.mark_ready()  # even if connecting fails, its stop hooks must run
+        if not self._client.is_connected and self._failure is None:
+            try:
+                self._connect(ready)
+            except Stopped:
+                return
+            except DibsError as error:
+                self._fail(error)
+                return
+        executor.window.most = most_held(ready.url)
+        if descriptors := self._client.descriptors:
+            executor.process.keep_open(descriptors)
+        if self._client.reconciling is not None:
+            self._client.reconciling.on_ready(executor)
+        self._slots.start_suspects()
 
-    def _toggle_clogged(self, executor: ExecutorHandle) -> None:
-        """Begin or stop waiting for an executor's socket to accept more frames."""
-        link = executor.link
-        is_clogged = not link.is_clogged
-        link.set_clogged(is_on=is_clogged)
-        if link in self._selector.get_map():
-            self._selector.modify(link, selectors.EVENT_READ | (selectors.EVENT_WRITE if is_clogged else 0), executor)
+    def _connect(self, ready: Ready) -> None:
+        options = self._options
+        if self._report_import is not None:
+            self._report_import(ready)
+        login = ExecutorLogin(self._login_channels) if self._login_channels() else None
+        address = msgspec.structs.replace(read(ready.url), login=login, setting=ready.setting)
+        with self._signals.interrupting():
+            self._client.connect(address, ready, options)
+        if scheme_of(ready.url).is_file:  # later executors must use the same file
+            self._url = ready.url
+        self._slots.returns = self._client.returns
+        self._slots.has_atomic_settle = self._client.has_atomic_settle
+        if self._health is not None:
+            self._health.has_executor = True
+            self._health.on_connect(address, ready)
+        self._replace()  # the executors that `_may_spawn` has held back
+        log.info(
+            "worker ready worker=%s broker=%s queues=%s slots=%d tasks=%d",
+            f"{socket.gethostname()}:{os.getpid()}",
+            self._client.location,
+            ",".join(self._client.queues),
+            self._slots.total,
+            len(ready.tasks),
+        )
+        if self._report_ready is not None:
+            self._report_ready(ready)
+
+    def _login_channels(self) -> list[LoginChannel]:
+        """Any thread may call this."""
+        links = [executor.link for executor in self._slots.executors.copy()]
+        return [link.login_channel for link in links if link.login_channel is not None]
+
+    def _on_refused(self, executor: ExecutorHandle, error: str) -> None:
+        executor.lifecycle.mark_refused()
+        if not self._client.is_connected:
+            self._fail(AppNotFound(error))
+        elif self._slots.has_executor:
+            log.error("an executor could not be replaced; the others continue\n%s", error)
+        else:
+            log.error("an executor could not be replaced; no executor is left to take jobs\n%s", error)
+
+    def _on_not_started(self, error: OSError) -> None:
+        self._note_failed_start()
+        if not self._shutdown.is_begun:
+            log.error("executor not started; trying again in %.1f s: %s", self._spawn_pause.seconds, error)
+
+    def _note_failed_start(self) -> None:
+        """Wait before the next start. Give up if no executor works, so that a service manager can step in."""
+        self._spawn_pause.begin()
+        if self._shutdown.is_begun or any(executor.lifecycle.is_ready for executor in self._slots.executors):
+            return
+        self._failed_starts += 1
+        if self._failed_starts >= _MOST_FAILED_STARTS:
+            self._fail(
+                AppNotFound(
+                    f"No executor is left for {self._options.app}, and {self._failed_starts} in a row have failed. "
+                    "Fix the error that is logged above, then start the worker again."
+                )
+            )
+
+    # Deaths of executors
+
+    def _kill_late_leavers(self, now: float) -> None:
+        for executor, deadline in self._leaving.items():
+            if now >= deadline:
+                executor.process.kill()
+                self._leaving[executor] = now + STOP_TIMEOUT
 
     def _reap(self) -> None:
         """Reap the dead executors, and decide the outcomes of their jobs."""
         for executor in list(self._slots.executors):
             if (death := executor.process.reap()) is not None:
-                self._bury(executor, death)
+                self._on_death(executor, death)
         pids = [executor.process.pid for executor in self._slots.executors]
         if (template := self._template) is None:
             reap_orphans(pids)
@@ -661,7 +676,7 @@ class Supervisor:
         if not template.is_asked:  # until it has answered, the new executor looks like an orphan
             reap_orphans(pids + template.pids, is_adopting=True)
 
-    def _bury(self, executor: ExecutorHandle, death: ExecutorExit) -> None:
+    def _on_death(self, executor: ExecutorHandle, death: ExecutorExit) -> None:
         self._read_last(executor)
         if executor.link in self._selector.get_map():
             self._selector.unregister(executor.link)
@@ -702,27 +717,7 @@ class Supervisor:
             self._on_finished(executor, number, outcome)
         self._marks.adopt(executor)
 
-    def _note_failed_start(self) -> None:
-        """Wait before the next start. Give up if no executor works, so that a service manager can step in."""
-        self._spawn_pause.begin()
-        if self._shutdown.is_begun or any(executor.lifecycle.is_ready for executor in self._slots.executors):
-            return
-        self._failed_starts += 1
-        if self._failed_starts >= _MOST_FAILED_STARTS:
-            self._fail(
-                AppNotFound(
-                    f"No executor is left for {self._options.app}, and {self._failed_starts} in a row have failed. "
-                    "Fix the error that is logged above, then start the worker again."
-                )
-            )
-
-    # Timers and shutdown
-
-    def _kill_late_leavers(self, now: float) -> None:
-        for executor, deadline in self._leaving.items():
-            if now >= deadline:
-                executor.process.kill()
-                self._leaving[executor] = now + STOP_TIMEOUT
+    # Shutdown
 
     def _check_for_shutdown(self, now: float) -> None:
         was_begun = self._shutdown.is_begun
@@ -748,6 +743,14 @@ class Supervisor:
             if self._client.is_drained():
                 self._shutdown.begin(grace=None)
 
+    def _shutdown_timeout(self, _: float) -> float | None:
+        waits = [self._shutdown.left]
+        if self._options.is_burst and self._client.is_connected:
+            waits.append(_BURST_SILENCE)
+        if self._has_changed is not None:
+            waits.append(0.5)
+        return min((wait for wait in waits if wait is not None), default=None)
+
     def _recall_all(self) -> None:
         """Requeue the jobs that no executor has started (guarantee P5, fair dispatch), and those that save."""
         for executor in self._slots.executors:
@@ -755,6 +758,12 @@ class Supervisor:
             executor.interrupt_at_checkpoints()
             self._flush(executor)
         self._client.release(self._slots.release_suspects())
+
+    @property
+    def _is_idle(self) -> bool:
+        client = self._client
+        is_empty = self._slots.is_idle and not self._marks.orphans
+        return is_empty and not client.has_outcomes and not client.outcome_log.is_busy(self._slots.executors)
 
     def _fail(self, error: Exception) -> None:
         self._failure = self._failure or error
