@@ -171,7 +171,7 @@ def _class(kind):
     is_raised = issubclass(kind, BaseException)
     owners = [kind] if is_raised else [base for base in kind.__mro__[::-1] if base.__module__.startswith("dibs.")]
     # The last definition of a name wins, which skips overloads.
-    nodes = [node for base in owners for node in _definition(base).body if isinstance(node, _FUNCTIONS)]
+    nodes = [node for base in owners for node in _methods(base)]
     methods = {
         node.name: node for node in nodes if f"{node.name}.setter" not in map(ast.unparse, node.decorator_list)
     }
@@ -184,6 +184,19 @@ def _class(kind):
     public = {member: node for member, node in methods.items() if _is_public(kind, member)}
     # The heading "Dibs.task" would have the same anchor as "dibs.Task".
     yield from _members("app" if kind is dibs.Dibs else name, fields, public)
+
+
+def _methods(kind):
+    """Yield the methods of a class. A twin that `_async_twin` makes is given as if it were written out."""
+    written = {}
+    for node in _definition(kind).body:
+        if isinstance(node, _FUNCTIONS):
+            written[node.name] = node
+            yield node
+        elif isinstance(node, ast.Assign) and ast.unparse(node.value).startswith("_async_twin("):
+            name, method = node.targets[0].id, written[node.value.args[0].id]
+            body = [ast.Expr(ast.Constant(getattr(kind, name).__doc__))]
+            yield ast.AsyncFunctionDef(name, method.args, body, decorator_list=[], returns=method.returns)
 
 
 def _members(owner, fields, methods):
@@ -234,7 +247,7 @@ def _fields(kind):
     body = _definition(kind).body
     assigned = [inner for node in body if getattr(node, "name", "") == "__init__" for inner in node.body]
     for node in [*body, *assigned]:
-        if not isinstance(node, ast.AnnAssign | ast.Assign):
+        if not isinstance(node, ast.AnnAssign | ast.Assign) or "_async_twin(" in ast.unparse(node):
             continue
         above = itertools.takewhile(lambda line: line.startswith("#:"), reversed(lines[: node.lineno - 1]))
         comment = " ".join(line[2:].strip() for line in reversed(list(above)))

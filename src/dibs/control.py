@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import datetime as dt
+import functools
 import sys
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Protocol, TypedDict, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, Protocol, TypedDict, TypeVar, Unpack
 from uuid import UUID
 
 import msgspec
@@ -57,6 +58,21 @@ class RetryFilters(TypedDict, total=False):
 
 class _App(App, Protocol):
     def job(self, id: str | UUID) -> Job[object]: ...  # noqa: A002
+
+
+def _async_twin(
+    method: Callable[Concatenate[Control, P], T], *, writes: bool = False
+) -> Callable[Concatenate[Control, P], Coroutine[Any, Any, T]]:
+    """Return the async form of a method. A method that `writes` must see the caller's transaction."""
+
+    @functools.wraps(method)
+    async def twin(self: Control, *args: Any, **kwargs: Any) -> T:
+        call: Callable[..., T] = getattr(self, method.__name__)  # a subclass or a test may have replaced it
+        return await (self._in_thread if writes else in_thread)(call, *args, **kwargs)
+
+    twin.__name__, twin.__qualname__ = f"a{method.__name__}", f"Control.a{method.__name__}"
+    twin.__doc__ = f"Call `{method.__name__}` without blocking the event loop."
+    return twin
 
 
 @migration_hints.explain_attributes(migration_hints.CONTROL_ATTRIBUTES)
@@ -349,123 +365,27 @@ class Control:
 
         return read_audit(None if self._is_empty() else self._broker.ledger, since, until, limit)
 
-    async def aqueues(self, *names: str, workers: Collection[WorkerInfo] | None = None) -> list[QueueInfo]:
-        """Call `queues` without blocking the event loop."""
-        return await in_thread(self.queues, *names, workers=workers)
-
-    async def aworkers(self) -> list[WorkerInfo]:
-        """Call `workers` without blocking the event loop."""
-        return await in_thread(self.workers)
-
-    async def aforecast(self, *names: str) -> dict[str, Forecast]:
-        """Call `forecast` without blocking the event loop."""
-        return await in_thread(self.forecast, *names)
-
-    async def astack(self, id: str | UUID) -> JobStack:  # noqa: A002
-        """Call `stack` without blocking the event loop."""
-        return await in_thread(self.stack, id)
-
-    async def aflows(
-        self, *, status: Literal["stalled", "unfinished", "finished"] | None = None, limit: int = 50
-    ) -> list[FlowInfo]:
-        """Call `flows` without blocking the event loop."""
-        return await in_thread(self.flows, status=status, limit=limit)
-
-    async def aflow(self, id: str | UUID) -> FlowInfo:  # noqa: A002
-        """Call `flow` without blocking the event loop."""
-        return await in_thread(self.flow, id)
-
-    async def aerrors(
-        self,
-        *,
-        since: Moment | None = None,
-        until: Moment | None = None,
-        task: str | None = None,
-        error: str | None = None,
-        limit: int | None = 50,
-    ) -> ErrorReport:
-        """Call `errors` without blocking the event loop."""
-        return await in_thread(self.errors, since=since, until=until, task=task, error=error, limit=limit)
-
-    async def atasks(self, *, since: Moment | None = None, until: Moment | None = None) -> TaskReport:
-        """Call `tasks` without blocking the event loop."""
-        return await in_thread(self.tasks, since=since, until=until)
-
-    async def adead(
-        self,
-        *ids: str | UUID | Iterable[str | UUID],
-        limit: int | None = 50,
-        after: str | None = None,
-        **filters: Unpack[DeadFilters],
-    ) -> list[DeadLetter]:
-        """Call `dead` without blocking the event loop."""
-        return await in_thread(self.dead, *ids, limit=limit, after=after, **filters)
-
-    async def areplay(
-        self,
-        *ids: str | UUID | Iterable[str | UUID],
-        all: bool = False,  # noqa: A002
-        per_second: float | None = None,
-        **filters: Unpack[DeadFilters],
-    ) -> int:
-        """Call `replay` without blocking the event loop."""
-        return await self._in_thread(self.replay, *ids, all=all, per_second=per_second, **filters)
-
-    async def adrop(
-        self,
-        *ids: str | UUID | Iterable[str | UUID],
-        all: bool = False,  # noqa: A002
-        **filters: Unpack[DeadFilters],
-    ) -> int:
-        """Call `drop` without blocking the event loop."""
-        return await self._in_thread(self.drop, *ids, all=all, **filters)
-
-    async def apause(self, queue: str) -> None:
-        """Call `pause` without blocking the event loop."""
-        await self._in_thread(self.pause, queue)
-
-    async def aresume(self, queue: str) -> None:
-        """Call `resume` without blocking the event loop."""
-        await self._in_thread(self.resume, queue)
-
-    async def apause_task(self, task: str, *, duration: float | dt.timedelta | None = None) -> None:
-        """Call `pause_task` without blocking the event loop."""
-        await self._in_thread(self.pause_task, task, duration=duration)
-
-    async def aresume_task(self, task: str) -> None:
-        """Call `resume_task` without blocking the event loop."""
-        await self._in_thread(self.resume_task, task)
-
-    async def aresume_limit(self, name: str, *, key: str | None = None) -> int:
-        """Call `resume_limit` without blocking the event loop."""
-        return await self._in_thread(self.resume_limit, name, key=key)
-
-    async def apaused_tasks(self) -> list[PausedTask]:
-        """Call `paused_tasks` without blocking the event loop."""
-        return await in_thread(self.paused_tasks)
-
-    async def aretry(
-        self,
-        *ids: str | UUID | Iterable[str | UUID],
-        all: bool = False,  # noqa: A002
-        **filters: Unpack[RetryFilters],
-    ) -> int:
-        """Call `retry` without blocking the event loop."""
-        return await self._in_thread(self.retry, *ids, all=all, **filters)
-
-    async def acancel(self, *ids: str | UUID | Iterable[str | UUID], **filters: Unpack[JobFilters]) -> int:
-        """Call `cancel` without blocking the event loop."""
-        return await self._in_thread(self.cancel, *ids, **filters)
-
-    async def apurge(self, queue: str, state: Literal["ready", "delayed"] = "ready") -> int:
-        """Call `purge` without blocking the event loop."""
-        return await self._in_thread(self.purge, queue, state)
-
-    async def aaudit(
-        self, *, since: Moment | None = None, until: Moment | None = None, limit: int = 50
-    ) -> list[AuditRecord]:
-        """Call `audit` without blocking the event loop."""
-        return await in_thread(self.audit, since=since, until=until, limit=limit)
+    aqueues = _async_twin(queues)
+    aworkers = _async_twin(workers)
+    aforecast = _async_twin(forecast)
+    astack = _async_twin(stack)
+    aflows = _async_twin(flows)
+    aflow = _async_twin(flow)
+    aerrors = _async_twin(errors)
+    atasks = _async_twin(tasks)
+    adead = _async_twin(dead)
+    areplay = _async_twin(replay, writes=True)
+    adrop = _async_twin(drop, writes=True)
+    apause = _async_twin(pause, writes=True)
+    aresume = _async_twin(resume, writes=True)
+    apause_task = _async_twin(pause_task, writes=True)
+    aresume_task = _async_twin(resume_task, writes=True)
+    aresume_limit = _async_twin(resume_limit, writes=True)
+    apaused_tasks = _async_twin(paused_tasks)
+    aretry = _async_twin(retry, writes=True)
+    acancel = _async_twin(cancel, writes=True)
+    apurge = _async_twin(purge, writes=True)
+    aaudit = _async_twin(audit)
 
     @property
     def _broker(self) -> Broker:
