@@ -101,6 +101,13 @@ def test_the_reports_of_operators_are_imported_at_first_use() -> None:
     assert set(ran.stdout.split()) == {"False"}
 
 
+@pytest.mark.parametrize("path", ["control.Control", "operations.schedules.Schedules", "schedules.rules.Cron"])
+def test_a_module_that_is_imported_at_first_use_is_an_attribute_of_the_package(path: str) -> None:
+    code = f"import dibs; assert dibs.{path} is dibs.{path.rpartition('.')[2]}"
+
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+
 def test_every_error_stands_in_the_tree_of_the_errors_module() -> None:
     classes = {
         name for name, value in vars(errors).items() if inspect.isclass(value) and value.__module__ == errors.__name__

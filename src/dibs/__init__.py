@@ -8,7 +8,6 @@ import typing
 from dibs.app import Dibs
 from dibs.brokers.contract import QueueInfo
 from dibs.checkpoint import Checkpoint
-from dibs.control import Control
 from dibs.current import CurrentJob, current_job
 from dibs.errors import (
     AccessRefused,
@@ -51,8 +50,6 @@ from dibs.model.backoff import Backoff
 from dibs.model.deaths import DeadJob
 from dibs.model.message import Message
 from dibs.model.options import TaskOptions
-from dibs.model.pauses import PausedTask
-from dibs.operations.schedules import Schedules
 from dibs.outcome import (
     Bury,
     Cancelled,
@@ -70,27 +67,35 @@ from dibs.outcome import (
     Run,
     Snooze,
 )
-from dibs.schedules.info import ScheduleInfo, TickInfo
-from dibs.schedules.rules import Cron, Every
 from dibs.task import Task
 from dibs.version import VERSION as _VERSION
 
-#: The modules in `dibs.ledger` of the reports that only operators need. They are imported at first use.
+#: The modules of the names that an enqueue does not need. They are imported at first use.
 _LAZY = {
-    "AuditRecord": "audit",
-    "ErrorGroup": "error_report",
-    "ErrorReport": "error_report",
-    "FlowBox": "flow_info",
-    "FlowInfo": "flow_info",
-    "Forecast": "forecast",
-    "JobStack": "stack",
-    "Release": "releases",
-    "StackFrame": "stack",
-    "TaskReport": "task_sums",
-    "TaskStats": "task_sums",
+    "AuditRecord": "ledger.audit",
+    "Control": "control",
+    "Cron": "schedules.rules",
+    "ErrorGroup": "ledger.error_report",
+    "ErrorReport": "ledger.error_report",
+    "Every": "schedules.rules",
+    "FlowBox": "ledger.flow_info",
+    "FlowInfo": "ledger.flow_info",
+    "Forecast": "ledger.forecast",
+    "JobStack": "ledger.stack",
+    "PausedTask": "model.pauses",
+    "Release": "ledger.releases",
+    "ScheduleInfo": "schedules.info",
+    "Schedules": "operations.schedules",
+    "StackFrame": "ledger.stack",
+    "TaskReport": "ledger.task_sums",
+    "TaskStats": "ledger.task_sums",
+    "TickInfo": "schedules.info",
 }
+#: Submodules that a program can use after a bare `import dibs`. `control` and `operations.schedules` load them all.
+_LAZY_MODULES = ("control", "operations", "schedules")
 
 if typing.TYPE_CHECKING:
+    from dibs.control import Control
     from dibs.ledger.audit import AuditRecord
     from dibs.ledger.error_report import ErrorGroup, ErrorReport
     from dibs.ledger.flow_info import FlowBox, FlowInfo
@@ -98,12 +103,20 @@ if typing.TYPE_CHECKING:
     from dibs.ledger.releases import Release
     from dibs.ledger.stack import JobStack, StackFrame
     from dibs.ledger.task_sums import TaskReport, TaskStats
+    from dibs.model.pauses import PausedTask
+    from dibs.operations.schedules import Schedules
+    from dibs.schedules.info import ScheduleInfo, TickInfo
+    from dibs.schedules.rules import Cron, Every
 else:  # a type checker that saw `__getattr__` would accept every misspelled name
 
     def __getattr__(name: str) -> object:
+        if name in _LAZY_MODULES:
+            __import__("dibs.control")
+            __import__("dibs.operations.schedules")
+            return globals()[name]
         if name not in _LAZY:
             raise AttributeError(f"module 'dibs' has no attribute {name!r}")
-        return getattr(__import__(f"dibs.ledger.{_LAZY[name]}", fromlist=[name]), name)
+        return getattr(__import__(f"dibs.{_LAZY[name]}", fromlist=[name]), name)
 
     def __dir__() -> list[str]:
         return sorted({*globals(), *_LAZY})

@@ -21,7 +21,6 @@ from dibs.client.guard import guarded
 from dibs.client.queues import QueueType
 from dibs.client.registry import Registry
 from dibs.client.state import AppState, Framework, state_of
-from dibs.control import Control
 from dibs.current import CurrentJob
 from dibs.errors import BadOption, BadTask, UnknownTask
 from dibs.execution.hooks import Around, Hooks, JobCall
@@ -38,22 +37,28 @@ from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
 from dibs.model.names import check_id, check_queue_name
 from dibs.model.options import Options, Policy, TaskOptions, split_options
 from dibs.model.serialization import codec
-from dibs.operations.schedules import Schedules
-from dibs.operations.search import JobFilters, check_timeout, search_jobs
 from dibs.outcome import FannedOut, Outcome
 from dibs.process.deadlines import within
 from dibs.process.threads import in_timed_thread
-from dibs.schedules.rules import Cron, Every
 from dibs.task import AnyTask, Task, TaskDecorator, make_task
 from dibs.text import migration_hints, notices
 
 if TYPE_CHECKING:
+    from dibs.control import Control
     from dibs.embedded.worker import EmbeddedWorker
     from dibs.execution.runner import Runner
     from dibs.flows.deadlocks import FindRule
     from dibs.flows.graph import Batch
     from dibs.functions.keys import KeyRule
+    from dibs.operations.schedules import Schedules
+    from dibs.operations.search import JobFilters
+    from dibs.schedules.rules import Cron, Every
 else:
+    Control = lazy_type("dibs.control", "Control")
+    Cron = lazy_type("dibs.schedules.rules", "Cron")
+    Every = lazy_type("dibs.schedules.rules", "Every")
+    JobFilters = lazy_type("dibs.operations.search", "JobFilters")
+    Schedules = lazy_type("dibs.operations.schedules", "Schedules")
     EmbeddedWorker = lazy_type("dibs.embedded.worker", "EmbeddedWorker")
 
 P = ParamSpec("P")
@@ -638,7 +643,9 @@ class Dibs:
             BadOption: a filter, the limit or the cursor is invalid.
             BrokerError: the broker failed; `LedgerUnavailable` if it keeps no ledger.
         """
-        timeout = check_timeout(timeout)
+        from dibs.operations.search import search_jobs  # noqa: PLC0415 -- an enqueue does not need it
+
+        timeout = _check_search_timeout(timeout)
         return within(timeout, lambda: search_jobs(self, limit=limit, after=after, timeout=timeout, **filters))
 
     async def ajobs(
@@ -651,17 +658,21 @@ class Dibs:
     ) -> Page:
         """Call `jobs` without blocking the event loop."""
         return await in_timed_thread(
-            check_timeout(timeout), lambda: self.jobs(limit=limit, after=after, timeout=timeout, **filters)
+            _check_search_timeout(timeout), lambda: self.jobs(limit=limit, after=after, timeout=timeout, **filters)
         )
 
     @property
     def control(self) -> Control:
         """The operator's commands: list queues and workers, pause, purge, and list, replay or drop dead letters."""
+        from dibs.control import Control  # noqa: PLC0415 -- an enqueue does not need it
+
         return Control(self)
 
     @property
     def schedules(self) -> Schedules:
         """The periodic jobs: declare, add, pause, run, remove and list them."""
+        from dibs.operations.schedules import Schedules  # noqa: PLC0415 -- an enqueue does not need it
+
         return Schedules(self, self._app_state.schedules)
 
     # What is registered
@@ -787,6 +798,12 @@ def _check_keep_dead(value: object) -> float:
     if isinstance(value, bool):  # True would be one second
         raise BadOption(f"keep_dead={value}: must be a duration, not a bool. None keeps dead letters for ever.")
     return check_seconds("keep_dead", value, ABOVE_ZERO, 36_525 * 86_400, rule)
+
+
+def _check_search_timeout(timeout: float | None) -> float | None:
+    """Return the seconds that a search may take, or raise `BadOption`."""
+    rule = "0 seconds or more, or None for no limit"
+    return None if timeout is None else check_seconds("timeout", timeout, 0, math.inf, rule)
 
 
 def _batch_of(calls: Sequence[Prepared[Any]]) -> Batch:

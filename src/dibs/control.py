@@ -7,7 +7,7 @@ import functools
 import sys
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, Protocol, TypedDict, TypeVar, Unpack
+from typing import Any, Concatenate, Literal, ParamSpec, Protocol, TypedDict, TypeVar, Unpack
 from uuid import UUID
 
 import msgspec
@@ -16,32 +16,35 @@ from dibs.brokers.contract import Broker, QueueInfo, known_queues
 from dibs.client.guard import guarded_methods
 from dibs.client.state import App, state_of, view_of
 from dibs.errors import BadOption, UnknownQueue
+from dibs.job import Job
+from dibs.ledger.audit import AuditRecord
+from dibs.ledger.error_report import ErrorReport
+from dibs.ledger.flow_info import FlowInfo
+from dibs.ledger.forecast import Forecast
 from dibs.ledger.snapshot import WorkerInfo
-from dibs.model.lazy_types import lazy_type
+from dibs.ledger.stack import JobStack
+from dibs.ledger.task_sums import TaskReport
 from dibs.model.message import now_ms
 from dibs.model.names import check_queue_name, is_family
 from dibs.model.pauses import PausedTask
 from dibs.model.selection import EVERY, Selection
+from dibs.operations.actions import impact
+from dibs.operations.actions.audit import as_one_action, count_others, counted, describe_filters, read_audit, record
+from dibs.operations.actions.cancelling import cancel
+from dibs.operations.actions.purging import purge
+from dibs.operations.actions.rescheduling import pause_task, resume_task, spread
+from dibs.operations.actions.retry_now import retry
+from dibs.operations.flows.report import list_flows, read_flow
+from dibs.operations.limits import resume_limit
+from dibs.operations.reports.errors import find_errors
+from dibs.operations.reports.forecast import forecast_queues
+from dibs.operations.reports.stack import read_stack
+from dibs.operations.reports.status import PingResult, gather_app_status, gather_status
+from dibs.operations.reports.task_report import report_tasks
 from dibs.operations.search import DeadFilters, JobFilters, Moment, check_limit, check_text, select_dead
 from dibs.outcome import DeadLetter
 from dibs.process.threads import in_thread
 from dibs.text import migration_hints
-
-if TYPE_CHECKING:
-    from dibs.job import Job
-    from dibs.ledger.audit import AuditRecord
-    from dibs.ledger.error_report import ErrorReport
-    from dibs.ledger.flow_info import FlowInfo
-    from dibs.ledger.forecast import Forecast
-    from dibs.ledger.stack import JobStack
-    from dibs.ledger.task_sums import TaskReport
-else:
-    AuditRecord = lazy_type("dibs.ledger.audit", "AuditRecord")
-    ErrorReport = lazy_type("dibs.ledger.error_report", "ErrorReport")
-    FlowInfo = lazy_type("dibs.ledger.flow_info", "FlowInfo")
-    Forecast = lazy_type("dibs.ledger.forecast", "Forecast")
-    JobStack = lazy_type("dibs.ledger.stack", "JobStack")
-    TaskReport = lazy_type("dibs.ledger.task_sums", "TaskReport")
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -95,8 +98,6 @@ class Control:
                 workers. The ledger supplies the members of families, and all names if the app has none.
             workers: the result of `workers()`, if you have it. This saves asking the workers again.
         """
-        from dibs.operations.reports.status import PingResult, gather_status  # noqa: PLC0415 -- keeps `import dibs` light
-
         if self._is_empty():
             return []
         wanted = {queue.name for queue in self._app.declared()}.union(check_text("queue", name) for name in names)
@@ -110,9 +111,6 @@ class Control:
 
     def forecast(self, *names: str) -> dict[str, Forecast]:
         """Return when each queue will be empty at its current rates, by name. See `queues` for `names`."""
-        from dibs.operations.reports.forecast import forecast_queues  # noqa: PLC0415 -- keeps `import dibs` light
-        from dibs.operations.reports.status import gather_app_status  # noqa: PLC0415
-
         status = gather_app_status(self._app, [check_text("queue", name) for name in names])
         return forecast_queues(self._broker, status)
 
@@ -124,8 +122,6 @@ class Control:
         Raises:
             UnknownJob: there is no such job.
         """
-        from dibs.operations.reports.stack import read_stack  # noqa: PLC0415 -- keeps `import dibs` light
-
         return read_stack(self._broker, self._app.job(id).info())
 
     def flows(
@@ -140,8 +136,6 @@ class Control:
             status: only one of these three groups.
             limit: the most flows to return, up to 1,000.
         """
-        from dibs.operations.flows.report import list_flows  # noqa: PLC0415 -- keeps `import dibs` light
-
         return list_flows(None if self._is_empty() else self._broker, status, limit)
 
     def flow(self, id: str | UUID) -> FlowInfo:  # noqa: A002 -- the word of the API
@@ -150,8 +144,6 @@ class Control:
         Raises:
             UnknownJob: the job is in no flow, or its finished flow is no longer shown. See `flows`.
         """
-        from dibs.operations.flows.report import read_flow  # noqa: PLC0415 -- keeps `import dibs` light
-
         return read_flow(None if self._is_empty() else self._broker, self._app.job(id).id)
 
     def errors(
@@ -174,8 +166,6 @@ class Control:
         Raises:
             BadOption: an argument is invalid.
         """
-        from dibs.operations.reports.errors import find_errors  # noqa: PLC0415 -- keeps `import dibs` light
-
         ledger = None if self._is_empty() else self._broker.ledger
         return find_errors(ledger, since, until, task=task, error=error, limit=limit)
 
@@ -186,8 +176,6 @@ class Control:
             since, until: an aware datetime, or an age as seconds or a timedelta. The default is the last hour. The
                 range is rounded outwards, and reaches back 30 days at most.
         """
-        from dibs.operations.reports.task_report import report_tasks  # noqa: PLC0415 -- keeps `import dibs` light
-
         return report_tasks(None if self._is_empty() else self._broker.ledger, since, until)
 
     def dead(
@@ -244,8 +232,6 @@ class Control:
             BadOption: no id or filter is given, or one is None, empty or invalid. Nothing was changed.
             UnknownQueue: `queue` does not exist.
         """
-        from dibs.operations.actions.rescheduling import spread  # noqa: PLC0415 -- keeps `import dibs` light
-
         selection, starts = _select_strictly(ids, filters, is_all=all), spread(per_second)
         note = "" if per_second is None else f"{float(per_second):g} per second"
         return self._change_dead(
@@ -269,8 +255,6 @@ class Control:
             BadOption: no id or filter is given, or both, or one is None, empty or invalid. Nothing was changed.
             UsageError: a job is in RabbitMQ's delay queues, where it stays. The other jobs were changed.
         """
-        from dibs.operations.actions.retry_now import retry  # noqa: PLC0415 -- keeps `import dibs` light
-
         retries = retry(self._broker, ids, filters, is_all=all)
         retries.raise_if_refused(self._broker)
         return len(retries.changed)
@@ -285,8 +269,6 @@ class Control:
         Raises:
             BadOption: no id or filter is given, or both, or one is None, empty or invalid. Nothing was changed.
         """
-        from dibs.operations.actions.cancelling import cancel  # noqa: PLC0415 -- keeps `import dibs` light
-
         return cancel(self._broker, ids, filters)
 
     def drop(self, *ids: str | UUID | Iterable[str | UUID], all: bool = False, **filters: Unpack[DeadFilters]) -> int:  # noqa: A002
@@ -311,14 +293,10 @@ class Control:
             task: the task's full name. A name that the app does not have is logged as a warning.
             duration: seconds or a timedelta after which the pause ends. Default: it lasts until `resume_task`.
         """
-        from dibs.operations.actions.rescheduling import pause_task  # noqa: PLC0415 -- keeps `import dibs` light
-
         pause_task(self._broker, task, duration, known=self._app.tasks, has_app=self._has_app())
 
     def resume_task(self, task: str) -> None:
         """End the pause of this task, if it is paused. On RabbitMQ, its jobs can take 30 seconds to start."""
-        from dibs.operations.actions.rescheduling import resume_task  # noqa: PLC0415 -- keeps `import dibs` light
-
         resume_task(self._broker, task, has_app=self._has_app())
 
     def resume_limit(self, name: str, *, key: str | None = None) -> int:
@@ -331,8 +309,6 @@ class Control:
         Raises:
             BadOption: the name or the key is empty or invalid.
         """
-        from dibs.operations.limits import resume_limit  # noqa: PLC0415 -- keeps `import dibs` light
-
         return resume_limit(self._broker, name, key)
 
     def paused_tasks(self) -> list[PausedTask]:
@@ -346,8 +322,6 @@ class Control:
             UnknownQueue: the queue does not exist.
             UsageError: the state is invalid, or it is "delayed" on RabbitMQ.
         """
-        from dibs.operations.actions.purging import purge  # noqa: PLC0415 -- keeps `import dibs` light
-
         if check_text("state", state) not in {"ready", "delayed"}:
             raise BadOption(f'state={state!r}: must be "ready" or "delayed". To delete dead letters, use drop().')
         return purge(self._broker, check_text("queue", queue), state)
@@ -361,8 +335,6 @@ class Control:
             since, until: an aware datetime, or an age as seconds or a timedelta.
             limit: the most records to return.
         """
-        from dibs.operations.actions.audit import read_audit  # noqa: PLC0415 -- keeps `import dibs` light
-
         return read_audit(None if self._is_empty() else self._broker.ledger, since, until, limit)
 
     aqueues = _async_twin(queues)
@@ -392,8 +364,6 @@ class Control:
         return view_of(self._app)
 
     def _record(self, action: str, target: str) -> None:
-        from dibs.operations.actions.audit import record  # noqa: PLC0415 -- keeps `import dibs` light
-
         record(self._broker, action, [target])
 
     def _change_dead(
@@ -405,13 +375,11 @@ class Control:
         note: str = "",
     ) -> int:
         """Call `change` for each selected queue, and return the sum. The audit gets one record, with the `note`."""
-        from dibs.operations.actions import audit, impact  # noqa: PLC0415 -- only operators need it
-
         broker = self._broker
-        details = ", ".join(filter(None, [audit.describe_filters(filters, selection.ids), note]))
+        details = ", ".join(filter(None, [describe_filters(filters, selection.ids), note]))
 
         def change_one(name: str) -> int:
-            return audit.counted(broker, action, [name], lambda: change(name), details=details)
+            return counted(broker, action, [name], lambda: change(name), details=details)
 
         def ids_in(name: str) -> list[str]:
             return [letter.id for letter in broker.each_dead(name, selection)]
@@ -419,8 +387,8 @@ class Control:
         def find_ids() -> set[str]:
             return set[str]().union(*self._in_each(filters.get("queue"), ids_in))
 
-        with audit.as_one_action():
-            audit.count_others(action, lambda: impact.of_search(broker, action, find_ids))
+        with as_one_action():
+            count_others(action, lambda: impact.of_search(broker, action, find_ids))
             return sum(self._in_each(filters.get("queue"), change_one))
 
     def _has_app(self) -> bool:

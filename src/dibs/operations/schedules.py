@@ -19,6 +19,7 @@ from dibs.model.message import new_id, now_ms
 from dibs.model.names import check_name
 from dibs.model.options import Options
 from dibs.model.serialization import codec
+from dibs.operations.schedule_catalog import make_catalog, selection_of
 from dibs.schedules import changes
 from dibs.schedules.changes import Change, Put, Ran, Remove, Restore, SetPaused, TickEnded, amend
 from dibs.schedules.info import ScheduleInfo
@@ -77,8 +78,6 @@ class Schedules:
         enqueuer.check([template])
         enqueuer.create_default()
         if task := self._app.tasks.get(template.task or ""):
-            from dibs.operations.schedule_catalog import selection_of  # noqa: PLC0415 -- keeps `import dibs` light
-
             definition = with_origin(definition, Origin(tuple(sorted(call._own)), selection_of(task)))  # noqa: SLF001
         self._change(Put(name, definition, now_ms()))
 
@@ -197,8 +196,6 @@ class Schedules:
         return pack_catalog(self._catalog(self._app.tasks.values()))
 
     def _catalog(self, tasks: Iterable[AnyTask]) -> Catalog:
-        from dibs.operations.schedule_catalog import make_catalog  # noqa: PLC0415 -- keeps `import dibs` light
-
         return make_catalog(tasks, self._app.queue_names, is_complete=state_of(self._app).find_task is None)
 
     def _follow(self, definition: Definition) -> Definition:
@@ -217,7 +214,7 @@ class Schedules:
 
     def _record(self, action: str, name: str) -> None:
         """Record an operator's change. An application that manages its users' schedules would flood the audit."""
-        from dibs.operations.actions import audit  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.actions import audit  # noqa: PLC0415 -- an executor does not need it
 
         if audit.is_operator():
             audit.record(self._broker, action, [name])
@@ -230,7 +227,7 @@ class Schedules:
         return [records[each] for each in sorted(records)]
 
     def _describe(self, records: Sequence[Record]) -> list[ScheduleInfo]:
-        from dibs.operations.schedule_report import describe  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.operations.schedule_report import describe  # noqa: PLC0415 -- an executor does not need it
 
         catalog = self._catalog(filter(None, map(self._app.tasks.get, {each.task for each in records})))
         records = [replace(each, definition=follow(each.definition, catalog)) for each in records]

@@ -15,7 +15,8 @@ from dibs.client.state import App, state_of, view_of
 from dibs.errors import BadArguments, BadOption
 from dibs.ledger.job_info import STATUSES, JobInfo, JobSelection, Page, Status, read_cursor
 from dibs.ledger.ledger import Ledger
-from dibs.model.amounts import check_integer, check_seconds
+from dibs.model.amounts import check_integer
+from dibs.model.error_groups import ID_LENGTH
 from dibs.model.message import now_ms
 from dibs.model.selection import Selection, TagFilter
 from dibs.model.serialization.numpy_scalars import from_numpy
@@ -142,12 +143,6 @@ def select_range(since: Moment | None, until: Moment | None, default: float) -> 
     return end - int(default * 1000) if start is None else start, end
 
 
-def check_timeout(timeout: float | None) -> float | None:
-    """Return the seconds that a search may take, or raise `BadOption`."""
-    rule = "0 seconds or more, or None for no limit"
-    return None if timeout is None else check_seconds("timeout", timeout, 0, math.inf, rule)
-
-
 def check_limit(limit: object) -> int:
     """Return the size of a page, or raise `BadOption`."""
     if isinstance(limit, bool):
@@ -173,8 +168,6 @@ def check_group(value: object) -> str | None:
     """Return the id of a group of errors, or raise `BadOption`. None stays None."""
     if value is None:
         return None
-    from dibs.model.error_groups import ID_LENGTH  # noqa: PLC0415 -- keeps `import dibs` light
-
     if isinstance(value, str) and len(value) == ID_LENGTH and not value.lower().strip("0123456789abcdef"):
         return value.lower()
     raise BadOption(
