@@ -157,7 +157,7 @@ def test_a_job_that_does_not_fit_its_task_is_left_to_its_delivery():
 
 def test_a_superseded_worker_undoes_no_change():
     for (_, runner), (new, _) in itertools.permutations([version(**options) for options in OPTIONS], 2):
-        runner.overruled = {("work", "default"): selection_of(new)}
+        runner.superseded = {("work", "default"): selection_of(new)}
         job = new.prepare(7).message
 
         begun = runner.begin(job)
@@ -168,7 +168,7 @@ def test_a_superseded_worker_undoes_no_change():
 
 def test_a_superseded_worker_adds_a_limit_that_both_versions_have():
     new, (_, runner) = version(limit=API)[0], version(limit=API, unique=True)
-    runner.overruled = {("work", "default"): selection_of(new)}
+    runner.superseded = {("work", "default"): selection_of(new)}
 
     outcome = runner.begin(version()[0].prepare(7).message)
 

@@ -354,7 +354,7 @@ class DrainReconciling:
         if missing := reconciler.standing.missing - self._asked:
             self._asked |= missing
             self._runner.revise_waiting((), missing)
-        self._runner.overruled = reconciler.standing.overruled
+        self._runner.superseded = reconciler.standing.overruled
         return not reconciler.is_caught_up and self._waited < _BATCH_TIMEOUT
 
     def wait(self) -> None:

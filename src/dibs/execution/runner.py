@@ -81,7 +81,7 @@ class Runner:
         #: Returns the cause and the fix for the name of an unknown task, or "".
         self.advise_unknown: Callable[[str], str] = lambda name: advise_other_import(name, list(tasks))
         #: See `Standing.overruled`.
-        self.overruled: Mapping[tuple[str, str], DerivedOptions] = {}
+        self.superseded: Mapping[tuple[str, str], DerivedOptions] = {}
         #: See `warn_if_uncovered`.
         self._uncovered: set[str] = set()
         self._loading = threading.RLock()
@@ -105,7 +105,7 @@ class Runner:
         try:
             args, kwargs = signature.decode_job(message)
             if rule is not None or task._select_tags is not None or KEYS in headers:  # noqa: SLF001
-                newer = self.overruled.get((task.name, message.queue))
+                newer = self.superseded.get((task.name, message.queue))
                 message, must_requeue = revise_delivered(message, task, (args, kwargs), newer)
             if self.private_tasks.names:
                 message = self.private_tasks.mark(message)

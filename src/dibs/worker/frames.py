@@ -302,7 +302,7 @@ class Revised(msgspec.Struct, frozen=True, tag=61, array_like=True):
     messages: list[Message]
 
 
-class Overruled(msgspec.Struct, frozen=True, tag=62, array_like=True):
+class Superseded(msgspec.Struct, frozen=True, tag=62, array_like=True):
     """To an executor: the current value of `Standing.overruled`."""
 
     tasks: dict[tuple[str, str], DerivedOptions]
@@ -348,7 +348,7 @@ Frame = (
     | LoginAnswer
     | Revise
     | Revised
-    | Overruled
+    | Superseded
     | TasksLoaded
 )
 

@@ -42,7 +42,17 @@ from dibs.worker.executor.runs.leftovers import Leftovers
 from dibs.worker.executor.runs.progress import ProgressSender
 from dibs.worker.executor.runs.run_wrapper import FunctionWatch, Interrupter
 from dibs.worker.executor.runs.start_marks import StartWait
-from dibs.worker.frames import Overruled, Ready, Revise, Revised, Setup, Start, StartFailed, TasksLoaded, TimerStarted
+from dibs.worker.frames import (
+    Ready,
+    Revise,
+    Revised,
+    Setup,
+    Start,
+    StartFailed,
+    Superseded,
+    TasksLoaded,
+    TimerStarted,
+)
 from dibs.worker.other_apps import advise_unknown, find_other_apps
 
 _GREEN_THREADS = (
@@ -171,9 +181,9 @@ class Executor:
         if (wrapper := _find_wrapper_above(task)) is not None:
             self.link.warn(_ABOVE, name_decorator(wrapper), task.name)
 
-    def _on_reconcile(self, context: Context, frame: Revise | Overruled) -> None:
-        if isinstance(frame, Overruled):
-            self.runner.overruled = frame.tasks
+    def _on_reconcile(self, context: Context, frame: Revise | Superseded) -> None:
+        if isinstance(frame, Superseded):
+            self.runner.superseded = frame.tasks
         else:  # on a thread, because every slot may be busy for hours
             start_new_thread(lambda: context.copy().run(self._revise, frame), ())
 

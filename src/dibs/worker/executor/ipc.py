@@ -42,7 +42,6 @@ from dibs.worker.frames import (
     LogOutcome,
     Lost,
     OverMemory,
-    Overruled,
     Report,
     Returned,
     Revise,
@@ -52,6 +51,7 @@ from dibs.worker.frames import (
     StartAnswer,
     Starts,
     Stop,
+    Superseded,
     TimerStarted,
     Warned,
     pack,
@@ -114,7 +114,7 @@ class SupervisorLink:
         #: Called on the thread that reads a `CancelRuns` frame.
         self.on_cancel: Callable[[], None] = _leave
         #: Called on the thread that reads one of these frames, which may be inside a signal handler.
-        self.on_reconcile: Callable[[Revise | Overruled], None] = lambda _: None
+        self.on_reconcile: Callable[[Revise | Superseded], None] = lambda _: None
         self.outcome_log = OutcomeWriter(self.send)
         self._frames = poll_for(descriptor)
         self._frames_and_permits = poll_with_permits(descriptor, permits)
@@ -209,7 +209,7 @@ class SupervisorLink:
                     self.on_cancel()
                 case LogOutcome():
                     self.outcome_log.add(frame)
-                case Revise() | Overruled():
+                case Revise() | Superseded():
                     self.on_reconcile(frame)
                 case Keep():
                     continue

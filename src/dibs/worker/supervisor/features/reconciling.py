@@ -17,7 +17,7 @@ from dibs.model.message import Message, now_ms
 from dibs.outcome import Outcome, RetryIn
 from dibs.schedules.registrations import Registration
 from dibs.text.logformat import one_line
-from dibs.worker.frames import Overruled, Ready, Revise, Revised, TasksLoaded
+from dibs.worker.frames import Ready, Revise, Revised, Superseded, TasksLoaded
 from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.features.rerouting import Rerouter
 
@@ -104,12 +104,12 @@ class Reconciling:
         if self._standing.overruled != before.overruled:
             for executor in executors:
                 if executor.lifecycle.is_ready:
-                    executor.link.post(Overruled(self._standing.overruled))
+                    executor.link.post(Superseded(self._standing.overruled))
 
     def on_ready(self, executor: ExecutorHandle) -> None:
         """Tell a new executor what the others know."""
         if self._standing.overruled:
-            executor.link.post(Overruled(self._standing.overruled))
+            executor.link.post(Superseded(self._standing.overruled))
 
     def on_frame(self, frame: Revised | TasksLoaded) -> None:
         """Declare the tasks that an executor has loaded, or keep its answer for the next `poll`."""
