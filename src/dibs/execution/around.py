@@ -24,7 +24,7 @@ _ASYNC = (
 
 
 def check_arounds(arounds: Iterable[Around], sync: Sequence[str]) -> None:
-    """Raise `BadTask` if an async hook would have to wrap one of these plain functions."""
+    """Raise `BadTask` if an async hook would have to wrap one of these sync functions."""
     for hook, is_for_coroutines in arounds:
         if sync and not is_for_coroutines and _is_async(hook):
             raise BadTask(_ASYNC.format(hook=name_of(hook), function=sync[0]))
@@ -45,7 +45,7 @@ def call_inside(
     kwargs: Mapping[str, Any],
     finish: Callable[[Any], Any],
 ) -> Any:
-    """Call a plain function, and `finish` with its result, inside these hooks, of which there is at least one."""
+    """Call a sync function, and `finish` with its result, inside these hooks, of which there is at least one."""
     __tracebackhide__ = True
     (hook, is_for_coroutines), *rest = arounds
     result, inner, pid = None, None, PID.get()
@@ -115,7 +115,7 @@ async def await_inside(
 
 
 class _AsAsync:
-    """A plain context manager for `async with`."""
+    """A sync context manager for `async with`."""
 
     def __init__(self, manager: Any) -> None:
         self._manager = manager

@@ -17,7 +17,7 @@ _WAKE_INTERVAL = 0.1
 
 
 def as_sync(call: Call) -> Call:
-    """Return a call of a plain function that runs the coroutine, with the users' hooks inside the loop."""
+    """Return a call of a sync function that runs the coroutine, with the users' hooks inside the loop."""
     hooks = call.hooks
     arounds = [] if hooks is None else hooks.arounds[len(hooks.integrations) :]
 

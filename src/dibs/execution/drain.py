@@ -46,9 +46,9 @@ _SILENCE, _TIMEOUT = 0.1, 10.0
 #: Seconds between two checks whether the draining thread has finished.
 _POLL = 0.002
 _TEST_RUNNERS = ("_pytest.runner", "unittest.case", "unittest.suite", "doctest")
-#: How often a job may be handed over, and how often it may snooze, with the same values in its checkpoints.
+#: How often a job may be interrupted, and how often it may snooze, with the same values in its checkpoints.
 _SAME_INTERRUPTIONS, _SAME_SNOOZES = 100, 1_000
-#: The most handovers and snoozes of a job whose values are always new, such as the time.
+#: The most interruptions and snoozes of a job whose values are always new, such as the time.
 _MOST_RERUNS = 10_000
 #: Seconds between two checks for a batch, and the longest wait for one.
 _BATCH_POLL, _BATCH_TIMEOUT = 0.01, 10.0
@@ -58,7 +58,7 @@ class _Interrupting(Unwatched):
     """The watch for `Sandbox.interrupts`."""
 
     def save(self, header: Callable[[], str] | None) -> bool:
-        """Hand the job over if a value has changed."""
+        """Interrupt the job if a value has changed."""
         return header is not None
 
 
@@ -78,7 +78,8 @@ def drain(
     go_ahead: SimpleQueue[bool] = SimpleQueue()
     with ThreadPoolExecutor(1, thread_name_prefix="dibs-drain") as thread:
         try:
-            # The pool does not wait for a thread whose start Ctrl-C interrupted, so no job may run before the gate.
+            # The pool does not wait for a thread whose start Ctrl-C interrupted, so no job may run before the
+            # go-ahead.
             outcomes = thread.submit(lambda: work() if go_ahead.get() else [])
             go_ahead.put(True)
             while not outcomes.done():

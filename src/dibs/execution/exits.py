@@ -1,4 +1,4 @@
-"""What `sys.exit()` and `os.fork()` mean inside a task: the same as in a program of its own."""
+"""Gives `sys.exit()` and `os.fork()` inside a task the meaning that they have in a program."""
 
 from __future__ import annotations
 

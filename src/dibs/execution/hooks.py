@@ -78,7 +78,7 @@ class Integration(NamedTuple):
 
     #: Outside of the users' hooks, so that it sees their errors.
     around: Around
-    #: Wraps the broker's `send`, for jobs and plain messages.
+    #: Wraps the broker's `send`, for jobs and raw messages.
     around_send: Callable[[Send, Sequence[Message]], Merged] | None = None
     #: Called in the run's context with an exception that makes the job a dead letter.
     on_failure: Callable[[CurrentJob, BaseException], None] | None = None

@@ -1,4 +1,4 @@
-"""The hooks around an executor's life: `on_start` and `on_stop`, plain, async or context managers."""
+"""The hooks around an executor's life: `on_start` and `on_stop`, sync, async or context managers."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ async def _call(hook: Hook) -> None:
 
 
 def finish(coroutine: Coroutine[Any, Any, None]) -> None:
-    """Run a coroutine that waits for nothing, without an event loop: plain hooks need none."""
+    """Run a coroutine that waits for nothing, without an event loop: sync hooks need none."""
     try:
         coroutine.send(None)
     except StopIteration:

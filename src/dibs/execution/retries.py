@@ -41,7 +41,7 @@ def judge_failure(
 
 
 def judge_timeout(message: Message, policy: Policy) -> tuple[float | None, Reason]:
-    """Return what follows a run that exceeds its time limit: the delay of a retry, or None and why it is dead."""
+    """Return the delay of the retry after a run exceeds its time limit, or None and the dead letter's reason."""
     verdict = policy.judge(JobTimeout(), message.attempt)
     return (_delay_of(verdict, message, policy), "failed") if isinstance(verdict, Retry) else (None, verdict)
 

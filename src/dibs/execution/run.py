@@ -151,7 +151,7 @@ class Call(msgspec.Struct, frozen=True):
     saver: Saver | None = None
 
     def run(self, watch: Watch, *, passing: tuple[type[BaseException], ...] = ()) -> Outcome:
-        """Run a plain function and return its outcome.
+        """Run a sync function and return its outcome.
 
         Args:
             watch: calls the function.

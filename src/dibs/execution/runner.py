@@ -185,7 +185,7 @@ class Runner:
         return None
 
     def _load(self, message: Message, name: str) -> _Loaded | Call | Outcome:
-        """Return a task that was not registered at the start, or what becomes of its message."""
+        """Return a task that was not registered at the start, or else the call or outcome of its message."""
         with self._loading:
             if name not in self._tasks and self._is_raw(message):
                 return self._begin_raw(message)

@@ -214,7 +214,7 @@ class Executor:
         return self.call(start.number, begun, interrupter)
 
     def _prepare(self, start: Start, begun: Call | Outcome) -> Call | Outcome:
-        """Wait for a job's start mark if it needs one, and make its function a plain one."""
+        """Wait for a job's start mark if it needs one, and make its function a sync one."""
         if self.runner.needs_start_mark(start.message, begun):
             wait = StartWait(self.link, start.number)
             for delay in wait.delays():
@@ -228,7 +228,7 @@ class Executor:
         return begun
 
     def call(self, number: int, call: Call, interrupter: Interrupter) -> Outcome:
-        """Run a plain function within its time limit, and in a copied context, so that no variable outlasts it."""
+        """Run a sync function within its time limit, and in a copied context, so that no variable outlasts it."""
         timeout, message = call.policy.timeout, call.message
         if timeout is not None:
             self.announce(number, call, timeout)

@@ -295,7 +295,7 @@ class SupervisorLink:
     def _receive(self) -> list[Frame]:
         descriptors: list[int] = []
         try:
-            if self._has_jobs:  # all descriptors arrive before the first job, and a plain read is cheaper
+            if self._has_jobs:  # all descriptors arrive before the first job, and `recv` is cheaper
                 data = self._socket.recv(_READ_BYTES)
             else:
                 data, descriptors = receive_descriptors(self._socket, _READ_BYTES, _DESCRIPTORS)

@@ -1,4 +1,4 @@
-"""Tells the app's own code from that of libraries.
+"""Distinguishes the app's own code from that of libraries.
 
 A library is a part of Python, or an installed distribution that has none of the app's tasks.
 """

@@ -1,4 +1,4 @@
-"""Reports where each run of an executor stands. It reads code objects and line numbers, never variables."""
+"""Reports the stack of each run of an executor. It reads code objects and line numbers, never variables."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Service managers signal all processes of a worker, but the supervisor controls the shutdown.
+"""Makes an executor ignore stop signals. Service managers signal all processes, but the supervisor decides.
 
 Unlike SIG_IGN, a handler is not inherited by programs that a task starts. A task's forked children reset it.
 """

@@ -54,7 +54,7 @@ _FAULT_INTERVAL = 1.0
 
 
 class BrokerClient:
-    """The sole owner of a worker's consumer."""
+    """The only caller of a worker's consumer."""
 
     def __init__(self, selector: selectors.BaseSelector) -> None:
         self._selector = selector
@@ -72,7 +72,7 @@ class BrokerClient:
         self.tally: OutcomeCounters | None = None
         self._warning_due = 0.0
         self._rerouter = Rerouter()
-        #: The consumer's, after `connect`.
+        #: The consumer's errors, after `connect`.
         self.faults = Faults()
         #: The backoff after a broker error. While it lasts, nothing is received, and outcomes are kept.
         self.pause = RetryPause()
@@ -191,7 +191,7 @@ class BrokerClient:
         return until_poll if timeout is None or until_poll < timeout else timeout
 
     def end_done(self, ended: Sequence[Ended]) -> None:
-        """Do as `end` for jobs that are all done."""
+        """Keep the outcomes of jobs that are all done, like `end`."""
         self._outcomes.append(ended)
         self.ended[Done] += len(ended)
 
@@ -276,7 +276,7 @@ class BrokerClient:
                 self.tally.count([(delivery, dead)])
 
     def receive(self, limit: int, executors: Sequence[ExecutorHandle] = ()) -> Sequence[Delivery]:
-        """Do as `record`, and return at most `limit` deliveries. An executor may get waiting jobs to revise."""
+        """Store the outcomes, and return at most `limit` deliveries. An executor may get waiting jobs to revise."""
         deliveries = self._exchange(limit) if self._outcomes else None
         if deliveries is None:
             self.record()
@@ -304,7 +304,7 @@ class BrokerClient:
         return deliveries
 
     def _exchange(self, limit: int) -> Sequence[Delivery] | None:
-        """Store the outcomes and receive in one step. None: neither was done."""
+        """Store the outcomes and receive in one step. Return None if neither was done."""
         if self._consumer is None or self.pause.is_on or self._interrupted or self._rerouter.pause_end:
             return None
         outcomes = join(*self._outcomes)

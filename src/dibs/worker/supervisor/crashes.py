@@ -1,4 +1,4 @@
-"""Assigns the blame for a crash: decides the outcome of a job whose executor or worker died.
+"""Recovery after a crash: decides the outcome of a job whose executor or worker died.
 
 If an executor dies with one job running, that job killed it. If a whole worker dies, the cause is unknown, and is
 rarely one of its jobs: machines are switched off, and workers are killed manually or for lack of memory. A job
@@ -6,6 +6,9 @@ therefore becomes a suspect only after this has happened to it repeatedly, witho
 
 A suspect is marked and briefly delayed. It then runs alone in its executor, and as the only suspect in its worker. If
 that worker dies too, only the suspect is blamed.
+
+The broker requeues a dead worker's jobs, and `judge_return` sees them at their next delivery. See
+`brokers/sqlite/consumer/recovery.py` and `brokers/postgres/consumer/recovery.py`. On RabbitMQ, the server does it.
 """
 
 from __future__ import annotations
@@ -79,7 +82,7 @@ def judge_return(delivery: Delivery, limits: RedeliveryLimits) -> Outcome | None
     if message.is_suspect and (returns is None or returns >= limits.crash):
         return _crashed(delivery, "The worker died while this job ran alone; the cause is unknown.", _apart())
     if returns is None or message.is_suspect:
-        return None  # a classic queue does not count returns, and most of its redeliveries are plain requeues
+        return None  # a classic queue does not count returns, and most of its redeliveries are only requeues
     if returns < limits.suspect:
         return None
     if (excused := excuse(message, _MOST_EXCUSES)) is None:

@@ -59,7 +59,7 @@ class ExecutorLogin:
     """A `Login` that any thread may call. If no executor supplies a login, it repeats the last one.
 
     Args:
-        lines: returns those of the present executors.
+        channels: returns the channels of the present executors.
     """
 
     def __init__(self, channels: Callable[[], list[LoginChannel]]) -> None:

@@ -2,7 +2,7 @@
 
 Prefetching makes short jobs fast, because the next job is already there when one ends. It must not delay jobs
 (guarantee P5, fair dispatch). The window therefore grows only after a series of jobs that end in quick succession,
-never exceeds what the executor finishes in `AHEAD` seconds at its recent pace, and is reset by the first long job.
+never exceeds what the executor finishes in `AHEAD` seconds at its recent speed, and is reset by the first long job.
 """
 
 from __future__ import annotations
@@ -11,13 +11,13 @@ from dibs.brokers.url import scheme_of
 
 #: The seconds of work that may be prefetched.
 AHEAD = 0.02
-#: The assumed seconds between the ends of two jobs, until an executor's pace has been measured.
+#: The assumed seconds between the ends of two jobs, until the gap has been measured.
 _FIRST_GAP = 0.005
 #: Prefetched jobs are requeued after this many seconds without a job ending: half of the 50 ms that P5 allows.
 RECALL_AFTER = 0.025
-#: The minimum number of consecutive short jobs before the window grows. The pace is their exponential moving average.
+#: The minimum number of consecutive short jobs before the window grows. Also the span of the mean gap.
 EVIDENCE = 8
-#: With more prefetched jobs, the average covers twice their number. One slow write of the broker then keeps it wide.
+#: With more prefetched jobs, the mean covers twice their number, so one slow write does not shrink the window.
 _WIDE = 128
 #: Prefetched jobs are also requeued after this many times `RECALL_AFTER`, even if jobs keep ending.
 _MOST_WAITS = 10
@@ -55,7 +55,7 @@ class PrefetchWindow:
             self.progress = now
 
     def advance(self, now: float, ends: int = 1) -> None:
-        """Record that jobs ended. Double the window while the pace allows it, and reset it after a long job.
+        """Record that jobs ended. Double the window while jobs are short enough, and reset it after a long job.
 
         Ends that are reported together share the elapsed time: the supervisor was late to read them, and no single
         job took that long.
@@ -65,7 +65,7 @@ class PrefetchWindow:
         if gap >= RECALL_AFTER:
             self.fall_back()
             return
-        # A gap of a few milliseconds may be caused by the machine and not the job, so it only slows the pace.
+        # A gap of a few milliseconds may be caused by the machine and not the job, so it only raises the mean.
         ahead = self.size - self._slots
         fading = 1 - 1 / (2 * ahead if ahead > _WIDE else EVIDENCE)
         self._mean_gap += (gap - self._mean_gap) * (1 - fading**ends)
@@ -79,7 +79,7 @@ class PrefetchWindow:
 
     @property
     def _most(self) -> int:
-        """The slots, plus the number of jobs that end within `AHEAD` seconds at the recent pace."""
+        """The slots, plus the number of jobs that end within `AHEAD` seconds at the recent speed."""
         return max(self._slots, min(self.most, self._slots + int(AHEAD / max(self._mean_gap, 1e-6))))
 
     def fall_back(self) -> None:

@@ -336,7 +336,7 @@ class Supervisor:
     def _check_backlog(self, executor: ExecutorHandle, woken: float) -> None:
         """Keep a long job from delaying the outcomes before it and the jobs behind it.
 
-        Jobs may have ended since `woken`. Judged by a later time, a slow broker would look like a long job.
+        Jobs may have ended since `woken`. With a later time, a slow broker would count as a long job.
         """
         if woken >= executor.mirror_due:
             held = len(executor.running)
@@ -379,7 +379,7 @@ class Supervisor:
                 self._leaving[executor] = time.monotonic() + _SILENT_TIMEOUT
 
     def _read(self, executor: ExecutorHandle, *, with_mirror: bool = False) -> None:
-        """Handle an executor's frames in order, but the runs that have returned as one batch."""
+        """Handle an executor's frames in order. Consecutive runs that have returned form one batch."""
         try:
             frames = executor.link.read(is_ready=executor.lifecycle.is_ready, with_mirror=with_mirror)
         except msgspec.DecodeError as error:
@@ -622,7 +622,7 @@ class Supervisor:
             self._report_ready(ready)
 
     def _login_channels(self) -> list[LoginChannel]:
-        """Any thread may call this."""
+        """Return the channels on which executors supply the login. Any thread may call this."""
         links = [executor.link for executor in self._slots.executors.copy()]
         return [link.login_channel for link in links if link.login_channel is not None]
 
@@ -752,7 +752,7 @@ class Supervisor:
         return min((wait for wait in waits if wait is not None), default=None)
 
     def _recall_all(self) -> None:
-        """Requeue the jobs that no executor has started (guarantee P5, fair dispatch), and those that save."""
+        """Requeue the unstarted jobs (guarantee P5, fair dispatch), and interrupt those with checkpoints."""
         for executor in self._slots.executors:
             self._recall(executor)
             executor.interrupt_at_checkpoints()

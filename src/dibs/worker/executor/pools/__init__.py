@@ -1,1 +1,1 @@
-"""The slots of an executor: threads, or tasks on an event loop."""
+"""The slots of an executor: `thread_pool.py` for an app without async code, and `asyncio_pool.py` for any other."""

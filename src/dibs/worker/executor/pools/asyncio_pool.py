@@ -1,6 +1,6 @@
 """An executor's slots on an event loop. Coroutine functions run as asyncio tasks.
 
-Plain functions run on threads, or with one slot on the main thread (`main_thread.py`).
+Sync functions run on threads, or with one slot on the main thread (`main_thread.py`).
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ _LOOP_STAYS = (
 def serve_on_loop(executor: Executor) -> None:
     """Run jobs until the supervisor sends `Stop`."""
     main_thread = MainThread()
-    # Only the loop reads the socket. A plain function must not consume the loop's frames.
+    # Only the loop reads the socket. A sync function must not consume the loop's frames.
     with executor.link.reading, asyncio.Runner() as runner:
         loop = runner.get_loop()
         run_loop = functools.partial(_run_until_stopped, loop, _ForkGuard(loop))
@@ -107,7 +107,7 @@ class _Loop:
         self._run_sync: Callable[[Callable[[], _Last]], Awaitable[_Last]] = self._on_thread
         self._link = executor.link
         self._threads = ThreadPoolExecutor(executor.slots, thread_name_prefix="dibs-slot")
-        #: Whether a plain job's work has kept the loop on the spare thread, and no async job has come since.
+        #: Whether a sync job's work has kept the loop on the spare thread, and no async job has come since.
         self._may_return = False
         self._native_threads = 0
         self._native_calls: SimpleQueue[tuple[Callable[[], Any], asyncio.Future[Any]]] = SimpleQueue()
@@ -115,7 +115,7 @@ class _Loop:
         self._running: set[asyncio.Task[None]] = set()
         self._coroutines: dict[int, _CoroutineWatch] = {}
         self._stop = asyncio.Event()
-        #: The tasks whose plain functions have run here.
+        #: The tasks whose sync functions have run here.
         self._sync_tasks: set[str | None] = set()
         #: The jobs that a thread has taken and left to the loop. Each begins when the task that had its slot ends.
         self._handed_back: list[Start] = []
@@ -154,7 +154,7 @@ class _Loop:
         self._threads.shutdown(wait=False)
 
     def _why_threads(self) -> str:
-        """Say why plain functions cannot share the main thread with the loop, or return "" if they can.
+        """Say why sync functions cannot share the main thread with the loop, or return "" if they can.
 
         What a start hook has attached to the loop may rely on the loop's thread, so the loop must then stay on it.
         """
@@ -248,7 +248,7 @@ class _Loop:
         return start, outcome
 
     def _call_sync(self, start: Start, call: Call) -> _Last:
-        """Run a plain job, and in a backlog the plain jobs after it. A return to the loop costs ten short jobs."""
+        """Run a sync job, and in a backlog the sync jobs after it. A return to the loop costs ten short jobs."""
         executor, link = self._executor, self._link
         outcome = executor.call(start.number, call, self._interrupter)
         may_chain = call.signature is not None and call.policy.on_crash != "bury"  # only the loop reads a start mark
@@ -279,7 +279,7 @@ class _Loop:
         return outcome
 
     async def _return_to_main_thread(self) -> None:
-        """Give async jobs the main thread back, unless a task that a plain job has submitted is under way."""
+        """Give async jobs the main thread back, unless a task that a sync job has submitted is under way."""
         self._may_return = False
         if work := await self._main_thread.move_loop(self._find_task):
             self._link.warn(_LOOP_STAYS, work)

@@ -1,6 +1,6 @@
-"""Lets the event loop and the plain functions of an executor with one slot take turns on the main thread.
+"""Lets the event loop and the sync functions of an executor with one slot take turns on the main thread.
 
-Both kinds of task can then use what the import and the start hooks have made. While a plain function has the thread,
+Both kinds of task can then use what the import and the start hooks have made. While a sync function has the thread,
 a spare thread runs the loop, so `run_coroutine_threadsafe` does not deadlock. The app's work on the loop may be
 bound to a thread, so each move asks whether there is any.
 """
@@ -23,12 +23,12 @@ _T = TypeVar("_T")
 #: How often the loop tries to move, and the seconds between two attempts. A TLS connection that a job has just closed
 #: is work for a moment.
 _ATTEMPTS, _PAUSE = 25, 0.01
-#: The loop's own wake-up socket, and the executor's line to its supervisor.
+#: The loop's own wake-up socket, and the executor's link to its supervisor.
 _OWN_DESCRIPTORS = 2
 
 
 class MainThread:
-    """Create it before the loop, because plain functions keep the view of asyncio that the import has left."""
+    """Create it before the loop, because sync functions keep the view of asyncio that the import has left."""
 
     def __init__(self) -> None:
         #: The running loop and the current loop of the side that does not have the thread.
@@ -140,7 +140,7 @@ class LoopWork:
         self.has_run_job = False
 
     def note_signals(self) -> None:
-        """Look for uvloop's handlers, which are its methods. Call this before the executor sets its own."""
+        """Check for uvloop's handlers, which are its methods. Call this before the executor sets its own."""
         handlers = map(signal.getsignal, signal.valid_signals())
         self._had_handlers = any(getattr(each, "__self__", None) is self._loop for each in handlers)
 

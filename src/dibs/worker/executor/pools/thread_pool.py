@@ -24,7 +24,7 @@ _GEVENT_READ = 1
 _SHORT = 0.0002
 #: Seconds for which a job that turns out to be long blocks the other threads.
 _TIMEOUT = 0.001
-#: Each look of the watcher costs three thread switches. While all jobs are short, it therefore waits for this share
+#: Each check of the watcher costs three thread switches. While all jobs are short, it therefore waits for this share
 #: of the time that it has watched, up to these seconds.
 _SHARE, _LONGEST_TIMEOUT = 0.1, 0.008
 #: The initial trust of a try, and the maximum trust. A short job adds 1. Any other job subtracts only `_TRY`, because

@@ -25,8 +25,8 @@ from dibs.worker.executor.preload.sharing import find_sqlite_files
 from dibs.worker.frames import Setup
 from dibs.worker.loading import load_app
 
-#: An import that waits for a lock never ends. A trial may take this many times as long as the first import, and this
-#: many seconds more.
+#: An import that waits for a lock never ends. An experiment may take this many times as long as the first import, and
+#: this many seconds more.
 _SLOWER, _SLACK = 3, 10.0
 #: Seconds for the start hooks.
 _HOOKS_TIMEOUT = 60.0

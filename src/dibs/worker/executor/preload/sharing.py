@@ -1,6 +1,6 @@
-"""What the app's import has left in the template that forked executors would share.
+"""Finds the connections that the app's import has left in the template, which forked executors would share.
 
-A connection is closed here only if its owner is known to open it again. No library is imported for that.
+A connection is closed here only if its library is known to open it again. No library is imported for that.
 Objects are recognized by `type`, because `isinstance` would evaluate lazy objects, such as Django's.
 """
 

@@ -2,7 +2,7 @@
 
 A request is the new executor's socket and permits. The executor answers on that socket with its pid.
 If executors would share a connection or a seed, the template answers `NO_FORK` and becomes the executor itself,
-unless a trial shows that no second executor could import the app.
+unless an experiment shows that no second executor could import the app.
 `supervisor/executors/template.py` is the other side.
 """
 
@@ -81,7 +81,7 @@ class TemplateProcess:
         self._has_forked = False
 
     def serve(self, app: Dibs) -> None:
-        """Fork executors. This returns only in an executor, whose line is then its own."""
+        """Fork executors. This returns only in an executor, whose link is then its own."""
         self._second_import.note_end_of_first()
         warnings = self._prepare(app)
         while True:
@@ -151,7 +151,7 @@ class TemplateProcess:
         return True
 
     def _become_executor(self, descriptor: int, permits: int) -> None:
-        """Continue as the requested executor, on the template's own line."""
+        """Continue as the requested executor, on the template's own link."""
         gc.unfreeze()
         rename_process(self._executor_name)
         _answer(descriptor, NO_FORK)
@@ -160,12 +160,12 @@ class TemplateProcess:
         self._link.set_up()
 
     def _begin_executor(self, descriptor: int, permits: int) -> None:
-        """Give a forked executor its own state and its own line."""
+        """Give a forked executor its own state and its own link."""
         self.is_forked = True
         self._seeds.renew()
         self._descriptors.separate_positions()
         _answer(descriptor, PID.pack(os.getpid()))
-        # The line needs the original `poll`, as without a template. gevent's works only on its own thread.
+        # The link needs the original `poll`, as without a template. gevent's works only on its own thread.
         names: Any = vars(select)
         patched, names["poll"] = names.get("poll", self._poll), self._poll
         self._link.connect(descriptor, permits)

@@ -59,7 +59,9 @@ class Alarms:
                 self._most = max(_FEW, 2 * len(self._due))
             entry = (time.monotonic() + delay, next(self._numbers), alarm)
             if entry[0] < self._wakes_at:
-                self._changed.put(None)  # first, in case of an interruption; the thread needs the lock to look
+                self._changed.put(
+                    None
+                )  # first, in case of an interruption; the thread needs the lock to read the alarms
                 self._wakes_at = entry[0]
             heapq.heappush(self._due, entry)
         return alarm

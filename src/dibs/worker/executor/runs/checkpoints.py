@@ -1,4 +1,4 @@
-"""Sends the checkpoints of one run to the supervisor, and looks for its request to hand the job over.
+"""Sends the checkpoints of one run to the supervisor, and polls for its request to interrupt the job.
 
 A save is sent at once, on its own thread, because the task's next statement may block all others or crash. Each frame
 costs the supervisor a turn, so the saves that follow closely are left to an alarm, which sends only the newest.

@@ -25,7 +25,7 @@ def explain_debugger(error: BaseException) -> None:
 
 
 def explain_thread(error: BaseException, cause: str) -> None:
-    """Add a note if a plain task has failed because it does not run on the main thread."""
+    """Add a note if a sync task has failed because it does not run on the main thread."""
     if _mentions(error, _THREAD_WORDS):
         add_note(
             error,
@@ -45,7 +45,7 @@ def explain_loop(error: BaseException, cause: str) -> None:
 
 
 def explain_busy_loop(error: BaseException, cause: str) -> None:
-    """Add a note if a plain task may have tried to run the executor's loop."""
+    """Add a note if a sync task may have tried to run the executor's loop."""
     if _mentions(error, ("event loop is already running",)):
         add_note(
             error,

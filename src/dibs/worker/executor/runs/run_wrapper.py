@@ -1,7 +1,7 @@
 """Wraps a run in an executor: its progress, log and checkpoints, its time limit, and its cancellation.
 
 A function that exceeds its time limit, or whose job is cancelled, is interrupted. A coroutine is cancelled
-(`pools/asyncio_pool.py`). For a plain function, this module raises `JobTimeout` or `JobCancelled` in it. If the
+(`pools/asyncio_pool.py`). For a sync function, this module raises `JobTimeout` or `JobCancelled` in it. If the
 function ignores the interrupt, the supervisor kills its executor.
 
 A run is open to an interrupt only while the function itself runs, so an interrupt never hits the surrounding code or
@@ -199,7 +199,7 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
 
 
 class FunctionWatch(ExecutorWatch, kw_only=True):
-    """Wraps the run of a plain function. Create it on the thread that runs the function."""
+    """Wraps the run of a sync function. Create it on the thread that runs the function."""
 
     interrupter: Interrupter
     #: The thread on which the function runs, and its greenlet if the slots are greenlets.

@@ -1,1 +1,1 @@
-"""The supervisor's handles to its executors: their processes, connections, jobs and time limits."""
+"""The supervisor's side of its executors. `handle.py` holds one executor's jobs, and names its other parts."""

@@ -52,7 +52,7 @@ class TimeLimits:
         self.overdue.add(number)
 
     def keep_stack(self, number: int, frames: list[StackFrame]) -> None:
-        """Record where a run stands that ignores its time limit."""
+        """Record the stack of a run that ignores its time limit."""
         self.stacks[number] = frames
 
     def end(self, number: int) -> None:

@@ -65,10 +65,10 @@ class ExecutorHandle:
         #: How many jobs it may hold.
         self.window = PrefetchWindow(setup.slots)
         self.slots = setup.slots
-        #: The total size of the bodies that it holds.
         #: The number of jobs that it has finished.
         self.finished = 0
         self._max_jobs = max_jobs
+        #: The runs that have ended since the last `advance`.
         self._unseen = 0
         #: When to read its mirror. Infinite unless it has had a backlog since it was last idle.
         self.mirror_due = math.inf

@@ -1,4 +1,4 @@
-"""Where an executor is in its life: starting, ready, worn, retired or stopped. It uses no process."""
+"""An executor's stage: starting, ready, worn, retired or stopped. It uses no process."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The supervisor's share in the features that a job without options does not use."""
+"""The supervisor's side of the features that a plain job does not use, one file for each."""

@@ -60,7 +60,7 @@ class Reconciling:
 
     @property
     def is_caught_up(self) -> bool:
-        """Whether the waiting jobs follow this worker's code, as far as that is its task."""
+        """Whether this worker has no waiting jobs left to update."""
         return self._request is None and not self._to_find and self._reconciler.is_caught_up
 
     def judge_unknown_task(self, message: Message, outcome: Outcome, rerouter: Rerouter) -> Outcome:
@@ -107,7 +107,7 @@ class Reconciling:
                     executor.link.post(Superseded(self._standing.overruled))
 
     def on_ready(self, executor: ExecutorHandle) -> None:
-        """Tell a new executor what the others know."""
+        """Send the superseded declarations to a new executor."""
         if self._standing.overruled:
             executor.link.post(Superseded(self._standing.overruled))
 
@@ -169,6 +169,6 @@ class Reconciling:
 
 
 def _can_revise(executor: ExecutorHandle) -> bool:
-    """A death in quarantine would be blamed on the suspect."""
+    """Return whether an executor may get a batch. A death in quarantine would be blamed on the suspect."""
     lifecycle = executor.lifecycle
     return lifecycle.is_ready and not (lifecycle.is_retired or lifecycle.is_quarantine)

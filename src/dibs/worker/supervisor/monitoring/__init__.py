@@ -1,1 +1,1 @@
-"""What a worker shows of itself: its log, status, health, metrics and stacks."""
+"""A worker's log, its published status (`snapshots.py`), its health checks and metrics, and its jobs' stacks."""

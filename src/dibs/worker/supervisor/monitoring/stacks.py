@@ -52,7 +52,7 @@ _ESCAPE = re.compile(r"\\x[0-9a-f]{2}|\\u(?!d[89a-f])[0-9a-f]{4}|\\U000[1-9a-f][
 
 
 class _Question(msgspec.Struct):
-    """The runs of one executor whose stacks are awaited."""
+    """A request for the stacks of some runs of one executor."""
 
     asked: float
     #: When to check it again.
