@@ -111,7 +111,7 @@ class Processes(scenario.Processes):
         super().end()
         if late:
             tasks.app.enqueue_many([late.pop()])
-            while not any(info.ready for info in tasks.app.broker.queues([tasks.PLAIN])):
+            while not any(info.ready for info in tasks.app.broker.queues([tasks.SYNC])):
                 pass
 
 scenario.Processes, scenario._COUNT_TIMEOUT = Processes, 0
