@@ -69,7 +69,7 @@ def _async_twin(
     """Return the async form of a method. A method that `writes` must see the caller's transaction."""
 
     @functools.wraps(method)
-    async def twin(self: Control, *args: Any, **kwargs: Any) -> T:
+    async def twin(self: Control, /, *args: Any, **kwargs: Any) -> T:
         call: Callable[..., T] = getattr(self, method.__name__)  # a subclass or a test may have replaced it
         return await (self._in_thread if writes else in_thread)(call, *args, **kwargs)
 
