@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import datetime as dt
 import functools
+import itertools
 import math
+import weakref
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, cast, overload
@@ -13,18 +15,15 @@ from uuid import UUID
 from msgspec.structs import force_setattr
 
 from dibs.brokers.contract import Broker, Queue
-from dibs.client import logins
-from dibs.client.connection import LazyBroker
-from dibs.client.consumer_parameters import warn_of_parameters
+from dibs.client.connection import LazyBroker, make_locator
 from dibs.client.enqueuer import Enqueuer
 from dibs.client.guard import guarded
 from dibs.client.queues import QueueType
-from dibs.client.registry import Registry
 from dibs.client.state import AppState, Framework, state_of
 from dibs.current import CurrentJob
 from dibs.errors import BadOption, BadTask, UnknownTask
 from dibs.execution.hooks import Around, Hooks, JobCall
-from dibs.functions.listener import Listener, make_listener
+from dibs.functions.listener import Listener, make_listener, warn_of_parameters
 from dibs.header import Header
 from dibs.job import Job, Prepared, check_calls
 from dibs.ledger.job_info import Page
@@ -70,7 +69,6 @@ AroundHook = TypeVar(
 EnqueueHook = TypeVar(
     "EnqueueHook", bound=Callable[[dict[str, Any]], object] | Callable[[dict[str, Any], JobCall], object]
 )
-APPS: Registry[Dibs] = Registry()
 
 
 @migration_hints.explain_attributes(migration_hints.APP_ATTRIBUTES)
@@ -127,7 +125,7 @@ class Dibs:
             namespace=self.namespace,
             handover_timeout=handover_timeout,
             may_declare=declare,
-            locator=logins.locator(url, password) if self._framework is None else self._framework.locator,
+            locator=make_locator(url, password) if self._framework is None else self._framework.locator,
         )
         # `dibs.django` calls this method again if `settings.py` used the app before the settings were complete.
         if is_new := not hasattr(self, "_hooks"):
@@ -746,6 +744,29 @@ class Dibs:
     def close(self) -> None:
         """Close the broker's connections; the next use opens them again. Safe to call twice."""
         self._app_state.connection.close()
+
+
+class Registry:
+    """The live apps of this process, for `dibs.testing` and for the warning about a second app. Oldest first."""
+
+    def __init__(self) -> None:
+        #: One function per open sandbox, outermost first. Each is called with every new app.
+        self.sandboxes: list[Callable[[Dibs], None]] = []
+        self._apps: weakref.WeakValueDictionary[int, Dibs] = weakref.WeakValueDictionary()
+        self._numbers = itertools.count()
+
+    def add(self, app: Dibs) -> None:
+        """Register a new app, and put it into the open sandboxes."""
+        self._apps[next(self._numbers)] = app
+        for isolate in self.sandboxes:
+            isolate(app)
+
+    def all(self) -> list[Dibs]:
+        """Return the apps. Other threads may add some meanwhile."""
+        return [app for reference in self._apps.valuerefs() if (app := reference()) is not None]
+
+
+APPS = Registry()
 
 
 def set_framework(app: Dibs, framework: Framework) -> None:

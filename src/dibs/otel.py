@@ -27,7 +27,7 @@ from dibs.execution.hooks import Around, Integration
 from dibs.model.message import Message
 from dibs.model.options import find_snooze
 from dibs.outcome import Retry
-from dibs.text.extras import install_command
+from dibs.text.commands import install_command
 
 try:
     from opentelemetry import context, trace

@@ -12,6 +12,7 @@ from dibs.errors import BadOption
 from dibs.model.amounts import check_seconds
 from dibs.model.message import Message, to_datetime
 from dibs.model.values import Value
+from dibs.text.escaping import visible
 
 #: Why a job is dead. A job that is dead by "dependency" is not a dead letter: it waits for the replay of an input.
 Reason = Literal[
@@ -32,6 +33,8 @@ ERROR_BYTES = 8192
 RESULT_BYTES = 1024 * 1024
 #: The number of a job's last log lines that are kept.
 LOG_LINES = 100
+#: The number of characters shown of a result that is too large to keep.
+_SHOWN = 200
 
 
 class Run(msgspec.Struct, Value, frozen=True, array_like=True, gc=False):
@@ -248,3 +251,19 @@ def clip_error(text: str) -> str:
 def is_reason(value: Any) -> bool:
     """Tell whether `value` is one of the reasons that dibs gives."""
     return value in Reason.__args__  # type: ignore[attr-defined]  # typing gives Literal no such attribute
+
+
+def done_with(result: bytes, *, is_private: bool) -> Done:
+    """Return the outcome of a job that ends with this JSON, without a run."""
+    if len(result) <= RESULT_BYTES:
+        return Done(result)
+    return Done(None, describe_too_large(result, is_private=is_private)[1])
+
+
+def describe_too_large(result: bytes, *, is_private: bool) -> tuple[str, str]:
+    """Return why a result is not kept, and the note that is stored in its place."""
+    reason = f"{len(result)} bytes of JSON; the limit is {RESULT_BYTES}."
+    note = f"The result is not kept: {reason}"
+    if not is_private:
+        note += f" It begins: {visible(result[: _SHOWN * 4].decode('utf-8', 'replace')[:_SHOWN])}"
+    return reason, note

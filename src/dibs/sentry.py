@@ -23,7 +23,7 @@ from dibs.model.options import find_snooze
 from dibs.model.tracebacks import gist
 from dibs.model.url import mask
 from dibs.outcome import JobInterrupted, Snooze
-from dibs.text.extras import install_command
+from dibs.text.commands import install_command
 
 try:
     import sentry_sdk

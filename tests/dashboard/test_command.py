@@ -11,7 +11,7 @@ import httpx
 import pytest
 
 from dibs.cli.main import main
-from dibs.text.extras import install_command
+from dibs.text.commands import install_command
 from tests.cli.conftest import Shell
 from tests.dashboard.serving import started
 

@@ -27,7 +27,7 @@ def test_the_package_uses_only_the_public_api_with_named_exceptions():
     for_systems = {"dibs.system.children", "dibs.system.forks", "dibs.system.parent_watch", "dibs.text.commands"}
     for_systems.add("dibs.system.thread_stacks")  # tells an interrupted query from a later one
     for_names = {"dibs.brokers.url", "dibs.model.names"}  # of brokers, and of queue families
-    for_logins = {"dibs.brokers", "dibs.brokers.postgres.url_options", "dibs.client.logins", "dibs.model.url"}
+    for_logins = {"dibs.brokers", "dibs.brokers.postgres.url_options", "dibs.client.connection", "dibs.model.url"}
     others = {"dibs", "dibs.dashboard", "dibs.current", "dibs.functions.decorators", "dibs.text.spelling"}
     others.add("dibs.worker.django_advice")  # where a line of manage.py belongs
     others |= {"dibs.execution.error_text", "dibs.model.tracebacks"}  # the cause of a `Retry`

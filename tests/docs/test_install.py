@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dibs.text.extras import REQUIREMENTS, install_command
+from dibs.text.commands import REQUIREMENTS, install_command
 from tests.docs.reader import DOCS, PAGES, ROOT, Reader, blocks, name_of
 from tests.support.environments import create_environment, lend, shell
 

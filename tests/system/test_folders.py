@@ -11,7 +11,7 @@ from dibs import Dibs
 from dibs.brokers.sqlite.diagnostics import look
 from dibs.brokers.sqlite.storage.filesystem import is_shared
 from dibs.errors import StoreUnusable
-from dibs.system import synced_folders
+from dibs.system import mounts
 from dibs.system.files import file_uri
 from dibs.system.mounts import find_filesystem
 
@@ -31,7 +31,7 @@ def enter(folder, monkeypatch, platform=sys.platform):
     """Work in this folder, with the synchronised folders of that platform."""
     folder.mkdir(parents=True, exist_ok=True)
     monkeypatch.chdir(folder)
-    monkeypatch.setattr(synced_folders, "sys", SimpleNamespace(platform=platform))
+    monkeypatch.setattr(mounts, "sys", SimpleNamespace(platform=platform))
 
 
 def send(options=""):

@@ -13,8 +13,8 @@ from dibs.brokers import connect
 from dibs.brokers.sqlite import results
 from dibs.brokers.sqlite.storage import fair_lock, migration
 from dibs.outcome import Done
-from dibs.process.readable import is_readable
 from dibs.system.fifos import REPORTS_DEATHS
+from dibs.system.polling import is_readable
 from tests.support.waiting import TIMEOUT, job, receive, until
 
 WORKER = """

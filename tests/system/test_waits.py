@@ -11,14 +11,14 @@ from types import SimpleNamespace
 import pytest
 
 from dibs.client.guard import wait_until_done
-from dibs.system.waits import slices
+from dibs.system.blocking import slices
 from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("timeout", [0, 0.05, 3])
 def test_the_slices_of_a_wait_add_up_to_its_timeout(monkeypatch, timeout):
     taken = []
-    monkeypatch.setattr("dibs.system.waits.time", SimpleNamespace(monotonic=lambda: sum(taken)))
+    monkeypatch.setattr("dibs.system.blocking.time", SimpleNamespace(monotonic=lambda: sum(taken)))
 
     for seconds in slices(timeout):
         taken.append(seconds)  # noqa: PERF402 -- the clock reads the list meanwhile

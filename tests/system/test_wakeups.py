@@ -8,9 +8,8 @@ from contextlib import closing
 
 import pytest
 
-from dibs.process.readable import is_readable
 from dibs.system.fifos import REPORTS_DEATHS, FifoWatch, claim_fifo, poke
-from dibs.system.polling import Waker, poll_for, wait_for
+from dibs.system.polling import Waker, is_readable, poll_for, wait_for
 from tests.support.waiting import TIMEOUT, until
 
 OWNER = "import pathlib; from dibs.system.fifos import *; own = FifoWatch(pathlib.Path(sys.argv[1]))"

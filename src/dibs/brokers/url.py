@@ -10,8 +10,8 @@ import msgspec
 from dibs.brokers.schemes import SCHEMES, Scheme
 from dibs.errors import BadURL
 from dibs.model.url import SECRETS, Address
+from dibs.text.commands import install_command
 from dibs.text.escaping import trimmed
-from dibs.text.extras import install_command
 
 #: In characters. It also bounds the number of hosts, and each part and option.
 _LONGEST_URL = 65_536

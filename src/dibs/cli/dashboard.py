@@ -12,8 +12,8 @@ from dibs.cli.input.arguments import add_broker, open_app
 from dibs.cli.input.lines import read_lines
 from dibs.errors import BadArguments, BadOption, UsageError
 from dibs.model.url import mask
+from dibs.text.commands import install_command
 from dibs.text.escaping import trimmed
-from dibs.text.extras import install_command
 
 if TYPE_CHECKING:
     from dibs.dashboard.access import Access

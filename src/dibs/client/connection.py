@@ -1,24 +1,28 @@
-"""Chooses an app's broker and connects to it at first use."""
+"""Chooses an app's broker, adds the app's login to its address, and connects to it at first use."""
 
 from __future__ import annotations
 
 import os
 import threading
+from collections.abc import Callable, Mapping
 from typing import Protocol
+
+from msgspec.structs import replace
 
 from dibs.brokers import connect, read
 from dibs.brokers.contract import Broker
 from dibs.brokers.schemes import SCHEMES, Scheme
-from dibs.client.logins import Locator
-from dibs.errors import StoreUnusable
+from dibs.errors import AccessRefused, BadOption, StoreUnusable
 from dibs.model.amounts import ABOVE_ZERO, FINITE, check_seconds
-from dibs.model.url import Address, of_file
+from dibs.model.url import Address, Login, mask, of_file
 from dibs.system.forks import PerProcess
 from dibs.text import notices
 from dibs.text.escaping import trimmed
 
 #: In seconds. SQLite counts its timeout in 31 bits of milliseconds.
-_LONGEST_HANDOVER = 24 * 86400.0
+_LONGEST_TIMEOUT = 24 * 86400.0
+#: Returns the address for a URL and its parts.
+Locator = Callable[[str, Address], Address]
 
 
 class CommitCallback(Protocol):
@@ -55,7 +59,7 @@ class LazyBroker:
         self.locator = locator
         self._given_url = url
         self._namespace = namespace
-        self._handover_timeout = min(seconds, _LONGEST_HANDOVER)
+        self._handover_timeout = min(seconds, _LONGEST_TIMEOUT)
         self._may_declare = may_declare
         #: None: only a file that a URL names.
         self._may_create: bool | None = None
@@ -193,3 +197,43 @@ def _create(path: str) -> bool:
             f"Cannot create the database {path}: {error.strerror}. Set DIBS_URL to a file in a writable directory."
         ) from error
     return True
+
+
+def make_locator(own_url: str | None, password: Callable[[], str] | None) -> Locator:
+    """Return the locator of `Dibs(own_url, password=password)`.
+
+    The function replaces the password of the app's own URL. Another URL, as from `--url`, gets it only
+    if it has none.
+    """
+    if password is not None and not callable(password):
+        raise BadOption("password must be a function that returns the password. Put a fixed one into the URL.")
+
+    def locate(url: str, address: Address) -> Address:
+        is_own = url == (own_url or trimmed(os.environ.get("DIBS_URL", "")))
+        setting = address.setting if not is_own else "the URL that Dibs() is given" if own_url else "DIBS_URL"
+        has_password = bool(address.password or address.options.get("password"))
+        if password is None or not address.default_port or (has_password and not is_own):
+            return replace(address, setting=setting)
+        ask = password
+        login = refusing_on_error(lambda: {"password": _checked(ask())}, "The app's password function")
+        return replace(address, login=login, setting=f"{setting} and the app's password function")
+
+    return locate
+
+
+def refusing_on_error(login: Login, name: str) -> Login:
+    """Return a login whose failure is an `AccessRefused` that begins with `name`."""
+
+    def call() -> Mapping[str, str]:
+        try:
+            return login()
+        except Exception as error:
+            raise AccessRefused(mask(f"{name} failed: {type(error).__name__}: {error}")) from error
+
+    return call
+
+
+def _checked(password: object) -> str:
+    if not isinstance(password, str):
+        raise TypeError(f"it must return a str, not {type(password).__name__}")
+    return password.rstrip("\r\n")  # as a file of secrets has it

@@ -19,7 +19,7 @@ from dibs.client.gating import require_ledger
 from dibs.client.guard import guarded
 from dibs.client.state import App
 from dibs.current import IMPORT_WARNING, RUNNING, message_of
-from dibs.functions.module import find_app
+from dibs.functions.module import advise_renaming, find_app
 from dibs.model import sizes
 from dibs.model.keys import DRAFT, read_keys
 from dibs.model.merging import Merges, mark_follow_up, start_debounce
@@ -28,7 +28,6 @@ from dibs.model.options import Options
 from dibs.model.serialization import codec
 from dibs.text import notices
 from dibs.text.commands import command
-from dibs.text.module_names import advise_renaming
 
 #: Stores messages, as `Broker.send` does.
 Send = Callable[[Sequence[Message]], Merged]

@@ -13,12 +13,11 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, TypeVar
 
 from dibs.brokers.contract import Broker, Queue
-from dibs.client.connection import LazyBroker
+from dibs.client.connection import LazyBroker, Locator
 from dibs.client.gating import Gating
-from dibs.client.logins import Locator
 from dibs.client.queues import Queues
 from dibs.functions.listener import Listener
-from dibs.functions.origins import Origins
+from dibs.functions.module import Origins
 from dibs.model.merging import HeaderWarnings
 from dibs.model.message import Message
 from dibs.model.names import warn_if_too_long

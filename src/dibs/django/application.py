@@ -19,7 +19,7 @@ from msgspec.structs import force_setattr, replace
 from dibs import BrokerError, Dibs, Job, Prepared, Task
 from dibs.app import hooks_of, set_framework
 from dibs.brokers.url import scheme_of
-from dibs.client.logins import refusing_on_error
+from dibs.client.connection import refusing_on_error
 from dibs.client.state import Framework, state_of
 from dibs.django.config import (
     MEMORY,

@@ -1,4 +1,4 @@
-"""Find out how an executor can import the host's app, and whether this process is such an import."""
+"""Finds the Python that starts an embedded worker, and the imports by which its executors get the host's app."""
 
 from __future__ import annotations
 
@@ -11,8 +11,7 @@ from pathlib import Path
 from types import ModuleType
 
 from dibs.errors import AppNotFound, UsageError
-from dibs.functions.module import MAIN, find_module, name_program
-from dibs.functions.origins import Origins, import_chain
+from dibs.functions.module import MAIN, Origins, find_module, import_chain, name_program
 
 #: Set for an embedded worker and all its descendants. The value is the host's script, if it has one.
 _HOST_VARIABLE = "_DIBS_HOST"
@@ -95,3 +94,29 @@ def may_start_worker() -> bool:
         if frame.f_globals.get("__name__") == "dibs.worker.loading":
             return False
     return script is None and _import_name("__main__") != "dibs.worker.main"
+
+
+def find_interpreter() -> tuple[str, dict[str, str]]:
+    """Return the program, and the environment variables that it needs to import dibs.
+
+    In a server that embeds Python, `sys.executable` is the server.
+
+    Raises:
+        UsageError: under uWSGI, the Python installation has no program.
+    """
+    is_uwsgi = "uwsgi" in sys.modules
+    is_python = "python" in Path(sys.executable or "").name.lower()
+    # uWSGI's `pythonpath` option adds to the module path of its own process only.
+    path = {"PYTHONPATH": os.pathsep.join(str(Path(entry).absolute()) for entry in sys.path)} if is_uwsgi else {}
+    if is_python:
+        return sys.executable, path
+    name = f"python{sys.version_info.major}.{sys.version_info.minor}"
+    for prefix in (sys.prefix, sys.exec_prefix):
+        if os.access(program := Path(prefix, "bin", name), os.X_OK):
+            return str(program), path
+    if is_uwsgi or not sys.executable:
+        raise UsageError(
+            f"app.worker() needs a Python program, but sys.executable is {sys.executable!r} and {sys.prefix} has no "
+            f"bin/{name}. Set sys.executable to the Python of this environment."
+        )
+    return sys.executable, path

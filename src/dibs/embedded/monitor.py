@@ -19,15 +19,14 @@ from pathlib import Path
 import msgspec
 
 from dibs import errors
-from dibs.embedded.discovery import worker_environment
-from dibs.embedded.interpreter import find_interpreter
+from dibs.embedded.discovery import find_interpreter, worker_environment
 from dibs.embedded.protocol import DETACH, STOP, Launch, Startup, encode
 from dibs.embedded.recycling import is_recycled, is_replacement
 from dibs.model.backoff import Backoff
-from dibs.process.readable import is_readable
+from dibs.system.blocking import slices
 from dibs.system.children import start_detached
+from dibs.system.polling import is_readable
 from dibs.system.sockets import connected_pair
-from dibs.system.waits import slices
 
 log = logging.getLogger("dibs.worker")
 

@@ -14,7 +14,7 @@ from dibs.embedded.discovery import import_options, may_start_worker
 from dibs.embedded.monitor import Monitor
 from dibs.embedded.protocol import Launch
 from dibs.errors import BadOption, UsageError
-from dibs.functions.origins import Origins
+from dibs.functions.module import Origins
 from dibs.model.serialization.numpy_scalars import from_numpy
 from dibs.process.threads import resolve, wrap_future
 

@@ -33,10 +33,10 @@ from dibs.model.deaths import with_follow_ups
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.operations.schedule_catalog import describe_late
 from dibs.outcome import Cancelled, Dead, FannedOut, Outcome, Released, RetryIn, Run
-from dibs.process.readable import is_readable
 from dibs.schedules.registrations import Registration
+from dibs.system.blocking import has_green_threads
 from dibs.system.forks import PID
-from dibs.system.green import has_green_threads
+from dibs.system.polling import is_readable
 from dibs.system.thread_stacks import calls, innermost_frames
 from dibs.task import AnyTask
 from dibs.text.logformat import indented

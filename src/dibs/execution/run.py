@@ -20,7 +20,6 @@ from dibs.execution.unfinished_work import DecoratedBody, is_unevaluated
 from dibs.job import Prepared
 from dibs.model.message import Message, now_ms
 from dibs.model.options import Policy
-from dibs.model.results import describe_too_large
 from dibs.model.serialization import codec
 from dibs.model.serialization.conversions import is_job, refuse_value
 from dibs.model.serialization.value_paths import find_unwritable, format_path
@@ -35,6 +34,7 @@ from dibs.outcome import (
     Released,
     Run,
     clip_error,
+    describe_too_large,
 )
 from dibs.system.forks import PID, known_pid
 from dibs.system.identity import host_name

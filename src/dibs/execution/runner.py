@@ -28,9 +28,8 @@ from dibs.model.keys import KEYS
 from dibs.model.message import Message, now_ms
 from dibs.model.options import Policy
 from dibs.model.privacy import PrivateTasks
-from dibs.model.results import done_with
 from dibs.model.start_marks import bury_lost_run, has_start_mark
-from dibs.outcome import Dead, FannedOut, Outcome, RetryIn, clip_error
+from dibs.outcome import Dead, FannedOut, Outcome, RetryIn, clip_error, done_with
 from dibs.task import AnyTask, Task
 from dibs.text.spelling import advise_other_import
 

@@ -1,14 +1,16 @@
-"""A function that takes the plain messages of one queue."""
+"""A function that takes the raw messages of one queue, and the checks of that function."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import FunctionType, MethodType
 from typing import Any
 
 import msgspec
 
 from dibs.model.message import Message
 from dibs.model.options import Options, Policy
+from dibs.text import notices
 
 
 class Listener(msgspec.Struct, frozen=True):
@@ -27,3 +29,23 @@ def make_listener(function: Callable[[Message], Any], policy: Policy, options: O
 
     check_function(function)
     return Listener(function, policy, options, is_async(function))
+
+
+def warn_of_parameters(consumer: object) -> None:
+    """Warn if a call with one argument must fail. Of a decorated function, only the wrapper counts.
+
+    A callback of pika needs more arguments. It is not refused, because a program that only sends messages or runs
+    other tasks works with it.
+    """
+    function = consumer.__func__ if type(consumer) is MethodType else consumer
+    if type(function) is not FunctionType:
+        return
+    code = function.__code__
+    required = code.co_varnames[function is not consumer : code.co_argcount - len(function.__defaults__ or ())]
+    if len(required) > 1:
+        parameters = "message" if function is consumer else "self, message"
+        notices.warn(
+            f"The consumer {function.__qualname__} needs {len(required)} arguments ({', '.join(required)}), but gets "
+            f"only one, so each message will fail. Write `def {function.__name__}({parameters})`, and read "
+            "message.body. dibs acknowledges the message when the function returns."
+        )

@@ -1,10 +1,15 @@
-"""Finds the module name of a Python file, so that a script and its worker give its tasks the same names."""
+"""Finds the modules that a worker must import for an app, and their names.
+
+A script and its worker must give its tasks the same names. An embedded worker repeats the imports that built the app.
+"""
 
 from __future__ import annotations
 
+import os
 import os.path
 import sys
 from collections.abc import Iterable, Mapping
+from types import FrameType
 from typing import Any
 
 #: What a program's main module is called: in itself, and in a child that `multiprocessing` spawned.
@@ -47,3 +52,41 @@ def find_app(app: object, modules: Iterable[str]) -> str:
             return f"{os.path.relpath(file)}:{name}"
         return f"{name_program(variables) if module in MAIN else module}:{name}"
     return "MODULE:APP"
+
+
+class Origins:
+    """The import chains that created an app or registered something with it, oldest first.
+
+    The modules of the tasks would not be enough: the order decides how hooks nest and whether a circular import
+    works.
+    """
+
+    def __init__(self) -> None:
+        self.chains: dict[tuple[str, ...], None] = {}
+
+    def record(self) -> None:
+        """Add the chain of the current call."""
+        self.chains[import_chain()] = None
+
+
+def import_chain() -> tuple[str, ...]:
+    """Return the module that called dibs, then the modules that are being imported, from the inside out."""
+    chain: list[str] = []
+    frame: FrameType | None = sys._getframe()  # noqa: SLF001 -- documented, and `inspect` is slow to import
+    while frame is not None:
+        if not chain or frame.f_code.co_name == "<module>":
+            name = str(frame.f_globals.get("__name__"))
+            # Further out, the main module is only the launcher, such as uvicorn.
+            if not name.startswith("dibs.") and not (chain and name in MAIN):
+                chain.append(name)
+        frame = frame.f_back
+    return tuple(chain)
+
+
+def advise_renaming(app: str) -> str:
+    """Return a warning if the module of this `module:app` or `file.py:app` is named like one of Python's, or ""."""
+    place = app.rpartition(":")[0]
+    name = place.rpartition(os.sep)[2].partition(".")[0]
+    if name not in sys.stdlib_module_names:
+        return ""
+    return f"Python has its own module {name!r}, which can hide yours: rename yours, and use its new name below. "

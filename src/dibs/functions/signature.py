@@ -27,10 +27,11 @@ from dibs.functions.annotations import (
     is_plain_json,
     resolve_all,
     signature_of,
+    with_pydantic,
+    write_as_annotated,
 )
 from dibs.functions.decorators import OuterParameters
 from dibs.functions.module import MAIN, name_program
-from dibs.functions.pydantic_annotations import with_pydantic, write_as_annotated
 from dibs.model.body import Arguments, Unreadable, as_body, as_written, read_runnable
 from dibs.model.headers import KEYWORDS
 from dibs.model.serialization import codec

@@ -21,9 +21,8 @@ from dibs.model.body import Awaited, Body, as_written, read_body, read_runnable
 from dibs.model.headers import FLOW, TAGS
 from dibs.model.keys import read_keys, with_keys
 from dibs.model.message import Message
-from dibs.model.results import done_with
 from dibs.model.tracebacks import raised_in
-from dibs.outcome import RESULT_BYTES, Done
+from dibs.outcome import RESULT_BYTES, Done, done_with
 
 __all__ = [
     "FIRST_VERSION",

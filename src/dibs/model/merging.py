@@ -212,3 +212,15 @@ class HeaderWarnings:
                     f"{name!r}, and gets that job's result. If the header changes the result, as a tenant does, add "
                     f"Header({name!r}) to unique=, or its value to using(key=...)."
                 )
+
+
+def must_continue(job: Message) -> bool:
+    """Tell whether a job is half done and keeps its checkpoints in a merge. Its duplicate is then merged into it.
+
+    A deployment must not merge such a job into another one. If a job's worker has died, the broker may have its saved
+    values outside the message.
+    """
+    keys = read_keys(job.headers)
+    if CHECKPOINT not in job.headers or keys is None or not keys.skips or keys.debounce:
+        return False
+    return bool(job.returns or read_saved(job.headers).values)

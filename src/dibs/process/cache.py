@@ -9,7 +9,7 @@ from typing import Any, Generic, TypeVar
 
 from dibs.errors import BrokerBusy
 from dibs.process.interruptions import ensuring
-from dibs.system.thread_locks import release_if_held
+from dibs.system.blocking import release_if_held
 
 T = TypeVar("T")
 

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
 from dibs.model.names import CALL_THREAD
 from dibs.process.deadlines import within
+from dibs.system.blocking import has_green_threads
 from dibs.system.forks import PerProcess
-from dibs.system.green import has_green_threads
 
 if TYPE_CHECKING:
     import asyncio

@@ -17,8 +17,8 @@ from contextlib import contextmanager
 from itertools import pairwise
 from types import FrameType
 
+from dibs.system.blocking import release_if_held
 from dibs.system.forks import PerProcess, at_fork
-from dibs.system.thread_locks import release_if_held
 from dibs.system.thread_stacks import calls, innermost_frames
 
 #: The most seconds that a fork waits.

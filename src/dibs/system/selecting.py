@@ -1,11 +1,29 @@
-"""Waits through `select`, where there is no `poll`: on Windows, and under eventlet. Both take any number."""
+"""The types of a wait for descriptors, and the wait through `select`. Use them through `polling.py`.
+
+`select` serves where there is no `poll`: on Windows, and under eventlet. Both take any number.
+"""
 
 from __future__ import annotations
 
 import select
 from collections.abc import Sequence
+from typing import Protocol
 
-from dibs.system.pollable import HasDescriptor
+
+class HasDescriptor(Protocol):
+    """A file, a socket or a consumer."""
+
+    def fileno(self) -> int:
+        """Return its descriptor."""
+        ...
+
+
+class Poll(Protocol):
+    """A fixed set of descriptors to wait for. One thread uses it at a time."""
+
+    def poll(self, milliseconds: float | None, /) -> Sequence[tuple[int, int]]:
+        """Wait for a readable descriptor. Return a pair that starts with each one. None waits without a limit."""
+        ...
 
 
 class _Select:

@@ -25,7 +25,7 @@ from dibs.ledger.job_info import Ending
 from dibs.model.headers import SNOOZE_REASON
 from dibs.model.merging import is_debounced
 from dibs.model.message import Message, now_ms
-from dibs.system.thread_locks import is_held
+from dibs.system.blocking import is_held
 from dibs.testing.awaiting import AwaitingConsumer
 from dibs.testing.history import History, RecordedJob
 from dibs.testing.transactions import WatchedConnections

@@ -19,6 +19,14 @@ from dibs.model.url import mask
 _DJANGO_APP = "dibs.django.worker:"
 #: From `manage.py dibs`, as JSON: its `program`, the `options` that select the project, and the URL's `setting`.
 _MANAGE_VARIABLE = "_DIBS_MANAGE"
+#: The extras, as in `pyproject.toml`. The package's metadata has them too, but a vendored copy has no metadata.
+REQUIREMENTS = {
+    "dashboard": ("jinja2>=3.1", "starlette>=0.40", "uvicorn>=0.30"),
+    "otel": ("opentelemetry-api>=1.25",),
+    "postgres": ("psycopg[binary]>=3.2",),
+    "rabbitmq": ("pika>=1.5.2,<1.6",),
+    "sentry": ("sentry-sdk>=2",),
+}
 
 
 def command(name: str, /, *arguments: object, **options: object) -> str:
@@ -82,3 +90,19 @@ def shell(*words: str) -> str:
     from dibs.system.shell import user_shell  # noqa: PLC0415 -- keeps `import dibs` light
 
     return user_shell().join(words)
+
+
+def install_command(extra: str) -> str:
+    """Return the command that installs an extra into the running interpreter.
+
+    dibs is not on PyPI, so asking pip for dibs with an extra could fetch another project. The command names the
+    extra's packages instead.
+    """
+    from importlib.util import find_spec  # noqa: PLC0415 -- keeps `import dibs` light
+    from shutil import which  # noqa: PLC0415
+
+    if find_spec("pip"):
+        return shell(sys.executable, "-m", "pip", "install", *REQUIREMENTS[extra])
+    if which("uv"):  # its environments have no pip
+        return shell("uv", "pip", "install", "--python", sys.executable, *REQUIREMENTS[extra])
+    return shell("pip", "--python", sys.executable, "install", *REQUIREMENTS[extra])

@@ -20,9 +20,9 @@ import msgspec
 from dibs import errors
 from dibs.embedded.protocol import DETACH, STOP, Launch, Startup, encode
 from dibs.model.url import mask
-from dibs.process.readable import is_readable
 from dibs.system.identity import parent_pid
 from dibs.system.parent import claim_socket
+from dibs.system.polling import is_readable
 from dibs.system.signals import HANG_UP, reset_inherited, signal_self
 from dibs.worker.frames import Ready
 from dibs.worker.options import WorkerOptions

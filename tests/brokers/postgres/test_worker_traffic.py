@@ -10,7 +10,7 @@ from dibs.brokers.postgres import wakeups
 from dibs.brokers.postgres.consumer import fast_path
 from dibs.brokers.postgres.consumer import thread as consumer_thread
 from dibs.outcome import Done
-from dibs.process.readable import is_readable
+from dibs.system.polling import is_readable
 from tests.brokers.postgres.consumers import HOUR, long_lease_fixture, no_polling_fixture, no_upkeep_fixture  # noqa: F401
 from tests.support.waiting import job, receive, until
 from tests.support.workers import Worker

@@ -7,7 +7,7 @@ import pytest
 
 from dibs import Dibs, Done, Released
 from dibs.brokers.sql.gate import choosing, parked_claim
-from dibs.process.readable import is_readable
+from dibs.system.polling import is_readable
 from tests.conformance.gated import API, Shop, work
 from tests.support.waiting import until
 

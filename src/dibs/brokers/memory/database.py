@@ -20,8 +20,8 @@ from dibs.brokers.sqlite.fast_path import JobConnection
 from dibs.brokers.tables import schema
 from dibs.errors import StoreUnusable
 from dibs.process.interruptions import ensuring, release_frames
+from dibs.system.blocking import is_held, release_all
 from dibs.system.forks import PerProcess, at_fork
-from dibs.system.thread_locks import is_held, release_all
 
 #: Seconds that a fork waits for a thread that uses a database.
 _FORK_TIMEOUT = 10.0

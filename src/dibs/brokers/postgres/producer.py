@@ -25,8 +25,8 @@ from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.errors import BrokerBusy, BrokerError, HandoverUncertain, JobExists
 from dibs.model.names import REMEMBERED_QUEUES
 from dibs.process.interruptions import ensuring
+from dibs.system.blocking import is_held, release_if_held
 from dibs.system.forks import PerProcess
-from dibs.system.thread_locks import is_held, release_if_held
 
 #: A job may be sent in one JSON value, which the server limits to 256 MiB.
 BODY_BYTES = 128 * 1024 * 1024

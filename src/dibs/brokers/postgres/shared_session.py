@@ -19,8 +19,8 @@ from dibs.brokers.postgres.session import PostgresSession
 from dibs.errors import BrokerBusy, BrokerError
 from dibs.process.deadlines import limited, wait_while_answered
 from dibs.process.interruptions import ensuring
+from dibs.system.blocking import is_held
 from dibs.system.forks import PerProcess
-from dibs.system.thread_locks import is_held
 
 #: Seconds after which the connection is tried before its next use, and the most seconds for that. A router may have
 #: dropped it silently, and then the call itself would time out without knowing its outcome.

@@ -19,8 +19,8 @@ from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable
 from dibs.process.closing import close_with
 from dibs.process.deadlines import limited
 from dibs.process.interruptions import ensuring
+from dibs.system.blocking import is_held, release_if_held
 from dibs.system.forks import PID
-from dibs.system.thread_locks import is_held, release_if_held
 
 if TYPE_CHECKING:
     from dibs.brokers.sqlite.consumer.worker_session import SqliteWorkerSession

@@ -30,9 +30,9 @@ from dibs.errors import BrokerBusy, DibsError
 from dibs.ledger.job_info import Ending
 from dibs.model.url import Address
 from dibs.process.interruptions import ensuring
+from dibs.system.blocking import is_held, release_if_held
 from dibs.system.forks import PerProcess
 from dibs.system.locks import try_lock
-from dibs.system.thread_locks import is_held, release_if_held
 
 if TYPE_CHECKING:
     from dibs.model.diagnostics import Diagnostics

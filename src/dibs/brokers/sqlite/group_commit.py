@@ -27,7 +27,7 @@ from dibs.brokers.sqlite.storage import deadlocks
 from dibs.brokers.sqlite.storage.store import Store
 from dibs.errors import BrokerBusy, BrokerError, DibsError, HandoverUncertain
 from dibs.model.names import REMEMBERED_QUEUES
-from dibs.system.thread_locks import is_held
+from dibs.system.blocking import is_held
 
 #: Seconds that the storing thread waits for each thread of the last commit. Each needs a third of that to return, one
 #: after the other; a commit takes twice as long.

@@ -21,9 +21,8 @@ from dibs.brokers.sqlite.storage.forking import NO_FORK
 from dibs.brokers.sqlite.storage.store import Store
 from dibs.errors import BrokerError, BrokerUnavailable
 from dibs.ledger.job_info import Ending
-from dibs.process.readable import is_readable
 from dibs.system.fifos import Fifo, claim_fifo
-from dibs.system.polling import Waker
+from dibs.system.polling import Waker, is_readable
 
 #: Seconds between two checks without a wake-up: with a word on the board, and without one.
 _LOOK_EVERY, _LOOK_OFTEN = 1.0, 0.5

@@ -7,7 +7,7 @@ import select
 import sys
 
 from dibs.system import selecting
-from dibs.system.pollable import HasDescriptor, Poll
+from dibs.system.selecting import HasDescriptor, Poll
 
 assert sys.platform != "win32"
 

@@ -18,10 +18,10 @@ from dibs.app import Dibs
 from dibs.errors import AccessRefused, BrokerError, LedgerUnavailable
 from dibs.model.message import now_ms
 from dibs.outcome import Done
-from dibs.process.readable import is_readable
 from dibs.schedules.planning import CATCH_UP
 from dibs.schedules.records import tick_id
 from dibs.schedules.rules import Every
+from dibs.system.polling import is_readable
 from dibs.tools.chaos.plan import Plan
 from dibs.tools.chaos.server import Outage
 from dibs.tools.chaos.tasks import NAMESPACE

@@ -26,7 +26,7 @@ from dibs.model.url import mask
 from dibs.operations.schedule_catalog import describe_late
 from dibs.outcome import JobInterrupted, Outcome, Reason, clip_error
 from dibs.system import inspection
-from dibs.system.green import has_green_threads
+from dibs.system.blocking import has_green_threads
 from dibs.task import AnyTask, Task
 from dibs.worker.executor import stacks
 from dibs.worker.executor.greenlets import find_gevent, start_new_thread

@@ -25,8 +25,8 @@ from dibs.model.privacy import PrivateTasks
 from dibs.model.start_marks import MarkAnswer
 from dibs.model.url import Address
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn, Run
-from dibs.process.readable import is_readable
 from dibs.schedules.registrations import Registration
+from dibs.system.polling import is_readable
 from dibs.worker.frames import Ready, Revised, TasksLoaded
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.backoff import RetryPause

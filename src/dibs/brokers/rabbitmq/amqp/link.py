@@ -30,7 +30,7 @@ from dibs.model.backoff import Backoff
 from dibs.model.url import Address
 from dibs.process.closing import close_at_exit
 from dibs.process.deadlines import limited, wait_while_answered
-from dibs.system.green import has_green_threads
+from dibs.system.blocking import has_green_threads
 
 _log = logging.getLogger("dibs.rabbitmq")
 _T = TypeVar("_T")

@@ -21,8 +21,8 @@ from typing import Any, TypeVarTuple
 from dibs.brokers.rabbitmq.amqp.shared_loop import LOOP_SCOPE, LoopScope
 from dibs.process.threads import Pool
 from dibs.process.uwsgi import is_uwsgi_master
+from dibs.system.blocking import has_green_threads
 from dibs.system.forks import PID
-from dibs.system.green import has_green_threads
 
 #: Seconds that a caller runs the loop before it checks again whether its wait is over.
 _TURN = 0.002

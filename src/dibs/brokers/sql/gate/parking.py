@@ -24,12 +24,12 @@ from dibs.model.merging import (
     is_debounced,
     is_debounced_late,
     mark_replay,
+    must_continue,
     refresh,
     restarts,
     shares_content,
 )
 from dibs.model.message import Message
-from dibs.model.survivors import must_continue
 
 #: Where jobs that are parked come from. None if they are new.
 Origin = Literal["run", "death"] | None

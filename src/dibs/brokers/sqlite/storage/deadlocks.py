@@ -20,7 +20,7 @@ from typing import Any
 from dibs.brokers.contract import READ_ON
 from dibs.brokers.sqlite.fast_path import JobConnection
 from dibs.errors import BrokerBusy
-from dibs.system.thread_locks import is_held
+from dibs.system.blocking import is_held
 from dibs.system.thread_stacks import calls, innermost_frames
 
 #: Seconds that a send waits before it checks for a deadlock. The check walks the heap; most waits are far shorter.

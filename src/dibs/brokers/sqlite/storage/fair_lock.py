@@ -21,9 +21,8 @@ from dibs.brokers.sqlite.storage.deadlocks import TIMEOUT, refuse_deadlock, refu
 from dibs.brokers.sqlite.storage.errors import Busy
 from dibs.brokers.sqlite.storage.permissions import open_file
 from dibs.process.interruptions import ensuring
-from dibs.system.green import POLL, has_green_threads
+from dibs.system.blocking import POLL, has_green_threads, is_held
 from dibs.system.locks import lock, try_lock, unlock
-from dibs.system.thread_locks import is_held
 
 #: Seconds until the lock is bypassed. A holder normally needs milliseconds.
 _TIMEOUT = 1.0

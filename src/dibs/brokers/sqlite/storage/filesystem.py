@@ -11,8 +11,7 @@ from pathlib import Path
 
 from dibs.errors import StoreUnusable
 from dibs.system.files import disk_space
-from dibs.system.mounts import find_filesystem, is_mount_point
-from dibs.system.synced_folders import find_sync_service
+from dibs.system.mounts import find_filesystem, find_sync_service, is_mount_point
 from dibs.text.commands import url_setting
 
 #: Prefixes of the types of file system that another kernel may also write to.

@@ -26,10 +26,10 @@ from dibs.brokers.sqlite.storage.deadlocks import is_only_thread
 from dibs.brokers.sqlite.storage.locks import writers
 from dibs.errors import StoreUnusable
 from dibs.process.interruptions import ensuring
+from dibs.system.blocking import release_all
 from dibs.system.fork_guard import delaying_forks
 from dibs.system.forks import PerProcess, at_fork
 from dibs.system.locks import hold_read_lock
-from dibs.system.thread_locks import release_all
 
 #: The read locks of a process with an open database: the file's suffix, the first byte and the length.
 #: Sources: SHARED_FIRST and SHARED_SIZE in SQLite's os.h, UNIX_SHM_DMS in its os_unix.c.

@@ -37,8 +37,8 @@ from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, StoreGone, StoreUnusable
 from dibs.process.deadlines import limited
 from dibs.process.interruptions import release_frames
+from dibs.system.blocking import is_held
 from dibs.system.files import HAS_WEAK_FSYNC, file_uri
-from dibs.system.thread_locks import is_held
 from dibs.text.commands import url_setting
 
 _TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite^_%' ESCAPE '^'"

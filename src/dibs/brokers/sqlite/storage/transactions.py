@@ -10,7 +10,7 @@ from pathlib import Path
 
 from dibs.brokers.sqlite.storage.deadlocks import TIMEOUT, OwnConnection, file_of, refuse_deadlock
 from dibs.brokers.sqlite.storage.errors import Busy, is_busy
-from dibs.system.green import POLL, has_green_threads
+from dibs.system.blocking import POLL, has_green_threads
 
 
 def begin(

@@ -19,8 +19,8 @@ from dibs.execution.exits import exit_child, is_from_signal
 from dibs.execution.hooks import name_of
 from dibs.execution.run import Call, overtime_text
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, JobTimeout, Outcome
+from dibs.system.blocking import has_green_threads
 from dibs.system.forks import PID, at_fork
-from dibs.system.green import has_green_threads
 from dibs.system.loops import watching
 from dibs.system.thread_stacks import calls
 from dibs.worker.executor.executor import Executor, end_with

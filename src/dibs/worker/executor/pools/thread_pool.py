@@ -10,8 +10,8 @@ from typing import Any
 
 from dibs.execution.lifespan import finish
 from dibs.model.backoff import Backoff
+from dibs.system.blocking import slices
 from dibs.system.forks import at_fork
-from dibs.system.waits import slices
 from dibs.worker.executor.executor import Executor, end_with
 from dibs.worker.executor.greenlets import suspend_others
 from dibs.worker.executor.ipc import SupervisorLink

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty, SimpleQueue
 
-from dibs.system.green import has_green_threads
+from dibs.system.blocking import has_green_threads
 
 #: Below this number of alarms, cancelled ones are not removed.
 _FEW = 100

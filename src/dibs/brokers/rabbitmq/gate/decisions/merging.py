@@ -18,9 +18,8 @@ from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Enqueued, Merged, Noted
 from dibs.model.checkpoints import UNSAVED, start_over
 from dibs.model.headers import CHECKPOINT
-from dibs.model.merging import bring_forward, find_dropped, is_debounced, is_debounced_late, restarts
+from dibs.model.merging import bring_forward, find_dropped, is_debounced, is_debounced_late, must_continue, restarts
 from dibs.model.message import Message
-from dibs.model.survivors import must_continue
 
 #: How many merged ids are remembered.
 _MAX_ALIASES = 10_000
