@@ -9,8 +9,7 @@ import pytest
 
 from dibs import Backoff, BadOption, Dibs, Limit, UsageError
 from dibs.brokers.rabbitmq.gate.consumer import consumer as rabbit_consumer
-from dibs.brokers.sql.pauses import paused_jobs
-from dibs.brokers.sql.pauses import search as set_aside
+from dibs.brokers.sql.pauses import pause_table, paused_jobs
 from dibs.client import unserved
 from dibs.model.message import now_ms
 from tests.conftest import make_world
@@ -174,7 +173,7 @@ def test_a_job_is_never_delayed_for_long_and_workers_extend_its_delay(sql_shop, 
     sql_shop.control.pause_task("bill")
     sql_shop.control.pause_task("sync")
     assert all(job.info().due <= now_ms() + 3_660_000 for job in jobs)  # a rollback must not strand them
-    monkeypatch.setattr(set_aside, "LONGEST", 10 * 3600.0)
+    monkeypatch.setattr(pause_table, "LONGEST_DELAY", 10 * 3600.0)
 
     until(lambda: sql_shop.app.drain() == [] and all(job.info().due > now_ms() + 9 * 3_600_000 for job in jobs))
 

@@ -9,8 +9,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from dibs import BrokerUnavailable, Job
-from dibs.brokers.postgres.libpq.login import Login
-from dibs.brokers.postgres.libpq.open_sockets import OPEN
+from dibs.brokers.postgres.libpq.login import OPEN, Login
 from dibs.cli.main import main
 from dibs.outcome import Dead, Done
 from dibs.process import deadlines, threads

@@ -3,7 +3,7 @@
 from contextlib import closing
 
 from dibs import Dibs, Limit
-from dibs.brokers.sql.pauses import search as set_aside
+from dibs.brokers.sql.pauses import pause_table
 from tests.compat.versions import Version
 from tests.support.waiting import until
 
@@ -16,7 +16,7 @@ app.task(name="limited", limit=dibs.Limit("one", running=1))(lambda: "old")
 
 
 def test_the_released_version_runs_the_jobs_of_a_paused_task(shared_world, tmp_path, monkeypatch):
-    monkeypatch.setattr(set_aside, "LONGEST", 0.05)
+    monkeypatch.setattr(pause_table, "LONGEST_DELAY", 0.05)
     namespace = getattr(shared_world, "namespace", "")
     (tmp_path / "released.py").write_text(OLD_APP.format(namespace))
     old = Version("old", tmp_path, {"DIBS_URL": shared_world.url, "PYTHONPATH": str(tmp_path)}, "0.2.0")

@@ -14,7 +14,7 @@ from tests.support.waiting import job
 
 @pytest.fixture
 def app(shared_world, monkeypatch):
-    monkeypatch.setattr("dibs.brokers.tables.ledger.calls.AT_ONCE", 3)
+    monkeypatch.setattr("dibs.brokers.tables.ledger.bulk_reads.AT_ONCE", 3)
     with closing(Dibs(shared_world.url, namespace=getattr(shared_world, "namespace", ""))) as app:
         yield add_tasks(app)
 

@@ -15,7 +15,7 @@ from dibs.brokers.rates import interval_us
 from dibs.brokers.sql.claims import Claim
 from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.job_table import QueueHead
-from dibs.brokers.sqlite.tables.claimed import CLAIMED, read_claim
+from dibs.brokers.sqlite.tables.job_table import CLAIMED, read_claim
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import READY
 from dibs.model.headers import FLOW

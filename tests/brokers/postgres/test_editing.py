@@ -21,8 +21,8 @@ def test_a_statement_cannot_have_two_replacements():
 @pytest.mark.parametrize(
     ("subject", "module", "name", "changed"),
     [
-        ("arrivals", arrivals, "LAST_UNREAD", "SELECT 1"),
-        ("errors", error_counts, "EVICT", "DELETE FROM dibs_errors WHERE rowid IN (SELECT 1) RETURNING id"),
+        ("ledger", arrivals, "LAST_UNREAD", "SELECT 1"),
+        ("ledger", error_counts, "EVICT", "DELETE FROM dibs_errors WHERE rowid IN (SELECT 1) RETURNING id"),
         ("reads", letter_groups, "COUNTS", "SELECT 1 FROM dibs_jobs NATURAL JOIN dibs_letters"),
     ],
 )

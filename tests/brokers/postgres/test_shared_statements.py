@@ -5,7 +5,7 @@ import re
 from dibs.brokers.postgres.libpq.binding import bind
 from dibs.brokers.postgres.statements import REPLACED
 from dibs.brokers.sql import app_scope
-from dibs.brokers.sql.admin import counts, dead_letters, moving
+from dibs.brokers.sql.admin import admin, dead_letters, moving
 from dibs.brokers.sql.ledger import ledger, runs
 from dibs.brokers.tables import queries, ready, tags
 from dibs.brokers.tables.ledger import history, letter_groups
@@ -24,7 +24,7 @@ def statements_of(module):
 
 def test_the_server_can_plan_every_shared_statement(postgres_world):
     postgres_world.open().queues()
-    modules = (counts, dead_letters, history, ledger, letter_groups, moving, app_scope, queries, ready, runs, tags)
+    modules = (admin, dead_letters, history, ledger, letter_groups, moving, app_scope, queries, ready, runs, tags)
     found = [(name, each) for module in modules for name, each in statements_of(module) if each not in _NEVER_SENT]
 
     with postgres_world.connect() as connection:

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from dibs.brokers.sql import cancel_requests, rows
-from dibs.brokers.sql.admin import counts, dead_letters
+from dibs.brokers.sql.admin import admin, dead_letters
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sql.consumer import claim as claiming
 from dibs.brokers.sql.ledger import ledger, runs
@@ -121,10 +121,10 @@ _NAMED = defaultdict(lambda: 1)
         (depths._NEXT_PRIORITY, _NAMED, "COVERING INDEX dibs_ready (state=? AND queue=? AND priority<?)"),
         (depths._COUNT_SLICE, _NAMED, "COVERING INDEX dibs_ready (state=? AND queue=? AND priority=? AND rowid>?)"),
         (depths._COUNT_DUE, _NAMED, "COVERING INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
-        (counts._ALL, {"now": 1}, "COVERING INDEX dibs_ready (state=? AND queue=?)"),
-        (counts._ALL, {"now": 1}, "COVERING INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
-        (counts._RUNNING, (), "INDEX dibs_running (state=?)"),
-        (counts._ALL, {"now": 1}, "COVERING INDEX dibs_dead (state=? AND queue=?)"),
+        (admin._ALL_QUEUES, {"now": 1}, "COVERING INDEX dibs_ready (state=? AND queue=?)"),
+        (admin._ALL_QUEUES, {"now": 1}, "COVERING INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
+        (admin._RUNNING, (), "INDEX dibs_running (state=?)"),
+        (admin._ALL_QUEUES, {"now": 1}, "COVERING INDEX dibs_dead (state=? AND queue=?)"),
         (
             job_table._PURGE["ready"],
             {"queue": "a", "now": 1, "most": 1, "later": 1},
@@ -147,7 +147,7 @@ def test_each_statement_is_served_by_its_index(
     assert uses(plan, index), plan
     assert not any(step.startswith("SCAN dibs_jobs") for step in plan), plan
     # Sorting the few that are running, or named by the caller, is fine.
-    if statement not in {dead_letters.NAMED, counts._RUNNING}:
+    if statement not in {dead_letters.NAMED, admin._RUNNING}:
         assert not any("TEMP B-TREE" in step for step in plan), plan
 
 

@@ -21,7 +21,7 @@ from dibs.brokers.flows.contract import (
 )
 from dibs.brokers.flows.rules import SEEN, State, Step, status_of
 from dibs.brokers.tables.connection import Connection
-from dibs.ledger.job_info import Status
+from dibs.ledger.job_info import Progress, Status
 from dibs.model.flows import MOST_BYTES, InputEnd
 
 _URGENCY = {"dead": 0, "cancelled": 1, "pending": 2, "ready": 2, "done": 3}
@@ -142,3 +142,34 @@ def summary(connection: Connection, prefix: str, *, is_thorough: bool) -> FlowSu
         held_up_jobs=held_up,
         causes=list(causes(connection, [job for (job,) in letters if job]).values()),
     )
+
+
+def progress(connection: Connection, jobs: Collection[str]) -> dict[str, Progress]:
+    """Return the ended jobs out of all, with a note such as "3 dead", for those jobs that have a step.
+
+    Every child of a fan-out is an input of its parent, so the parent's step counts them all. The counts of nested
+    fan-outs are added, at any depth. That costs one row for each of those, and nothing for other children.
+    """
+    found = steps(connection, jobs)
+    wanted = list(found)
+    parents: dict[str, str] = {}
+    if fan_outs := [step.job for step in found.values() if step.has_fanned_out]:
+        parents.update(connection.execute(statements.INNER_FAN_OUTS, (listed(fan_outs),)).fetchall())
+        found |= steps(connection, parents)
+    counts = {job: [step.inputs, step.awaited, step.dead, step.cancelled] for job, step in found.items()}
+    missing = Counter(parents.values())
+    complete = [job for job in parents if not missing[job]]
+    while complete:
+        job = complete.pop()
+        parent = parents[job]
+        for index, count in enumerate(counts.get(job, ())):  # a new owner may not have read the job yet
+            counts[parent][index] += count
+        missing[parent] -= 1
+        if not missing[parent] and parent in parents:
+            complete.append(parent)
+    return {job: _describe_progress(*counts[job]) for job in wanted}
+
+
+def _describe_progress(total: int, awaited: int, dead: int, cancelled: int) -> Progress:
+    note = ", ".join(f"{count} {name}" for name, count in (("dead", dead), ("cancelled", cancelled)) if count)
+    return Progress(total - awaited, total, note)

@@ -16,7 +16,7 @@ from typing import Literal
 import msgspec
 from msgspec.structs import replace
 
-from dibs.brokers.flows import progress, reading, statements
+from dibs.brokers.flows import reading, statements
 from dibs.brokers.flows.contract import Cause, Change, FlowSummary, Links
 from dibs.brokers.flows.reading import listed
 from dibs.brokers.flows.records import Record, read_call
@@ -72,7 +72,7 @@ class FlowTable:
 
     def progress(self, jobs: Collection[str]) -> dict[str, Progress]:
         """Return the progress of jobs that wait: that of their inputs or, after a fan-out, of all jobs below them."""
-        return progress.read(self._connection, jobs)
+        return reading.progress(self._connection, jobs)
 
     def unfinished(self, jobs: Collection[str]) -> list[tuple[str, State, int]]:
         """Return the id, state and version of the unfinished or stalled jobs among these and all their inputs."""

@@ -14,7 +14,7 @@ from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.libpq import binding, login
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.brokers.postgres.statements import REPLACED
-from dibs.brokers.postgres.statements.queue_list import with_unlisted
+from dibs.brokers.postgres.statements.jobs import with_unlisted
 from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, StoreUnusable
 from dibs.model.url import Address
 

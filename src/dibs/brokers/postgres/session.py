@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import AbstractContextManager, suppress
 
+import msgspec
+
 from dibs.brokers.faults import WorkersUnknown
-from dibs.brokers.postgres import peers, wakeups
+from dibs.brokers.postgres import wakeups
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.errors import ConnectionLost
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
@@ -13,6 +16,7 @@ from dibs.brokers.postgres.tables.job_table import PostgresJobTable
 from dibs.brokers.sql.changes import Changes
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.workers import Worker
+from dibs.brokers.tables.connection import Connection
 from dibs.errors import BrokerError
 from dibs.ledger.snapshot import WorkerInfo
 
@@ -20,6 +24,16 @@ _MAY_ADD_QUEUES = """
 SELECT NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'
    AND has_table_privilege('dibs_queues'::regclass, 'INSERT')
 """
+
+_STATUS = msgspec.json.Decoder(WorkerInfo)
+
+# The functions are served by the primary keys.
+_IS_ALIVE = """
+SELECT 1 FROM dibs_session_1(?) AS its
+WHERE boot = pg_postmaster_start_time() AND beat + lease > clock_timestamp() AND NOT dibs_is_unlocked_1(its)
+"""
+_READ_STATUS = "SELECT status FROM dibs_session_1(?)"
+_OTHERS = "SELECT queues, (dibs_session_1(id)).status FROM dibs_workers WHERE id <> ?"
 
 
 class PostgresSession(Session):
@@ -60,14 +74,14 @@ class PostgresSession(Session):
 
     def is_alive(self, worker: Worker) -> bool:
         """See `Session.is_alive`. A standby has no heartbeats, so every registered worker counts there."""
-        return self._is_standby() or peers.is_alive(self._connection, worker)
+        return self._is_standby() or _is_alive(self._connection, worker)
 
     def read_status(self, worker: Worker) -> WorkerInfo | None:
         if self._is_standby():
             raise WorkersUnknown(
                 f"{self._database.location} is a standby. Only the primary server knows the workers."
             )
-        return peers.read_status(self._connection, worker)
+        return _read_status(self._connection, worker)
 
     def is_uncertain(self, error: BrokerError) -> bool:
         return isinstance(error, ConnectionLost) and error.is_uncertain
@@ -76,3 +90,31 @@ class PostgresSession(Session):
         if self._may_be_standby:  # a promotion keeps the connection, and is never undone
             (self._may_be_standby,) = self._connection.execute("SELECT pg_is_in_recovery()").fetchone()
         return self._may_be_standby
+
+
+def _is_alive(connection: Connection, worker: Worker) -> bool:
+    """Tell whether a worker is connected, and its lease lasts."""
+    return connection.execute(_IS_ALIVE, (worker.id,)).fetchone() is not None
+
+
+def _read_status(connection: Connection, worker: Worker) -> WorkerInfo | None:
+    """Return a worker's last status, or None if it is missing or of another version."""
+    (status,) = connection.execute(_READ_STATUS, (worker.id,)).fetchone()
+    return _decode(status)
+
+
+def served_with_room(connection: Connection, me: int) -> set[str]:
+    """Return the queues of the other workers that had a free slot according to their last status."""
+    served: set[str] = set()
+    for queues, stored in connection.execute(_OTHERS, (me,)):
+        status = _decode(stored)
+        if status is not None and not status.is_ending and sum(each.held for each in status.executors) < status.slots:
+            served.update(json.loads(queues))
+    return served
+
+
+def _decode(status: bytes | None) -> WorkerInfo | None:
+    try:
+        return None if status is None else _STATUS.decode(status)
+    except msgspec.DecodeError:
+        return None

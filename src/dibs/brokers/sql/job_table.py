@@ -45,8 +45,8 @@ COUNT_DUE = " + ".join(
     for part in WAITING["ready"][1:]
 )
 
-#: Why waiting jobs get another due time. `pauses/search.py` explains "set aside"; "spread" is for a replay with a
-#: rate.
+#: Why waiting jobs get another due time. `pauses/pause_table.py` explains "set aside"; "spread" is for a replay with
+#: a rate.
 Rescheduling = Literal["set aside", "resume", "retry", "spread"]
 #: The jobs to which each change applies. A job may have moved on since it was found.
 RESCHEDULABLE: dict[Rescheduling, str] = {

@@ -33,8 +33,8 @@ from dibs.brokers.sql.gate.rate_table import UnusedStart
 from dibs.brokers.sql.gate.table import unindex
 from dibs.brokers.sql.job_table import Cutoff, JobTable, Place, Removed, Rescheduling
 from dibs.brokers.sql.ledger import runs
+from dibs.brokers.sql.pauses import pause_table
 from dibs.brokers.sql.pauses import pause_table as pauses
-from dibs.brokers.sql.pauses import search as set_aside
 from dibs.brokers.sql.settlement import Receipt, Settled, Settlement
 from dibs.brokers.sql.split_batch import SplitBatch, split
 from dibs.brokers.tables import pruning, tags
@@ -480,7 +480,7 @@ class Transaction:
             if (pause := paused.get(task)) is None:
                 self._reschedule("resume", ids, now_ms())
             else:
-                self._reschedule("set aside", ids, next_check(pause, now_ms(), set_aside.LONGEST))
+                self._reschedule("set aside", ids, next_check(pause, now_ms(), pause_table.LONGEST_DELAY))
 
     def retry(self, ids: Sequence[str]) -> list[str]:
         """Make the delayed jobs among these ready, unless they are set aside. Return their ids."""

@@ -7,7 +7,7 @@ import math
 import time
 from collections.abc import Collection, Sequence
 
-from dibs.brokers.postgres import peers, wakeups
+from dibs.brokers.postgres import session, wakeups
 from dibs.brokers.postgres.consumer import lease, recovery, restoring
 from dibs.brokers.postgres.consumer.depths import Depths
 from dibs.brokers.postgres.database import Database
@@ -115,7 +115,7 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
     def has_idle_worker(self, queue: str) -> bool:
         """See `WorkerSession.has_idle_worker`. The answer can be a second old."""
         if (now := time.monotonic()) >= self._next_survey:
-            self._served_with_room = peers.served_with_room(self._connection, self.id)
+            self._served_with_room = session.served_with_room(self._connection, self.id)
             self._next_survey = now + _SURVEY_EVERY
         return queue in self._served_with_room
 

@@ -24,7 +24,7 @@ from psycopg.types.numeric import NumericBinaryLoader
 
 from dibs.brokers.postgres import errors
 from dibs.brokers.postgres.libpq.binding import Bound, Values
-from dibs.brokers.postgres.libpq.open_sockets import OPEN
+from dibs.brokers.postgres.libpq.login import OPEN
 from dibs.errors import BrokerError, StoreGone
 from dibs.process.deadlines import limited
 from dibs.system.polling import wait_for

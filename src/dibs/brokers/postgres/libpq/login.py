@@ -8,20 +8,23 @@ from __future__ import annotations
 
 import ctypes
 import functools
+import os
 import re
 import sys
 import time
+import weakref
 from collections.abc import Callable, Mapping
 from pathlib import Path
+from typing import Protocol
 
 import psycopg
 from psycopg import conninfo, pq
 from psycopg.pq.abc import PGconn
 from psycopg.pq.misc import find_libpq_full_path
 
-from dibs.brokers.postgres.libpq.open_sockets import OPEN
 from dibs.errors import AccessRefused, BadURL, BrokerError, BrokerUnavailable
 from dibs.process.deadlines import limited
+from dibs.system.forks import at_fork
 from dibs.system.libraries import find_function
 from dibs.system.polling import wait_for
 
@@ -194,3 +197,30 @@ def _kind_of(failure: str) -> str | None:
         return next((kind for kind, (known, _) in _KINDS.items() if codes[0].startswith(known)), None)
     words = " ".join(_QUOTED.sub("", failure).split())
     return next((kind for kind, (_, known) in _KINDS.items() if any(part in words for part in known)), None)
+
+
+class OpenSocket(Protocol):
+    """A connection, or an unfinished login."""
+
+    is_closed: bool
+
+    def fileno(self) -> int:
+        """Return the socket."""
+        ...
+
+
+#: The sockets that a forked child must drop. Its copies would keep the locks of a dead parent.
+OPEN: weakref.WeakSet[OpenSocket] = weakref.WeakSet()
+
+
+def _drop_inherited() -> None:
+    """Close the copies without libpq, which would say goodbye to the server and may be in use by another thread."""
+    for connection in list(OPEN):
+        if not connection.is_closed:
+            nowhere = os.open(os.devnull, os.O_RDWR)
+            os.dup2(nowhere, connection.fileno(), inheritable=False)
+            os.close(nowhere)
+            connection.is_closed = True
+
+
+at_fork(after_in_child=_drop_inherited)

@@ -1,4 +1,4 @@
-"""PostgreSQL's versions of the statements that find the jobs for a transition.
+"""PostgreSQL's versions of the statements that transitions use to find jobs and queues, or add a worker.
 
 They have only lookups by key. If the statistics date from empty tables, a join would read all jobs for each row.
 """
@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from dibs.brokers.postgres.editing import swap
 from dibs.brokers.postgres.libpq.binding import ByColumns
-from dibs.brokers.sql import cancel_requests
+from dibs.brokers.sql import cancel_requests, queue_list, workers
 from dibs.brokers.sql.flows import pending
 from dibs.brokers.sql.ledger import runs
-from dibs.brokers.tables import tags
+from dibs.brokers.sql.pauses import pause_table
+from dibs.brokers.tables import occupied, tags
+from dibs.brokers.tables.ledger import history
 from dibs.brokers.tables.states import RUNNING
 
 _FIND = """
@@ -42,6 +44,21 @@ _ADD_TAGS = ByColumns("""
 INSERT INTO dibs_tags (job, name, text) SELECT * FROM unnest(CAST(? AS text[]), CAST(? AS text[]), CAST(? AS bytea[]))
 """)
 
+# Served by dibs_ready and dibs_delayed, in their order.
+_FIND_PAUSED = """
+SELECT task, id
+FROM (SELECT seq FROM dibs_states WHERE {} AND queue = :queue ORDER BY {} LIMIT :most) AS found,
+     LATERAL (SELECT task, id FROM dibs_calls WHERE seq = found.seq LIMIT 1) AS call
+WHERE task IN (SELECT value FROM json_each(:tasks))
+"""
+
+_UNLISTED = swap(queue_list.UNLISTED, "dibs_jobs", "dibs_states")
+_EVERY_QUEUE = f"""
+FROM (SELECT name, paused FROM dibs_queues UNION ALL SELECT name, 0 FROM ({_UNLISTED}) AS unlisted) AS every_queue
+"""
+_SEARCHES = history.UNCOUNTED, occupied.WITH_WAITING, occupied.WITH_DEAD
+
+
 REPLACED = {
     cancel_requests.FIND: _FIND,
     cancel_requests.REQUEST: _REQUEST,
@@ -50,4 +67,18 @@ REPLACED = {
     pending.EXPIRING: swap(pending.EXPIRING, "dibs_jobs", "dibs_calls"),
     runs.ADD_LOST: _ADD_LOST,
     tags.INSERT: _ADD_TAGS,
+    **{
+        shared: _FIND_PAUSED.format(part, "due, seq" if "due" in part else "lane DESC, xid, seq")
+        for part, shared in pause_table.FIND_JOBS.items()
+    },
+    queue_list.UNLISTED: _UNLISTED,
+    **{search: swap(search, "dibs_jobs", "dibs_states") for search in _SEARCHES},
+    workers.ADD_WITH_ID: swap(workers.ADD_WITH_ID, "VALUES", "OVERRIDING SYSTEM VALUE VALUES"),
 }
+
+
+def with_unlisted(statement: str) -> str:
+    """Return a query that reads the list of queues as if it were complete."""
+    if statement == REPLACED[queue_list.UNLISTED]:
+        return "SELECT '' WHERE false"
+    return swap(statement, "FROM dibs_queues", _EVERY_QUEUE) if "FROM dibs_queues" in statement else statement

@@ -9,8 +9,10 @@ from dibs.brokers.postgres.editing import swap
 from dibs.brokers.sql import app_scope, snoozes
 from dibs.brokers.sql.admin import dead_letters, moving
 from dibs.brokers.sql.gate import covers
+from dibs.brokers.sql.gate.table import HEADER
+from dibs.brokers.sql.reconciling import reading
 from dibs.brokers.tables import queries, ready, tags
-from dibs.brokers.tables.ledger import calls, history, letter_groups, timings, unfinished
+from dibs.brokers.tables.ledger import bulk_reads, history, letter_groups, unfinished
 from dibs.brokers.tables.queries import FITS, IN_SCOPE
 from dibs.brokers.tables.schema import select_list
 from dibs.brokers.tables.states import CANCELLED, DONE, READY
@@ -26,7 +28,10 @@ _NEWEST = f"""(
     AND (lane IS NULL AND (CAST(:statuses AS BIGINT) & {_FINISHED} > 0) IS NOT FALSE
          OR lane IS NOT NULL AND (CAST(:statuses AS BIGINT) & ~{_FINISHED} > 0) IS NOT FALSE)
     ORDER BY seq DESC OFFSET 0) AS newest"""
-_CALLS = f"SELECT {calls.COLUMNS} FROM {_NEWEST} WHERE {calls.IS_MILESTONE} OR {FITS} ORDER BY seq DESC LIMIT :rows"
+_CALLS = (
+    f"SELECT {bulk_reads.COLUMNS} FROM {_NEWEST} "
+    f"WHERE {bulk_reads.IS_MILESTONE} OR {FITS} ORDER BY seq DESC LIMIT :rows"
+)
 _FITTING = f"""
 SELECT seq, CASE WHEN {FITS} THEN seq END FROM {_NEWEST}
 WHERE seq % 1021 = 0 OR {FITS} ORDER BY seq DESC LIMIT :rows
@@ -95,6 +100,14 @@ _FROM_CALLS = """LATERAL (
     LATERAL (SELECT * FROM dibs_jobs WHERE seq = call.seq OFFSET 0) AS found) AS jobs"""
 _ID_CONDITION = re.compile(r"(?:dibs_jobs\.)?\b(id (?:IN \(SELECT value FROM json_each\(\S+?\)\)|= \?|= job))")
 
+#: For reconciling, which skips the finished jobs.
+_UNFINISHED_JOBS = """dibs_states AS own, LATERAL (
+    SELECT id, enqueued, expires, unknown_since, attempt, crashes, suspect, private, task, content_type, headers,
+           properties, error, body
+    FROM dibs_calls WHERE seq = own.seq LIMIT 1) AS call"""
+# A call from a caller's transaction has no `keys` until a worker has merged it.
+_KEYS = """coalesce(keys, CASE WHEN headers LIKE '%"dibs-keys"%' THEN dibs_keys_1(headers) END)"""
+
 
 def _by_state(statement: str) -> str:
     """Make a statement select its jobs' states first, and then look up their calls."""
@@ -124,7 +137,7 @@ AND CASE WHEN name = :name AND text BETWEEN :low AND :high AND number < :before 
 """
 
 _SELECTING_BY_STATE = (
-    *(queries.BY_SEQ, queries.FITTING_AMONG, calls.AMONG, ready.DUE, ready.PARKED),
+    *(queries.BY_SEQ, queries.FITTING_AMONG, bulk_reads.AMONG, ready.DUE, ready.PARKED),
     *(history.OVER, history.DEAD, history.DEAD_LAST, dead_letters.SMALL_LETTERS),
     *(moving.NEXT["delayed"], moving.NEXT["dead"], moving.NEXT_PARKED, moving.NEXT_DUE),
     *(moving.MARKED, *moving.COUNT_STAYING),
@@ -132,8 +145,9 @@ _SELECTING_BY_STATE = (
 )
 _SELECTING_BY_ID = (
     *(queries.BY_ID, queries.BY_IDS, queries.DETAILS, queries.PLACES_OF_IDS, queries.ENDINGS, queries.EXISTING),
-    *(queries.FITTING_TAGGED, calls.BODIES, history.RUNS, history.FAILED_LAST, dead_letters.NAMED, app_scope.JOBS_IN),
-    *(moving.PARKED_AMONG, snoozes.SNOOZED, covers.JOBS, timings.JOBS, unfinished.NAMED),
+    *(queries.FITTING_TAGGED, bulk_reads.BODIES, history.RUNS, history.FAILED_LAST),
+    *(dead_letters.NAMED, app_scope.JOBS_IN),
+    *(moving.PARKED_AMONG, snoozes.SNOOZED, covers.JOBS, bulk_reads.TIMED_JOBS, unfinished.NAMED),
 )
 
 _OWN = {
@@ -150,7 +164,7 @@ _OWN = {
         for each in (dead_letters.WINDOW, dead_letters.CAUSES)
     },
     queries.FITTING: _by_state(_FITTING),
-    calls.NEWEST: _by_state(_CALLS),
+    bulk_reads.NEWEST: _by_state(_CALLS),
     unfinished.IN_STATES: _by_state(swap(unfinished.IN_STATES, f"IN ({unfinished.PLACES})", _UNFINISHED)),
     queries.TASKS: _TASKS,
     ready.NEXT_PRIORITY: _NEXT_PRIORITY,
@@ -160,4 +174,10 @@ _OWN = {
     history.ADD_HOURS: _ADD_HOURS,
     history.SET_DEPTH: _SET_DEPTH,
 }
-REPLACED = {shared: _with_own_group(own) for shared, own in _OWN.items()}
+REPLACED = {
+    **{shared: _with_own_group(own) for shared, own in _OWN.items()},
+    reading.LAST_SEQ: swap(reading.LAST_SEQ, "dibs_jobs", "dibs_states"),
+    reading.NEXT: swap(reading.NEXT, "dibs_jobs", "dibs_states"),
+    reading.OUTLINES: swap(swap(reading.OUTLINES, "dibs_jobs", _UNFINISHED_JOBS), HEADER, _KEYS),
+    reading.WAITING: swap(reading.WAITING, "dibs_jobs", _UNFINISHED_JOBS),
+}

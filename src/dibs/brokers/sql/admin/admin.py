@@ -1,8 +1,11 @@
 """The operator's half of the SQL broker. `SqlBroker` loads it at first use, because a producer does not need it."""
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
+import json
 from bisect import insort
+from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from typing import Literal
 
@@ -13,8 +16,7 @@ from dibs.brokers.contract import (
     PurgeState,
     QueueInfo,
 )
-from dibs.brokers.sql import cancel_requests, queue_list
-from dibs.brokers.sql.admin import counts
+from dibs.brokers.sql import cancel_requests, queue_list, workers
 from dibs.brokers.sql.admin.dead_letters import BATCH, DeadLetters, write_batch
 from dibs.brokers.sql.admin.moving import SqlSink, SqlSource
 from dibs.brokers.sql.admin.purging import purge
@@ -24,6 +26,7 @@ from dibs.brokers.sql.failover import at_most_once, repeatable
 from dibs.brokers.sql.flows.canceller import complete_cancels
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.gate.report import SqlGate
+from dibs.brokers.sql.job_table import WAITING
 from dibs.brokers.sql.pauses import pause_table
 from dibs.brokers.sql.pauses.paused_jobs import set_pause
 from dibs.brokers.sql.reconciling import passes
@@ -31,6 +34,7 @@ from dibs.brokers.sql.schedules.store import SqlSchedules
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.tables import queries
 from dibs.brokers.tables.ledger import audit
+from dibs.brokers.tables.states import DEAD, DELAYED, PENDING, RUNNING
 from dibs.errors import BrokerError, UnknownQueue
 from dibs.ledger.audit import AuditRecord
 from dibs.model.diagnostics import Diagnostics
@@ -42,6 +46,16 @@ from dibs.text.spelling import nearest
 _EXISTS = "SELECT 1 FROM dibs_queues WHERE name = ?"
 _PAUSE = "INSERT INTO dibs_queues (name, paused) VALUES (?, 1) ON CONFLICT (name) DO UPDATE SET paused = 1"
 _RESUME = "UPDATE dibs_queues SET paused = 0 WHERE name = ? AND paused = 1"
+
+# Each count is served by its state's index alone, except for the few running jobs. They go queue by queue, because
+# grouping takes nearly twice as long.
+_COUNT = "(SELECT count(*) FROM dibs_jobs WHERE {} AND queue = name)"
+_READY, _DELAYED = (" + ".join(map(_COUNT.format, WAITING[state])) for state in ("ready", "delayed"))
+_DEAD = _COUNT.format(f"state = {DEAD}")
+_PENDING = _COUNT.format(f"state = {DELAYED} AND due = {PENDING}")
+_ALL_QUEUES = f"SELECT name, paused, {_READY}, {_DELAYED}, {_DEAD}, {_PENDING} FROM dibs_queues"
+_NAMED_QUEUES = f"{_ALL_QUEUES} WHERE name IN (SELECT value FROM json_each(:names))"
+_RUNNING = f"SELECT queue, count(*) FROM dibs_jobs WHERE state = {RUNNING} GROUP BY queue"
 
 
 class SqlAdmin:
@@ -64,10 +78,10 @@ class SqlAdmin:
         with self._engine.session() as session, session.read():
             session.check()  # a program that only reads would otherwise keep using a removed database
             if only:
-                return counts.queues(session, prefix=self._prefix, only=[self._prefix + name for name in names])
+                return _count_queues(session, prefix=self._prefix, only=[self._prefix + name for name in names])
             queue_list.complete(session)
             hidden = self._ownership.foreign_queues(session.connection, names)
-            found = counts.queues(session, prefix=self._prefix)
+            found = _count_queues(session, prefix=self._prefix)
         for name in self._unstored().difference(info.name for info in found):
             empty = QueueInfo(name=name, ready=0, running=0, delayed=0, dead=0, pending=0, consumers=0)
             insort(found, empty, key=lambda info: info.name)
@@ -196,3 +210,37 @@ class SqlAdmin:
                 advice = f"Did you mean {close}?" if close else f"List the queues with: {command('queues')}"
                 raise UnknownQueue(f"There is no queue {queue!r} in {self._engine.location}. {advice}")
         return stored
+
+
+def _count_queues(session: Session, *, prefix: str, only: Collection[str] | None = None) -> list[QueueInfo]:
+    """Return the queues whose name begins with `prefix`, without it. `only` selects some, by their stored names."""
+    connection = session.connection
+    wanted = {"now": session.jobs.now(), "names": json.dumps(list(only or ()))}
+    # Both are started before the first is read, so they take one round trip.
+    cursors = connection.execute(_ALL_QUEUES if only is None else _NAMED_QUEUES, wanted), connection.execute(_RUNNING)
+    found, running = sorted(cursors[0]), dict(cursors[1].fetchall())
+    consumers = _count_consumers(session, {name for name, *_ in found})
+    return [
+        QueueInfo(
+            name=name.removeprefix(prefix),
+            ready=ready,
+            running=running.get(name, 0),
+            delayed=delayed,
+            dead=dead,
+            pending=pending,
+            consumers=consumers[name],
+            is_paused=bool(paused),
+        )
+        for name, paused, ready, delayed, dead, pending in found
+        if name.startswith(prefix)
+    ]
+
+
+def _count_consumers(session: Session, names: set[str]) -> Counter[str]:
+    """Count the live workers of these queues. A dead one keeps its row until it is recovered."""
+    consumers: Counter[str] = Counter()
+    for worker in workers.read_all(session.connection):
+        served = names.intersection(json.loads(worker.queues))
+        if served and session.is_alive(worker):
+            consumers.update(served)
+    return consumers

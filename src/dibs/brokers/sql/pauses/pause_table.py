@@ -1,11 +1,21 @@
-"""The table `dibs_pauses`, which lists the paused tasks. Begins no transaction.
+"""The table `dibs_pauses`, which lists the paused tasks, and the search for their jobs. Begins no transaction.
 
-Times are this machine's in the values, and the database's in the table. See `JobTable.skew`.
+A *paused job* is an ordinary delayed job with the receipt 0. So no claim reads it, and a version without pauses runs
+it when its delay ends. Workers extend that delay while the pause lasts, with `JobTable.reschedule`.
+
+The times of a `PausedTask` are this machine's, and all others the database's. See `JobTable.skew`.
 """
 
 from __future__ import annotations
 
+import json
+from collections import defaultdict
+from collections.abc import Collection, Iterable
+from typing import Literal
+
+from dibs.brokers.sql.job_table import WAITING
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.states import DELAYED, PARKED
 from dibs.model.message import now_ms
 from dibs.model.pauses import PausedTask, in_force
 
@@ -19,6 +29,30 @@ ON CONFLICT (namespace, task) DO UPDATE SET since = excluded.since, until = excl
 _REMOVE = "DELETE FROM dibs_pauses WHERE namespace = ? AND task = ?"
 _ENDED = "FROM dibs_pauses WHERE namespace >= '' AND until <= ?"
 _HAS_ENDED, _PRUNE = f"SELECT 1 {_ENDED}", f"DELETE {_ENDED}"
+
+#: The longest delay of a job that is set aside, in seconds. It waits that long at most after a rollback.
+LONGEST_DELAY = 3600.0
+
+Kind = Literal["ready", "aside"]
+
+#: The index ranges with the jobs of each kind. Those that are set aside must be due by `:until`.
+RANGES: dict[Kind, tuple[str, ...]] = {
+    "ready": WAITING["ready"],
+    "aside": (
+        f"state = {DELAYED} AND due BETWEEN :now AND :until AND +receipt = 0",
+        f"state = {DELAYED} AND due BETWEEN {PARKED} + :now AND {PARKED} + :until AND +receipt = 0",
+    ),
+}
+
+# Served by dibs_ready and dibs_delayed. The limit bounds the jobs that are read, of whatever task.
+FIND_JOBS = {
+    part: f"""
+        SELECT task, id FROM (SELECT task, id FROM dibs_jobs WHERE {part} AND queue = :queue LIMIT :most) AS found
+        WHERE task IN (SELECT value FROM json_each(:tasks))"""  # noqa: S608 -- of constants
+    for parts in RANGES.values()
+    for part in parts
+}
+_ALL = 2**62
 
 
 def read(connection: Connection, prefix: str, skew: int) -> dict[str, PausedTask]:
@@ -49,3 +83,23 @@ def has_ended(connection: Connection, now: int) -> bool:
 def prune(connection: Connection, now: int) -> None:
     """Delete the pauses of all namespaces that have ended. While any is stored, each claim reads the table."""
     connection.execute(_PRUNE, (now,))
+
+
+def find_jobs(
+    connection: Connection,
+    kind: Kind,
+    queues: Iterable[str],
+    tasks: Collection[str],
+    *,
+    now: int,
+    until: int = PARKED // 2,
+    most: int = _ALL,
+) -> dict[str, list[str]]:
+    """Return by task the ids of the jobs of this kind. Only the first `most` jobs of each index range are read."""
+    found = defaultdict[str, list[str]](list)
+    values = {"tasks": json.dumps(list(tasks)), "now": now, "until": until, "most": most}
+    for queue in queues:
+        for part in RANGES[kind]:
+            for task, job_id in connection.execute(FIND_JOBS[part], {**values, "queue": queue}):
+                found[task].append(job_id)
+    return found

@@ -1,4 +1,4 @@
-"""Keeps the jobs of paused tasks from starting. `search.py` explains how such a job is stored.
+"""Keeps the jobs of paused tasks from starting. `pause_table.py` explains how such a job is stored.
 
 The command that pauses a task sets its ready jobs aside in batches. A worker does that for the jobs that become ready
 later, when its claim meets them.
@@ -16,7 +16,6 @@ from dibs.brokers.sql.app_scope import Ownership
 from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.sql.failover import repeatable
 from dibs.brokers.sql.pauses import pause_table
-from dibs.brokers.sql.pauses import search as set_aside
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.tables import occupied
 from dibs.model.message import Delivery, now_ms
@@ -37,7 +36,7 @@ def set_pause(engine: Engine, ownership: Ownership, task: str, pause: PausedTask
         with session.read():
             hidden = ownership.foreign_queues(connection)
             queues = occupied.read(connection, occupied.WITH_WAITING, prefix=prefix, hidden=hidden)
-            find = partial(set_aside.find, connection, queues=queues, tasks=[task], now=jobs.now())
+            find = partial(pause_table.find_jobs, connection, queues=queues, tasks=[task], now=jobs.now())
             ids = find("aside")[task] + (find("ready")[task] if pause else [])
     for first in range(0, len(ids), BATCH):
         with engine.session() as session, transaction(session, prefix, size=BATCH * 256) as changing:
@@ -62,7 +61,7 @@ class PausedJobs:
         if stopped:
             queues = {prefix + delivery.message.queue for delivery, _ in stopped}
             with session.read():
-                found = set_aside.find(
+                found = pause_table.find_jobs(
                     session.connection, "ready", queues, paused, now=session.jobs.now(), most=BATCH
                 )
             ids = defaultdict[str, list[str]](list, found)
@@ -79,12 +78,12 @@ class PausedJobs:
             return
         self._next_extension = time.monotonic() + _EXTEND_EVERY
         session, connection, now = self._session, self._session.connection, self._session.jobs.now()
-        half = round(set_aside.LONGEST * 500)
+        half = round(pause_table.LONGEST_DELAY * 500)
         with session.read():
             paused = pause_table.read(connection, self._prefix, session.jobs.skew).values()
             lasting = [pause.task for pause in paused if pause.until is None or pause.until > now_ms() + half]
             queues = self._queues if lasting else ()
-            ids = set_aside.find(connection, "aside", queues, lasting, now=now, until=now + half, most=BATCH)
+            ids = pause_table.find_jobs(connection, "aside", queues, lasting, now=now, until=now + half, most=BATCH)
             has_ended = pause_table.has_ended(connection, now)
         if ids or has_ended:
             with transaction(session, self._prefix, size=_size(ids)) as changing:

@@ -12,17 +12,18 @@ import logging
 import os
 import sqlite3
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
+
+import msgspec
 
 from dibs.brokers.sql import workers
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.transitions import Departure, Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, Worker, receipts_of
-from dibs.brokers.sqlite.consumer.peer_monitor import PeerMonitor
 from dibs.brokers.sqlite.liveness import HELD, Liveness, examine, lock_path, snapshot_path
-from dibs.brokers.sqlite.notifier import MEMBERS, IdleWorkers, fifo_path
+from dibs.brokers.sqlite.notifier import CANCELS, MEMBERS, IdleWorkers, fifo_path
 from dibs.brokers.sqlite.storage.permissions import make_directory, make_file
 from dibs.brokers.sqlite.storage.space import shrinking
 from dibs.brokers.sqlite.storage.store import Store
@@ -30,7 +31,7 @@ from dibs.brokers.sqlite.storage.wal_checkpoints import WAL_BYTES, wal_bytes
 from dibs.brokers.tables.states import RUNNING
 from dibs.errors import BrokerBusy, BrokerError, StoreGone
 from dibs.model.message import now_ms
-from dibs.system.fifos import REPORTS_DEATHS, poke
+from dibs.system.fifos import REPORTS_DEATHS, FifoWatch, poke
 from dibs.system.identity import boot_id
 from dibs.system.locks import take_presence
 from dibs.text.commands import shell
@@ -287,6 +288,56 @@ class Membership:
         """Tell the workers before `worker` in the ring that their neighbours have changed."""
         for before in _neighbours(worker, self._others()[::-1], is_backwards=True):
             poke(fifo_path(self._store.directory, before), MEMBERS)
+
+
+class News(msgspec.Struct, frozen=True):
+    """The notifications that a worker has received."""
+
+    #: A worker has joined or left.
+    has_changed: bool
+    #: A watched worker is gone.
+    has_gone: bool
+    #: Some of this worker's jobs must be cancelled.
+    has_cancels: bool
+
+
+_NO_NEWS = News(has_changed=False, has_gone=False, has_cancels=False)
+
+
+class PeerMonitor:
+    """One worker's FIFO, and its watch on the FIFOs of the next workers. It notices a death without polling.
+
+    A worker has two watchers, because one may be stopped. Its executors also hold its FIFO open, so its death is
+    reported when the last of these processes has ended.
+    """
+
+    def __init__(self, directory: Path, worker: int) -> None:
+        self._directory = directory
+        self._path = fifo_path(directory, worker)
+        self._watch = FifoWatch(self._path)
+
+    def keep_open(self) -> Sequence[int]:
+        """Return the descriptors that must be open while the worker or one of its executors lives."""
+        return self._watch.keep_open()
+
+    def fileno(self) -> int:
+        """Return a descriptor that is readable when this worker is poked or a watched worker is gone."""
+        return self._watch.fileno()
+
+    def drain(self) -> News:
+        """Consume and return the notifications."""
+        data, has_gone = self._watch.drain()
+        return News(MEMBERS in data, has_gone, CANCELS in data) if data or has_gone else _NO_NEWS
+
+    def watch(self, workers: Iterable[int]) -> None:
+        """Watch these workers and no others. An earlier death is not reported, so check for it afterwards."""
+        self._watch.watch(fifo_path(self._directory, worker) for worker in workers)
+
+    def close(self) -> None:
+        """Stop watching, and remove the FIFO."""
+        self._watch.close()
+        with suppress(OSError):
+            self._path.unlink()
 
 
 def _lock(path: Path) -> int | None:

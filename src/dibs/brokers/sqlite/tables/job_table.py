@@ -4,9 +4,11 @@
 from __future__ import annotations
 
 import json
+import re
 import sqlite3
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from itertools import groupby, repeat, starmap
+from itertools import chain, groupby, repeat, starmap
+from operator import itemgetter
 from typing import Any, cast
 
 import msgspec
@@ -14,6 +16,7 @@ from msgspec.structs import astuple
 
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.sql import claims, rows
+from dibs.brokers.sql.claims import Claim, ClaimedGroup
 from dibs.brokers.sql.job_table import (
     MARK_FOR_MOVE,
     MOVING,
@@ -31,16 +34,15 @@ from dibs.brokers.sql.settlement import Receipt, Settlement
 from dibs.brokers.sql.split_batch import FinishedJobs
 from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
 from dibs.brokers.sqlite import fast_path
-from dibs.brokers.sqlite.tables.claimed import CLAIMED, read_claim
 from dibs.brokers.sqlite.tables.gate_table import SqliteGateTable
 from dibs.brokers.tables import pruning
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ledger import history
-from dibs.brokers.tables.schema import insert_into
+from dibs.brokers.tables.schema import BODY, insert_into, select_list
 from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, PENDING, READY, RUNNING, STALLED
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE
 from dibs.ledger.tally import MinuteSums
-from dibs.model.message import Message, now_ms
+from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
 
 _REMOVED = ", ".join(Removed._fields)
 
@@ -64,6 +66,18 @@ _PROMOTE = f"""
 UPDATE dibs_jobs SET state = {READY} WHERE seq IN (
     SELECT seq FROM dibs_jobs WHERE state = {DELAYED} AND queue = ? AND due <= ? ORDER BY due LIMIT ?)
 """
+#: The values of `claims.SHARED` that most jobs have, and the condition for them.
+_USUAL = DEFAULT_PRIORITY, 1, 0, 0, None, round(DEFAULT_KEEP * 1000), 0, "application/json", None, None, 0
+_IS_USUAL = " AND ".join(
+    f"{name} ISNULL" if value is None else f"{name} = {value!r}"
+    for name, value in zip(claims.SHARED, _USUAL, strict=True)
+)
+#: The result columns for `read_claim`. The first has the shared values as JSON, or is NULL for the usual ones.
+CLAIMED = f"iif({_IS_USUAL}, NULL, json_array({', '.join(claims.SHARED)})), {select_list(claims.OWN, body=BODY)}"
+_shared = itemgetter(0)
+#: The columns that can be large. The shared ones include the error.
+_sized = itemgetter(0, 1 + claims.OWN.index("body"), 1 + claims.OWN.index("headers"))
+_ESCAPE = re.compile(r"\\.")
 # Served by dibs_ready, in its order. It checks for a pause again, because one may have begun since `PEEK`.
 _READY = f"""
 SELECT {CLAIMED} FROM dibs_jobs
@@ -406,3 +420,47 @@ def _hold(connection: Connection, seqs: Sequence[int], receipt: int) -> None:
         connection.execute(_HOLD_RANGE, (receipt, now_ms(), first, last))
     else:
         connection.execute(_HOLD, (receipt, now_ms(), msgspec.json.encode(seqs).decode()))
+
+
+def read_claim(connection: Connection, statement: str, values: Sequence[object], most_bytes: int) -> Claim:
+    """Run a statement that selects `CLAIMED`. See `claims.MOST_BYTES` for `most_bytes`.
+
+    It uses the driver's fast decoding, and the connection's lenient one only if it meets invalid UTF-8.
+    """
+    driver: Any = connection
+    lenient, driver.text_factory = driver.text_factory, str
+    try:
+        return _to_claim(connection.execute(statement, values), most_bytes)
+    except sqlite3.OperationalError as error:
+        if hasattr(error, "sqlite_errorcode"):  # from SQLite, not from the decoding
+            raise
+    finally:
+        driver.text_factory = lenient
+    return _to_claim(connection.execute(statement, values), most_bytes)
+
+
+def _to_claim(cursor: Any, most_bytes: int) -> Claim:
+    found: dict[str | None, list[Any]] = {}
+    size = 0
+    try:
+        while size <= most_bytes:
+            rows = cursor.fetchmany(claims.FREE_JOBS)
+            for shared, alike in groupby(rows, _shared):
+                found.setdefault(shared, []).extend(alike)
+            if len(rows) < claims.FREE_JOBS:
+                break
+            size += sum(map(len, filter(None, chain.from_iterable(map(_sized, rows)))))
+    finally:
+        cursor.close()
+    groups = []
+    for shared, rows in found.items():
+        _, *own = zip(*rows, strict=True)
+        common: Any = _USUAL if shared is None else _decode(shared)
+        groups.append(ClaimedGroup(*common, *own))
+    return Claim(groups, size > most_bytes)
+
+
+def _decode(shared: str) -> Any:
+    if "\\x" in shared:  # the lenient decoding writes an invalid byte as an escape that JSON does not have
+        shared = _ESCAPE.sub(lambda found: "\\\\x" if found[0] == "\\x" else found[0], shared)
+    return msgspec.json.decode(shared)

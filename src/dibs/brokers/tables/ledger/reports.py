@@ -93,22 +93,22 @@ class TableLedger(ABC):
 
     def calls(self, selection: JobSelection, before: int | None, skipped: Collection[str]) -> Iterator[Calls]:
         """Yield the calls of the selected jobs, newest first."""
-        from dibs.brokers.tables.ledger.calls import read  # noqa: PLC0415
+        from dibs.brokers.tables.ledger.bulk_reads import calls  # noqa: PLC0415
 
         def start(connection: Connection) -> tuple[dict[str, Any], list[int] | None, Calls]:
             wanted, few = queries.plan_scan(connection, selection, before, now=self._now(), **self._scope(connection))
             wanted["skipped"] = json.dumps(list(skipped))
-            return wanted, few, read(connection, wanted, few)
+            return wanted, few, calls(connection, wanted, few)
 
         wanted, few, batch = self._read(start, needs_queue_list=True)
         yield batch
         while batch.next is not None:
-            batch = self._read_more(partial(read, wanted=wanted | {"before": batch.next}, few=few))
+            batch = self._read_more(partial(calls, wanted=wanted | {"before": batch.next}, few=few))
             yield batch
 
     def bodies(self, ids: Collection[str]) -> dict[str, bytes]:
         """Return the bodies of the jobs in a list."""
-        from dibs.brokers.tables.ledger.calls import bodies  # noqa: PLC0415
+        from dibs.brokers.tables.ledger.bulk_reads import bodies  # noqa: PLC0415
 
         return self._read_more(partial(bodies, ids=ids))
 
@@ -162,11 +162,11 @@ class TableLedger(ABC):
 
     def timings(self, ids: Sequence[str]) -> dict[str, Timing]:
         """Return the status and the times of the known jobs among these."""
-        from dibs.brokers.tables.ledger.timings import read  # noqa: PLC0415
+        from dibs.brokers.tables.ledger.bulk_reads import timings  # noqa: PLC0415
 
         found: dict[str, Timing] = {}
         for start in range(0, len(ids), _TIMED_AT_ONCE):
-            found |= self._read(partial(read, ids=ids[start : start + _TIMED_AT_ONCE], now=self._now()))
+            found |= self._read(partial(timings, ids=ids[start : start + _TIMED_AT_ONCE], now=self._now()))
         return found
 
     def failures(self, *, limit: int) -> list[Failure]:

@@ -1,4 +1,4 @@
-"""Reads the stored arguments of many jobs, for lists and searches. Begins and ends no transaction."""
+"""Reads the stored arguments or the times of many jobs, for lists and searches. Begins and ends no transaction."""
 # ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
@@ -8,9 +8,11 @@ from collections.abc import Collection, Sequence
 from typing import Any
 
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.queries import FITS, HEADERS
+from dibs.brokers.tables.queries import FITS, HEADERS, to_status
+from dibs.brokers.tables.states import DUE, RUNNING
 from dibs.brokers.tables.tags import read_headers
 from dibs.ledger.job_info import Calls
+from dibs.ledger.timing import Timing
 from dibs.model.body import as_written
 
 #: The rows of one read. Other threads wait for its connection, and each row may have 16 KiB.
@@ -35,8 +37,17 @@ AND CASE WHEN {FITS} THEN 1 END = 1 ORDER BY seq DESC
 # Served by the index of the ids.
 BODIES = "SELECT id, body, headers FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND private = 0"
 
+# Served by the index of the ids.
+TIMED_JOBS = f"""
+SELECT id, state, {DUE}, enqueued, started, ended FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))
+"""
+# Served by dibs_runs_of.
+_EARLIER_RUNS = """
+SELECT job, started, ended FROM dibs_runs WHERE job IN (SELECT value FROM json_each(?)) AND started <= ended
+"""
 
-def read(connection: Connection, wanted: dict[str, Any], few: Sequence[int] | None) -> Calls:
+
+def calls(connection: Connection, wanted: dict[str, Any], few: Sequence[int] | None) -> Calls:
     """Return the next calls below `before`. `wanted` and `few` come from `queries.plan_scan`."""
     if few is None:
         rows = connection.execute(NEWEST, wanted | {"rows": AT_ONCE}).fetchall()
@@ -50,3 +61,17 @@ def bodies(connection: Connection, ids: Collection[str]) -> dict[str, bytes]:
     """See `Ledger.bodies`."""
     rows = connection.execute(BODIES, (json.dumps(list(ids)),)).fetchall()
     return {job_id: as_written(body, read_headers(headers)) for job_id, body, headers in rows}
+
+
+def timings(connection: Connection, ids: Collection[str], now: int) -> dict[str, Timing]:
+    """See `Ledger.timings`."""
+    listed = (json.dumps(list(ids)),)
+    jobs, earlier = connection.execute(TIMED_JOBS, listed), connection.execute(_EARLIER_RUNS, listed)
+    found = {}
+    for job, state, due, enqueued, started, ended in jobs.fetchall():
+        runs = ((started, now if state == RUNNING else ended or started),) if started and state >= RUNNING else ()
+        found[job] = Timing(to_status(state, due, now), enqueued, runs)
+    for job, started, ended in earlier.fetchall():
+        if job in found:
+            found[job].runs += ((started, ended),)
+    return found
