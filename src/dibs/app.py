@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from dibs.embedded.worker import EmbeddedWorker
     from dibs.execution.runner import Runner
     from dibs.flows.deadlocks import FindRule
-    from dibs.flows.graph import Batch
+    from dibs.flows.graph import CallGraph
     from dibs.functions.keys import KeyRule
     from dibs.operations.schedules import Schedules
     from dibs.operations.search import JobFilters
@@ -270,7 +270,7 @@ class Dibs:
                 )
             warn_of_parameters(function)
             self._app_state.listeners[queue] = listener
-            self._app_state.queues.add_plain(queue)
+            self._app_state.queues.add_consumer(queue)
             self._app_state.origins.record()
             return function
 
@@ -433,9 +433,9 @@ class Dibs:
         """
         calls, has_flows = check_calls(prepared)
         if has_flows:
-            batch, enqueuer = _batch_of(calls), Enqueuer(self)
-            jobs = Job.of(batch.send(enqueuer.with_headers, enqueuer.send), self, is_ours=True)
-            batch.mark_stored()
+            graph, enqueuer = _graph_of(calls), Enqueuer(self)
+            jobs = Job.of(graph.send(enqueuer.with_headers, enqueuer.send), self, is_ours=True)
+            graph.mark_stored()
             return jobs
         jobs = self._enqueue([call.message for call in calls])
         for call in calls:
@@ -464,7 +464,7 @@ class Dibs:
         send = functools.partial(enqueuer.send_with, functools.partial(broker.send_in, connection))
         calls, has_flows = check_calls(prepared)
         if has_flows:
-            messages: Sequence[Message] = _batch_of(calls).send(enqueuer.with_headers, send)
+            messages: Sequence[Message] = _graph_of(calls).send(enqueuer.with_headers, send)
         else:
             messages = send(enqueuer.with_headers([call.message for call in calls]))
         return Job.of(messages, self, is_ours=False)  # they do not exist until the caller commits
@@ -827,7 +827,7 @@ def _check_search_timeout(timeout: float | None) -> float | None:
     return None if timeout is None else check_seconds("timeout", timeout, 0, math.inf, rule)
 
 
-def _batch_of(calls: Sequence[Prepared[Any]]) -> Batch:
-    from dibs.flows.graph import Batch  # noqa: PLC0415 -- only flows need it
+def _graph_of(calls: Sequence[Prepared[Any]]) -> CallGraph:
+    from dibs.flows.graph import CallGraph  # noqa: PLC0415 -- only flows need it
 
-    return Batch(calls)
+    return CallGraph(calls)

@@ -52,7 +52,7 @@ class Watch(Protocol):
     """The worker's side of one run: it interrupts the run, tracks the job's claim, and records progress and logs."""
 
     #: Whether a save has raised `JobInterrupted`. The job is then requeued, however the run ends.
-    is_handed_over: bool
+    is_interrupted_at_save: bool
 
     @property
     def keeps_log(self) -> bool:
@@ -227,7 +227,7 @@ class CurrentJob(msgspec.Struct, frozen=True):
         """Tell whether the job will run again if this run ends with `error`, also after a snooze or a handover."""
         if self._watch.is_cancelled:
             return False
-        is_continued = self._watch.is_handed_over or find_snooze(error) is not None
+        is_continued = self._watch.is_interrupted_at_save or find_snooze(error) is not None
         return is_continued or isinstance(self._policy.judge(error, self.attempt), Retry)
 
     def progress(self, done: float, total: float | None = None, note: str = "") -> None:

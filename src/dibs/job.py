@@ -73,13 +73,13 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
     #: The queue's name; "" if only the id is known.
     queue: str = ""
     #: By which process and when, on its monotonic clock; None where nobody here knows.
-    _handed_over: tuple[int, float] | None = None
+    _enqueued: tuple[int, float] | None = None
 
     @classmethod
     def of(cls, messages: Sequence[Message], source: JobReader, *, is_ours: bool) -> list[Job[Any]]:
         """Return the jobs of these messages. `is_ours` means that this process has just enqueued them."""
-        handed_over = (PID.get(), time.monotonic()) if is_ours else None
-        return [cls(each.id, source, each.task or "", each.queue, handed_over) for each in messages]
+        enqueued = (PID.get(), time.monotonic()) if is_ours else None
+        return [cls(each.id, source, each.task or "", each.queue, enqueued) for each in messages]
 
     @property
     def _broker(self) -> Broker:
@@ -146,9 +146,9 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         """
         timeout = _check_timeout(timeout)
         if timeout == 0:
-            return within(0, lambda: self._read(self._look()))
+            return within(0, lambda: self._result_of(self._read_ending()))
         with self._timing(timeout):
-            return within(timeout, lambda: self._read(self._wait_for_end(timeout)))
+            return within(timeout, lambda: self._result_of(self._wait_for_end(timeout)))
 
     @guarded
     def cancel(self) -> Literal["cancelled", "requested", "over"]:
@@ -184,10 +184,12 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         """Wait as `result` does, without blocking the event loop or a thread."""
         timeout = _check_timeout(timeout)
         with self._timing(timeout):
-            ending = await (in_timed_thread(0, self._look) if timeout == 0 else self._await_end(timeout))
+            ending = await (in_timed_thread(0, self._read_ending) if timeout == 0 else self._await_end(timeout))
             if not self.task and ending is not None and ending.result is not None:
-                return await in_timed_thread(timeout, lambda: self._read(ending))  # it looks up which task this is
-            return self._read(ending)
+                return await in_timed_thread(
+                    timeout, lambda: self._result_of(ending)
+                )  # it looks up which task this is
+            return self._result_of(ending)
 
     @contextmanager
     def _timing(self, timeout: float | None) -> Iterator[None]:
@@ -214,7 +216,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
     async def _await_end(self, timeout: float | None) -> Ending | None:
         import asyncio  # noqa: PLC0415 -- a third of the time of `import dibs`, and a running loop has it already
 
-        waiting, limit = _Waiting(lambda: self._watch(timeout)), asyncio.timeout(timeout)
+        waiting, limit = _Wait(lambda: self._watch(timeout)), asyncio.timeout(timeout)
         reporting = asyncio.create_task(self._areport())
         try:
             async with limit:
@@ -283,15 +285,15 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
     @property
     def _is_ours(self) -> bool:
         """Whether this process handed it over: a forked child is told of nothing that its parent did."""
-        return self._handed_over is not None and self._handed_over[0] == PID.get()
+        return self._enqueued is not None and self._enqueued[0] == PID.get()
 
     @property
     def _is_fresh(self) -> bool:
         """Whether this process handed it over just now, so that its record may be on its way still."""
-        return self._is_ours and self._handed_over is not None and time.monotonic() <= self._handed_over[1] + LAG
+        return self._is_ours and self._enqueued is not None and time.monotonic() <= self._enqueued[1] + LAG
 
     @guarded
-    def _look(self) -> Ending | None:
+    def _read_ending(self) -> Ending | None:
         """Return how it ended, without waiting for it."""
         ledger = self._broker.ledger
         ending = ledger.endings([self.id]).get(self.id)
@@ -300,7 +302,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         return Ending(status="forgotten") if ending is None and self._is_ours else ending
 
     @guarded
-    def _read(self, ending: Ending | None) -> R_co:
+    def _result_of(self, ending: Ending | None) -> R_co:
         """Return the result that an ending has, or raise what it says instead."""
         if ending is None:
             raise self._unknown()
@@ -329,7 +331,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
 
     def _unknown(self) -> UnknownJob:
         cause = "It was never enqueued there, or its record was removed."
-        if self.task and self._handed_over is None:  # only a job from a transaction has no time of handover
+        if self.task and self._enqueued is None:  # only a job from a transaction has no time of handover
             cause = "Its transaction has not committed, or its record was removed."
             cause += getattr(self._broker, "commit_advice", "")  # only the broker of a sandbox has it
         elif 8 <= len(self.id) < 32 and not self.id.strip("0123456789abcdef-"):
@@ -474,7 +476,7 @@ def _check_timeout(timeout: float | None) -> float | None:
     return None if timeout is None else check_seconds("timeout", timeout, 0, _LONGEST_TIMEOUT, rule)
 
 
-class _Waiting:
+class _Wait:
     """A wait that is begun in another thread, and may be given up before it has."""
 
     def __init__(self, watch: Callable[[], Future[Ending | None]]) -> None:

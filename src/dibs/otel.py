@@ -98,7 +98,7 @@ class Tracing:
         _mark(message, origin, span)
 
         def record(_kind: object, error: BaseException | None, _traceback: object) -> None:
-            if (watch := watch_here()) is not None and watch.is_handed_over:
+            if (watch := watch_here()) is not None and watch.is_interrupted_at_save:
                 span.add_event("handover")
             elif error is not None and (snooze := find_snooze(error)) is not None:
                 span.add_event("snooze", {} if message.is_private else {"dibs.reason": str(snooze)})

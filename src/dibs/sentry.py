@@ -66,14 +66,18 @@ def instrument(app: Dibs) -> None:
 def _spare_check_ins() -> None:
     """Make `sentry_sdk.monitor` report a handover or a snooze as "ok". No event processor sees a check-in."""
     monitor: Any = sentry_sdk.monitor
-    plain_exit = monitor.__exit__
+    original_exit = monitor.__exit__
 
-    @wraps(plain_exit)
+    @wraps(original_exit)
     def exit_monitor(self: object, kind: object, error: BaseException | None, trace: object) -> Any:
         watch = watch_here()
-        if error is not None and watch is not None and (watch.is_handed_over or find_snooze(error) is not None):
-            return plain_exit(self, None, None, None)
-        return plain_exit(self, kind, error, trace)
+        if (
+            error is not None
+            and watch is not None
+            and (watch.is_interrupted_at_save or find_snooze(error) is not None)
+        ):
+            return original_exit(self, None, None, None)
+        return original_exit(self, kind, error, trace)
 
     monitor.__exit__ = exit_monitor
 

@@ -346,7 +346,7 @@ def test_none_at_all_needs_no_broker() -> None:
     assert app.enqueue_many([]) == []
 
 
-def test_a_plain_message_carries_headers_and_options(app: Dibs) -> None:
+def test_a_raw_message_carries_headers_and_options(app: Dibs) -> None:
     app.queue("plain")
 
     job_id = app.send("plain", {"a": 1}, headers={"tenant": "x"}, priority=9, id="mine")
@@ -359,7 +359,7 @@ def test_a_plain_message_carries_headers_and_options(app: Dibs) -> None:
 
 
 @pytest.mark.parametrize("bad", [{"body": object()}, {"body": "x", "headers": {"dibs-attempt": 3}}], ids=stable)
-def test_a_plain_message_that_nobody_could_carry_is_refused(app: Dibs, bad: dict[str, Any]) -> None:
+def test_a_raw_message_that_no_broker_could_carry_is_refused(app: Dibs, bad: dict[str, Any]) -> None:
     app.queue("plain")
 
     with pytest.raises(BadArguments):
@@ -399,7 +399,7 @@ def test_after_a_close_the_next_use_opens_again(tmp_path: Path) -> None:
     app.close()
 
 
-def test_a_forked_child_hands_over_and_leaves_its_parent_able_to(tmp_path: Path) -> None:
+def test_a_forked_child_enqueues_and_leaves_its_parent_able_to(tmp_path: Path) -> None:
     app = Dibs(f"sqlite:///{tmp_path}/dibs.db")
     task = app.task(work)
     task.enqueue(1)

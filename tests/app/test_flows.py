@@ -124,7 +124,7 @@ def test_a_placeholder_can_be_shown_examined_and_copied(app, echo):
     assert result(app, echo.enqueue(copied)) == {"day": "2030-01-02", "words": 0}
 
 
-def test_plain_arguments_are_checked_at_once_and_outputs_at_the_start(app, echo):
+def test_given_arguments_are_checked_at_once_and_outputs_at_the_start(app, echo):
     @app.task(name="add")
     def add(first: int, second: int) -> int:
         return first + second
@@ -288,7 +288,7 @@ def test_a_late_key_or_tag_costs_no_start_and_stops_no_job(app, echo, options, s
     assert job.result(0) == size
 
 
-def test_a_placeholder_cannot_be_an_option_or_a_plain_message(app, echo):
+def test_a_placeholder_cannot_be_an_option_or_a_raw_message(app, echo):
     output = echo.prepare().output
     app.queue("plain")
 

@@ -349,7 +349,7 @@ def test_a_time_to_wait_that_is_none_is_refused(app: Dibs, timeout: Any) -> None
 
 
 @pytest.mark.parametrize("timeout", [0, 1, None])
-def test_nobody_knows_an_id_that_was_never_handed_over(app: Dibs, timeout: float | None) -> None:
+def test_an_id_that_was_never_enqueued_is_unknown(app: Dibs, timeout: float | None) -> None:
     job = app.job(new_id())
 
     with pytest.raises(UnknownJob, match=job.id):
@@ -581,7 +581,7 @@ def test_a_wait_that_is_given_up_before_it_has_begun_is_over_when_it_has(
     until(lambda: waiters(memory) == {})
 
 
-def test_a_record_that_is_still_on_its_way_is_waited_for_by_who_handed_over(
+def test_the_process_that_enqueued_a_job_waits_for_its_late_record(
     memory: Dibs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     job = memory.task(name="work")(lambda: 7).enqueue()

@@ -109,7 +109,7 @@ def test_the_server_is_named_where_it_is_known_which_one(url: str, server: dict[
     assert attributes == server
 
 
-def test_who_hands_over_within_a_span_is_the_parent(traced: Traced) -> None:
+def test_the_span_around_an_enqueue_is_the_parent(traced: Traced) -> None:
     task = traced.app.task(name="shop.job")(lambda: None)
 
     with traced.tracer.start_as_current_span("request") as request:
@@ -205,7 +205,7 @@ def test_outcomes_are_the_same_as_without_spans() -> None:
     assert isinstance(again, RetryIn)
 
 
-def test_a_hand_over_that_fails_is_an_error(traced: Traced) -> None:
+def test_an_enqueue_that_fails_is_an_error(traced: Traced) -> None:
     traced.app.consumer("plain")(lambda message: None)
     traced.app.broker.close()
 
@@ -272,7 +272,7 @@ def test_a_snooze_is_not_an_error(traced: Traced, error: BaseException) -> None:
 
 
 @pytest.mark.parametrize("handling", HANDLINGS)
-def test_a_handover_is_not_an_error(traced: Traced, handling: str) -> None:
+def test_an_interruption_at_a_checkpoint_is_not_an_error(traced: Traced, handling: str) -> None:
     with Sandbox(interrupts=True) as sandbox:
         traced.app.task(name="shop.job")(save_once).enqueue(handling)
         sandbox.drain()

@@ -95,7 +95,7 @@ def test_an_option_shows_how_it_was_declared(text):
     assert repr(eval(text)) == text
 
 
-def test_a_worker_declares_a_plain_number_unless_the_limit_has_more():
+def test_a_worker_declares_only_a_number_unless_the_limit_has_more():
     app = Dibs("memory://")
     for limit in (Limit("a", running=2), Limit("b", rate=3), ORDERED):
         declare(limit.name, app, limit=limit)

@@ -139,7 +139,7 @@ def check_ins(events, monkeypatch):
 
 
 @pytest.mark.parametrize("handling", HANDLINGS)
-def test_a_handover_is_no_event_and_fails_no_check_in(app, events, check_ins, handling):
+def test_an_interruption_at_a_checkpoint_is_no_event_and_fails_no_check_in(app, events, check_ins, handling):
     with Sandbox(interrupts=True) as sandbox:
         app.task(name="save", retries=0)(sentry_sdk.monitor("nightly")(save_once)).enqueue(handling)
         sandbox.drain()
@@ -168,7 +168,7 @@ def test_a_snooze_is_no_event_and_fails_no_check_in(app, events, check_ins, erro
     assert (len(events), check_ins) == ((1, ["error"]) if is_failure else (0, ["ok"]))
 
 
-def test_a_task_that_captures_everything_sends_no_handover_or_snooze(app, events):
+def test_a_task_that_captures_everything_sends_no_interruption_or_snooze(app, events):
     @app.task(name="capture")
     def capture(*, last: Checkpoint[int] = Checkpoint(0)):
         try:

@@ -282,7 +282,7 @@ def test_a_time_out_of_bounds_is_refused_by_name(app: Dibs, option: dict[str, An
         app.task(plain).using(**option)
 
 
-def test_a_time_beyond_what_brokers_can_wait_is_refused_when_it_is_handed_over(app: Dibs) -> None:
+def test_a_time_beyond_what_brokers_can_wait_is_refused_at_the_enqueue(app: Dibs) -> None:
     task = app.task(plain).using(at=dt.datetime.now(dt.UTC) + dt.timedelta(days=401))
 
     with pytest.raises(BadOption, match="400"):
@@ -316,7 +316,7 @@ def test_a_task_can_be_sent_to_a_process_pool_as_its_function_could() -> None:
     assert pooled.options.priority == 4
 
 
-def test_delay_at_and_expires_become_moments_of_the_hand_over(app: Dibs) -> None:
+def test_delay_at_and_expires_become_moments_at_the_enqueue(app: Dibs) -> None:
     task = app.task(plain)
     before = now_ms()
     moment = dt.datetime(2030, 1, 2, tzinfo=dt.timezone(dt.timedelta(hours=5)))

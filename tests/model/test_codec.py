@@ -346,7 +346,7 @@ def share(value: float) -> None: ...
     ],
     ids=lambda value: getattr(value, "__name__", ""),
 )
-def test_a_value_of_a_subclass_comes_back_as_a_plain_one(
+def test_a_value_of_a_subclass_comes_back_as_its_builtin_type(
     function: Callable[..., Any], value: Any, plain: type
 ) -> None:
     args, _ = there_and_back(function, value)
@@ -631,14 +631,14 @@ def test_what_has_no_signature_is_no_task() -> None:
     ],
     ids=stable,
 )
-def test_a_plain_body_says_what_it_is(body: Any, data: bytes, kind: str) -> None:
-    assert codec.encode_plain(body) == (data, kind)
+def test_a_raw_body_has_its_content_type(body: Any, data: bytes, kind: str) -> None:
+    assert codec.encode_raw(body) == (data, kind)
 
 
 @pytest.mark.parametrize("body", ["\ud800", object(), float("nan"), [b"\xff", 1j]], ids=stable)
-def test_a_plain_body_without_a_form_is_refused(body: Any) -> None:
+def test_a_raw_body_without_a_form_is_refused(body: Any) -> None:
     with pytest.raises(BadArguments):
-        codec.encode_plain(body)
+        codec.encode_raw(body)
 
 
 @pytest.mark.parametrize(

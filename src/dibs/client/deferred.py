@@ -69,7 +69,7 @@ class FrameworkTransactions(Protocol):
 
 
 class DeferredBroker:
-    """See `Broker`. The members that do not write are those of the real broker.
+    """See `Broker`. The methods that do not write are those of the real broker.
 
     Args:
         broker: the real broker.
@@ -223,9 +223,9 @@ class _Ledger:
         vars(self).update(_broker=broker, _transaction=transaction)
 
     def __getattr__(self, name: str) -> Any:
-        member = getattr(self._broker().ledger, name)
+        attribute = getattr(self._broker().ledger, name)
         is_lent = name in {"job", "find", "jobs", "unfinished", "workers"}
-        return _reading_in(self._transaction, member) if is_lent else member
+        return _reading_in(self._transaction, attribute) if is_lent else attribute
 
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._broker().ledger, name, value)

@@ -138,7 +138,7 @@ class Enqueuer:
         headers = codec.check_headers(headers or {})
         messages = [
             options.fill(options.make_template(content_type=content_type, headers=headers), data)
-            for data, content_type in map(codec.encode_plain, bodies)
+            for data, content_type in map(codec.encode_raw, bodies)
         ]
         self.send(messages)
         return [message.id for message in messages]

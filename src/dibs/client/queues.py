@@ -35,7 +35,7 @@ class Queues:
         return name in self._names or family_of(name, self.families) is not None
 
     def in_use(self, broker: Broker) -> frozenset[str]:
-        """Return the names of all queues, and of the members of families that the broker knows."""
+        """Return the names of all queues, and of the queues of families that the broker knows."""
         if not self.families:
             return self.names
         return self.names.union(filter(self.accepts, (info.name for info in broker.queues())))
@@ -45,7 +45,7 @@ class Queues:
         self._of_tasks[name] = "quorum"
         self._add(name)
 
-    def add_plain(self, name: str) -> None:
+    def add_consumer(self, name: str) -> None:
         """Add a consumer's queue. It is a classic queue, as other programs usually declare it."""
         self._of_consumers[name] = "classic"
         self._add(name)
@@ -67,10 +67,10 @@ class Queues:
     def all(self) -> list[Queue]:
         """Return all queues and families with their types."""
         types: dict[str, QueueType] = dict.fromkeys(self._names, "classic")
-        members: dict[str, QueueType] = {
+        of_families: dict[str, QueueType] = {
             name: self._chosen[family] for name in types if (family := family_of(name, self.families))
         }
-        types |= self._of_tasks | members | self._of_consumers | self._chosen
+        types |= self._of_tasks | of_families | self._of_consumers | self._chosen
         return [Queue(name=name, type=kind) for name, kind in types.items()]
 
     def check(self, messages: Sequence[Message]) -> None:

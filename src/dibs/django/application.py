@@ -167,9 +167,9 @@ class DjangoApp(Dibs):
         calls = list(prepared)
         members = calls
         if check_calls(calls)[1]:
-            from dibs.flows.graph import Batch  # noqa: PLC0415 -- only flows need it
+            from dibs.flows.graph import CallGraph  # noqa: PLC0415 -- only flows need it
 
-            members = Batch(calls).members  # which refuses a bad flow before the commit
+            members = CallGraph(calls).members  # which refuses a bad flow before the commit
         ids = [call.message.id for call in members]
         if (connection := transaction.join(ids)) is not None:
             # A server may have no second connection to give. There, `migrate` and the workers record the claims.

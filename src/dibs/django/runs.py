@@ -100,7 +100,7 @@ class TaskRun:
         return value
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        if error is None and (watch := watch_here()) is not None and watch.is_handed_over:
+        if error is None and (watch := watch_here()) is not None and watch.is_interrupted_at_save:
             return  # the task has caught `JobInterrupted`, but the job continues
         if isinstance(error, asyncio.CancelledError) and (info := self._read_record()) and info.cancel_asked:
             error = JobCancelled("The job was cancelled.")

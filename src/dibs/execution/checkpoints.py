@@ -103,7 +103,7 @@ class Saver:
         watch, expires = self.watch, self._message.expires
         is_wanted = watch is not None and watch.save(self.encode if has_changed else None)
         if watch is not None and is_wanted and (expires is None or now_ms() < expires):  # or it could not start again
-            watch.is_handed_over = True
+            watch.is_interrupted_at_save = True
             raise JobInterrupted("The job will continue from this checkpoint in another run.")
 
     def encode(self, *, has_ended: bool = False) -> str:

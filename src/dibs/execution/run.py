@@ -65,7 +65,7 @@ class Unwatched:
 
     keeps_log = False
     is_cancelled = False
-    is_handed_over = False
+    is_interrupted_at_save = False
 
     @property
     def worker(self) -> str:
@@ -183,7 +183,7 @@ class Call(msgspec.Struct, frozen=True):
         if known_pid() != pid:
             exit_child(None)
         run = Run(started, now_ms(), watch.lines())
-        if watch.is_handed_over:  # otherwise half a job could count as done
+        if watch.is_interrupted_at_save:  # otherwise half a job could count as done
             return Released()
         if self.body is None and (result is None or (type(result) is int and result.bit_length() < 64)):
             return Done(codec.ENCODER.encode(result), None, run)  # most jobs return nothing, or a count or an id
@@ -231,7 +231,7 @@ class Call(msgspec.Struct, frozen=True):
         if known_pid() != pid:
             exit_child(None)
         run = Run(started, now_ms(), watch.lines())
-        if watch.is_handed_over:
+        if watch.is_interrupted_at_save:
             return Released()
         if type(result) not in _NEVER_AWAITABLE and inspect.iscoroutine(result):
             why = "returned a coroutine that was never awaited, so it never ran. Write `return await …`."
@@ -316,7 +316,7 @@ class Call(msgspec.Struct, frozen=True):
         run = Run(started, now_ms(), watch.lines())
         if watch.is_cancelled:
             return Cancelled(run)
-        if watch.is_handed_over:
+        if watch.is_interrupted_at_save:
             return Released()
         watch.explain(error)
         if is_success(error):

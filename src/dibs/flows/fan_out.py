@@ -52,7 +52,7 @@ def fan_out(
     Raises:
         BadArguments: the rest of the result has no JSON form.
         Bury: a child needs a key that the job or one of its ancestors keeps. A retry would not change that.
-        BadOption, JobExists, MessageTooLarge: see `Batch`.
+        BadOption, JobExists, MessageTooLarge: see `CallGraph`.
     """
     inputs = Inputs()
     body = inputs.stencil.write(message.body, result=inputs.encode(result))

@@ -17,7 +17,7 @@ Step = Callable[[Sequence[Message]], Sequence[Message]]
 _Call = Prepared[Any]
 
 
-class Batch:
+class CallGraph:
     """Calls of which some wait for others. Calls that are connected form one flow; the rest are plain jobs.
 
     Raises:
@@ -62,7 +62,7 @@ class Batch:
 
 
 def collect_children(calls: Iterable[_Call], parent: str) -> list[_Call]:
-    """Return the calls in a job's result and all that they wait for, inputs first. It raises as `Batch` does."""
+    """Return the calls in a job's result and all that they wait for, inputs first. It raises as `CallGraph` does."""
     members = _collect(calls)
     if parent in members:
         raise BadOption(f"A call in the result of job {parent!r} has the id of that job. Give it another id=.")

@@ -103,9 +103,9 @@ def find_problem(hint: Any) -> str | None:
     return None if unknown is None else f"type {unknown} has no JSON form"
 
 
-def describe_misfit(hint: Any, plain: Any, error: Exception, *, is_private: bool) -> str:
+def describe_misfit(hint: Any, untyped: Any, error: Exception, *, is_private: bool) -> str:
     """Say why a JSON value does not fit its annotation. An error's text may show data, so a private task's is cut."""
-    cause, place, got = one_line(error), _PLACE.search(str(error)), f"got a value of type {_describe_type(plain)}"
+    cause, place, got = one_line(error), _PLACE.search(str(error)), f"got a value of type {_describe_type(untyped)}"
     if isinstance(error, msgspec.ValidationError) and error.__cause__ is None and cause.startswith("Expected `"):
         if place is None:
             return got
@@ -113,7 +113,7 @@ def describe_misfit(hint: Any, plain: Any, error: Exception, *, is_private: bool
         cause = f"{type(error.__cause__ or error).__name__}{place[0] if place else ''}"
     elif not isinstance(error, msgspec.ValidationError):
         cause = f"{type(error).__name__}: {cause}"
-    if isinstance(plain, dict | list) and not is_plain_json(hint):  # the caller may have passed the annotated class
+    if isinstance(untyped, dict | list) and not is_plain_json(hint):  # the caller may have passed the annotated class
         return f"its value cannot be restored as that: {cause}"
     return f"{got}. The cause: {cause}"
 

@@ -187,9 +187,9 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
     def _fill(self, keys: Keys, parts: KeyParts, message: Message) -> Keys:
         if parts.unique is not None:
             keys = replace(keys, skips=self.skips, debounce=self.debounce, max_wait=self.max_wait)
-            may_look_own = parts.is_private or (bool(parts.unique) and parts.unique[0][0] == "key")
-            if may_look_own or keys.is_derived:
-                keys = replace(keys, is_derived=may_look_own and self.own_key is None)
+            may_seem_own = parts.is_private or (bool(parts.unique) and parts.unique[0][0] == "key")
+            if may_seem_own or keys.is_derived:
+                keys = replace(keys, is_derived=may_seem_own and self.own_key is None)
         if parts.by is not None and self.limit is not None:
             keys = keys.with_limit(self.limit.name, self.limit._terms)  # noqa: SLF001
         return parts.fill(keys, message.headers)

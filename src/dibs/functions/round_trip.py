@@ -203,7 +203,7 @@ def _is_changed_model(sent: Any, received: Any) -> bool:
 def _type_change(sent: Any, received: Any, shape: _Shape, role: str = "value") -> tuple[str, str] | None:
     """Describe how a value's type changes, if that matters, with the way out."""
     kind, arriving = type(sent), type(received)
-    if ((plain := from_numpy(sent)) is not sent and type(plain) is arriving) or is_lazy_text(sent):
+    if ((builtin := from_numpy(sent)) is not sent and type(builtin) is arriving) or is_lazy_text(sent):
         return None
     if shape is _IN_MODEL and sent == received:
         shape = None
@@ -217,13 +217,13 @@ def _type_change(sent: Any, received: Any, shape: _Shape, role: str = "value") -
         return f"a {role} of type {kind.__name__} will be decoded as base64", _CONVERT
     if kind is not arriving and (sent is None or received is None):
         return change, _CONVERT
-    if type(plain) in (*SCALARS, dict, range, deque, *_SEQUENCES) or isinstance(sent, MappingView):
+    if type(builtin) in (*SCALARS, dict, range, deque, *_SEQUENCES) or isinstance(sent, MappingView):
         return None
     if _field_names(kind) is not None or hasattr(kind, "__missing__"):
         return change, convert
     if not isinstance(sent, enum.Enum) and isinstance(sent, (dict, str, int, float, *_SEQUENCES)):
         return (change, convert) if getattr(sent, "__dict__", None) else None
-    return (change, _CONVERT) if _differs(plain, received) else None
+    return (change, _CONVERT) if _differs(builtin, received) else None
 
 
 def _key_change(sent: Any, received: Any, shape: _Shape) -> tuple[str, str] | None:

@@ -83,19 +83,19 @@ def _pick_sequences(sent: _Column, received: _Column) -> Iterable[int]:
     if isinstance(received[0], tuple) and sizes[0] <= MOST_COLUMNS and sizes.count(sizes[0]) == len(sizes):
         items, arriving, step = _flatten(sent), _flatten(received), sizes[0]
         return chain.from_iterable(_pick(items[place::step], arriving[place::step]) for place in range(step))
-    return _owners(_pick(_flatten(sent), _flatten(received)), sizes)
+    return _containers(_pick(_flatten(sent), _flatten(received)), sizes)
 
 
 def _pick_dicts(sent: _Column, received: _Column) -> Iterable[int]:
     sizes, keys, arriving_keys = list(map(len, sent)), _flatten(sent), _flatten(received)
     if len(keys) != len(arriving_keys):
         return range(len(sent))
-    picked = _owners(_pick(keys, arriving_keys), sizes)
+    picked = _containers(_pick(keys, arriving_keys), sizes)
     if len(names := set(keys)) <= MOST_COLUMNS and names == set(arriving_keys):
         for name in names:
             picked += _pick(*(list(map(dict.get, side, repeat(name))) for side in (sent, received)))
         return picked
-    return picked + _owners(_pick(*(_flatten(map(dict.values, side)) for side in (sent, received))), sizes)
+    return picked + _containers(_pick(*(_flatten(map(dict.values, side)) for side in (sent, received))), sizes)
 
 
 def _pick_records(sent: _Column, received: _Column, names: tuple[str, ...]) -> Iterable[int]:
@@ -119,7 +119,7 @@ def _flatten(containers: Iterable[Any]) -> list[Any]:
     return list(chain.from_iterable(containers))
 
 
-def _owners(indexes: set[int], sizes: list[int]) -> list[int]:
+def _containers(indexes: set[int], sizes: list[int]) -> list[int]:
     """Return the containers to which these items of a flattened column belong."""
     ends = list(accumulate(sizes)) if indexes else []
     return [bisect_right(ends, index) for index in indexes]

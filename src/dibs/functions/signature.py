@@ -613,15 +613,15 @@ class Signature:
                 text = f"Parameter {name!r} of task {self._name}: {one_line(error)}.{self._outer.advice}"
                 raise BadArguments(text) from error
             cause = error
-        plain = codec.decode(bytes(value))
+        untyped = codec.decode(bytes(value))
         if decoder not in self._misfits:
-            misfit = describe_misfit(decoder.type, plain, cause, is_private=self._is_private)
+            misfit = describe_misfit(decoder.type, untyped, cause, is_private=self._is_private)
             warn(
                 f"Parameter {name!r} of task {self._name} is annotated {inspect.formatannotation(decoder.type)}, but "
                 f"{misfit}. It is passed as plain JSON. Correct the annotation or the value."
             )
             self._misfits.add(decoder)  # only now, so that `-W error` refuses every such call
-        return plain
+        return untyped
 
     def _blame(self, bound: inspect.BoundArguments) -> None:
         """Raise for the first parameter whose value has no JSON form."""

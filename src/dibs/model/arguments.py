@@ -46,8 +46,11 @@ def read_arguments(message: Message, signature: Parameters | None) -> dict[str, 
             bound = signature.shown_for(positional, named).bind(*positional, **named)
             bound.apply_defaults()
             return bound.arguments
-    return {"args": tuple(map(_plain, args)), "kwargs": {name: _plain(value) for name, value in kwargs.items()}}
+    return {
+        "args": tuple(map(_decode_untyped, args)),
+        "kwargs": {name: _decode_untyped(value) for name, value in kwargs.items()},
+    }
 
 
-def _plain(value: Raw | None) -> Any:
+def _decode_untyped(value: Raw | None) -> Any:
     return ... if value is None else codec.decode(bytes(value))

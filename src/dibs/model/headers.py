@@ -20,7 +20,7 @@ RETRIES = "dibs-retries"
 #: Marks a call from `using(debounce=0)`.
 NO_DEBOUNCE = "dibs-no-debounce"
 #: Until when the pause of its task has delayed a job on RabbitMQ, in ms since 1970.
-SET_ASIDE = "dibs-set-aside"
+PAUSE_DELAY = "dibs-set-aside"
 #: The checkpoints of a job whose task has any. See `dibs.model.checkpoints`.
 CHECKPOINT = "dibs-checkpoint"
 #: The attempt that a job with `on_crash="bury"` has started. Other values are void. See `dibs.model.start_marks`.

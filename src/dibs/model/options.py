@@ -32,7 +32,7 @@ from dibs.text.spelling import did_you_mean
 ErrorKind = type[Exception] | type[JobTimeout]
 ErrorKinds = ErrorKind | tuple[ErrorKind, ...]
 #: An option of another type, such as a NumPy scalar, is converted, because schedules store their options.
-_PLAIN = frozenset((type(None), bool, int, float, str, dt.timedelta))
+_BUILTIN_TYPES = frozenset((type(None), bool, int, float, str, dt.timedelta))
 
 #: Set in a test's sandbox, which checks each message that has `at=`.
 CHECK_AT: ContextVar[Callable[[Message], None] | None] = ContextVar("dibs-check-at", default=None)
@@ -159,10 +159,10 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
         if self.id is not None:
             force_setattr(self, "id", check_id(self.id))
         for name in ("queue", "id", "private"):
-            if type(value := getattr(self, name)) not in _PLAIN:
+            if type(value := getattr(self, name)) not in _BUILTIN_TYPES:
                 force_setattr(self, name, from_numpy(value))
         for name in ("delay", "expires", "keep"):
-            if type(value := getattr(self, name)) not in _PLAIN and not isinstance(value, dt.datetime):
+            if type(value := getattr(self, name)) not in _BUILTIN_TYPES and not isinstance(value, dt.datetime):
                 force_setattr(self, name, check_seconds(name, value))
         self.due(0)
         self.deadline(0)

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 import msgspec
 from msgspec.structs import replace
 
-from dibs.model.headers import SET_ASIDE
+from dibs.model.headers import PAUSE_DELAY
 from dibs.model.message import Delivery, Message, to_datetime
 from dibs.model.values import Value
 
@@ -65,15 +65,15 @@ def next_check(pause: PausedTask, now: int, longest: float) -> int:
     return latest if pause.until is None else min(latest, pause.until)
 
 
-def mark_set_aside(message: Message, until: int) -> Message:
+def mark_pause_delay(message: Message, until: int) -> Message:
     """Return a due job that its task's pause is about to delay. See `without_pause_delay`."""
-    return replace(message, headers={**message.headers, SET_ASIDE: until})
+    return replace(message, headers={**message.headers, PAUSE_DELAY: until})
 
 
 def without_pause_delay(message: Message) -> Message:
     """Return a job for another broker, in which resuming its task would not end the delay of the pause."""
-    until = message.headers.get(SET_ASIDE)
+    until = message.headers.get(PAUSE_DELAY)
     if not isinstance(until, int):
         return message
-    headers = {name: value for name, value in message.headers.items() if name != SET_ASIDE}
+    headers = {name: value for name, value in message.headers.items() if name != PAUSE_DELAY}
     return replace(message, headers=headers, due=message.due if (message.due or 0) > until + _DELAY_SLACK else None)

@@ -9,7 +9,7 @@ from msgspec.structs import astuple, replace
 
 from dibs.limit import Limit, Unique, check_names
 from dibs.model.key_names import KeyNames
-from dibs.schedules.task_catalog import PLAIN, Catalog, DerivedOptions, TaskEntry
+from dibs.schedules.task_catalog import NO_DECLARATION, Catalog, DerivedOptions, TaskEntry
 from dibs.task import AnyTask
 
 
@@ -43,7 +43,7 @@ def _describe(task: AnyTask) -> TaskEntry:
         key_names=rule.names if rule else KeyNames(),
     )
     if entry.selection == DerivedOptions():
-        return replace(entry, declaration=PLAIN)
+        return replace(entry, declaration=NO_DECLARATION)
     derived = (astuple(entry.selection), entry.skips, entry.debounce, entry.max_wait, entry.is_ordered)
     return replace(entry, declaration=_checksum(derived))
 

@@ -1,4 +1,4 @@
-"""Closes what a program leaves open: when its owner is garbage-collected, or when the process exits.
+"""Closes what a program leaves open: when its holder is garbage-collected, or when the process exits.
 
 This is for resources that their own thread keeps alive. They are referenced weakly, so a closed one drops out by
 itself, and their `close` must be safe to call twice. A forked child leaves its parent's resources alone.
@@ -24,12 +24,12 @@ class Resource(Protocol):
         ...
 
 
-#: Keeps each reference to an owner, and with it its callback, for as long as the resource exists.
-_owners: weakref.WeakKeyDictionary[Resource, weakref.ref[object]] = weakref.WeakKeyDictionary()
+#: Keeps each reference to a holder, and with it its callback, for as long as the resource exists.
+_holders: weakref.WeakKeyDictionary[Resource, weakref.ref[object]] = weakref.WeakKeyDictionary()
 
 
-def close_with(owner: object, resource: Resource) -> None:
-    """Close `resource` after `owner` is garbage-collected. The resource must not refer to its owner."""
+def close_with(holder: object, resource: Resource) -> None:
+    """Close `resource` after `holder` is garbage-collected. The resource must not refer to its holder."""
     pid, reference = os.getpid(), weakref.ref(resource)
 
     def on_collected(_: object) -> None:
@@ -40,7 +40,7 @@ def close_with(owner: object, resource: Resource) -> None:
         with contextlib.suppress(RuntimeError):  # without a thread, it stays open until the process exits
             threading.Thread(target=orphan.close, name="dibs-close", daemon=True).start()
 
-    _owners[resource] = weakref.ref(owner, on_collected)
+    _holders[resource] = weakref.ref(holder, on_collected)
 
 
 def close_at_exit(resource: Resource) -> None:

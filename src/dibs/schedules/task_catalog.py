@@ -23,7 +23,7 @@ from dibs.schedules.records import Definition
 #: The entries of `Origin.own` that are not names of options.
 _KEY, _TAG = "key", "tag="
 #: The declaration of a task without keys and tags.
-PLAIN = ""
+NO_DECLARATION = ""
 
 
 class DerivedOptions(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):

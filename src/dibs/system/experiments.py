@@ -20,7 +20,7 @@ if sys.platform == "linux":
     from select import poll
 
     def try_in_fork(experiment: Callable[[int], object], timeout: float) -> str:
-        """Return the experiment's text for `answer_trial`, or why there is none. Its output is dropped."""
+        """Return the experiment's text for `answer_experiment`, or why there is none. Its output is dropped."""
         ours, theirs = os.pipe()
         waiting = poll()
         waiting.register(ours)
@@ -69,7 +69,7 @@ else:
         raise NotImplementedError
 
 
-def answer_trial(descriptor: int, answer: str) -> NoReturn:
+def answer_experiment(descriptor: int, answer: str) -> NoReturn:
     """End an experiment with this answer."""
     os.write(descriptor, f"{answer}\n".encode(errors="replace")[:_ANSWER_BYTES])
     os._exit(0)

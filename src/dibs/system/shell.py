@@ -34,8 +34,8 @@ class PosixShell:
         if word.isprintable():
             return shlex.quote(word)
         # A control character would steer the terminal, and would not survive copying.
-        plain = set(range(32, 127)) - set(b"'\\!")
-        return "$'" + "".join(chr(byte) if byte in plain else f"\\{byte:03o}" for byte in os.fsencode(word)) + "'"
+        printable = set(range(32, 127)) - set(b"'\\!")
+        return "$'" + "".join(chr(byte) if byte in printable else f"\\{byte:03o}" for byte in os.fsencode(word)) + "'"
 
 
 class CommandPrompt(PosixShell):

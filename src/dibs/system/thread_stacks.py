@@ -32,9 +32,9 @@ def calls(top: FrameType | None) -> list[FrameType]:
     return frames[::-1]
 
 
-def read_attribute(owner: object, name: str) -> Any:
+def read_attribute(target: object, name: str) -> Any:
     """Return an attribute that Python creates on demand, such as `f_locals` or `cr_frame`. None if it is missing."""
-    return _without_collection(functools.partial(getattr, owner, name, None))
+    return _without_collection(functools.partial(getattr, target, name, None))
 
 
 def _without_collection(read: Callable[[], object]) -> Any:

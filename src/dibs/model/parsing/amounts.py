@@ -48,7 +48,7 @@ class TypedRate(NamedTuple):
 
 def parse_duration(text: str) -> float:
     """Return the seconds of a duration with units, or raise `BadOption`."""
-    words = plain_words(text)
+    words = normalize_words(text)
     if len(words) <= _LONGEST_TEXT and re.fullmatch(_DURATION, words):
         parts = re.findall(_PART, words)
         if all(unit in _UNIT_MS for _, unit in parts):
@@ -66,7 +66,7 @@ def parse_seconds(text: str, unit: float = 1) -> float:
 
 def parse_rate(text: str) -> TypedRate:
     """Return a rate, which may be a bare number, or raise `BadOption`."""
-    words = plain_words(text).removesuffix(" per period")
+    words = normalize_words(text).removesuffix(" per period")
     with suppress(ValueError):
         return TypedRate(float(words.replace(",", "") if re.fullmatch(_NUMBER, words) else words), None)
     found = re.fullmatch(_RATE, words) if len(words) <= _LONGEST_TEXT else None
@@ -79,7 +79,7 @@ def parse_rate(text: str) -> TypedRate:
     raise BadOption(f"{text!r:.80} is not a rate. Write a number and its period: 5/s, 10/min, '100 per 2 hours'.")
 
 
-def plain_words(text: str) -> str:
+def normalize_words(text: str) -> str:
     """Return typed or pasted text in lower case, with single spaces between its words."""
     return " ".join(trimmed(text).lower().split())
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Literal, NamedTuple
 
 from dibs.errors import BadOption
-from dibs.model.parsing.amounts import parse_duration, plain_words
+from dibs.model.parsing.amounts import normalize_words, parse_duration
 from dibs.model.parsing.zone_names import find_offsets
 
 _EXAMPLES = "Write 02:00, 'yesterday 2am', '2026-12-24 02:00', 2026-12-24T02:00+01:00, or an age such as 3h."
@@ -71,7 +71,7 @@ def parse_time(text: str, *, now: int, zone: dt.tzinfo | None) -> int | WallTime
     """
     if len(text) > _LONGEST_TEXT:
         raise BadOption(f"{text[:_LONGEST_TEXT]!r}... is not a time. {_EXAMPLES}")
-    words = _DISTANCE.sub("", plain_words(text.replace(", ", " ")))
+    words = _DISTANCE.sub("", normalize_words(text.replace(", ", " ")))
     try:
         return _parse(words, now, zone)
     except BadOption as error:

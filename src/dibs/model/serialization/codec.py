@@ -109,7 +109,7 @@ def decode(data: bytes) -> Any:
         raise BadArguments(f"The JSON cannot be read: {one_line(error)}.") from None
 
 
-def encode_plain(body: Any) -> tuple[bytes, str]:
+def encode_raw(body: Any) -> tuple[bytes, str]:
     """Return the body of a plain message and its content type: bytes as they are, a str in UTF-8, else JSON.
 
     Raises:
@@ -124,7 +124,7 @@ def encode_plain(body: Any) -> tuple[bytes, str]:
             except UnicodeEncodeError as error:
                 raise BadArguments(f"The text has no UTF-8 form: {error}. Send it as bytes.") from None
         case _ if is_lazy_text(body):
-            return encode_plain(decode(encode(body)))
+            return encode_raw(decode(encode(body)))
         case _:
             return encode(body), "application/json"
 
@@ -207,13 +207,14 @@ def _to_json(value: Any, *, is_basic: bool = False) -> Any:
         raise TypeError(PREPARED_CALL)
     if callable(getattr(value, "model_dump", None)) and not isinstance(value, type):
         return write_model(value, is_exact=is_basic)
-    if (plain := from_numpy(value)) is not value:
-        return plain
+    if (builtin := from_numpy(value)) is not value:
+        return builtin
     if isinstance(value, dt.datetime) and value != value:  # noqa: PLR0124 -- pandas' NaT is a datetime of the year 1
         raise TypeError("NaT has no JSON form. Use None for a missing time")
-    for kind, to_plain in _PLAIN:
-        if isinstance(value, kind) and (issubclass(type(value), kind) or to_plain is list):  # a proxy may pose as one
-            return to_plain(value)
+    for kind, to_builtin in _TO_BUILTIN:
+        # A proxy may pose as an instance.
+        if isinstance(value, kind) and (issubclass(type(value), kind) or to_builtin is list):
+            return to_builtin(value)
     if is_textual(type(value)):
         return str(value)
     if is_lazy_text(value) and not is_basic:
@@ -261,7 +262,7 @@ def _leaves(value: Any) -> Iterator[Any]:
 
 
 #: Types that libraries such as pendulum subclass, and collections that msgspec lacks, each with its conversion.
-_PLAIN: tuple[tuple[type, Callable[[Any], Any]], ...] = (
+_TO_BUILTIN: tuple[tuple[type, Callable[[Any], Any]], ...] = (
     (str, str.__str__),
     (int, int.__int__),
     (float, float.__float__),

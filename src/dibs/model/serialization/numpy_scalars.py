@@ -22,8 +22,8 @@ def from_numpy(value: Any) -> Any:
     if kind in "mM" and not value.dtype.str.endswith(("m8[Y]", "m8[M]")):  # years and months have no fixed length
         # `item` returns an int for a unit that `datetime` lacks, such as nanoseconds, and None for NaT.
         for candidate in (value, value.astype(f"{kind}8[us]")):
-            if not isinstance(plain := candidate.item(), int | None) and candidate == value:
-                return plain
+            if not isinstance(builtin := candidate.item(), int | None) and candidate == value:
+                return builtin
     return value.item() if kind in "biuSU" else value
 
 

@@ -20,7 +20,7 @@ from dibs.errors import BrokerError
 from dibs.model.keys import KEYS, read_keys
 from dibs.model.message import Delivery, Message
 from dibs.schedules.registrations import Registration
-from dibs.schedules.task_catalog import PLAIN, unpack_catalog
+from dibs.schedules.task_catalog import NO_DECLARATION, unpack_catalog
 
 _LOG = logging.getLogger("dibs.worker")
 
@@ -95,7 +95,7 @@ class SqlReconciler:
                 for each in part:
                     firsts.setdefault((each.message.task or "", each.message.queue), each.message.headers)
         for (name, queue), headers in firsts.items():
-            may_differ = name in tasks and (KEYS in headers or tasks[name].declaration != PLAIN)
+            may_differ = name in tasks and (KEYS in headers or tasks[name].declaration != NO_DECLARATION)
             if may_differ and (name, queue) not in overruled and not tasks[name].fits(read_keys(headers)):
                 return True
         return False

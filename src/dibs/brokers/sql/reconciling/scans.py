@@ -15,7 +15,7 @@ from dibs.brokers.sql.reconciling.reading import Outline, WaitingJob
 from dibs.brokers.sql.reconciling.roster import Roster
 from dibs.brokers.sql.workers import CLAIM_BITS
 from dibs.brokers.tables.connection import Connection
-from dibs.schedules.task_catalog import PLAIN
+from dibs.schedules.task_catalog import NO_DECLARATION
 
 #: The rows that one step reads after a step that found no job. That takes a few ms.
 _WIDE = 2000
@@ -48,7 +48,7 @@ class PassScan:
         self.shares = shares
         self._held = {name for name, share in shares.items() if share.hold()}
         rows = [row for share in shares.values() for row in share.unfinished.values()]
-        self._only_parked = all(row.declaration == PLAIN for row in rows)
+        self._only_parked = all(row.declaration == NO_DECLARATION for row in rows)
         self._last_seq = max(row.last_seq or 0 for row in rows)
         self._position = min(row.position for row in rows)
         self._stragglers: frozenset[int] = frozenset()
@@ -96,10 +96,10 @@ class PassScan:
         if share is None or (row := share.find_pass(job.queue)) is None or job.seq <= row.position:
             return False
         if job.is_pending:
-            return row.declaration != PLAIN
+            return row.declaration != NO_DECLARATION
         if job.seq > (row.last_seq or 0):
             return not share.task.fits(decode_keys(job.header))
-        return row.declaration != PLAIN or bool(job.header)
+        return row.declaration != NO_DECLARATION or bool(job.header)
 
     def _may_be_overtaken(self, job: Outline) -> bool:
         if job.task is None or job.task not in self._held:
@@ -133,7 +133,7 @@ class CatchUp:
     def lead(self, roster: Roster, shares: Mapping[str, Share], rows: Rows) -> None:
         """Work for these shares from now on. `rows` has those of all tasks."""
         self.seen.update(
-            (name, queue) for name in rows for queue, row in rows[name].items() if row.declaration != PLAIN
+            (name, queue) for name in rows for queue, row in rows[name].items() if row.declaration != NO_DECLARATION
         )
         self.shares, basis = shares, (shares.keys(), roster.precedence.kinds)
         if basis != self._basis:

@@ -18,7 +18,7 @@ from contextlib import suppress
 from dibs.app import Dibs
 from dibs.execution.lifespan import Lifespan, finish
 from dibs.model.url import mask
-from dibs.system.experiments import answer_trial, start_program, try_in_fork
+from dibs.system.experiments import answer_experiment, start_program, try_in_fork
 from dibs.system.inheritance import sever
 from dibs.worker.executor.executor import find_async
 from dibs.worker.executor.preload.sharing import find_sqlite_files
@@ -106,7 +106,7 @@ def _answer(descriptor: int, experiment: Callable[[], str]) -> None:
         answer = experiment()
     except BaseException as error:  # noqa: BLE001 -- the app's code may raise anything
         answer = "".join(traceback.format_exception_only(error)).strip().rpartition("\n")[2]
-    answer_trial(descriptor, mask(answer))
+    answer_experiment(descriptor, mask(answer))
 
 
 def _import(app: str, imports: list[str], path: list[str]) -> str:

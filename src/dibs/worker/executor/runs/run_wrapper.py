@@ -66,7 +66,7 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
     # Only a run with checkpoints sets these.
     _saves: SaveSender | None = None
     _save_wait: SaveWait | None = None
-    is_handed_over: bool = False
+    is_interrupted_at_save: bool = False
 
     def __repr__(self) -> str:
         """Leave out the arguments, because an error tracker may report local variables."""

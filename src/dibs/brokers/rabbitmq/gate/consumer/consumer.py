@@ -35,7 +35,7 @@ from dibs.model.covering import covered_keys
 from dibs.model.keys import Declared, Keys, read_keys
 from dibs.model.merging import is_debounced_late
 from dibs.model.message import Delivery, Message, now_ms
-from dibs.model.pauses import in_force, mark_set_aside, next_check, split_paused
+from dibs.model.pauses import in_force, mark_pause_delay, next_check, split_paused
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, RetryIn
 from dibs.schedules.registrations import Registration
 
@@ -118,7 +118,7 @@ class GatedConsumer(RabbitConsumer):
         for each, pause in stopped:
             longest = min(TICK, _PAUSE_DELAY) if is_race and each.receipt.is_gated else _PAUSE_DELAY
             until = next_check(pause, now, longest)
-            outcomes.append((each, RetryIn((until - now) / 1000, mark_set_aside(each.message, until))))
+            outcomes.append((each, RetryIn((until - now) / 1000, mark_pause_delay(each.message, until))))
         with contextlib.suppress(ReceiptLost):  # the server has requeued those
             self.settle(outcomes)
         self._mailbox.wake()  # the worker still has room

@@ -34,7 +34,7 @@ from dibs.model.diagnostics import Unreconciled
 from dibs.model.flows import known_arguments
 from dibs.model.headers import KEYWORDS, TAGS, read_tags
 from dibs.model.message import Message, without_headers
-from dibs.schedules.task_catalog import PLAIN, TaskEntry
+from dibs.schedules.task_catalog import NO_DECLARATION, TaskEntry
 
 #: Ticks after which an unanswered batch is sent again. The order or the answer may have been lost.
 RESEND_AFTER = 30
@@ -176,7 +176,7 @@ class Passes:
     def _begin(self, pair: Pair, entry: TaskEntry, now: int, *, has_changed: bool) -> _Pass:
         (task, queue), control = pair, self._lifecycle.control
         last = self._recorded.get(pair) or control.find_reconciled(task, queue)
-        is_new = has_changed or entry.declaration != (last.declaration if last else PLAIN)
+        is_new = has_changed or entry.declaration != (last.declaration if last else NO_DECLARATION)
         self._plain.remove(pair)
         # Without the control stream, every leader would take each order for a new one.
         if self._has_ledger and queue == entry.queue and _is_gated(entry) and not (last and last.is_gated):
@@ -237,7 +237,9 @@ class Passes:
         each.is_new = each.checks_all = False
         each.unsent, each.later = deque(each.later), []
         task, queue = pair
-        self._recorded[pair] = Reconciled(task, each.entry.declaration or PLAIN, _is_gated(each.entry), queue)
+        self._recorded[pair] = Reconciled(
+            task, each.entry.declaration or NO_DECLARATION, _is_gated(each.entry), queue
+        )
         self._lifecycle.step.to_control.append(self._recorded[pair])
 
     def _summarize(self) -> None:
@@ -280,7 +282,7 @@ class UnreleasedMembers:
 
     def find(self, pair: Pair, entry: TaskEntry) -> list[str]:
         """Return those that a worker must see after a change to this declaration."""
-        if entry.declaration == PLAIN:
+        if entry.declaration == NO_DECLARATION:
             return []
         return self._table.unreleased(*pair, only_fan_outs=not entry.selection.tags)
 
