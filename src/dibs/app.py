@@ -1,4 +1,8 @@
-"""The app: a registry of tasks, consumers and hooks, and their broker. It connects at first use."""
+"""The app: a registry of tasks, consumers and hooks, and their broker. It connects at first use.
+
+`Dibs` reads in the order of a job's life: registering, enqueuing, running, results. `client/enqueuer.py` has the
+steps of an enqueue, and `client/state.py` has the state that the other packages use.
+"""
 
 from __future__ import annotations
 
@@ -176,7 +180,7 @@ class Dibs:
         schedule: Cron | Every | None = None,
         **options: Unpack[TaskOptions],
     ) -> Any:
-        """Register a plain or `async` function as a task. Use it with or without parentheses.
+        """Register a sync or `async` function as a task. Use it with or without parentheses.
 
         A job can run more than once, after a failure or a crash, so its side effects must be idempotent.
 
@@ -189,7 +193,7 @@ class Dibs:
             fair: the parameters or `Header`s whose values take turns within a queue and priority, such as a tenant.
             schedule: a `Cron` or an `Every` at which workers enqueue the task, without arguments. The schedule has
                 the task's name.
-            options: see `TaskOptions`. They win over the app's `defaults`.
+            options: see `TaskOptions`. They override the app's `defaults`.
 
         Raises:
             BadTask: a method, a generator, a nested function without `name`, or a name that is taken.
@@ -246,7 +250,7 @@ class Dibs:
         keep: float | dt.timedelta = DEFAULT_KEEP,
         private: bool = False,
     ) -> Callable[[Callable[[Message], R]], Callable[[Message], R]]:
-        """Register a plain or `async` function for the plain messages of a queue, from any sender.
+        """Register a sync or `async` function for the raw messages of a queue, from any sender.
 
         On RabbitMQ the queue is declared as durable without other arguments, unless `app.queue` sets a type.
 
@@ -281,7 +285,7 @@ class Dibs:
 
         Args:
             name: at most 180 bytes, without `*` and `#`. A prefix with a final `*`, as in "export-*", declares a
-                family: jobs may go to any queue that begins with the prefix. A worker consumes such a member only
+                family: jobs may go to any queue that begins with the prefix. A worker consumes such a queue only
                 if `-q` names it.
             type: the type of a new queue on RabbitMQ. "quorum" is replicated, and is the default for a task's
                 queue and a family. "classic" is durable without other arguments, and is the default for other queues.
@@ -307,7 +311,7 @@ class Dibs:
         return hook
 
     def on_stop(self, hook: F) -> F:
-        """Run `hook`, plain or `async`, in each executor after its last job."""
+        """Run `hook`, sync or `async`, in each executor after its last job."""
         self._hooks.on_stop.append(self._accept_hook(hook))
         return hook
 
@@ -319,11 +323,11 @@ class Dibs:
         """Wrap each run of a task or a consumer in the context manager that `hook(job)` returns.
 
         The first hook is the outermost. A manager sees every exception and may replace it. If it suppresses one,
-        the job is done and its result is None. A plain manager also wraps coroutines, which share a thread, so it
+        the job is done and its result is None. A sync manager also wraps coroutines, which share a thread, so it
         must keep its state in context variables.
 
         Args:
-            coroutines_only: skip plain functions. Without it, an async manager in an app with plain tasks or
+            coroutines_only: skip sync functions. Without it, an async manager in an app with sync tasks or
                 consumers is an error when the worker starts.
 
         Raises:
@@ -367,13 +371,13 @@ class Dibs:
         same_queue: bool = False,
         **options: Unpack[TaskOptions],
     ) -> Any:
-        """Register a task that is enqueued with a `DeadJob` whenever a job or a plain message becomes a dead letter.
+        """Register a task that is enqueued with a `DeadJob` whenever a job or a raw message becomes a dead letter.
 
         Its job inherits the dead job's headers, and is private if that job is. Its own death triggers nothing.
 
         Args:
             name, options: as for `task`. A worker must consume its queue.
-            same_queue: use the dead job's queue, which has a worker. After a plain message, `queue` still applies.
+            same_queue: use the dead job's queue, which has a worker. After a raw message, `queue` still applies.
 
         Raises:
             BadTask: as for `task`, or the function does not take one argument.
@@ -494,7 +498,7 @@ class Dibs:
         expires: float | dt.timedelta | dt.datetime | None = None,
         id: str | UUID | None = None,  # noqa: A002
     ) -> str:
-        """Publish a plain message and return its id. When this returns, the message is stored durably.
+        """Publish a raw message and return its id. When this returns, the message is stored durably.
 
         Args:
             queue: a consumer's queue, or one declared with `app.queue`.
@@ -673,7 +677,7 @@ class Dibs:
 
         return Schedules(self, self._app_state.schedules)
 
-    # What is registered
+    # The registered tasks, hooks and queues
 
     @property
     def tasks(self) -> Mapping[str, AnyTask]:

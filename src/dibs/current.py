@@ -34,7 +34,7 @@ _YEAR_10000 = 253_402_300_800_000
 
 
 class BlockingCalls(Protocol):
-    """Calls of a run that an interrupt alone does not end, such as queries."""
+    """A run's calls that an interrupt does not end by itself, such as database queries."""
 
     #: Whether such a call keeps Python from running signal handlers.
     blocks_signals: bool
@@ -44,7 +44,7 @@ class BlockingCalls(Protocol):
         ...
 
     def find_running(self) -> Callable[[], None]:
-        """Return a function that ends the calls which run now, unless their threads have left them by then."""
+        """Return a function that ends the calls that are running now. It skips those that have returned by then."""
         ...
 
 
@@ -70,7 +70,7 @@ class Watch(Protocol):
         ...
 
     def call(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        """Call a plain function. `JobTimeout` and `JobCancelled` can interrupt the run only during this call."""
+        """Call a sync function. `JobTimeout` and `JobCancelled` can interrupt the run only during this call."""
         ...
 
     def hold_back(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
@@ -82,7 +82,7 @@ class Watch(Protocol):
         ...
 
     def explain(self, error: BaseException) -> None:
-        """Add a note to an error of the run if its surroundings are the cause."""
+        """Add a note to an error of the run if the worker's setup has caused it."""
         ...
 
     def why_cancelled(self, error: BaseException) -> BaseException | None:
@@ -144,7 +144,7 @@ class CurrentJob(msgspec.Struct, frozen=True):
 
     @property
     def task(self) -> str | None:
-        """The task's name; None for a plain message."""
+        """The task's name; None for a raw message."""
         return self._message.task
 
     @property
@@ -154,12 +154,12 @@ class CurrentJob(msgspec.Struct, frozen=True):
 
     @property
     def arguments(self) -> dict[str, Any]:
-        """The arguments by parameter name, with defaults. Each read decodes a new copy. Empty for a plain message."""
+        """The arguments by parameter name, with defaults. Each read decodes a new copy. Empty for a raw message."""
         return arguments_of(self._message, self._signature)
 
     @property
     def result(self) -> Any:
-        """What the task returned, after the `yield` of an `around` hook. None before that, and if the task raised."""
+        """The return value, after the `yield` of an `around` hook. None before that, and if the task raised."""
         return self._result
 
     @property
@@ -179,7 +179,7 @@ class CurrentJob(msgspec.Struct, frozen=True):
 
     @property
     def headers(self) -> dict[str, Any]:
-        """A copy of the headers from `on_enqueue`, `using(headers=...)` or the sender of a plain message."""
+        """A copy of the headers from `on_enqueue`, `using(headers=...)` or the sender of a raw message."""
         from copy import deepcopy  # noqa: PLC0415 -- keeps `import dibs` light
 
         return deepcopy(user_headers(self._message.headers))
@@ -224,7 +224,7 @@ class CurrentJob(msgspec.Struct, frozen=True):
         return self._watch.is_lost()
 
     def will_retry(self, error: BaseException) -> bool:
-        """Tell whether the job will run again if this run ends with `error`, also after a snooze or a handover."""
+        """Tell whether the job runs again if this run ends with `error`, also after a snooze or `JobInterrupted`."""
         if self._watch.is_cancelled:
             return False
         is_continued = self._watch.is_interrupted_at_save or find_snooze(error) is not None
@@ -270,7 +270,7 @@ def _check_amount(name: str, amount: float) -> float:
     return float(check_number(f"progress({name}", amount, 0, _LARGEST_AMOUNT, "a number from 0 to 9007199254740992"))
 
 
-#: Set around each run; a thread or a coroutine sees its own.
+#: The running job. Each thread and each coroutine sees its own.
 RUNNING: ContextVar[CurrentJob] = ContextVar("dibs-running-job")
 #: Set while a worker imports the app. Every enqueue calls it first.
 IMPORT_WARNING: ContextVar[Callable[[], None] | None] = ContextVar("dibs-import-warning", default=None)

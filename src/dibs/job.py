@@ -1,4 +1,8 @@
-"""A job as its callers see it: a call that is prepared, the handle of an enqueued job, and how a job ended."""
+"""A job as its callers see it.
+
+`Job` is the handle of an enqueued job, which waits for its result. `Prepared` is a call that is not yet enqueued, and
+`Ended` tells a job of a flow how one of its inputs ended.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +58,7 @@ _CHECK_AFTER, _CHECK_EVERY = 5.0, 60.0
 #: In seconds: 63 bits of nanoseconds.
 _LONGEST_TIMEOUT = 9_223_372_036
 
-#: What its task returns.
+#: The task's return type.
 R_co = TypeVar("R_co", covariant=True)
 
 
@@ -72,7 +76,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
     task: str = ""
     #: The queue's name; "" if only the id is known.
     queue: str = ""
-    #: By which process and when, on its monotonic clock; None where nobody here knows.
+    #: The pid of the process that enqueued it, and the time on its monotonic clock. None if they are unknown.
     _enqueued: tuple[int, float] | None = None
 
     @classmethod
@@ -86,7 +90,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         return view_of(self._source)
 
     def __repr__(self) -> str:
-        """Never shows the arguments."""
+        """Name the job and its task, but never the arguments."""
         return f"Job(id={self.id!r}, task={self.task!r}, queue={self.queue!r})"
 
     def status(self) -> Status:
@@ -109,7 +113,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         """
         broker = self._broker
         while (found := broker.ledger.job(self.id)) is None:
-            # What was handed over just now is known, though the ledger may not say so yet (RabbitMQ).
+            # On RabbitMQ, the ledger may not yet have a job that was enqueued just now.
             if broker.capabilities.is_ledger_exact or not self._is_fresh:
                 raise self._unknown()
             time.sleep(_PAUSE)
@@ -155,7 +159,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         """Cancel the job. Return "cancelled" if it was waiting, "over" if it had already ended, or "requested".
 
         "requested" means that the worker will stop the job, unless it ends first. A coroutine is cancelled, and a
-        plain function gets `JobCancelled`. If the task ignores that, its executor is killed. On RabbitMQ the answer
+        sync function gets `JobCancelled`. If the task ignores that, its executor is killed. On RabbitMQ the answer
         is always "requested". Every unfinished job that this one waits for is cancelled too. While one of them
         still runs, this job stays pending, and the answer is "requested".
 
@@ -186,9 +190,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         with self._timing(timeout):
             ending = await (in_timed_thread(0, self._read_ending) if timeout == 0 else self._await_end(timeout))
             if not self.task and ending is not None and ending.result is not None:
-                return await in_timed_thread(
-                    timeout, lambda: self._result_of(ending)
-                )  # it looks up which task this is
+                return await in_timed_thread(timeout, lambda: self._result_of(ending))  # it reads the task's name
             return self._result_of(ending)
 
     @contextmanager
@@ -211,10 +213,10 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
                 raise self._pending(timeout, self._explain())
             return waiting.result()
         finally:
-            waiting.cancel()  # whoever gave up, by Ctrl-C say, waits no more
+            waiting.cancel()  # the caller may have been interrupted, as by Ctrl-C
 
     async def _await_end(self, timeout: float | None) -> Ending | None:
-        import asyncio  # noqa: PLC0415 -- a third of the time of `import dibs`, and a running loop has it already
+        import asyncio  # noqa: PLC0415 -- slow to import, and a running loop has already loaded it
 
         waiting, limit = _Wait(lambda: self._watch(timeout)), asyncio.timeout(timeout)
         reporting = asyncio.create_task(self._areport())
@@ -245,7 +247,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         return wait_until_done(waiting, left)
 
     async def _areport(self) -> None:
-        """Check for a consumer beside the wait, so that busy threads cannot delay the result."""
+        """Check for a consumer in a separate asyncio task, so that busy threads cannot delay the result."""
         import asyncio  # noqa: PLC0415 -- see `_await_end`
 
         for pause in _pauses():
@@ -284,17 +286,17 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
 
     @property
     def _is_ours(self) -> bool:
-        """Whether this process handed it over: a forked child is told of nothing that its parent did."""
+        """Whether this process enqueued the job. A forked child gets no replies for the jobs of its parent."""
         return self._enqueued is not None and self._enqueued[0] == PID.get()
 
     @property
     def _is_fresh(self) -> bool:
-        """Whether this process handed it over just now, so that its record may be on its way still."""
+        """Whether this process enqueued the job so recently that the ledger may not have its record yet."""
         return self._is_ours and self._enqueued is not None and time.monotonic() <= self._enqueued[1] + LAG
 
     @guarded
     def _read_ending(self) -> Ending | None:
-        """Return how it ended, without waiting for it."""
+        """Return how the job ended, without waiting. Raise `ResultPending` if it is unfinished."""
         ledger = self._broker.ledger
         ending = ledger.endings([self.id]).get(self.id)
         if ending is None and (found := ledger.job(self.id)) is not None:
@@ -303,7 +305,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
 
     @guarded
     def _result_of(self, ending: Ending | None) -> R_co:
-        """Return the result that an ending has, or raise what it says instead."""
+        """Return the job's result, or raise the error that explains why there is none."""
         if ending is None:
             raise self._unknown()
         if ending.status == "done" and ending.result is not None:
@@ -331,7 +333,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
 
     def _unknown(self) -> UnknownJob:
         cause = "It was never enqueued there, or its record was removed."
-        if self.task and self._enqueued is None:  # only a job from a transaction has no time of handover
+        if self.task and self._enqueued is None:  # only a job from a transaction has no time of its enqueue
             cause = "Its transaction has not committed, or its record was removed."
             cause += getattr(self._broker, "commit_advice", "")  # only the broker of a sandbox has it
         elif 8 <= len(self.id) < 32 and not self.id.strip("0123456789abcdef-"):
@@ -367,7 +369,7 @@ def _no_result(ending: Ending, name: str, job_id: str) -> ResultError:
 
 
 class Ended(msgspec.Struct, Value, Generic[R_co], frozen=True, omit_defaults=True):
-    """How another job ended: what a task receives for `call.ended`. Annotate the parameter, as in `Ended[int]`."""
+    """How another job ended. A task receives it for `call.ended`. Annotate the parameter, as in `Ended[int]`."""
 
     #: The job's id.
     id: str
@@ -377,7 +379,7 @@ class Ended(msgspec.Struct, Value, Generic[R_co], frozen=True, omit_defaults=Tru
     _detail: str = msgspec.field(default="", name="detail")
 
     def __repr__(self) -> str:
-        """Never shows the result or the error."""
+        """Name the job and its status, but never the result or the error."""
         return f"Ended(id={self.id!r}, status={self.status!r})"
 
     def result(self) -> R_co:
@@ -402,9 +404,9 @@ class Prepared(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
     message: Message
     #: The options as they were given. A schedule applies them at each tick.
     options: Options | None = None
-    #: What `using` set: the names of options, "key", and "tag=NAME" for each tag. A schedule keeps these.
+    #: The settings of `using`: the names of options, "key", and "tag=NAME" for each tag. A schedule keeps these.
     _own: frozenset[str] = frozenset()
-    #: That of its task's app.
+    #: The namespace of its task's app.
     _namespace: str = ""
     #: The calls that it waits for.
     _inputs: tuple[Prepared[Any], ...] = ()
@@ -412,11 +414,11 @@ class Prepared(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
     _stored_in: str | None = None
     #: Its task or `using` has set the priority, so it does not inherit one in a fan-out.
     _has_priority: bool = False
-    #: A Struct has a JSON form unless a field has none. That of a call would show a private task's arguments.
+    #: This field has no JSON form, so the call has none. Its JSON would show a private task's arguments.
     _no_json: object = CallMark
 
     def __repr__(self) -> str:
-        """Never shows the arguments."""
+        """Name the job and its task, but never the arguments."""
         return f"Prepared(id={self.message.id!r}, task={self.message.task!r}, queue={self.message.queue!r})"
 
     @property
@@ -454,7 +456,7 @@ def check_calls(prepared: Iterable[Prepared[Any]]) -> tuple[list[Prepared[Any]],
     """Return prepared calls as a list, and whether any of them waits for others.
 
     Raises:
-        UsageError: one is something else: a task, or a job.
+        UsageError: an item is not a prepared call, but a task or a job, for example.
     """
     calls = check_batch(prepared, "calls")
     try:
@@ -477,7 +479,7 @@ def _check_timeout(timeout: float | None) -> float | None:
 
 
 class _Wait:
-    """A wait that is begun in another thread, and may be given up before it has."""
+    """A wait for a job's end that starts in another thread. The caller may cancel it before it has started."""
 
     def __init__(self, watch: Callable[[], Future[Ending | None]]) -> None:
         self._watch = watch
@@ -485,14 +487,14 @@ class _Wait:
         self._is_over = False
 
     def begin(self) -> Future[Ending | None]:
-        """Return the future that is told."""
+        """Start the wait, and return the future that receives the job's ending."""
         self._future = self._watch()
         if self._is_over:
             self._future.cancel()
         return self._future
 
     def end(self) -> None:
-        """Wait no more."""
+        """Cancel the wait, even if `begin` is still running."""
         self._is_over = True
         if self._future is not None:
             self._future.cancel()

@@ -44,7 +44,7 @@ _PROPAGATOR = TraceContextTextMapPropagator()
 
 
 def instrument(app: Dibs, *, tracer_provider: TracerProvider | None = None) -> None:
-    """Create a span for each enqueue and each run of an app's jobs and plain messages.
+    """Create a span for each enqueue and each run of an app's jobs and raw messages.
 
     Args:
         app: the app. Call this next to its definition, so that workers call it too.
@@ -61,7 +61,7 @@ class Tracing:
     def __init__(self, app: Dibs, provider: TracerProvider | None) -> None:
         self._app = app
         self._tracer: Tracer = trace.get_tracer("dibs", tracer_provider=provider)
-        #: What all spans say of the broker, and its URL: an app may be given another one.
+        #: The broker's attributes for all spans, and its URL. An app can switch to another broker.
         self._broker: tuple[str, dict[str, str | int]] = ("", {})
 
     def send(self, send: Send, messages: Sequence[Message]) -> Merged:

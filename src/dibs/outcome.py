@@ -99,7 +99,7 @@ class Released(msgspec.Struct, Value, frozen=True, tag="release", array_like=Tru
 class FannedOut(msgspec.Struct, Value, frozen=True, tag="fan-out", array_like=True):
     """The task returned outputs of prepared calls. Its job frees its slot, and is pending until they end."""
 
-    #: The job itself in its next version, with its result and inputs. It has no keys, no due time and no expiry.
+    #: The next version of the job, with its result and inputs. It has no keys, no due time and no expiry.
     #: The keys that cover its children are in the header `dibs-covers`.
     message: Message
     #: The new members of its flow, inputs before their dependents. The broker stores them together with the outcome.
@@ -169,24 +169,24 @@ class Bury(BaseException):
 class JobTimeout(BaseException):
     """Raised in a task that runs longer than its `timeout`. Counts as a failure.
 
-    A `BaseException`, so that a task's own `except Exception` does not swallow it; `finally` and `with` clean up.
-    A coroutine sees `asyncio.CancelledError` instead, as it does under `asyncio.timeout`.
+    It is a `BaseException`, so that a task's own `except Exception` does not swallow it. `finally` and `with` still
+    clean up. A coroutine sees `asyncio.CancelledError` instead, as it does under `asyncio.timeout`.
     """
 
 
 class JobCancelled(BaseException):
     """Raised in a task whose job is cancelled while it runs.
 
-    A `BaseException`, so that a task's own `except Exception` does not swallow it; `finally` and `with` clean up.
-    A coroutine sees `asyncio.CancelledError` instead.
+    It is a `BaseException`, so that a task's own `except Exception` does not swallow it. `finally` and `with` still
+    clean up. A coroutine sees `asyncio.CancelledError` instead.
     """
 
 
 class JobInterrupted(BaseException):
     """Raised by `Checkpoint.save`, after saving, if the worker is stopping or has lost the job. It is not a failure.
 
-    The job continues in another run, even if the task catches this. A `BaseException`, so that a task's own
-    `except Exception` does not swallow it; `finally` and `with` clean up.
+    The job continues in another run, even if the task catches this. It is a `BaseException`, so that a task's own
+    `except Exception` does not swallow it. `finally` and `with` still clean up.
     """
 
 
@@ -209,7 +209,7 @@ class DeadLetter(msgspec.Struct, Value, frozen=True, kw_only=True):
 
     @property
     def task(self) -> str | None:
-        """The task's name; None for a plain message."""
+        """The task's name; None for a raw message."""
         return self.message.task
 
     @property
@@ -228,7 +228,7 @@ class DeadLetter(msgspec.Struct, Value, frozen=True, kw_only=True):
         return to_datetime(self.died)
 
 
-#: A dead letter's task, reason, error and time of death. The error of a private job is "". A plain tuple, because a
+#: A dead letter's task, reason, error and time of death. The error of a private job is "". It is a tuple, because a
 #: summary reads very many.
 Cause = tuple[str | None, str, str, int | None]
 
@@ -239,7 +239,7 @@ def cause_of(letter: DeadLetter) -> Cause:
 
 
 def clip_error(text: str) -> str:
-    """Return `text` cut to ERROR_BYTES, its middle left out: the head says where, the tail says what."""
+    """Cut `text` to `ERROR_BYTES` by removing its middle. The start has the place, and the end has the error."""
     data = text.encode("utf-8", "replace")
     if len(data) <= ERROR_BYTES:
         return data.decode()

@@ -64,7 +64,7 @@ def instrument(app: Dibs) -> None:
 
 @cache
 def _spare_check_ins() -> None:
-    """Make `sentry_sdk.monitor` report a handover or a snooze as "ok". No event processor sees a check-in."""
+    """Make `sentry_sdk.monitor` report `JobInterrupted` or a snooze as "ok". No event processor sees a check-in."""
     monitor: Any = sentry_sdk.monitor
     original_exit = monitor.__exit__
 
@@ -115,7 +115,7 @@ def _isolate(job: CurrentJob) -> closing[ExitStack]:
 def _note_exception(job: CurrentJob, event: Event, hint: Hint, *, is_private: bool) -> Event | None:
     """Mark an exception that has an event. In a private job, remove the values from an event that the SDK made.
 
-    Drop the event of a handover or a snooze, which a task's `except BaseException` may log or capture.
+    Drop the event of `JobInterrupted` or a snooze, which a task's `except BaseException` may log or capture.
     """
     error = hint.get("exc_info", (None, None))[1]
     if error is None:

@@ -33,14 +33,14 @@ else:
     Signature = lazy_type("dibs.functions.signature", "Signature")
 
 P = ParamSpec("P")
-#: What a call returns: for a coroutine function the coroutine.
+#: The type that a direct call returns. For an `async` function, it is the coroutine.
 C = TypeVar("C")
-#: What a run returns: for a coroutine function what the coroutine returns.
+#: The type of a job's result. For an `async` function, it is the awaited value.
 R = TypeVar("R")
 
 
 class _Absent:
-    """The default of a parameter for which None is a value."""
+    """The default of a parameter for which None has a meaning of its own."""
 
     def __repr__(self) -> str:
         return "..."
@@ -82,7 +82,8 @@ class Task(Generic[P, C, R]):
         self._namespace = namespace
         #: None if the task is not unique, limited or fair.
         self._key_rule: KeyRule | None = None
-        #: `tags=`, `unique=`, `limit=` and `fair=` as they were given, by which a stored schedule notices a change.
+        #: `tags=`, `unique=`, `limit=` and `fair=` as they were given. A stored schedule uses them to detect a
+        #: change.
         self._selections: tuple[Sequence[str | Header], object, object, object] = ((), None, None, None)
         #: The task or `using` has set the priority. The app's `defaults` do not count.
         self._has_priority = False
@@ -368,7 +369,7 @@ def _merge(option: str, earlier: dict[str, Any], given: object) -> dict[str, Any
 
 
 class CoroutineTask(Task[P, Coroutine[Any, Any, R], R]):
-    """A task with an async `__call__`, by which frameworks recognize that they must await it."""
+    """A task with an async `__call__`, so that frameworks know that they must await it."""
 
     is_async = True
 
@@ -453,7 +454,7 @@ def _check_tags(task: str, tags: Sequence[str | Header]) -> None:
 
 
 class TaskDecorator(Protocol):
-    """What `@app.task(...)` returns; typed so that a coroutine function's jobs carry what it returns."""
+    """The decorator that `@app.task(...)` returns. The jobs of an `async` function get its awaited type."""
 
     @overload
     def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Task[P, Coroutine[Any, Any, R], R]: ...

@@ -3,7 +3,7 @@
     state_of(app).connection.absolute_url
     view_of(app).ledger.job(job_id)
 
-The state does not refer to its app, so an unused app is freed at once.
+The state has no reference of its own to the app, so it adds no cycle that would keep connections open.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 
 class JobReader(Protocol):
-    """The part of an app that the handle of a job uses. A program may override or patch the public members."""
+    """The part of an app that the handle of a job uses. A program may override or patch the public methods."""
 
     _app_state: AppState
 

@@ -127,7 +127,7 @@ def _divide(members: dict[str, _Call]) -> dict[str, list[_Call]]:
 
 
 def _check(members: Sequence[_Call], flow: str | None) -> None:
-    """Refuse what not every broker can notice. The same flow may be enqueued again, as a plain call may."""
+    """Refuse what not every broker can notice. The same flow may be enqueued again, as a single call may."""
     check_count(len(members))
     if taken := [call for call in members if call._stored_in not in (None, flow)]:  # noqa: SLF001
         raise JobExists(

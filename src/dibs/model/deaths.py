@@ -22,10 +22,10 @@ from dibs.outcome import Dead
 
 
 class DeadJob(msgspec.Struct, Value, frozen=True, kw_only=True):
-    """A job or a plain message that became a dead letter: the argument of an `on_dead` task."""
+    """A job or a raw message that became a dead letter: the argument of an `on_dead` task."""
 
     id: str
-    #: The task's name; None for a plain message.
+    #: The task's name; None for a raw message.
     task: str | None
     queue: str
     #: "failed", "buried", "crashed", "expired", "unknown-task", "bad-arguments", "unreadable" or "no-consumer".

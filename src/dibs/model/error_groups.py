@@ -61,7 +61,7 @@ def kind_of(task: str | None, reason: str | None, error: str | None) -> ErrorKin
     """Return the group of a failure.
 
     Args:
-        task: None for a plain message.
+        task: None for a raw message.
         reason: why the job is dead; None if it will be retried.
         error: the stored text. It must be None or "" for a private job.
     """

@@ -31,15 +31,15 @@ _FETCHED = 64
 
 # A message is never part of a cycle, so the garbage collector can skip it.
 class Message(msgspec.Struct, Value, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """A job as the broker stores it, or a plain message from any program."""
+    """A job as the broker stores it, or a raw message from any program."""
 
     #: The payload. A job's is `{"args": [...], "kwargs": {...}}` in JSON.
     body: bytes
     #: The queue's name, without the namespace.
     queue: str
-    #: Job id: UUIDv7 or the caller's own. A plain message without an id gets one when it is received.
+    #: Job id: UUIDv7 or the caller's own. A raw message without an id gets one when it is received.
     id: str
-    #: Task name; None for a plain message.
+    #: Task name; None for a raw message.
     task: str | None = None
     content_type: str | None = None
     #: The sender's headers. Names that begin with `dibs-` carry optional fields, such as the tags.

@@ -19,7 +19,7 @@ TASK_NAME_BYTES = 200
 ID_BYTES = 200
 #: The dead letters of queue `mail` are in `mail.dead`, so this suffix is reserved.
 DEAD_SUFFIX = ".dead"
-#: About the most queues whose existence a producer remembers. A family can have any number of members.
+#: About the most queues whose existence a producer remembers. A family can have any number of queues.
 REMEMBERED_QUEUES = 4096
 #: The threads in which the blocking calls of coroutines run.
 CALL_THREAD = "dibs-call"
@@ -51,7 +51,7 @@ def is_family(name: str) -> bool:
 
 
 def check_family(name: str) -> str:
-    """Return the name of a family, or raise `BadName` if it is malformed or cannot have a member."""
+    """Return the name of a family, or raise `BadName` if it is malformed or no queue can belong to it."""
     if name == "*" or "*" in name[:-1]:
         raise BadName(f"Queue family {name!r}: wildcards are limited to one '*' after a prefix, as in 'export-*'.")
     try:
@@ -62,7 +62,7 @@ def check_family(name: str) -> str:
 
 
 def family_of(queue: str, declared: Iterable[str]) -> str | None:
-    """Return the family with the longest prefix among these names that has `queue` as a member."""
+    """Return the family with the longest prefix among these names to which `queue` belongs."""
     families = (name for name in declared if is_family(name) and len(queue) >= len(name))
     return max((name for name in families if queue.startswith(name[:-1])), key=len, default=None)
 

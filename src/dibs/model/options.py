@@ -135,7 +135,7 @@ def find_pause(error: BaseException) -> Retry | None:
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """The options with which a job or a plain message is enqueued."""
+    """The options with which a job or a raw message is enqueued."""
 
     queue: str = "default"
     priority: int = DEFAULT_PRIORITY

@@ -14,7 +14,7 @@ from dibs.schedules.rules import Cron, Every
 
 #: The most missed ticks that get a job.
 CATCH_UP = {"none": 0, "last": 1, "all": 100}
-#: Ms that a tick may be late while workers run. RabbitMQ needs up to 45 seconds to replace a frozen owner.
+#: Ms that a tick may be late while workers run. RabbitMQ needs up to 45 seconds to replace a frozen leader.
 _GRACE = 60_000
 #: Ms before a rule that could not be evaluated is tried again.
 _RETRY = 60_000

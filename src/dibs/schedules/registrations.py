@@ -12,7 +12,7 @@ from dibs.schedules.records import Definition, Record
 
 
 class Registration(msgspec.Struct, frozen=True, kw_only=True):
-    """What a worker tells the broker about itself: its queues, its schedules and its tasks."""
+    """A worker as it registers with the broker: its queues, its schedules and its tasks."""
 
     #: In ms since 1970.
     started: int

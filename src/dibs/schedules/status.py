@@ -17,7 +17,7 @@ _OVERDUE_AFTER = 10_000
 
 
 def status_of(schedule: ScheduleInfo, now: int) -> ScheduleStatus:
-    """Return the one word that tells an operator most."""
+    """Return the schedule's status. If several apply, the most important one wins."""
     if schedule.is_paused:
         return "paused"
     if schedule.next_at is not None and now - due_time(schedule, schedule.next_at) > _OVERDUE_AFTER:

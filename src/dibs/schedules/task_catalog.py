@@ -1,4 +1,4 @@
-"""The options of an app's tasks as plain values, and how a stored call follows them.
+"""The options of an app's tasks as data, and how a stored call follows them.
 
 The supervisor runs no user code, so an executor sends it a catalog. Keys and tags depend on the arguments and need
 that code: outdated ones are removed here, and the executor that receives the job adds the present ones.

@@ -5,19 +5,6 @@ Each module covers one subject, and its public names are the contract that `test
 `windows/`. This file imports nothing, so a program loads only the subjects that it uses. The package imports nothing
 from the rest of dibs.
 
-    forks, identity          what every program needs
-    files, mounts, locks     private and durable files, their file systems, and locks that end with their process
-    synced_folders           the folders of OneDrive, iCloud Drive and the like
-    polling, fifos           wake-ups within a process and between processes
-    pollable                 the types of what `polling` waits for
-    waits                    long waits that Ctrl-C can interrupt
-    children, parent         a supervisor's side of a child process, and the child's side
-    tether                   a worker that stops with the program that runs it
-    forking                  children that another child forks
-    sockets, permits, loops  the channels between those two, and reading one from any event loop
-    signals, state           signals, and the kernel's state that a job can change
-    processes, cpus          facts, each of which may be unknown
-    thread_stacks            the frames of other threads
-    libraries                functions of C libraries
-    pipes, terminal          shared output, and keyboard input
+Every program needs `forks.py`. A worker starts its executors with `children.py`, whose other side is `parent.py`, and
+waits with `polling.py`. The SQLite broker uses `files.py`, `locks.py` and `fifos.py`.
 """

@@ -1,4 +1,4 @@
-"""Facts about the processes of this machine. Each function says what it returns if a fact is unknown.
+"""Information about the processes of this machine. Each function says what it returns if the answer is unknown.
 
 On Linux they come from proc(5). Elsewhere they come from psutil, which is imported at the first question.
 """

@@ -44,7 +44,7 @@ class CallMark:
 
 
 class HasPlaceholder(BadOption):
-    """A value has a placeholder. Calls and results catch this, so that plain values need no search for one."""
+    """A value has a placeholder. Calls and results catch this, so that other values need no search for one."""
 
 
 def encode(value: Any, *, is_basic: bool = False) -> bytes:
@@ -110,7 +110,7 @@ def decode(data: bytes) -> Any:
 
 
 def encode_raw(body: Any) -> tuple[bytes, str]:
-    """Return the body of a plain message and its content type: bytes as they are, a str in UTF-8, else JSON.
+    """Return the body of a raw message and its content type: bytes as they are, a str in UTF-8, else JSON.
 
     Raises:
         BadArguments: it has none of these forms.

@@ -37,7 +37,7 @@ def is_decoded_as_list(hint: Any) -> bool:
 
 
 def from_json(kind: type, value: Any) -> Any:
-    """Convert a plain value to a class that msgspec does not know."""
+    """Convert a JSON value to a class that msgspec does not know."""
     if kind is object:  # as `Any` is written where that is banned
         return value
     validate = getattr(kind, "model_validate_json", None)

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 assert sys.platform != "win32"
 
-#: Interrupts a blocking call. A process without a handler ignores it, so a stray one is harmless.
+#: Interrupts a blocking call. A process without a handler ignores it, so an unexpected one is harmless.
 WAKING = signal.SIGURG
 #: The terminal has closed.
 HANG_UP = signal.SIGHUP
@@ -36,7 +36,7 @@ def signal_self(number: int) -> None:
 
 @contextmanager
 def blocked(number: int | None) -> Iterator[None]:
-    """Block a signal for the calling thread inside the block. None is no signal."""
+    """Block a signal for the calling thread inside the block. None blocks nothing."""
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, {number} if number else ())
     try:
         yield
