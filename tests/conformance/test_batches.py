@@ -9,8 +9,8 @@ from msgspec.structs import asdict, replace
 
 from dibs.brokers.batches import DoneGroup, Group, join, parts_of
 from dibs.brokers.postgres import results as postgres_results
-from dibs.brokers.sql import cancel_requests, claims
-from dibs.brokers.sql.claims import ClaimedGroup
+from dibs.brokers.sql import cancel_requests, claimed_rows
+from dibs.brokers.sql.claimed_rows import ClaimedGroup
 from dibs.brokers.sql.ledger.recorder import Recorder
 from dibs.brokers.sql.split_batch import split
 from dibs.brokers.sqlite import results as sqlite_results
@@ -29,7 +29,7 @@ from tests.support.grouping import as_done
 from tests.support.waiting import TIMEOUT, job, receive, until
 
 #: The claim of `FREE_JOBS` such bodies exceeds the bound.
-LARGE = b"x" * (claims.MOST_BYTES // claims.FREE_JOBS + 1)
+LARGE = b"x" * (claimed_rows.MOST_BYTES // claimed_rows.FREE_JOBS + 1)
 
 
 @pytest.fixture
@@ -133,7 +133,7 @@ def random_group(chance, now):
         bodies=[b"{}" for _ in seqs],
         dues=[chance.choice(dues) for _ in seqs],
     )
-    return claims.to_deliveries([claimed], chance.choice("ab"), 1)
+    return claimed_rows.to_deliveries([claimed], chance.choice("ab"), 1)
 
 
 def random_batch(chance, now):
@@ -337,11 +337,11 @@ def test_a_claim_of_large_jobs_is_cut_and_the_next_one_follows_at_once(world, fi
     broker = world.open()
     consumer = broker.consume(["a"], limit=1000)
     consumer.use_groups()
-    broker.send(sent := [job("a", **fields) for _ in range(claims.FREE_JOBS + 3)])
+    broker.send(sent := [job("a", **fields) for _ in range(claimed_rows.FREE_JOBS + 3)])
 
     first = consumer.receive(1000)
 
-    assert len(first) == claims.FREE_JOBS
+    assert len(first) == claimed_rows.FREE_JOBS
     assert consumer.timeout() == 0
     assert [each.message.id for each in [*first, *consumer.receive(1000)]] == [each.id for each in sent]
 
@@ -350,7 +350,7 @@ def test_a_claim_of_large_jobs_is_cut_and_the_next_one_follows_at_once(world, fi
 def test_an_owner_without_groups_gets_all_large_jobs_that_it_asks_for(world):
     broker = world.open()
     consumer = broker.consume(["a"], limit=1000)
-    broker.send(sent := [job("a", LARGE) for _ in range(claims.FREE_JOBS + 3)])
+    broker.send(sent := [job("a", LARGE) for _ in range(claimed_rows.FREE_JOBS + 3)])
 
     assert [each.message.id for each in consumer.receive(len(sent) - 1)] == [each.id for each in sent[:-1]]
 
@@ -361,9 +361,9 @@ def test_an_exchange_is_cut_too(world):
     consumer = broker.consume(["a"], limit=1000)
     broker.send([job("a")])
     (held,) = receive(consumer, 1)
-    broker.send([job("a", LARGE) for _ in range(claims.FREE_JOBS + 3)])
+    broker.send([job("a", LARGE) for _ in range(claimed_rows.FREE_JOBS + 3)])
 
-    assert len(consumer.exchange([(held, Done())], 1000)) == claims.FREE_JOBS
+    assert len(consumer.exchange([(held, Done())], 1000)) == claimed_rows.FREE_JOBS
     assert consumer.timeout() == 0
     assert len(consumer.receive(1000)) == 3
 
@@ -373,9 +373,9 @@ def test_the_claims_from_several_queues_share_the_bound(world):
     broker, queues = world.open(), ["a", "b", "c"]
     consumer = broker.consume(queues, limit=1000)
     consumer.use_groups()
-    broker.send([job(queue, LARGE) for queue in queues for _ in range(claims.FREE_JOBS // 2)])
+    broker.send([job(queue, LARGE) for queue in queues for _ in range(claimed_rows.FREE_JOBS // 2)])
 
-    assert len(consumer.receive(1000)) == claims.FREE_JOBS
+    assert len(consumer.receive(1000)) == claimed_rows.FREE_JOBS
     assert consumer.timeout() == 0
 
 
@@ -385,8 +385,8 @@ def test_a_cut_claim_keeps_the_strict_order_of_queues(world):
     consumer = broker.consume(["a", "b"], limit=1000)
     consumer.use_strict_order()
     consumer.use_groups()
-    broker.send([job("b"), *(job("a", LARGE) for _ in range(claims.FREE_JOBS + 1))])
+    broker.send([job("b"), *(job("a", LARGE) for _ in range(claimed_rows.FREE_JOBS + 1))])
 
-    got = receive(consumer, claims.FREE_JOBS + 2)
+    got = receive(consumer, claimed_rows.FREE_JOBS + 2)
 
     assert got[-1].message.queue == "b"

@@ -93,7 +93,7 @@ class _Sliced(Sequence[_T]):
 
 
 class Group(_Sliced[Delivery]):
-    """Deliveries of one claim whose end changes only their own rows. `sql/claims.py` has the conditions."""
+    """Deliveries of one claim whose end changes only their own rows. `sql/claimed_rows.py` has the conditions."""
 
     __slots__ = ("claim", "columns", "seqs")
 

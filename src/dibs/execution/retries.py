@@ -1,7 +1,7 @@
 """Decides whether a job that has failed is retried, and after which delay, or is buried as a dead letter.
 
 The decision is an outcome, `RetryIn` or `Dead`. `Policy.judge` applies the task's options, such as `retries`.
-A broker only stores the outcome: see `brokers/sql/settlement.py` and
+A broker only stores the outcome: see `brokers/sql/retries_and_ends.py` and
 `brokers/rabbitmq/queues/consumer/retry_publisher.py`. `worker/supervisor/crashes.py` decides after a crash.
 """
 

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from dibs.brokers.memory.engine import MemoryEngine
 from dibs.brokers.memory.session import MemoryWorkerSession, OrderedJobTable
 from dibs.brokers.rates import interval_us
-from dibs.brokers.sql.claims import Claim
+from dibs.brokers.sql.claimed_rows import Claim
 from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.job_table import QueueHead
 from dibs.brokers.sqlite.tables.job_table import CLAIMED, read_claim

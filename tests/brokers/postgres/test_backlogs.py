@@ -8,7 +8,7 @@ import pytest
 
 from dibs.brokers.postgres.consumer import thread as consumer_thread
 from dibs.brokers.postgres.consumer import worker_session
-from dibs.brokers.sql import claims
+from dibs.brokers.sql import claimed_rows
 from dibs.errors import BrokerError
 from dibs.model.message import now_ms
 from dibs.outcome import Dead, Done, Released
@@ -205,8 +205,8 @@ def test_after_a_flush_nothing_is_claimed_until_the_next_receive(postgres_world)
 
 @pytest.mark.parametrize("queues", ["a", "ab"])
 def test_after_a_claim_of_large_bodies_the_thread_waits_for_the_owners_new_limit(postgres_world, monkeypatch, queues):
-    monkeypatch.setattr(claims, "FREE_JOBS", 4)
-    monkeypatch.setattr(claims, "MOST_BYTES", 1000)
+    monkeypatch.setattr(claimed_rows, "FREE_JOBS", 4)
+    monkeypatch.setattr(claimed_rows, "MOST_BYTES", 1000)
     postgres_world.open().send([job(queue, b"x" * 1000) for queue in queues for _ in range(20)])
     consumer = postgres_world.open().consume(list(queues), limit=BATCH)
     consumer.run_in_background()

@@ -6,7 +6,7 @@ import pytest
 
 from dibs import Dibs, Limit
 from dibs.brokers.postgres.consumer import depths
-from dibs.brokers.tables.ledger.history import Begun
+from dibs.brokers.tables.ledger.queue_stats import Begun
 
 pytestmark = pytest.mark.everyday
 

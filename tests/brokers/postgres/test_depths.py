@@ -3,7 +3,7 @@
 import pytest
 
 from dibs.brokers.postgres.consumer import depths
-from dibs.brokers.tables.ledger.history import Begun
+from dibs.brokers.tables.ledger.queue_stats import Begun
 from dibs.outcome import Done
 from tests.brokers.postgres.consumers import hold
 from tests.support.waiting import job, until

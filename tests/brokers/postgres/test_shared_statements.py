@@ -8,10 +8,10 @@ from dibs.brokers.sql import app_scope
 from dibs.brokers.sql.admin import admin, dead_letters, moving
 from dibs.brokers.sql.ledger import ledger, runs
 from dibs.brokers.tables import queries, ready, tags
-from dibs.brokers.tables.ledger import history, letter_groups
+from dibs.brokers.tables.ledger import letter_groups, queue_stats
 
 #: Only engines with one row per minute and queue run the first two, and only RabbitMQ's index runs the third.
-_NEVER_SENT = {history._ADD, history._ADD_TO_COUNTED, queries._FITTING_OF_TASK}
+_NEVER_SENT = {queue_stats._ADD, queue_stats._ADD_TO_COUNTED, queries._FITTING_OF_TASK}
 
 
 def statements_of(module):
@@ -24,7 +24,7 @@ def statements_of(module):
 
 def test_the_server_can_plan_every_shared_statement(postgres_world):
     postgres_world.open().queues()
-    modules = (admin, dead_letters, history, ledger, letter_groups, moving, app_scope, queries, ready, runs, tags)
+    modules = (admin, dead_letters, queue_stats, ledger, letter_groups, moving, app_scope, queries, ready, runs, tags)
     found = [(name, each) for module in modules for name, each in statements_of(module) if each not in _NEVER_SENT]
 
     with postgres_world.connect() as connection:

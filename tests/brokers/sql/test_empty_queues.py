@@ -11,8 +11,8 @@ from dibs.brokers.postgres.consumer import depths
 from dibs.brokers.sql.admin.admin import SqlAdmin
 from dibs.brokers.sql.consumer import pruner
 from dibs.brokers.sqlite.consumer.depths import Depths
-from dibs.brokers.tables.ledger import errors, history
-from dibs.brokers.tables.ledger.history import Begun
+from dibs.brokers.tables.ledger import errors, queue_stats
+from dibs.brokers.tables.ledger.queue_stats import Begun
 from dibs.cli.main import main
 from dibs.ledger.periods import window
 from dibs.model.message import now_ms
@@ -75,8 +75,8 @@ def use_the_gate(_, session):
 
 def read_failures(_, session):
     connection, now = session.connection, now_ms()
-    assert len(history.failures(connection, limit=5)) == 1
-    history.runs(connection, 0, now=now, limit=5)
+    assert len(queue_stats.failures(connection, limit=5)) == 1
+    queue_stats.runs(connection, 0, now=now, limit=5)
     assert (
         len(
             errors.report(connection, window(now - 60_000, None, now), task=None, error=None, limit=5, now=now).groups

@@ -8,7 +8,7 @@ import pytest
 
 from dibs import Dibs, Done, JobExists
 from dibs.brokers.sql.consumer import pruner
-from dibs.brokers.sql.flows import changes as flows
+from dibs.brokers.sql.flows import member_records as flows
 from dibs.brokers.sqlite.consumer import older_versions
 from dibs.outcome import FannedOut
 from dibs.tools.move.mover import Mover

@@ -19,7 +19,7 @@ from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.sqlite import notifier, results, session
 from dibs.brokers.sqlite.results import ResultWaiter
-from dibs.brokers.tables.ledger import history
+from dibs.brokers.tables.ledger import queue_stats
 from dibs.errors import BrokerUnavailable, JobExists
 from dibs.ledger.job_info import Ending, Note, Progress
 from dibs.model.message import new_id, now_ms
@@ -619,7 +619,7 @@ def test_what_failed_in_many_queues_is_read_no_further_than_it_is_wanted(world: 
                 )
             count = itertools.count()
             connection.set_progress_handler(lambda: next(count) and 0, 1)
-            found = history.runs(connection, 0, now=now_ms(), limit=50)
+            found = queue_stats.runs(connection, 0, now=now_ms(), limit=50)
             connection.set_progress_handler(None, 1)
             assert sum(run.outcome == "dead" for run in found.runs) == 50
             return next(count)

@@ -10,7 +10,7 @@ from msgspec.structs import astuple
 from dibs import Dibs, Done
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.index.index import Index
-from dibs.brokers.sql import claims, rows
+from dibs.brokers.sql import claimed_rows, rows
 from dibs.brokers.sqlite.consumer import older_versions
 from dibs.brokers.tables import pruning, queries, schema, tags
 from dibs.ledger.job_info import JobSelection
@@ -71,9 +71,9 @@ def test_rows_that_differ_only_in_their_headers_are_one_group():
     messages = [job("q", headers=each) for each in ({"a": 1}, {}, {"dibs-tags": {"b": "2"}}, {"a": 1})]
     stored = [astuple(rows.to_row(each, ""))[: len(rows.MessageRow.__struct_fields__)] for each in messages]
 
-    groups = claims.to_groups(rows.ClaimedRow(*row, seq, 0) for seq, row in enumerate(stored))
+    groups = claimed_rows.to_groups(rows.ClaimedRow(*row, seq, 0) for seq, row in enumerate(stored))
 
-    assert [each.message for each in claims.to_deliveries(groups, "q", 1)] == messages
+    assert [each.message for each in claimed_rows.to_deliveries(groups, "q", 1)] == messages
     assert len(groups) == 1
 
 

@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 
 from dibs.brokers.tables import schema
-from dibs.brokers.tables.ledger import history
+from dibs.brokers.tables.ledger import queue_stats
 from dibs.ledger.periods import DAY
 from dibs.ledger.statistics import MINUTE
 from dibs.ledger.tally import MinuteSums
@@ -42,10 +42,10 @@ def connection() -> Iterator[sqlite3.Connection]:
 @pytest.mark.parametrize(
     ("statement", "index"),
     [
-        (history.OVER, "SEARCH dibs_jobs USING INDEX dibs_over (state=? AND <expr>>? AND <expr><?)"),
-        (history.DEAD, "SEARCH dibs_jobs USING INDEX dibs_dead (state=? AND queue=? AND ended>?)"),
-        (history.RUNS, "SEARCH dibs_jobs USING INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
-        (history.UNCOUNTED, "SEARCH dibs_minutes USING PRIMARY KEY (minute=? AND queue=?)"),
+        (queue_stats.OVER, "SEARCH dibs_jobs USING INDEX dibs_over (state=? AND <expr>>? AND <expr><?)"),
+        (queue_stats.DEAD, "SEARCH dibs_jobs USING INDEX dibs_dead (state=? AND queue=? AND ended>?)"),
+        (queue_stats.RUNS, "SEARCH dibs_jobs USING INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
+        (queue_stats.UNCOUNTED, "SEARCH dibs_minutes USING PRIMARY KEY (minute=? AND queue=?)"),
     ],
 )
 def test_a_statement_is_served_by_its_index(connection: sqlite3.Connection, statement: str, index: str) -> None:
@@ -71,17 +71,17 @@ def test_minutes_are_forgotten_after_two_days(connection: sqlite3.Connection) ->
     for start in (old, new):
         tally = MinuteSums()
         tally.add("a", "done", start, started=start, ended=start + 5, since=start - 7)
-        history.set_depths(connection, dict.fromkeys(history.add(connection, tally), 0))
+        queue_stats.set_depths(connection, dict.fromkeys(queue_stats.add(connection, tally), 0))
 
-    assert [minute.start for minute in history.minutes(connection, 0)] == [new]
+    assert [minute.start for minute in queue_stats.minutes(connection, 0)] == [new]
 
 
 def test_a_batch_adds_to_what_others_added(connection: sqlite3.Connection) -> None:
     for waited in (7, 3):
         tally = MinuteSums()
         tally.add("n.a", "done", MINUTE, started=MINUTE, ended=MINUTE + 5, since=MINUTE - waited)
-        history.add(connection, tally)
+        queue_stats.add(connection, tally)
 
-    (found,) = history.minutes(connection, MINUTE, prefix="n.")
+    (found,) = queue_stats.minutes(connection, MINUTE, prefix="n.")
     assert (found.queue, found.done, found.ran, found.waited, found.longest) == ("a", 2, 10, 10, 7)
-    assert history.minutes(connection, MINUTE, prefix="m.") == []
+    assert queue_stats.minutes(connection, MINUTE, prefix="m.") == []

@@ -4,7 +4,7 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from dibs.brokers.tables.ledger import history, releases, task_sums
+from dibs.brokers.tables.ledger import queue_stats, releases, task_sums
 from dibs.ledger import periods
 from dibs.ledger.periods import DAY, HOUR
 from dibs.ledger.statistics import MINUTE
@@ -76,15 +76,15 @@ def test_old_minutes_of_queues_become_hours_once(writing):
         window = periods.Window(NOW, NOW + DAY)
 
         for now in (NOW, NOW + 2 * DAY + HOUR, NOW + 3 * DAY, NOW + 30 * DAY):
-            history.forget(connection, now)
-            columns = history.queue_sums(connection, window, HOUR)
+            queue_stats.forget(connection, now)
+            columns = queue_stats.queue_sums(connection, window, HOUR)
             assert [(each.start, each.done, each.ran, each.longest, each.depth) for each in columns] == [
                 (NOW, 2, 20, 4, 8),
                 (NOW + HOUR, 1, 10, 1, None),
             ]
-        assert history.minutes(connection, 0) == []
-        history.forget(connection, NOW + 31 * DAY)
-        assert history.queue_sums(connection, window, HOUR) == []
+        assert queue_stats.minutes(connection, 0) == []
+        queue_stats.forget(connection, NOW + 31 * DAY)
+        assert queue_stats.queue_sums(connection, window, HOUR) == []
 
 
 def test_fleets_on_different_releases_do_not_take_turns_and_old_releases_are_deleted(writing, monkeypatch):

@@ -17,7 +17,7 @@ from dibs.brokers.memory.database import Database
 from dibs.brokers.memory.notifier import MemoryNotifier, WorkerSignals
 from dibs.brokers.sql import workers
 from dibs.brokers.sql.changes import Changes
-from dibs.brokers.sql.claims import Claim
+from dibs.brokers.sql.claimed_rows import Claim
 from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.engine import Session, WorkerSession
 from dibs.brokers.sql.job_table import JobTable, QueueHead

@@ -8,7 +8,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from dibs.brokers.tables.ledger.history import Begun
+from dibs.brokers.tables.ledger.queue_stats import Begun
 from dibs.model.message import Message
 
 #: As the most workers to wake or jobs to change: no limit.

@@ -24,9 +24,9 @@ from dibs.model.message import Delivery, now_ms
 if TYPE_CHECKING:
     from dibs.brokers.sql.changes import Changes
     from dibs.brokers.sql.job_table import Exchange, JobTable
-    from dibs.brokers.sql.settlement import Receipt, Settled
+    from dibs.brokers.sql.retries_and_ends import Receipt, Settled
     from dibs.brokers.sql.workers import Worker
-    from dibs.brokers.tables.ledger.history import Begun
+    from dibs.brokers.tables.ledger.queue_stats import Begun
     from dibs.model.diagnostics import Diagnostics
 
 _T = TypeVar("_T")

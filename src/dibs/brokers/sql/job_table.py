@@ -15,12 +15,12 @@ import msgspec
 
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.sql import rows
-from dibs.brokers.sql.claims import Claim
+from dibs.brokers.sql.claimed_rows import Claim
 from dibs.brokers.sql.gate.table import GateTable
-from dibs.brokers.sql.settlement import Receipt, Settlement
+from dibs.brokers.sql.retries_and_ends import Receipt, Settlement
 from dibs.brokers.sql.split_batch import SplitBatch
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.ledger import history
+from dibs.brokers.tables.ledger import queue_stats
 from dibs.brokers.tables.states import DELAYED, DUE, PARKED, READY, RUNNING, STALLED
 from dibs.ledger.tally import MinuteSums
 from dibs.model.message import Message, now_ms
@@ -99,7 +99,7 @@ class Exchange(msgspec.Struct):
     #: Set by the engine: the earliest `QueueHead.due`, `Claim.is_cut`, and the result of `JobTable.tally`.
     due: int | None = None
     is_cut: bool = False
-    uncounted: Sequence[history.Begun] = ()
+    uncounted: Sequence[queue_stats.Begun] = ()
 
 
 class Removed(NamedTuple):
@@ -192,7 +192,7 @@ class JobTable(Protocol):
 
     @abstractmethod
     def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> Claim:
-        """Make at most `limit` ready jobs running, and return them. See `claims.MOST_BYTES` for the other bound."""
+        """Make at most `limit` ready jobs running, and return them. See `claimed_rows.MOST_BYTES` for the other bound."""
 
     @abstractmethod
     def restart(self, connection: Connection, receipt: Receipt, started: int) -> None:
@@ -211,7 +211,7 @@ class JobTable(Protocol):
         """Take all jobs of a settlement out of the running state. False: one was not held, so nothing changed."""
 
     @abstractmethod
-    def tally(self, connection: Connection, sums: MinuteSums) -> list[history.Begun]:
+    def tally(self, connection: Connection, sums: MinuteSums) -> list[queue_stats.Begun]:
         """Complete the statistics of a settlement. Return the minutes whose waiting jobs must still be counted."""
 
     @abstractmethod

@@ -1,6 +1,6 @@
 """A message as a row of `dibs_jobs`, and back. Reading never fails, whichever program wrote the row.
 
-Only this module and `claims.py` list a message's columns. Statements take their lists from the row classes.
+Only this module and `claimed_rows.py` list a message's columns. Statements take their lists from the row classes.
 """
 
 from __future__ import annotations

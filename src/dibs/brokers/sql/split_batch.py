@@ -1,7 +1,7 @@
 """Splits a batch of outcomes into the jobs that are simply done, and the rest. No I/O.
 
 A job is simply done if its end changes only its own row, its log and the statistics. Most jobs are, so they are held
-as columns, which an engine stores with few statements. `settlement.py` sorts the rest.
+as columns, which an engine stores with few statements. `retries_and_ends.py` sorts the rest.
 """
 
 from __future__ import annotations

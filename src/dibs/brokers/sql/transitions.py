@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from dibs.brokers import rates
 from dibs.brokers.batches import ungrouped
 from dibs.brokers.contract import CancelAnswer, PurgeState
-from dibs.brokers.sql import cancel_requests, claims, end_events, queue_list, rows, snoozes, workers
+from dibs.brokers.sql import cancel_requests, claimed_rows, end_events, queue_list, rows, snoozes, workers
 from dibs.brokers.sql.changes import ALL, Changes, EndStatus, JobEnded
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.gate import merges, ordering, parking
@@ -35,7 +35,7 @@ from dibs.brokers.sql.job_table import Cutoff, JobTable, Place, Removed, Resched
 from dibs.brokers.sql.ledger import runs
 from dibs.brokers.sql.pauses import pause_table
 from dibs.brokers.sql.pauses import pause_table as pauses
-from dibs.brokers.sql.settlement import Receipt, Settled, Settlement
+from dibs.brokers.sql.retries_and_ends import Receipt, Settled, Settlement
 from dibs.brokers.sql.split_batch import SplitBatch, split
 from dibs.brokers.tables import pruning, tags
 from dibs.brokers.tables.connection import Connection
@@ -165,9 +165,9 @@ class Transaction:
         for group in claim.groups:
             self._claimed_jobs += len(group.bodies)
             self._claimed_bytes += sum(map(len, group.bodies))
-        is_over = self._claimed_jobs >= claims.FREE_JOBS and self._claimed_bytes > claims.MOST_BYTES
+        is_over = self._claimed_jobs >= claimed_rows.FREE_JOBS and self._claimed_bytes > claimed_rows.MOST_BYTES
         self.is_full |= claim.is_cut or is_over
-        return claims.to_deliveries(claim.groups, queue.removeprefix(self._prefix), receipt)
+        return claimed_rows.to_deliveries(claim.groups, queue.removeprefix(self._prefix), receipt)
 
     def note(self, notes: Sequence[tuple[Delivery, Note]], worker: str) -> None:
         """Store the progress, logs and interrupted runs of the deliveries that are still held."""
@@ -520,7 +520,9 @@ class Transaction:
     def claim_parked(self, seqs: Sequence[int], queue: str, receipt: int, now: int) -> list[Delivery]:
         """Claim the parked jobs that the gate chose for this queue at `now`."""
         claimed = self._jobs.gate.hold(self._connection, seqs, queue, receipt, now)
-        deliveries = claims.to_deliveries(claims.to_groups(claimed), queue.removeprefix(self._prefix), receipt)
+        deliveries = claimed_rows.to_deliveries(
+            claimed_rows.to_groups(claimed), queue.removeprefix(self._prefix), receipt
+        )
         return [replace(delivery, granted=now) for delivery in deliveries]
 
     def park_strays(self, claimed: Sequence[Delivery]) -> Sequence[Delivery]:

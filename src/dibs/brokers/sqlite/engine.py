@@ -145,7 +145,7 @@ class SqliteEngine(Engine):
 
     def check_storage(self) -> None:
         """Raise if the disk is nearly full, if a job is refused, or if a page cannot be written and synced."""
-        from dibs.brokers.sql.storage_check import try_jobs  # noqa: PLC0415 -- for operators
+        from dibs.brokers.sql.admin.storage_check import try_jobs  # noqa: PLC0415 -- for operators
 
         opened = self._opened  # not opened again if it was replaced: that would close another thread's consumer
         if opened is None or opened.store.pid != os.getpid():

@@ -13,7 +13,7 @@ from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.errors import Refused
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.brokers.postgres.session import PostgresSession
-from dibs.brokers.sql.storage_check import try_jobs
+from dibs.brokers.sql.admin.storage_check import try_jobs
 from dibs.errors import AccessRefused, StoreUnusable
 from dibs.text.commands import command
 

@@ -15,8 +15,8 @@ from dibs.brokers.postgres.tables import gate_table
 from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.job_table import COUNT_DUE
-from dibs.brokers.tables.ledger import history
-from dibs.brokers.tables.ledger.history import Begun
+from dibs.brokers.tables.ledger import queue_stats
+from dibs.brokers.tables.ledger.queue_stats import Begun
 from dibs.brokers.tables.states import READY
 
 #: The ready jobs that one statement counts, which takes about 10 ms, and the seconds between two.
@@ -70,7 +70,7 @@ class Depths:
         ended = {each.queue for each in begun if each.minute == minute}
         ended -= {queue for (queue,) in self._connection.execute(_COUNTED, (minute, list(ended)))}
         # Concurrent writers must agree on an order.
-        queues = sorted(ended.union(history.uncounted(self._connection, minute)))
+        queues = sorted(ended.union(queue_stats.uncounted(self._connection, minute)))
         for first in range(0, len(queues), _QUEUES):
             if first:
                 yield True
@@ -85,7 +85,7 @@ class Depths:
                 if depth or queue in ended:
                     depths[Begun(minute, queue)] = depth
             if depths:
-                history.set_depths(self._connection, depths)
+                queue_stats.set_depths(self._connection, depths)
 
     def _count_ready(self, queue: str) -> Generator[bool, None, int]:
         connection, total, lane = self._connection, 0, 2**15

@@ -18,7 +18,7 @@ from dibs.brokers.batches import join, ungrouped
 from dibs.brokers.postgres.consumer.reconciler import PostgresReconciler
 from dibs.brokers.rates import as_unstarted
 from dibs.brokers.sql.consumer.held import Held
-from dibs.brokers.sql.settlement import Receipt, Settled
+from dibs.brokers.sql.retries_and_ends import Receipt, Settled
 from dibs.errors import BrokerError
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo

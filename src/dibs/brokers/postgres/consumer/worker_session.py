@@ -14,10 +14,10 @@ from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.postgres.tables import job_table
 from dibs.brokers.sql.engine import WorkerSession
-from dibs.brokers.sql.settlement import Receipt
+from dibs.brokers.sql.retries_and_ends import Receipt
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.sql.workers import Worker, receipts_of
-from dibs.brokers.tables.ledger.history import Begun
+from dibs.brokers.tables.ledger.queue_stats import Begun
 from dibs.brokers.tables.states import RUNNING
 from dibs.ledger.snapshot import WorkerInfo
 

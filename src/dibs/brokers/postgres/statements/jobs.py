@@ -13,7 +13,7 @@ from dibs.brokers.sql.flows import pending
 from dibs.brokers.sql.ledger import runs
 from dibs.brokers.sql.pauses import pause_table
 from dibs.brokers.tables import occupied, tags
-from dibs.brokers.tables.ledger import history
+from dibs.brokers.tables.ledger import queue_stats
 from dibs.brokers.tables.states import RUNNING
 
 _FIND = """
@@ -56,7 +56,7 @@ _UNLISTED = swap(queue_list.UNLISTED, "dibs_jobs", "dibs_states")
 _EVERY_QUEUE = f"""
 FROM (SELECT name, paused FROM dibs_queues UNION ALL SELECT name, 0 FROM ({_UNLISTED}) AS unlisted) AS every_queue
 """
-_SEARCHES = history.UNCOUNTED, occupied.WITH_WAITING, occupied.WITH_DEAD
+_SEARCHES = queue_stats.UNCOUNTED, occupied.WITH_WAITING, occupied.WITH_DEAD
 
 
 REPLACED = {

@@ -12,7 +12,7 @@ from dibs.brokers.sql.gate import covers
 from dibs.brokers.sql.gate.table import HEADER
 from dibs.brokers.sql.reconciling import reading
 from dibs.brokers.tables import queries, ready, tags
-from dibs.brokers.tables.ledger import bulk_reads, history, letter_groups, unfinished
+from dibs.brokers.tables.ledger import bulk_reads, letter_groups, queue_stats, unfinished
 from dibs.brokers.tables.queries import FITS, IN_SCOPE
 from dibs.brokers.tables.schema import select_list
 from dibs.brokers.tables.states import CANCELLED, DONE, READY
@@ -66,7 +66,7 @@ AND lane IS NOT NULL ORDER BY ended, seq
 
 _UNFINISHED = f"= ANY(ARRAY({swap(unfinished.PLACES, 'dibs_jobs', 'dibs_states')})) AND lane IS NOT NULL"
 
-_TOTALS = history.TOTALS | {"start": "minute", "queue": "substr(queue, length(:low) + 1)"}
+_TOTALS = queue_stats.TOTALS | {"start": "minute", "queue": "substr(queue, length(:low) + 1)"}
 # Served by dibs_minutes_in_order. A minute of a queue may have many rows.
 _MINUTES = f"""
 SELECT {select_list(Minute.__struct_fields__, **_TOTALS)}
@@ -75,7 +75,7 @@ FROM dibs_minutes WHERE minute >= :since AND {IN_SCOPE} GROUP BY minute, queue O
 # It deletes the minutes that it reads, so two workers never add the same one.
 _ADD_HOURS = f"""
 WITH gone AS (DELETE FROM dibs_minutes WHERE minute < ? RETURNING *)
-{swap(history.ADD_HOURS, "dibs_minutes WHERE minute < ?", "gone")}
+{swap(queue_stats.ADD_HOURS, "dibs_minutes WHERE minute < ?", "gone")}
 """
 # Served by dibs_minutes_counted.
 _SET_DEPTH = """
@@ -138,14 +138,14 @@ AND CASE WHEN name = :name AND text BETWEEN :low AND :high AND number < :before 
 
 _SELECTING_BY_STATE = (
     *(queries.BY_SEQ, queries.FITTING_AMONG, bulk_reads.AMONG, ready.DUE, ready.PARKED),
-    *(history.OVER, history.DEAD, history.DEAD_LAST, dead_letters.SMALL_LETTERS),
+    *(queue_stats.OVER, queue_stats.DEAD, queue_stats.DEAD_LAST, dead_letters.SMALL_LETTERS),
     *(moving.NEXT["delayed"], moving.NEXT["dead"], moving.NEXT_PARKED, moving.NEXT_DUE),
     *(moving.MARKED, *moving.COUNT_STAYING),
     *(letter_groups.WITHOUT_ROW, letter_groups.EXAMPLES),
 )
 _SELECTING_BY_ID = (
     *(queries.BY_ID, queries.BY_IDS, queries.DETAILS, queries.PLACES_OF_IDS, queries.ENDINGS, queries.EXISTING),
-    *(queries.FITTING_TAGGED, bulk_reads.BODIES, history.RUNS, history.FAILED_LAST),
+    *(queries.FITTING_TAGGED, bulk_reads.BODIES, queue_stats.RUNS, queue_stats.FAILED_LAST),
     *(dead_letters.NAMED, app_scope.JOBS_IN),
     *(moving.PARKED_AMONG, snoozes.SNOOZED, covers.JOBS, bulk_reads.TIMED_JOBS, unfinished.NAMED),
 )
@@ -170,9 +170,9 @@ _OWN = {
     ready.NEXT_PRIORITY: _NEXT_PRIORITY,
     ready.READY: _by_state(_READY),
     moving.NEXT["ready"]: _by_state(_NEXT_TO_MOVE),
-    history.MINUTES: _MINUTES,
-    history.ADD_HOURS: _ADD_HOURS,
-    history.SET_DEPTH: _SET_DEPTH,
+    queue_stats.MINUTES: _MINUTES,
+    queue_stats.ADD_HOURS: _ADD_HOURS,
+    queue_stats.SET_DEPTH: _SET_DEPTH,
 }
 REPLACED = {
     **{shared: _with_own_group(own) for shared, own in _OWN.items()},

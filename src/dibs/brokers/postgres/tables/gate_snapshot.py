@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from dibs.brokers.sql.gate import lines, numbers
+from dibs.brokers.sql.gate import limit_terms, lines
 from dibs.brokers.sql.gate.table import InLine, decode_keys
 from dibs.brokers.tables.connection import Connection
 
@@ -98,7 +98,7 @@ class Looks:
         self._pages: list[_Page] = []
         self._ahead: dict[object, dict[str, Any]] = {}
         #: As they were at the last look.
-        self.numbers = numbers.Numbers()
+        self.numbers = limit_terms.Numbers()
 
     def seen(self, queue: str) -> str | None:
         """Return the snapshot for `dibs_gate_news_1`."""
@@ -133,7 +133,7 @@ class Looks:
             found = connection.execute(
                 _LOOK, (marks.decode(), *self._known_holders, self._size(""), self._size("key"))
             )
-            self.numbers = numbers.read(connection, self._prefix)
+            self.numbers = limit_terms.read(connection, self._prefix)
             self._look = look = msgspec.json.decode(found.fetchone()[0], type=Look)
             if look.snapshot is not None:
                 self._known_holders = look.snapshot, [seq for seq, _ in look.holders]

@@ -19,8 +19,8 @@ from dibs.brokers.postgres.tables.turn_table import PostgresTurnTable
 from dibs.brokers.rates import MAX_STEP_BACK
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.gate import covers
+from dibs.brokers.sql.gate.limit_terms import Numbers
 from dibs.brokers.sql.gate.lines import BEHIND
-from dibs.brokers.sql.gate.numbers import Numbers
 from dibs.brokers.sql.gate.table import GatedJob, GateTable, Header, InLine, Locked, Times, WaitingRow, to_jobs
 from dibs.brokers.sql.gate.turn_table import Value
 from dibs.brokers.tables.connection import Connection

@@ -21,7 +21,7 @@ from dibs.brokers.postgres import enqueueing, timeouts
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.errors import Refused
 from dibs.brokers.postgres.tables.gate_table import PostgresGateTable
-from dibs.brokers.sql import claims, rows
+from dibs.brokers.sql import claimed_rows, rows
 from dibs.brokers.sql.job_table import (
     MARK_FOR_MOVE,
     MOVING,
@@ -34,10 +34,10 @@ from dibs.brokers.sql.job_table import (
     Removed,
 )
 from dibs.brokers.sql.pauses import pause_table
-from dibs.brokers.sql.settlement import Receipt, Settlement
+from dibs.brokers.sql.retries_and_ends import Receipt, Settlement
 from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
 from dibs.brokers.tables.connection import Connection, Cursor
-from dibs.brokers.tables.ledger.history import Begun
+from dibs.brokers.tables.ledger.queue_stats import Begun
 from dibs.brokers.tables.states import CANCELLED, DEAD, DONE, PARKED, PENDING, READY, RUNNING, STALLED
 from dibs.ledger.job_info import PRIVATE_NOTE
 from dibs.ledger.tally import MinuteSums
@@ -244,7 +244,8 @@ class _Claim(NamedTuple):
 
 class _Sent(NamedTuple):
     cursor: Cursor
-    #: The claim's share of `claims.MOST_BYTES`. None: it is too small to need one, and returns a row for each job.
+    #: The claim's share of `claimed_rows.MOST_BYTES`. None: it is too small to need one, and returns a row for each
+    #: job.
     most_bytes: int | None
 
 
@@ -334,14 +335,14 @@ class PostgresJobTable(JobTable):
         """
         self._expire_bookmarks()
         values = queue, limit, receipt, self.now(), self._bookmarks.get(queue)
-        free_jobs, most_bytes = -(-claims.FREE_JOBS // among), claims.MOST_BYTES // among
+        free_jobs, most_bytes = -(-claimed_rows.FREE_JOBS // among), claimed_rows.MOST_BYTES // among
         if limit <= free_jobs:
             sent = _Sent(connection.execute(_CLAIM, values), None)
         else:
             sent = _Sent(connection.execute(_CLAIM_MANY, (*values, free_jobs, most_bytes)), most_bytes)
         self._sent[_Claim(queue, receipt, limit)] = sent
 
-    def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> claims.Claim:
+    def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> claimed_rows.Claim:
         """See `JobTable.claim`. It needs no transaction. A worker without a row gets SQLSTATE P0002."""
         if (claim := _Claim(queue, receipt, limit)) not in self._sent:
             self.claim_next(connection, *claim)
@@ -349,13 +350,13 @@ class PostgresJobTable(JobTable):
         *found, last = cursor.fetchall()
         if most_bytes is None:
             self._bookmarks[queue], self.has_pauses = last[:2]
-            groups, is_cut = claims.to_groups(starmap(rows.ClaimedRow, found)), False
+            groups, is_cut = claimed_rows.to_groups(starmap(rows.ClaimedRow, found)), False
         else:
             total_bytes, self._bookmarks[queue], self.has_pauses = last[-3:]
-            groups, is_cut = [claims.ClaimedGroup(*row[:-3]) for row in found], total_bytes > most_bytes
+            groups, is_cut = [claimed_rows.ClaimedGroup(*row[:-3]) for row in found], total_bytes > most_bytes
         if skew := self.skew:
-            groups = [claims.shift(group, -skew) for group in groups]
-        return claims.Claim(groups, is_cut)
+            groups = [claimed_rows.shift(group, -skew) for group in groups]
+        return claimed_rows.Claim(groups, is_cut)
 
     def restart(self, connection: Connection, receipt: Receipt, started: int) -> None:
         connection.execute(_RESTART, (started + self.skew, *receipt))

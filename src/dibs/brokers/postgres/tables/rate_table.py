@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dibs.brokers.postgres.tables.gate_snapshot import Looks
 from dibs.brokers.rates import RateState
 from dibs.brokers.sql.gate import lines, rate_table
-from dibs.brokers.sql.gate.numbers import Numbers
+from dibs.brokers.sql.gate.limit_terms import Numbers
 from dibs.brokers.sql.gate.rate_table import RateTable
 from dibs.brokers.tables.connection import Connection
 

@@ -18,11 +18,11 @@ from collections.abc import Collection, Sequence
 from dibs.brokers.batches import join
 from dibs.brokers.sql.consumer.held import Held
 from dibs.brokers.sql.engine import WorkerSession
-from dibs.brokers.sql.gate import numbers
+from dibs.brokers.sql.gate import limit_terms
 from dibs.brokers.sql.gate.parked_claim import ParkedClaimer
 from dibs.brokers.sql.job_table import Exchange, QueueHead
 from dibs.brokers.sql.pauses.paused_jobs import PausedJobs
-from dibs.brokers.sql.settlement import Receipt
+from dibs.brokers.sql.retries_and_ends import Receipt
 from dibs.brokers.sql.split_batch import SplitBatch
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, first_claim, own_name
@@ -113,7 +113,7 @@ class Claimer:
     def declare(self) -> None:
         """Store the limits in `undeclared`."""
         with transaction(self._session, self._prefix) as changing:
-            numbers.declare(self._connection, self._prefix, self._session.id, self.undeclared)
+            limit_terms.declare(self._connection, self._prefix, self._session.id, self.undeclared)
             changing.apply_terms()
         self.undeclared = {}
 

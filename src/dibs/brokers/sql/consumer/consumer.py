@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, suppress
 
 from dibs.brokers.faults import Faults
 from dibs.brokers.sql import cancel_requests
-from dibs.brokers.sql.claims import FREE_JOBS
+from dibs.brokers.sql.claimed_rows import FREE_JOBS
 from dibs.brokers.sql.consumer.claim import Claimer
 from dibs.brokers.sql.consumer.pruner import Pruner
 from dibs.brokers.sql.consumer.rejections import Rejections
@@ -21,8 +21,8 @@ from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.ledger.recorder import Recorder
 from dibs.brokers.sql.ledger.stack_requests import StackRequests
 from dibs.brokers.sql.reconciling.reconciler import SqlReconciler
+from dibs.brokers.sql.retries_and_ends import Receipt, Settled
 from dibs.brokers.sql.schedules.scheduler import SqlScheduler
-from dibs.brokers.sql.settlement import Receipt, Settled
 from dibs.brokers.sql.split_batch import NO_OUTCOMES, SplitBatch, split
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, own_name

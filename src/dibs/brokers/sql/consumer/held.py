@@ -9,7 +9,7 @@ from itertools import repeat
 from typing import Any
 
 from dibs.brokers.batches import DoneGroup, Group, parts_of
-from dibs.brokers.sql.settlement import Receipt, Settled
+from dibs.brokers.sql.retries_and_ends import Receipt, Settled
 from dibs.model.message import Delivery
 
 

@@ -18,10 +18,10 @@ from dibs.brokers.sql import workers
 from dibs.brokers.sql.changes import ALL, Changes, JobEnded
 from dibs.brokers.sql.flows import cancel_backlog, pictures
 from dibs.brokers.sql.flows.cancel_backlog import Stage
-from dibs.brokers.sql.flows.changes import FlowChanges, Rewritten
+from dibs.brokers.sql.flows.member_records import FlowChanges, Rewritten
 from dibs.brokers.sql.gate import covers, lines, parking
 from dibs.brokers.sql.job_table import JobTable
-from dibs.brokers.sql.settlement import Settled, Settlement
+from dibs.brokers.sql.retries_and_ends import Settled, Settlement
 from dibs.brokers.sql.split_batch import split
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import PENDING, STALLED

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from dibs.brokers.sql.gate import lines, turns
 from dibs.brokers.sql.gate.key_use import Candidate, KeyUse
-from dibs.brokers.sql.gate.numbers import Numbers
+from dibs.brokers.sql.gate.limit_terms import Numbers
 from dibs.brokers.sql.gate.table import GateTable, InLine, Times
 from dibs.brokers.tables.connection import Connection
 from dibs.model.message import now_ms

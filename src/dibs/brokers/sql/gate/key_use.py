@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from dibs.brokers import rates
 from dibs.brokers.sql.gate import lines
-from dibs.brokers.sql.gate.numbers import Numbers, debounce_hold
+from dibs.brokers.sql.gate.limit_terms import Numbers, debounce_hold
 from dibs.brokers.sql.gate.table import GateTable, Header, decode_keys
 from dibs.brokers.tables.connection import Connection
 from dibs.model.keys import MAX_RUNNING, Keys, Terms

@@ -15,7 +15,7 @@ from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.app_scope import Ownership
 from dibs.brokers.sql.engine import Engine
 from dibs.brokers.sql.failover import at_most_once, repeatable
-from dibs.brokers.sql.gate import covers, numbers, order_table, rate_table
+from dibs.brokers.sql.gate import covers, limit_terms, order_table, rate_table
 from dibs.brokers.sql.gate.lines import FAIR
 from dibs.brokers.sql.gate.table import HEADER, HOLDERS, decode_keys
 from dibs.brokers.sql.transitions import transaction
@@ -79,7 +79,7 @@ class SqlGate:
     def report(self) -> GateReport:
         """Return what runs and what waits."""
         with queue_list.snapshot(self._engine) as connection:
-            limits, now = numbers.read(connection, self._prefix), self._engine.now()
+            limits, now = limit_terms.read(connection, self._prefix), self._engine.now()
             waiting = self._groups(connection, WAITING, apart="[]")
             if firsts := _find_firsts(connection, waiting, limits):
                 apart = json.dumps(list(firsts.values()))
@@ -114,7 +114,7 @@ class SqlGate:
         with queue_list.snapshot(self._engine) as connection:
             if not (found := self._groups(connection, ONE, id=job_id)):
                 return []
-            limits, keys = numbers.read(connection, self._prefix), found[0].keys
+            limits, keys = limit_terms.read(connection, self._prefix), found[0].keys
             return find_blockers(
                 _with_first(found[0], _find_firsts(connection, found, limits)),
                 self._holders(connection),
@@ -130,32 +130,34 @@ class SqlGate:
     def overrides(self) -> dict[str, int]:
         """Return the numbers that were set by hand."""
         with self._engine.snapshot() as connection:
-            return numbers.read(connection, self._prefix).overrides
+            return limit_terms.read(connection, self._prefix).overrides
 
     @repeatable
     def override(self, name: str, running: int | None) -> None:
         """Set a limit's number for all workers; None resets it."""
         with self._engine.session() as session, transaction(session) as changing:
-            numbers.override(session.connection, self._prefix, name, running)
+            limit_terms.override(session.connection, self._prefix, name, running)
             changing.wake_blocked()
 
     @repeatable
     def rate_overrides(self) -> dict[str, float]:
         """Return the rates that were set by hand."""
         with self._engine.snapshot() as connection:
-            return {name: rate.starts for name, rate in numbers.read(connection, self._prefix).rates.items()}
+            return {name: rate.starts for name, rate in limit_terms.read(connection, self._prefix).rates.items()}
 
     @repeatable
     def rate_periods(self) -> dict[str, int]:
         """Return the periods of the rates that were set by hand."""
         with self._engine.snapshot() as connection:
-            return {name: rate.per for name, rate in numbers.read(connection, self._prefix).rates.items() if rate.per}
+            return {
+                name: rate.per for name, rate in limit_terms.read(connection, self._prefix).rates.items() if rate.per
+            }
 
     @repeatable
     def override_rate(self, name: str, rate: float | None, per: int | None = None) -> None:
         """Set a limit's rate for all workers; None resets it."""
         with self._engine.session() as session, transaction(session) as changing:
-            numbers.override_rate(session.connection, self._prefix, name, rate, per)
+            limit_terms.override_rate(session.connection, self._prefix, name, rate, per)
             changing.apply_terms()
 
     def resume(self, name: str, key: str | None = None) -> int:
@@ -198,7 +200,7 @@ def _to_groups(rows: Iterable[Sequence[Any]]) -> list[Group]:
     return [Group(keys, *fields) for header, *fields in rows if (keys := decode_keys(header))]
 
 
-def _find_firsts(connection: Connection, groups: list[Group], limits: numbers.Numbers) -> dict[str, str]:
+def _find_firsts(connection: Connection, groups: list[Group], limits: limit_terms.Numbers) -> dict[str, str]:
     """Return the id of the first job of each ordered key among these."""
     keys = {group.keys.limit_key for group in groups if group.keys.limit and limits.terms(group.keys).is_ordered}
     return {key: first.id for key, first in order_table.firsts(connection, keys).items()} if keys else {}
@@ -210,7 +212,7 @@ def _with_first(group: Group, firsts: dict[str, str]) -> Group:
 
 
 def _find_rate_states(
-    connection: Connection, groups: list[Group], limits: numbers.Numbers, paused: Collection[str]
+    connection: Connection, groups: list[Group], limits: limit_terms.Numbers, paused: Collection[str]
 ) -> dict[str, RateState]:
     keys = {group.keys.limit_key for group in groups if group.keys.limit and limits.terms(group.keys).rate}
     return rate_table.read(connection, keys.union(paused)) if keys or paused else {}

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 
 from dibs.brokers.sql import rows
-from dibs.brokers.sql.gate import numbers
+from dibs.brokers.sql.gate import limit_terms
 from dibs.brokers.sql.gate.order_table import OrderTable
 from dibs.brokers.sql.gate.rate_table import RateTable
 from dibs.brokers.sql.gate.turn_table import TurnTable, Value
@@ -169,7 +169,7 @@ class GateTable(Protocol):
         """
 
     @abstractmethod
-    def numbers(self, connection: Connection, prefix: str) -> numbers.Numbers:
+    def numbers(self, connection: Connection, prefix: str) -> limit_terms.Numbers:
         """Return the terms of the limits of a namespace."""
 
     @abstractmethod

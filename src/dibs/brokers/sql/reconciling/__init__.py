@@ -1,8 +1,8 @@
 """Applies changed declarations to the waiting jobs. `dibs.brokers.reconciling` states the contract.
 
-Each worker stores its catalog (`roster.py`). Of the workers with one declaration of a task, the last to join *leads*
-it, and only it reads the task's jobs (`reading.py`). It revises those in the queues where that declaration counts. It
-has three scans by `seq` (`scans.py`):
+Each worker stores its catalog (`catalogs.py`). Of the workers with one declaration of a task, the last to join
+*leads* it, and only it reads the task's jobs (`reading.py`). It revises those in the queues where that declaration
+counts. It has three scans by `seq` (`scans.py`):
 
 - The *pass* follows a change, and hands over every waiting or pending job. Its cursor is stored (`passes.py`).
 - The *catch-up* continues from that cursor, and hands over the parked jobs whose keys look outdated.

@@ -16,8 +16,8 @@ from typing import NamedTuple
 
 from dibs.brokers.reconciling import DISPUTED, mark_disputed
 from dibs.brokers.sql.engine import Session
-from dibs.brokers.sql.gate.numbers import debounce_hold
-from dibs.brokers.sql.reconciling import roster
+from dibs.brokers.sql.gate.limit_terms import debounce_hold
+from dibs.brokers.sql.reconciling import catalogs
 from dibs.brokers.tables.connection import Connection
 from dibs.model.diagnostics import Unreconciled
 from dibs.schedules.task_catalog import TaskEntry
@@ -66,7 +66,7 @@ Rows = dict[str, dict[str, Pass]]
 class Share:
     """The rows of a task that one declaration is responsible for, by queue."""
 
-    def __init__(self, workers: roster.Roster, name: str, task: TaskEntry, rows: Mapping[str, Pass]) -> None:
+    def __init__(self, workers: catalogs.Roster, name: str, task: TaskEntry, rows: Mapping[str, Pass]) -> None:
         self.name = name
         self.task = task
         self._precedence = precedence = workers.precedence
@@ -118,7 +118,7 @@ def read(connection: Connection, prefix: str) -> Rows:
     return rows
 
 
-def divide(workers: roster.Roster, name: str, stored: Mapping[str, Pass]) -> dict[str, Pass]:
+def divide(workers: catalogs.Roster, name: str, stored: Mapping[str, Pass]) -> dict[str, Pass]:
     """Return the rows that a task needs with these workers. The common row may change only after this."""
     rows, common = dict(stored), stored.get(COMMON, _UNKNOWN)
     if rows.pop(_SEAL, None) != _seal_of(common) or name in workers.undivided:
@@ -185,7 +185,9 @@ def advance(connection: Connection, prefix: str, shares: Iterable[Share], positi
         connection.execute(_ADVANCE, (_place(prefix, queue), json.dumps(tasks), position))
 
 
-def end(connection: Connection, prefix: str, workers: roster.Roster, shares: Iterable[Share], position: int) -> None:
+def end(
+    connection: Connection, prefix: str, workers: catalogs.Roster, shares: Iterable[Share], position: int
+) -> None:
     """End the passes of these shares, and the holds of all workers for them."""
     ended: Rows = {}
     holds = []
@@ -211,7 +213,7 @@ def set_holds(connection: Connection, prefix: str, worker: int, limits: Mapping[
 
 def report(session: Session, prefix: str) -> list[Unreconciled]:
     """Return the tasks for which live workers have a pass under way."""
-    workers, found = roster.read(session, prefix), []
+    workers, found = catalogs.read(session, prefix), []
     for name, rows in sorted(read(session.connection, prefix).items()):
         if any(row.last_seq for row in rows.values()):
             tasks = {each[name].declaration: each[name] for each in workers.catalogs.values() if name in each}

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from dibs.brokers.batches import Group, parts_of
 from dibs.brokers.reconciling import Precedence, Standing
 from dibs.brokers.sql.engine import WorkerSession
-from dibs.brokers.sql.reconciling import passes, reading, revisions, roster
+from dibs.brokers.sql.reconciling import catalogs, passes, reading, revisions
 from dibs.brokers.sql.reconciling.scans import CatchUp, PassScan, Step
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.errors import BrokerError
@@ -45,7 +45,7 @@ class SqlReconciler:
         self._prefix = prefix
         self._member = member
         self._has_joined = self._is_closed = False
-        self._roster = roster.Roster([], Precedence(()), {}, frozenset(), frozenset())
+        self._roster = catalogs.Roster([], Precedence(()), {}, frozenset(), frozenset())
         #: The roster's version at the last `_plan`.
         self._version = ""
         #: The shares of the current tasks whose passes have not ended.
@@ -144,9 +144,9 @@ class SqlReconciler:
         session, connection = self._session, self._session.connection
         if session.is_open and not self._is_closed:
             with suppress(BrokerError), self._transaction() as changing:
-                if not self._awaited and roster.version(connection, self._prefix) == self._version:
+                if not self._awaited and catalogs.version(connection, self._prefix) == self._version:
                     passes.advance(connection, self._prefix, self._catch_up.shares.values(), self._catch_up.position)
-                roster.leave(connection, session.id)
+                catalogs.leave(connection, session.id)
                 if passes.set_holds(connection, self._prefix, session.id, {}):
                     changing.apply_terms()
         self._is_closed, self._step, self._due = True, None, math.inf
@@ -155,7 +155,7 @@ class SqlReconciler:
         self.join()
         if not self._is_closed:
             with self._session.read():
-                version = roster.version(self._session.connection, self._prefix)
+                version = catalogs.version(self._session.connection, self._prefix)
             if version != self._version:
                 self._plan()
 
@@ -164,8 +164,8 @@ class SqlReconciler:
         session, connection, prefix = self._session, self._session.connection, self._prefix
         with self._transaction() as changing:
             if not self._has_joined:
-                roster.join(connection, prefix, session.id, self._member)
-            version, workers = roster.version(connection, prefix), roster.read(session, prefix)
+                catalogs.join(connection, prefix, session.id, self._member)
+            version, workers = catalogs.version(connection, prefix), catalogs.read(session, prefix)
             shares, rows = self._begin_passes(workers)
             awaited = {name: share for name, share in shares.items() if share.unfinished}
             holds = {name: hold for name, share in awaited.items() if (hold := share.hold())}
@@ -184,7 +184,7 @@ class SqlReconciler:
             self._due = 0.0
         self._update_standing()
 
-    def _begin_passes(self, workers: roster.Roster) -> tuple[dict[str, passes.Share], passes.Rows]:
+    def _begin_passes(self, workers: catalogs.Roster) -> tuple[dict[str, passes.Share], passes.Rows]:
         """Return the shares of the worker's current tasks, and the rows of all tasks."""
         connection = self._session.connection
         stored, last_seq = passes.read(connection, self._prefix), reading.last_seq(connection)
@@ -223,7 +223,7 @@ class SqlReconciler:
         """Store a step, and return it with its stragglers. None: the workers have changed, so it may be outdated."""
         connection, prefix = self._session.connection, self._prefix
         with self._transaction(revised) as changing:
-            if roster.version(connection, prefix) != self._version:
+            if catalogs.version(connection, prefix) != self._version:
                 return None
             skipped = revisions.store(self._session, changing, prefix, step.jobs, revised) if revised else []
             if self._pass is None:

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from dibs.brokers.reconciling import BATCH_BYTES, BATCH_JOBS
 from dibs.brokers.sql.gate.table import decode_keys
 from dibs.brokers.sql.reconciling import reading
+from dibs.brokers.sql.reconciling.catalogs import Roster
 from dibs.brokers.sql.reconciling.passes import Rows, Share
 from dibs.brokers.sql.reconciling.reading import Outline, WaitingJob
-from dibs.brokers.sql.reconciling.roster import Roster
 from dibs.brokers.sql.workers import CLAIM_BITS
 from dibs.brokers.tables.connection import Connection
 from dibs.schedules.task_catalog import NO_DECLARATION

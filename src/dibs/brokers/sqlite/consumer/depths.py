@@ -14,8 +14,8 @@ from contextlib import suppress
 
 from dibs.brokers.sql.job_table import COUNT_DUE
 from dibs.brokers.sqlite.storage.store import Store
-from dibs.brokers.tables.ledger import history
-from dibs.brokers.tables.ledger.history import Begun
+from dibs.brokers.tables.ledger import queue_stats
+from dibs.brokers.tables.ledger.queue_stats import Begun
 from dibs.brokers.tables.states import READY
 from dibs.errors import BrokerError
 from dibs.model.message import now_ms
@@ -74,7 +74,7 @@ class Depths:
                     depths |= self._neglected(connection, begun)
                 if not self._is_closing.is_set():
                     with self._store.write(connection):
-                        history.set_depths(connection, depths)
+                        queue_stats.set_depths(connection, depths)
             finally:
                 self._store.disconnect(connection)
         except BrokerError:
@@ -83,7 +83,7 @@ class Depths:
     def _neglected(self, connection: sqlite3.Connection, begun: Collection[Begun]) -> dict[Begun, int]:
         """Count the jobs of the queues in which no job ends, because jobs pile up there."""
         minute = max(each.minute for each in begun)
-        others = {Begun(minute, queue) for queue in history.uncounted(connection, minute)}.difference(begun)
+        others = {Begun(minute, queue) for queue in queue_stats.uncounted(connection, minute)}.difference(begun)
         counted = {each: self._sum(count_waiting(connection, each.queue)) for each in others}
         return {each: count for each, count in counted.items() if count}
 

@@ -9,12 +9,12 @@ from collections.abc import Iterable
 
 import msgspec
 
-from dibs.brokers.sql import claims, rows
+from dibs.brokers.sql import claimed_rows, rows
 from dibs.brokers.sql.job_table import Exchange
 from dibs.brokers.sql.ledger import runs
 from dibs.brokers.sqlite.tables.job_table import HEADS, JOBS, PEEK
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.ledger import history
+from dibs.brokers.tables.ledger import queue_stats
 from dibs.model.keys import KEYS
 from dibs.model.message import now_ms
 
@@ -26,7 +26,7 @@ class Declined(Exception):
     """An exchange needs the ordinary settle and claim. Its transaction must be rolled back."""
 
 
-def exchange(connection: Connection, request: Exchange) -> tuple[str, claims.Claim]:
+def exchange(connection: Connection, request: Exchange) -> tuple[str, claimed_rows.Claim]:
     """Run the statements of `WorkerSession.exchange`, or raise `Declined`. Return a queue and its claim."""
     if len(request.queues) == 1:
         heads = connection.execute(_PEEK_ONE, request.queues)
@@ -45,7 +45,7 @@ def exchange(connection: Connection, request: Exchange) -> tuple[str, claims.Cla
     if request.batch.total:
         _record(connection, request)
     if ready is None or not request.limit:
-        return "", claims.Claim(())
+        return "", claimed_rows.Claim(())
     claim = JOBS.claim(connection, ready, request.receipt, request.limit)
     for group in claim.groups:
         if group.headers and any(group.headers) and _has_keys(group.headers):
@@ -62,7 +62,7 @@ def _record(connection: Connection, request: Exchange) -> None:
         raise Declined
     if batch.logs:
         runs.store_logs(connection, batch.logs)
-    request.uncounted = history.add(connection, request.sums)
+    request.uncounted = queue_stats.add(connection, request.sums)
 
 
 def _has_keys(headers: Iterable[str | None]) -> bool:

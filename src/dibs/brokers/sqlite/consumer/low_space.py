@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
-from dibs.brokers.sql.settlement import Receipt, Settled
+from dibs.brokers.sql.retries_and_ends import Receipt, Settled
 from dibs.brokers.sqlite.storage.errors import DiskFull
 from dibs.brokers.sqlite.storage.space import deleting, shrinking
 from dibs.brokers.sqlite.storage.store import Store

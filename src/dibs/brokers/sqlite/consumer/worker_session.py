@@ -13,10 +13,10 @@ from contextlib import suppress
 import msgspec
 
 from dibs.brokers.faults import Rejected
-from dibs.brokers.sql.claims import to_deliveries
+from dibs.brokers.sql.claimed_rows import to_deliveries
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.job_table import Exchange
-from dibs.brokers.sql.settlement import Receipt, Settled
+from dibs.brokers.sql.retries_and_ends import Receipt, Settled
 from dibs.brokers.sqlite.consumer import fast_path
 from dibs.brokers.sqlite.consumer.depths import Depths
 from dibs.brokers.sqlite.consumer.low_space import Shortage
@@ -27,7 +27,7 @@ from dibs.brokers.sqlite.notifier import IdleWorkers, Waiters, queue_mask
 from dibs.brokers.sqlite.session import SqliteSession
 from dibs.brokers.sqlite.storage.errors import DiskFull
 from dibs.brokers.sqlite.storage.store import Store
-from dibs.brokers.tables.ledger.history import Begun
+from dibs.brokers.tables.ledger.queue_stats import Begun
 from dibs.errors import BrokerError
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import Delivery

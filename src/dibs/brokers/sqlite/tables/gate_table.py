@@ -10,7 +10,7 @@ from itertools import starmap
 import msgspec
 
 from dibs.brokers.sql import rows
-from dibs.brokers.sql.gate import covers, numbers
+from dibs.brokers.sql.gate import covers, limit_terms
 from dibs.brokers.sql.gate.lines import BEHIND, FAIR, has_turns, key_of
 from dibs.brokers.sql.gate.table import (
     HEADER,
@@ -180,8 +180,8 @@ class SqliteGateTable(GateTable):
     ) -> list[tuple[str, Iterator[InLine]]]:
         return [(line, _follow(connection, queue, line, 1)) for line in woken(connection, queue, now, most)]
 
-    def numbers(self, connection: Connection, prefix: str) -> numbers.Numbers:
-        return numbers.read(connection, prefix)
+    def numbers(self, connection: Connection, prefix: str) -> limit_terms.Numbers:
+        return limit_terms.read(connection, prefix)
 
     def holders(self, connection: Connection) -> list[Header]:
         return [header for (header,) in connection.execute(_HELD)]

@@ -15,8 +15,8 @@ import msgspec
 from msgspec.structs import astuple
 
 from dibs.brokers.contract import PurgeState
-from dibs.brokers.sql import claims, rows
-from dibs.brokers.sql.claims import Claim, ClaimedGroup
+from dibs.brokers.sql import claimed_rows, rows
+from dibs.brokers.sql.claimed_rows import Claim, ClaimedGroup
 from dibs.brokers.sql.job_table import (
     MARK_FOR_MOVE,
     MOVING,
@@ -30,14 +30,14 @@ from dibs.brokers.sql.job_table import (
     Rescheduling,
 )
 from dibs.brokers.sql.pauses import pause_table
-from dibs.brokers.sql.settlement import Receipt, Settlement
+from dibs.brokers.sql.retries_and_ends import Receipt, Settlement
 from dibs.brokers.sql.split_batch import FinishedJobs
 from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
 from dibs.brokers.sqlite import fast_path
 from dibs.brokers.sqlite.tables.gate_table import SqliteGateTable
 from dibs.brokers.tables import pruning
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.ledger import history
+from dibs.brokers.tables.ledger import queue_stats
 from dibs.brokers.tables.schema import BODY, insert_into, select_list
 from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, PENDING, READY, RUNNING, STALLED
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE
@@ -66,17 +66,20 @@ _PROMOTE = f"""
 UPDATE dibs_jobs SET state = {READY} WHERE seq IN (
     SELECT seq FROM dibs_jobs WHERE state = {DELAYED} AND queue = ? AND due <= ? ORDER BY due LIMIT ?)
 """
-#: The values of `claims.SHARED` that most jobs have, and the condition for them.
+#: The values of `claimed_rows.SHARED` that most jobs have, and the condition for them.
 _USUAL = DEFAULT_PRIORITY, 1, 0, 0, None, round(DEFAULT_KEEP * 1000), 0, "application/json", None, None, 0
 _IS_USUAL = " AND ".join(
     f"{name} ISNULL" if value is None else f"{name} = {value!r}"
-    for name, value in zip(claims.SHARED, _USUAL, strict=True)
+    for name, value in zip(claimed_rows.SHARED, _USUAL, strict=True)
 )
 #: The result columns for `read_claim`. The first has the shared values as JSON, or is NULL for the usual ones.
-CLAIMED = f"iif({_IS_USUAL}, NULL, json_array({', '.join(claims.SHARED)})), {select_list(claims.OWN, body=BODY)}"
+CLAIMED = (
+    f"iif({_IS_USUAL}, NULL, json_array({', '.join(claimed_rows.SHARED)})), "
+    f"{select_list(claimed_rows.OWN, body=BODY)}"
+)
 _shared = itemgetter(0)
 #: The columns that can be large. The shared ones include the error.
-_sized = itemgetter(0, 1 + claims.OWN.index("body"), 1 + claims.OWN.index("headers"))
+_sized = itemgetter(0, 1 + claimed_rows.OWN.index("body"), 1 + claimed_rows.OWN.index("headers"))
 _ESCAPE = re.compile(r"\\.")
 # Served by dibs_ready, in its order. It checks for a pause again, because one may have begun since `PEEK`.
 _READY = f"""
@@ -204,7 +207,7 @@ class SqliteJobTable(JobTable):
     faults = fast_path.FAULTS
     gate = SqliteGateTable()
     rescheduling = _RESCHEDULE
-    most_bytes = claims.MOST_BYTES
+    most_bytes = claimed_rows.MOST_BYTES
 
     @property
     def skew(self) -> int:
@@ -251,7 +254,7 @@ class SqliteJobTable(JobTable):
     def promote(self, connection: Connection, queue: str, limit: int) -> None:
         connection.execute(_PROMOTE, (queue, now_ms(), limit))
 
-    def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> claims.Claim:
+    def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> claimed_rows.Claim:
         claim = self.read_ready(connection, queue, limit)
         seqs: list[int] = []
         for group in claim.groups:
@@ -259,7 +262,7 @@ class SqliteJobTable(JobTable):
         _hold(connection, seqs, receipt)
         return claim
 
-    def read_ready(self, connection: Connection, queue: str, limit: int) -> claims.Claim:
+    def read_ready(self, connection: Connection, queue: str, limit: int) -> claimed_rows.Claim:
         """Return the jobs that `claim` takes."""
         return read_claim(connection, _READY, (queue, limit), self.most_bytes)
 
@@ -327,8 +330,8 @@ class SqliteJobTable(JobTable):
                 results.clear()
         return found + (connection.executemany(_FINISH, single).rowcount if single else 0)
 
-    def tally(self, connection: Connection, sums: MinuteSums) -> list[history.Begun]:
-        return history.add(connection, sums)
+    def tally(self, connection: Connection, sums: MinuteSums) -> list[queue_stats.Begun]:
+        return queue_stats.add(connection, sums)
 
     def drop_large_bodies(self, connection: Connection, ids: Iterable[str]) -> None:
         """Delete the separate bodies of jobs that are not private. Overwriting their pages would triple the cost."""
@@ -423,7 +426,7 @@ def _hold(connection: Connection, seqs: Sequence[int], receipt: int) -> None:
 
 
 def read_claim(connection: Connection, statement: str, values: Sequence[object], most_bytes: int) -> Claim:
-    """Run a statement that selects `CLAIMED`. See `claims.MOST_BYTES` for `most_bytes`.
+    """Run a statement that selects `CLAIMED`. See `claimed_rows.MOST_BYTES` for `most_bytes`.
 
     It uses the driver's fast decoding, and the connection's lenient one only if it meets invalid UTF-8.
     """
@@ -444,10 +447,10 @@ def _to_claim(cursor: Any, most_bytes: int) -> Claim:
     size = 0
     try:
         while size <= most_bytes:
-            rows = cursor.fetchmany(claims.FREE_JOBS)
+            rows = cursor.fetchmany(claimed_rows.FREE_JOBS)
             for shared, alike in groupby(rows, _shared):
                 found.setdefault(shared, []).extend(alike)
-            if len(rows) < claims.FREE_JOBS:
+            if len(rows) < claimed_rows.FREE_JOBS:
                 break
             size += sum(map(len, filter(None, chain.from_iterable(map(_sized, rows)))))
     finally:

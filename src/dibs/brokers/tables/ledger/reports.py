@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypedDict, TypeVar
 
 from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.ledger import history, releases, task_sums
+from dibs.brokers.tables.ledger import queue_stats, releases, task_sums
 from dibs.ledger.job_info import Backlog, Calls, JobCounts, JobInfo, JobSelection, Matches, SelectedJob
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.model.message import now_ms
@@ -142,11 +142,13 @@ class TableLedger(ABC):
 
     def minutes(self, since: int) -> list[Minute]:
         """Return the statistics by minute and queue."""
-        return self._read(lambda connection: history.minutes(connection, since, **self._scope(connection)))
+        return self._read(lambda connection: queue_stats.minutes(connection, since, **self._scope(connection)))
 
     def queue_sums(self, window: Window, step: int) -> list[Minute]:
         """Return the statistics by column and queue."""
-        return self._read(lambda connection: history.queue_sums(connection, window, step, **self._scope(connection)))
+        return self._read(
+            lambda connection: queue_stats.queue_sums(connection, window, step, **self._scope(connection))
+        )
 
     def task_sums(self, window: Window, step: int | None = None) -> SumsByStart:
         """Return the sums of each task by column."""
@@ -155,7 +157,7 @@ class TableLedger(ABC):
     def runs(self, since: int, *, limit: int) -> PastRuns:
         """Return the runs that ended since then, the latest end first."""
         return self._read(
-            lambda connection: history.runs(
+            lambda connection: queue_stats.runs(
                 connection, since, now=self._now(), limit=limit, **self._scope(connection)
             )
         )
@@ -171,7 +173,7 @@ class TableLedger(ABC):
 
     def failures(self, *, limit: int) -> list[Failure]:
         """Return the latest failures of dead and unfinished jobs."""
-        return self._read(lambda connection: history.failures(connection, limit=limit, **self._scope(connection)))
+        return self._read(lambda connection: queue_stats.failures(connection, limit=limit, **self._scope(connection)))
 
     def errors(self, window: Window, *, task: str | None, error: str | None, limit: int) -> ErrorReport:
         """Return the largest groups of errors in the window."""

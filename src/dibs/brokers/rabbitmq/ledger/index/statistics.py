@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable
 from dibs.brokers.rabbitmq.ledger.entries import Interrupted, Settled
 from dibs.brokers.rabbitmq.ledger.history.job import JobHistory
 from dibs.brokers.tables import pruning
-from dibs.brokers.tables.ledger import error_counts, history, letter_groups, task_sums
+from dibs.brokers.tables.ledger import error_counts, letter_groups, queue_stats, task_sums
 from dibs.brokers.tables.ledger.error_counts import Failed
 from dibs.brokers.tables.states import DEAD
 from dibs.ledger.periods import DAY, HOUR, oldest
@@ -58,8 +58,8 @@ def count(
             since=_since(entry, job),
         )
     # The backlog is not counted: the index cannot tell waiting jobs from running ones.
-    if history.add(connection, tally):
-        history.forget(connection, now)
+    if queue_stats.add(connection, tally):
+        queue_stats.forget(connection, now)
     if tasks:
         task_sums.add(connection, "", tasks.take())
         if task_sums.count_new(connection) >= _FOLD_AFTER:

@@ -22,7 +22,7 @@ from dibs.brokers.flows.update import Effects
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.changes import JobEnded
 from dibs.brokers.sql.flows import cancel_backlog, pending
-from dibs.brokers.sql.settlement import Settled
+from dibs.brokers.sql.retries_and_ends import Settled
 from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import STALLED
