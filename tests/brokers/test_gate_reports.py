@@ -2,7 +2,7 @@
 
 import pytest
 
-from dibs.brokers.gate import Group, find_blockers, make_report
+from dibs.brokers.gate import GatedGroup, find_blockers, make_report
 from dibs.brokers.rates import after_pause, after_start
 from dibs.metrics.limits import of_limits
 from dibs.model.keys import MAX_RUNNING, Keys, RateOverride, Terms
@@ -15,7 +15,7 @@ STARTED = after_start(None, HOURLY, NOW)
 
 def group(status="ready", *, by="a", terms=HOURLY, **fields):
     keys = Keys(by=by, by_label=by, fair="f", fair_label="tenant=1").with_limit("api:v2", terms)
-    return Group(keys, "sync", "default", status, **{"id": status} | fields)
+    return GatedGroup(keys, "sync", "default", status, **{"id": status} | fields)
 
 
 def reasons(job, running=(), **state):

@@ -3,7 +3,7 @@
 import sqlite3
 from contextlib import closing, contextmanager
 
-from dibs.brokers.flows.records import Record
+from dibs.brokers.flows.records import FlowRecord
 from dibs.brokers.flows.table import HoldingFlowTable
 from dibs.brokers.sql.flows import pictures
 from dibs.brokers.sql.transitions import Transaction
@@ -17,7 +17,7 @@ def new_table():
 
 def member(job, *needs, any_end=(), flow="f", version=1):
     inputs = (*((name, True, True) for name in needs), *((name, False, True) for name in any_end))
-    return Record(job, flow, version, "pending" if inputs else "ready", 1, b"call", "", "task", "q", inputs)
+    return FlowRecord(job, flow, version, "pending" if inputs else "ready", 1, b"call", "", "task", "q", inputs)
 
 
 def count_rows(mill, *tables):

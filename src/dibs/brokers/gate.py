@@ -233,7 +233,7 @@ class Turns:
         return first + second
 
 
-class Group(msgspec.Struct, frozen=True, gc=False):
+class GatedGroup(msgspec.Struct, frozen=True, gc=False):
     """Gated jobs that are alike, as the input of a report. Each running job is a group of its own."""
 
     keys: Keys
@@ -250,7 +250,7 @@ class Group(msgspec.Struct, frozen=True, gc=False):
 
 
 def make_report(
-    groups: Iterable[Group],
+    groups: Iterable[GatedGroup],
     declared: Mapping[str, Declared],
     overrides: Mapping[str, int],
     *,
@@ -268,7 +268,7 @@ def make_report(
         now: on the clock of the rate states, in ms since 1970.
     """
     limits = _Limits(declared, overrides, rates, rate_states, now)
-    by_name: dict[tuple[Kind, str], dict[str, list[Group]]] = {
+    by_name: dict[tuple[Kind, str], dict[str, list[GatedGroup]]] = {
         ("limit", name): {} for name in (*declared, *overrides, *rates)
     }
     used: Counter[str] = Counter()
@@ -297,8 +297,8 @@ def make_report(
 
 
 def find_blockers(
-    job: Group,
-    running: Iterable[Group],
+    job: GatedGroup,
+    running: Iterable[GatedGroup],
     declared: Mapping[str, Declared],
     overrides: Mapping[str, int] = _NONE,
     *,
@@ -346,7 +346,7 @@ class _Limits(NamedTuple):
     now: int = 0
 
 
-def _parts(group: Group) -> Iterable[tuple[Kind, str, str]]:
+def _parts(group: GatedGroup) -> Iterable[tuple[Kind, str, str]]:
     if group.keys.unique:
         yield "unique", group.task, group.keys.unique
     if group.keys.limit:
@@ -357,11 +357,13 @@ def _label(kind: Kind, keys: Keys) -> str:
     return keys.unique_label if kind == "unique" else keys.by_label
 
 
-def _count(groups: Iterable[Group], *statuses: str) -> int:
+def _count(groups: Iterable[GatedGroup], *statuses: str) -> int:
     return sum(group.count for group in groups if group.status in statuses)
 
 
-def _count_blocked(due: list[Group], used: Counter[str], limits: _Limits) -> tuple[dict[str, int], dict[str, int]]:
+def _count_blocked(
+    due: list[GatedGroup], used: Counter[str], limits: _Limits
+) -> tuple[dict[str, int], dict[str, int]]:
     """Return `GateReport.blocked` and `ready_since`. Of a key with a rate, at most one burst waits for a worker."""
     blocked: Counter[str] = Counter()
     ready_since: dict[str, int] = {}
@@ -385,7 +387,7 @@ def _count_blocked(due: list[Group], used: Counter[str], limits: _Limits) -> tup
     return dict(blocked), ready_since
 
 
-def _terms_in_code(kind: Kind, name: str, groups: list[Group], declared: Mapping[str, Declared]) -> Terms | None:
+def _terms_in_code(kind: Kind, name: str, groups: list[GatedGroup], declared: Mapping[str, Declared]) -> Terms | None:
     if kind == "unique":
         return _UNIQUE
     if name in declared:
@@ -394,7 +396,9 @@ def _terms_in_code(kind: Kind, name: str, groups: list[Group], declared: Mapping
     return None if widest is None else widest.own_terms
 
 
-def _sum_up(kind: Kind, name: str, by_key: dict[str, list[Group]], limits: _Limits, pauses: list[int]) -> LimitInfo:
+def _sum_up(
+    kind: Kind, name: str, by_key: dict[str, list[GatedGroup]], limits: _Limits, pauses: list[int]
+) -> LimitInfo:
     def weigh(key: str) -> tuple[bool, int]:
         is_paused = paused_until(limits.rate_states.get(key), limits.now) is not None
         return is_paused, _count(by_key[key], "ready", "running")
@@ -433,7 +437,7 @@ def _sum_up(kind: Kind, name: str, by_key: dict[str, list[Group]], limits: _Limi
     )
 
 
-def _key_info(kind: Kind, groups: list[Group], terms: Terms, state: RateState | None, now: int) -> KeyInfo:
+def _key_info(kind: Kind, groups: list[GatedGroup], terms: Terms, state: RateState | None, now: int) -> KeyInfo:
     labels = {_label(kind, group.keys) for group in groups}
     holders = sorted(group.id for group in groups if group.status == "running")
     start = next_start(state, terms, now)

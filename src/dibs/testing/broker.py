@@ -14,7 +14,7 @@ from typing import Protocol
 from dibs.brokers.contract import Consumer, Merged
 from dibs.brokers.memory.engine import MemoryEngine
 from dibs.brokers.sql import workers
-from dibs.brokers.sql.app_scope import Ownership
+from dibs.brokers.sql.app_scope import AppScope
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sql.gate import choosing, merges
 from dibs.brokers.sql.ledger.ledger import SqlLedger
@@ -162,7 +162,7 @@ class SandboxBroker(SqlBroker):
 class _Ledger(SqlLedger):
     """Ends a wait for a job that nothing will run, so that the test fails instead of hanging."""
 
-    def __init__(self, broker: SandboxBroker, ownership: Ownership, observer: Observer) -> None:
+    def __init__(self, broker: SandboxBroker, ownership: AppScope, observer: Observer) -> None:
         super().__init__(broker.engine, ownership)
         self._broker = broker
         self._observer = observer

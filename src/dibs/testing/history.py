@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from dibs.brokers.memory.database import Database
+from dibs.brokers.memory.database import MemoryDatabase
 from dibs.brokers.sql.changes import Changes
 from dibs.brokers.tables.states import DUE, PENDING, STALLED
 from dibs.brokers.tables.tags import read_headers
@@ -56,7 +56,7 @@ class JobState(NamedTuple):
 class RecordedJob:
     """One job, from its enqueue on. `message` is the one that was enqueued, or has the last debounced call."""
 
-    def __init__(self, database: Database, message: Message) -> None:
+    def __init__(self, database: MemoryDatabase, message: Message) -> None:
         self.message = message
         #: Set when the job is done or cancelled. Its row may be deleted without ever having that state.
         self.final_status: Status | None = None
@@ -110,7 +110,7 @@ class History:
     """The jobs of a new database. `on_insert` receives each one, including ticks and the jobs of `on_dead`."""
 
     def __init__(self, on_insert: Callable[[RecordedJob], None]) -> None:
-        self.database = Database(_ADDITIONS)
+        self.database = MemoryDatabase(_ADDITIONS)
         #: The newest job with each id.
         self.jobs: dict[str, RecordedJob] = {}
         self._on_insert = on_insert

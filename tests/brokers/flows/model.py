@@ -3,7 +3,7 @@
 import functools
 import random
 
-from dibs.brokers.flows.records import Record
+from dibs.brokers.flows.records import FlowRecord
 
 _RANK = {"dead": 1, "cancelled": 2, "done": 3}
 
@@ -17,10 +17,12 @@ def random_records(seed, size=10):
         job, flow = f"{seed}-{number}", f"flow-{seed}"
         names = dice.sample(range(number)[-reach:], min(number, reach, dice.randrange(not is_wide, 4)))
         inputs = tuple((f"{seed}-{name}", dice.random() < 0.7, True) for name in names)
-        records.append(Record(job, flow, 1, "pending" if inputs else "ready", 1, b"call", "", "task", "q", inputs))
+        records.append(
+            FlowRecord(job, flow, 1, "pending" if inputs else "ready", 1, b"call", "", "task", "q", inputs)
+        )
         for version in range(2, 2 + dice.choice([0] * (3 if is_wide else 15) + [1, 2] if inputs else [1, 1, 2, 3])):
             state = dice.choice(["ready", "done", "done", "dead", "dead", "dead", "cancelled"])
-            records.append(Record(job, flow, version, state, version, b"7", state))
+            records.append(FlowRecord(job, flow, version, state, version, b"7", state))
     records += dice.sample(records, 5)
     dice.shuffle(records)
     return records
@@ -28,8 +30,10 @@ def random_records(seed, size=10):
 
 def fan_out(job, children, flow="f"):
     """Return the record of a job that waits for any end of these new jobs."""
-    new = tuple(Record(child, flow, 1, "ready", 1) for child in children)
-    return Record(job, flow, 2, "pending", 1, inputs=tuple((child, False, False) for child in children), children=new)
+    new = tuple(FlowRecord(child, flow, 1, "ready", 1) for child in children)
+    return FlowRecord(
+        job, flow, 2, "pending", 1, inputs=tuple((child, False, False) for child in children), children=new
+    )
 
 
 def batches(records, seed):

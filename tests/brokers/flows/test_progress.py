@@ -5,7 +5,7 @@ import sqlite3
 from contextlib import closing
 
 from dibs import Progress
-from dibs.brokers.flows.records import Record
+from dibs.brokers.flows.records import FlowRecord
 from dibs.brokers.flows.table import HoldingFlowTable
 from tests.brokers.flows.model import fan_out
 from tests.support.flow_tables import new_table
@@ -19,7 +19,7 @@ def test_progress_counts_all_jobs_below_also_in_a_dump_that_a_record_overtakes()
             while ready := [step for step in table.page("r", 99) if step.state == "ready"]:
                 step, dump = dice.choice(ready), list(table.dump(3))
                 if step.has_fanned_out or len(step.job) > 3 or dice.random() < 0.4:
-                    record = Record(step.job, "f", 3, "done", 2)
+                    record = FlowRecord(step.job, "f", 3, "done", 2)
                     ended.add(step.job)
                 else:
                     record = fan_out(step.job, [f"{step.job}0", f"{step.job}1"])
@@ -42,7 +42,7 @@ def test_a_fan_out_counts_although_its_parent_ends_in_the_same_batch():
     with new_table() as table:
         table.apply([fan_out("root", ["outer", "other"]), fan_out("outer", ["inner"])])
 
-        ends = [Record(job, "f", 3, "done", 2) for job in ("leaf", "inner", "outer")]
+        ends = [FlowRecord(job, "f", 3, "done", 2) for job in ("leaf", "inner", "outer")]
         table.apply([fan_out("inner", ["leaf"]), *ends])
 
         assert table.progress(["root"]) == {"root": Progress(3, 4)}

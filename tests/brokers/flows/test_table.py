@@ -8,7 +8,7 @@ import pytest
 
 from dibs.brokers.flows import listing, reading, records, statements
 from dibs.brokers.flows.contract import Cause, Count, FlowSummary, LinkedJob
-from dibs.brokers.flows.records import Record, following
+from dibs.brokers.flows.records import FlowRecord, following
 from dibs.brokers.flows.table import FlowTable, HoldingFlowTable
 from dibs.brokers.tables import schema
 from dibs.ledger.job_info import Progress
@@ -137,7 +137,7 @@ def test_a_replay_is_noticed_in_either_order_and_a_dump_keeps_the_cleared_expiry
     holding.apply([member("a"), msgspec.structs.replace(member("b", "a"), data=call)])
     assert holding.apply([member("a", version=2)]).replayed == []  # a retry
 
-    effects = holding.apply([Record("a", "f", 3, "dead", 2), member("a", version=4)][::order])
+    effects = holding.apply([FlowRecord("a", "f", 3, "dead", 2), member("a", version=4)][::order])
     holding.clear_expiry(holding.waiting_for(effects.replayed))
 
     ((_, dumped),) = holding.dump(5)
@@ -224,7 +224,7 @@ def test_only_the_summaries_read_a_whole_table(connection):
     assert scanning == {"SUMMARY", "SOME_CAUSES", "COUNT_STEPS"}
 
 
-@pytest.mark.parametrize("body", [b"", b"text", records.encode([Record("a", "f", 1, "lost", 1)])])
+@pytest.mark.parametrize("body", [b"", b"text", records.encode([FlowRecord("a", "f", 1, "lost", 1)])])
 def test_an_invalid_message_is_refused(body):
     with pytest.raises(ValueError, match="invalid records"):
         records.decode(body)

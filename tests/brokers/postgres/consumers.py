@@ -34,7 +34,7 @@ def no_upkeep_fixture(monkeypatch, long_lease):
     monkeypatch.setattr(fast_path, "_POLL_LASTS", HOUR)
     monkeypatch.setattr(recovery, "_CHECK_EVERY", HOUR)
     monkeypatch.setattr(consumer_thread, "_CLOCK_EVERY", HOUR)
-    monkeypatch.setattr(depths.Depths, "step", lambda _: None)
+    monkeypatch.setattr(depths.PostgresDepths, "step", lambda _: None)
 
 
 @pytest.fixture(name="let_judge")

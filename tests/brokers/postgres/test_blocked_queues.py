@@ -20,7 +20,7 @@ def count_depths(postgres_world):
         app.task(name="call", queue="a", limit=Limit("api", running=1))(lambda: None).enqueue()
     postgres_world.sql("SELECT dibs.dibs_note_blocked_1(ARRAY(SELECT 'e' || generate_series(1, 200)) || 'a'::text)")
     with postgres_world.open()._engine.session() as session:
-        yield lambda: list(depths.Depths(session)._count({Begun(0, "a")}))
+        yield lambda: list(depths.PostgresDepths(session)._count({Begun(0, "a")}))
 
 
 def test_empty_queues_are_no_longer_woken(postgres_world, count_depths):

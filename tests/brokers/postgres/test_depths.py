@@ -32,7 +32,7 @@ def test_many_queues_with_jobs_are_counted_in_several_steps(postgres_world, monk
     broker.send([job(name) for name in "abcde"])
 
     with broker._engine.session() as session, session.read():
-        pauses = list(depths.Depths(session)._count({Begun(0, "empty")}))
+        pauses = list(depths.PostgresDepths(session)._count({Begun(0, "empty")}))
 
     assert len(pauses) == 2
     assert dict(postgres_world.sql("SELECT queue, depth FROM dibs.dibs_minutes")) == dict.fromkeys("abcde", 1) | {

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from dibs.brokers.flows import records
-from dibs.brokers.flows.records import Record
+from dibs.brokers.flows.records import FlowRecord
 from dibs.brokers.flows.table import FlowTable
 from dibs.brokers.tables import schema
 from tests.brokers.flows.model import batches, fan_out, random_records
@@ -18,8 +18,11 @@ TABLES = ["dibs.dibs_flows", "dibs.dibs_steps", "dibs.dibs_inputs"]
 
 
 def batch(flow, size):
-    members = [Record(f"{flow}{number}", flow, 1, "ready", 1, task="t") for number in range(size)]
-    return [*members, Record(flow, flow, 1, "pending", 1, inputs=tuple((each.job, True, True) for each in members))]
+    members = [FlowRecord(f"{flow}{number}", flow, 1, "ready", 1, task="t") for number in range(size)]
+    return [
+        *members,
+        FlowRecord(flow, flow, 1, "pending", 1, inputs=tuple((each.job, True, True) for each in members)),
+    ]
 
 
 def in_order(effects):
@@ -70,7 +73,7 @@ def test_a_failure_travels_down_a_long_flow_in_few_round_trips(new_clerk):
     table = FlowTable(clerk.connection)
     ladder = [tuple((str(name), True, False) for name in range(number)[-2:]) for number in range(2000)]
     with clerk.changing():
-        table.apply([Record(str(job), "f", 1, "pending", 1, inputs=inputs) for job, inputs in enumerate(ladder)])
+        table.apply([FlowRecord(str(job), "f", 1, "pending", 1, inputs=inputs) for job, inputs in enumerate(ladder)])
     before = clerk.connection.round_trips
 
     with clerk.changing():

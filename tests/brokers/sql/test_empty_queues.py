@@ -10,7 +10,7 @@ from dibs.brokers.contract import DrainCheck, Queue
 from dibs.brokers.postgres.consumer import depths
 from dibs.brokers.sql.admin.admin import SqlAdmin
 from dibs.brokers.sql.consumer import pruner
-from dibs.brokers.sqlite.consumer.depths import Depths
+from dibs.brokers.sqlite.consumer.depths import SqliteDepths
 from dibs.brokers.tables.ledger import errors, queue_stats
 from dibs.brokers.tables.ledger.queue_stats import Begun
 from dibs.cli.main import main
@@ -60,9 +60,9 @@ def work_of(broker, act, monkeypatch):
 def count_depths(broker, session):
     begun = {Begun(now_ms() // 60_000 * 60_000 + next(MINUTES), "a")}
     if isinstance(session.connection, sqlite3.Connection):
-        assert sorted(Depths(None)._neglected(session.connection, begun).values()) == [1]
+        assert sorted(SqliteDepths(None)._neglected(session.connection, begun).values()) == [1]
     else:
-        assert list(depths.Depths(session)._count(begun)) == []
+        assert list(depths.SqliteDepths(session)._count(begun)) == []
 
 
 def use_the_gate(_, session):

@@ -15,7 +15,7 @@ import pytest
 
 from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.workers import Worker
-from dibs.brokers.sqlite.consumer.recovery import Membership
+from dibs.brokers.sqlite.consumer.recovery import RegisteredWorker
 from dibs.brokers.sqlite.liveness import Liveness, examine
 from dibs.brokers.sqlite.notifier import MEMBERS, fifo_path
 from dibs.brokers.tables.schema import SCHEMA_VERSION
@@ -145,14 +145,14 @@ def test_a_death_during_another_ones_takeover_is_noticed_as_well(
         consumer.receive(0)
         # They are looked at in this order.
         first, second = sorted((one, other), key=lambda worker: worker_id(world, worker.pid))
-        take_over = Membership._take_over
+        take_over = RegisteredWorker._take_over
 
-        def kill_and_take_over(member: Membership, worker: Worker) -> bool:
+        def kill_and_take_over(member: RegisteredWorker, worker: Worker) -> bool:
             monkeypatch.undo()
             first.kill()
             return take_over(member, worker)
 
-        monkeypatch.setattr(Membership, "_take_over", kill_and_take_over)
+        monkeypatch.setattr(RegisteredWorker, "_take_over", kill_and_take_over)
         second.kill()
 
         assert told_within(consumer, 0.5)

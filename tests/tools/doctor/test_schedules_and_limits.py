@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from dibs import Dibs
-from dibs.brokers.gate import GateReport, Group, make_report
+from dibs.brokers.gate import GatedGroup, GateReport, make_report
 from dibs.client.gating import Gating
 from dibs.model.diagnostics import Unreconciled
 from dibs.model.keys import Keys, Terms
@@ -71,7 +71,7 @@ def test_a_job_that_waits_for_its_limit_beside_an_idle_worker_is_not_stuck(share
         (GateReport(limits=[], unread=5, is_full=True), [NEW], {"limits-full": "problem"}),
         (make_report([], {"api": 2}, {}), [OLD, NEW], {"workers-too-old": "warning"}),
         (
-            make_report([Group(Keys(limit="api", is_late=True), "sync", "default", "ready", "1")], {}, {}),
+            make_report([GatedGroup(Keys(limit="api", is_late=True), "sync", "default", "ready", "1")], {}, {}),
             [NEW],
             {"producers-too-old": "warning"},
         ),
@@ -92,7 +92,7 @@ def test_capacity_and_old_versions_are_reported_only_where_they_matter(report, w
     ],
 )
 def test_workers_of_0_2_are_too_old_only_for_the_newer_options(keys, gating, features):
-    report = make_report([Group(keys, "sync", "default", "ready", "1")], {}, {})
+    report = make_report([GatedGroup(keys, "sync", "default", "ready", "1")], {}, {})
 
     findings = check_gate(report, [replace(OLD, version="0.2.0"), replace(NEW, version="0.3.0")], gating)
 

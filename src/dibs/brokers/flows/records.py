@@ -24,7 +24,7 @@ End = Literal["done", "dead", "cancelled"]
 
 
 # New fields go to the end and have a default: an older version ignores them.
-class Record(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
+class FlowRecord(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     """The state of one member."""
 
     job: str
@@ -45,19 +45,19 @@ class Record(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, g
     #: The fields of each `Input`. Empty keeps the stored ones.
     inputs: tuple[tuple[str, bool, bool], ...] = ()
     #: Of a fan-out. They count only if this record does, so the first of two runs wins.
-    children: tuple[Record, ...] = ()
+    children: tuple[FlowRecord, ...] = ()
     #: In a dump of a fan-out: the number of inputs that have fanned out too. They come first.
     nested: int = 0
     #: In a dump of a fan-out: the job itself, and then its former inputs. See `statements.ORIGIN`.
     origin: tuple[str, ...] = ()
 
 
-_RECORDS = msgspec.msgpack.Decoder(list[Record])
+_RECORDS = msgspec.msgpack.Decoder(list[FlowRecord])
 _CALL = msgspec.msgpack.Decoder(Message)
 _input_fields = attrgetter("job", "must_succeed", "needs_result")
 
 
-def enqueued(messages: Iterable[Message], at: int, *, with_calls: bool = False) -> list[Record]:
+def enqueued(messages: Iterable[Message], at: int, *, with_calls: bool = False) -> list[FlowRecord]:
     """Return the records of members that will run, each at the version in its header. Other messages have none.
 
     These are new members, or retried and replayed ones whose version was raised.
@@ -76,7 +76,7 @@ def enqueued(messages: Iterable[Message], at: int, *, with_calls: bool = False) 
     return found
 
 
-def fanned_out(message: Message, children: Iterable[Message], at: int, *, with_calls: bool = False) -> Record:
+def fanned_out(message: Message, children: Iterable[Message], at: int, *, with_calls: bool = False) -> FlowRecord:
     """Return the record of a `FannedOut`. Without `with_calls`, it follows the stored version.
 
     Each child becomes an input, also if the job waits for it only through other children. See `progress`.
@@ -89,19 +89,19 @@ def fanned_out(message: Message, children: Iterable[Message], at: int, *, with_c
     return msgspec.structs.replace(record, version=version, inputs=inputs, children=new)
 
 
-def ended(message: Message, state: End, at: int, *, result: bytes | None = None, detail: str = "") -> Record:
+def ended(message: Message, state: End, at: int, *, result: bytes | None = None, detail: str = "") -> FlowRecord:
     """Return the record of the end of this version of a member. Pass nothing of a private job."""
     member = _member(message)
-    return Record(
+    return FlowRecord(
         message.id, member.flow, member.version + 1, state, at, result, detail, message.task or "", message.queue
     )
 
 
 def following(
     job: str, state: End | Literal["ready"], at: int, *, result: bytes | None = None, detail: str = ""
-) -> Record:
+) -> FlowRecord:
     """Return the record of an end, or with "ready" of a replay, that follows the stored version."""
-    return Record(job, "", None, state, at, result, detail)
+    return FlowRecord(job, "", None, state, at, result, detail)
 
 
 def read_call(data: bytes) -> Message:
@@ -112,12 +112,12 @@ def read_call(data: bytes) -> Message:
         raise ValueError(f"invalid call: {error}") from error
 
 
-def encode(records: Sequence[Record]) -> bytes:
+def encode(records: Sequence[FlowRecord]) -> bytes:
     """Return records as the body of one message."""
     return zlib.compress(msgspec.msgpack.encode(records), 1)
 
 
-def decode(body: bytes) -> list[Record]:
+def decode(body: bytes) -> list[FlowRecord]:
     """Undo `encode`. Raise `ValueError` if the body is invalid."""
     try:
         return _RECORDS.decode(zlib.decompress(body))
@@ -129,10 +129,10 @@ def _member(message: Message) -> Membership:
     return membership_of(message.headers) or Membership(message.id, FIRST_VERSION)
 
 
-def _open(message: Message, member: Membership, at: int, with_calls: bool) -> Record:
+def _open(message: Message, member: Membership, at: int, with_calls: bool) -> FlowRecord:
     inputs = tuple(map(_input_fields, inputs_of(message)))
     call = msgspec.msgpack.encode(message) if with_calls else None
     state: Literal["pending", "ready"] = "pending" if inputs else "ready"
-    return Record(
+    return FlowRecord(
         message.id, member.flow, member.version, state, at, call, "", message.task or "", message.queue, inputs
     )

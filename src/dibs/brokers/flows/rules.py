@@ -11,7 +11,7 @@ from typing import Literal
 
 import msgspec
 
-from dibs.brokers.flows.records import End, Record
+from dibs.brokers.flows.records import End, FlowRecord
 from dibs.ledger.job_info import Status
 from dibs.model.flows import FIRST_VERSION
 
@@ -82,7 +82,7 @@ def status_of(state: State) -> Status:
     return "pending" if state == "pending" else SEEN.get(state, "ready")
 
 
-def follow(old: Step | None, record: Record) -> Step | None:
+def follow(old: Step | None, record: FlowRecord) -> Step | None:
     """Return the step after a record, or None if the record is outdated. New inputs must still be counted."""
     version = record.version
     if old is None:
@@ -102,7 +102,7 @@ def follow(old: Step | None, record: Record) -> Step | None:
     return step
 
 
-def shows_replay(old: Step, record: Record) -> bool:
+def shows_replay(old: Step, record: FlowRecord) -> bool:
     """Return whether a job has gone on after its death. The record of the death may be the one that arrives last."""
     if record.version is None or record.version > old.version:
         return old.state == "dead" and record.state != "cancelled"

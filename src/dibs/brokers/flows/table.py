@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from dibs.brokers.flows import reading, statements
 from dibs.brokers.flows.contract import Cause, Change, FlowSummary, Links
 from dibs.brokers.flows.reading import listed
-from dibs.brokers.flows.records import Record, read_call
+from dibs.brokers.flows.records import FlowRecord, read_call
 from dibs.brokers.flows.rules import SEEN, State, Step
 from dibs.brokers.flows.update import Effects, Update
 from dibs.brokers.tables.connection import Connection
@@ -52,7 +52,7 @@ class FlowTable:
         self._connection = connection
         self._prefix = prefix
 
-    def apply(self, records: Sequence[Record], most_skips: int | None = None) -> Effects:
+    def apply(self, records: Sequence[FlowRecord], most_skips: int | None = None) -> Effects:
         """Apply records in order, and return what the broker must do. `most_skips` bounds `Effects.skipped`."""
         return Update(self._connection, self._prefix, holds_calls=self._holds_calls, most_skips=most_skips).run(
             records
@@ -201,7 +201,7 @@ class HoldingFlowTable(FlowTable):
         count: int = self._connection.execute(statements.COUNT_STEPS).fetchone()[0]
         return count
 
-    def dump(self, most: int) -> Iterator[list[Record]]:
+    def dump(self, most: int) -> Iterator[list[FlowRecord]]:
         """Yield pages of records from which `apply` builds these tables again, with released jobs as ready ones.
 
         Records may be applied between two pages. The dump and those records together then give the same tables.
@@ -211,7 +211,7 @@ class HoldingFlowTable(FlowTable):
             yield self._to_records([Step(*row[1:]) for row in rows])
             after = rows[-1][0]
 
-    def _to_records(self, steps: Sequence[Step]) -> list[Record]:
+    def _to_records(self, steps: Sequence[Step]) -> list[FlowRecord]:
         execute, jobs = self._connection.execute, (listed(step.job for step in steps),)
         calls = dict(execute(statements.CALLS, jobs).fetchall())
         ends = {job: (result, detail) for job, detail, result in execute(statements.ENDS, jobs)}
@@ -225,7 +225,7 @@ class HoldingFlowTable(FlowTable):
             data = result if state in SEEN else calls.get(step.job)
             head = step.job, step.flow, step.version, state, step.changed, data, detail, step.task, step.queue
             origin = tuple(name for name, _, _ in inputs.get(step.job + statements.ORIGIN, ()))
-            records.append(Record(*head, own, nested=nested.get(step.job, 0), origin=origin))
+            records.append(FlowRecord(*head, own, nested=nested.get(step.job, 0), origin=origin))
         return records
 
 

@@ -18,7 +18,7 @@ from msgspec.structs import astuple, replace
 from dibs.brokers.flows import reading, rules, statements
 from dibs.brokers.flows.contract import Cause
 from dibs.brokers.flows.reading import listed
-from dibs.brokers.flows.records import End, Record
+from dibs.brokers.flows.records import End, FlowRecord
 from dibs.brokers.flows.rules import SEEN, State, Step
 from dibs.brokers.tables.connection import Connection
 
@@ -92,21 +92,21 @@ class Update:
         self._old: dict[str, Step | None] = {}
         self._steps: dict[str, Step] = {}
         #: The last record that counted for each job.
-        self._records: dict[str, Record] = {}
+        self._records: dict[str, FlowRecord] = {}
         #: The edges that are known, in both directions.
         self._inputs: dict[str, Sequence[tuple[str, bool, bool]]] = {}
         self._dependents: dict[str, list[tuple[str, bool]]] = {}
         #: What the counts of its dependents say about a job, if that may differ from its old step.
         self._shown: dict[str, _Shown] = {}
-        #: `Record.nested` of the new inputs.
+        #: `FlowRecord.nested` of the new inputs.
         self._nested: dict[str, int] = {}
-        #: `Record.origin` of the new fan-outs. It lacks the former inputs if those are still in the table.
+        #: `FlowRecord.origin` of the new fan-outs. It lacks the former inputs if those are still in the table.
         self._origins: dict[str, Sequence[str]] = {}
         self._replayed: list[str] = []
         #: The jobs that have fanned out, and may not be `NESTED` among the inputs of their parents yet.
         self._fan_outs: list[str] = []
 
-    def run(self, records: Sequence[Record]) -> Effects:
+    def run(self, records: Sequence[FlowRecord]) -> Effects:
         """Apply the records."""
         self._load(_named(records))
         self._follow(records)
@@ -120,7 +120,7 @@ class Update:
             touched, level = self._tell_dependents(changes), level + 1
         return self._finish()
 
-    def _follow(self, records: Iterable[Record]) -> None:
+    def _follow(self, records: Iterable[FlowRecord]) -> None:
         for record in records:
             old = self._steps.get(record.job)
             if old is not None and rules.shows_replay(old, record):
@@ -134,7 +134,7 @@ class Update:
             elif old is not None and record.inputs and not (old.inputs or record.children):
                 self._take_inputs(old, record)  # its end has overtaken a dump, but its parent's progress needs them
 
-    def _take_inputs(self, step: Step, record: Record) -> None:
+    def _take_inputs(self, step: Step, record: FlowRecord) -> None:
         if record.origin or step.has_fanned_out:
             former = (name for name, _, _ in self._inputs.get(step.job, ()))
             self._origins[step.job] = record.origin or (step.job, *former)
@@ -297,7 +297,7 @@ class Update:
             self._connection.execute(statement, (listed(jobs),))
 
 
-def _named(records: Iterable[Record]) -> Iterator[str]:
+def _named(records: Iterable[FlowRecord]) -> Iterator[str]:
     """Yield the ids of the records and their inputs."""
     for record in records:
         yield record.job

@@ -28,7 +28,7 @@ _FORK_TIMEOUT = 10.0
 
 #: These are global because a fork handler cannot be unregistered. `_CREATING` guards the set and the templates.
 _CREATING = PerProcess(threading.RLock)
-_databases: weakref.WeakSet[Database] = weakref.WeakSet()
+_databases: weakref.WeakSet[MemoryDatabase] = weakref.WeakSet()
 _held_for_fork: list[threading.RLock] = []
 
 
@@ -48,9 +48,9 @@ class _Use:
     def __init__(self) -> None:
         self.lock = threading.RLock()
         self.is_in_use = False
-        #: See `Database.defer`.
+        #: See `MemoryDatabase.defer`.
         self.deferred: deque[Callable[[], object]] = deque()
-        #: See `Database.call_unlocked`.
+        #: See `MemoryDatabase.call_unlocked`.
         self.callbacks: deque[Callable[[], object]] = deque()
 
     def call_back(self) -> None:
@@ -62,7 +62,7 @@ class _Use:
                     self.callbacks.remove(callback)
 
 
-class Database:
+class MemoryDatabase:
     """Thread-safe. Use `connection` only inside `read` or `write`.
 
     Args:

@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from msgspec.structs import replace
 
 from dibs.brokers.contract import Capabilities
-from dibs.brokers.memory.database import Database
+from dibs.brokers.memory.database import MemoryDatabase
 from dibs.brokers.memory.notifier import MemoryNotifier
 from dibs.brokers.memory.session import MemoryConsumer, MemorySession
 from dibs.brokers.sql.changes import Changes
@@ -42,8 +42,10 @@ class MemoryEngine(Engine):
 
     location = "memory://"
 
-    def __init__(self, database: Database | None = None, on_commit: Callable[[Changes], None] | None = None) -> None:
-        self.database = database or Database()
+    def __init__(
+        self, database: MemoryDatabase | None = None, on_commit: Callable[[Changes], None] | None = None
+    ) -> None:
+        self.database = database or MemoryDatabase()
         self.notifier = MemoryNotifier(self.database, on_commit)
         self._session = MemorySession(self.database, self.notifier)
 

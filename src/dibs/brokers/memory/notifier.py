@@ -7,7 +7,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 
-from dibs.brokers.memory.database import Database
+from dibs.brokers.memory.database import MemoryDatabase
 from dibs.brokers.sql.changes import Changes
 from dibs.brokers.sql.gate import merges
 from dibs.ledger.job_info import Ending
@@ -29,7 +29,7 @@ class WorkerSignals:
 class MemoryNotifier:
     """The database's lock guards it. See `MemoryEngine` for the arguments."""
 
-    def __init__(self, database: Database, on_commit: Callable[[Changes], None] | None) -> None:
+    def __init__(self, database: MemoryDatabase, on_commit: Callable[[Changes], None] | None) -> None:
         #: By the worker's id. A mailbox is removed before it is closed, as another file may get its descriptor.
         self.mailboxes: dict[int, WorkerSignals] = {}
         #: By the job's id.
@@ -55,7 +55,7 @@ class MemoryNotifier:
                 self._resolve(watched, missing=_FORGOTTEN)
 
     def make_up(self) -> None:
-        """Send the wake-ups that an interrupted call may have left out. Call it inside `Database.read`."""
+        """Send the wake-ups that an interrupted call may have left out. Call it inside `MemoryDatabase.read`."""
         for mailbox in list(self.mailboxes.values()):
             mailbox.has_cancels = True
             mailbox.waker.wake()
@@ -63,7 +63,7 @@ class MemoryNotifier:
             self._resolve(list(self.watchers), missing=_FORGOTTEN)
 
     def watch(self, job_id: str, *, is_ours: bool) -> Future[Ending | None]:
-        """See `Engine.watch`. Call it inside `Database.read`."""
+        """See `Engine.watch`. Call it inside `MemoryDatabase.read`."""
         future: Future[Ending | None] = Future()
         job_id = merges.resolve(self._database.connection, [job_id])[job_id]
         self.watchers.setdefault(job_id, []).append(future)

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 
-from dibs.brokers.memory.database import Database
+from dibs.brokers.memory.database import MemoryDatabase
 from dibs.brokers.memory.notifier import MemoryNotifier, WorkerSignals
 from dibs.brokers.sql import workers
 from dibs.brokers.sql.changes import Changes
@@ -67,7 +67,9 @@ class OrderedJobTable(SqliteJobTable):
 class MemoryConsumer(SqlConsumer):
     """See `SqlConsumer`. Unless its order is strict, it takes the jobs of all its queues by priority and age."""
 
-    def __init__(self, database: Database, notifier: MemoryNotifier, queues: Sequence[str], *, prefix: str) -> None:
+    def __init__(
+        self, database: MemoryDatabase, notifier: MemoryNotifier, queues: Sequence[str], *, prefix: str
+    ) -> None:
         self._table = OrderedJobTable(queues)
         super().__init__(MemoryWorkerSession(database, notifier, queues, self._table), queues, prefix=prefix)
 
@@ -79,7 +81,7 @@ class MemoryConsumer(SqlConsumer):
 class MemorySession(Session):
     """See `Session`. Thread-safe."""
 
-    def __init__(self, database: Database, notifier: MemoryNotifier, jobs: JobTable = JOBS) -> None:
+    def __init__(self, database: MemoryDatabase, notifier: MemoryNotifier, jobs: JobTable = JOBS) -> None:
         self._database = database
         self._notifier = notifier
         self._jobs = jobs
@@ -114,7 +116,7 @@ class MemoryWorkerSession(MemorySession, WorkerSession):
     """See `WorkerSession`. It always counts as idle, and is woken for all new work."""
 
     def __init__(
-        self, database: Database, notifier: MemoryNotifier, queues: Sequence[str], jobs: JobTable | None = None
+        self, database: MemoryDatabase, notifier: MemoryNotifier, queues: Sequence[str], jobs: JobTable | None = None
     ) -> None:
         super().__init__(database, notifier, jobs or OrderedJobTable(queues))
         self._has_several_queues = len(queues) > 1

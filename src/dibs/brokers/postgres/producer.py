@@ -18,7 +18,7 @@ from functools import partial
 
 from dibs.brokers.postgres import enqueueing, errors, fast_path, timeouts
 from dibs.brokers.postgres.database import Database
-from dibs.brokers.postgres.libpq.connection import Cursor, PostgresConnection
+from dibs.brokers.postgres.libpq.connection import PostgresConnection, PostgresCursor
 from dibs.brokers.postgres.shared_session import SharedSession
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction, transaction
@@ -206,7 +206,7 @@ class Producer:
             for call, _ in sent:
                 call.wake()
 
-    def _queue(self, connection: PostgresConnection, call: _Call, new_queues: set[str]) -> Cursor:
+    def _queue(self, connection: PostgresConnection, call: _Call, new_queues: set[str]) -> PostgresCursor:
         """Queue the statement that stores a call's jobs."""
         jobs, notify = call.jobs, self._database.may_notify
         skew = call.skew = self._database.clock.skew

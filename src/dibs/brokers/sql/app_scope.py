@@ -31,7 +31,7 @@ _OWNER = "SELECT (SELECT min(namespace) FROM dibs_owners WHERE queue = name) FRO
 CLAIM = "INSERT INTO dibs_owners (queue, namespace) VALUES (?, ?) ON CONFLICT DO NOTHING"
 
 
-class Ownership:
+class AppScope:
     """An app's part of the database.
 
     Args:

@@ -21,7 +21,7 @@ from dibs.brokers.contract import (
     ignore_batch,
 )
 from dibs.brokers.sql import queue_list
-from dibs.brokers.sql.app_scope import CLAIM, Ownership
+from dibs.brokers.sql.app_scope import CLAIM, AppScope
 from dibs.brokers.sql.engine import Engine
 from dibs.brokers.sql.failover import repeatable
 from dibs.brokers.sql.rows import NewJobs
@@ -52,14 +52,14 @@ class SqlBroker:
     Args:
         engine: the database. The broker closes it.
         namespace: put before every queue's name, with a dot.
-        own_queues: see `Ownership`.
+        own_queues: see `AppScope`.
     """
 
     def __init__(self, engine: Engine, *, namespace: str = "", own_queues: Collection[str] | None = None) -> None:
         self._engine = engine
         self._body_bytes = engine.capabilities.body_bytes
         self._prefix = f"{namespace}." if namespace else ""
-        self._ownership = Ownership(self._prefix, own_queues)
+        self._ownership = AppScope(self._prefix, own_queues)
         #: The queues that `declare` could not store, as inside the application's transaction. They count as empty.
         self._unstored: frozenset[str] = frozenset()
 

@@ -11,8 +11,7 @@ from collections.abc import Collection, Mapping
 from operator import itemgetter
 
 from dibs.brokers.contract import CancelAnswer
-from dibs.brokers.sql.retries_and_ends import Receipt
-from dibs.brokers.sql.workers import receipts_of
+from dibs.brokers.sql.workers import Receipt, receipts_of
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import DEAD, DELAYED, PENDING, RUNNING, STALLED
 

@@ -24,8 +24,8 @@ from dibs.model.message import Delivery, now_ms
 if TYPE_CHECKING:
     from dibs.brokers.sql.changes import Changes
     from dibs.brokers.sql.job_table import Exchange, JobTable
-    from dibs.brokers.sql.retries_and_ends import Receipt, Settled
-    from dibs.brokers.sql.workers import Worker
+    from dibs.brokers.sql.split_batch import Settled
+    from dibs.brokers.sql.workers import Receipt, Worker
     from dibs.brokers.tables.ledger.queue_stats import Begun
     from dibs.model.diagnostics import Diagnostics
 

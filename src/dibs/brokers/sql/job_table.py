@@ -17,8 +17,9 @@ from dibs.brokers.contract import PurgeState
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.claimed_rows import Claim
 from dibs.brokers.sql.gate.table import GateTable
-from dibs.brokers.sql.retries_and_ends import Receipt, Settlement
+from dibs.brokers.sql.retries_and_ends import Settlement
 from dibs.brokers.sql.split_batch import SplitBatch
+from dibs.brokers.sql.workers import Receipt
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ledger import queue_stats
 from dibs.brokers.tables.states import DELAYED, DUE, PARKED, READY, RUNNING, STALLED
@@ -192,7 +193,7 @@ class JobTable(Protocol):
 
     @abstractmethod
     def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> Claim:
-        """Make at most `limit` ready jobs running, and return them. See `claimed_rows.MOST_BYTES` for the other bound."""
+        """Mark at most `limit` ready jobs as running, and return them. `claimed_rows.MOST_BYTES` also bounds them."""
 
     @abstractmethod
     def restart(self, connection: Connection, receipt: Receipt, started: int) -> None:

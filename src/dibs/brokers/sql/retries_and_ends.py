@@ -1,9 +1,11 @@
-"""The meaning of outcomes: what a batch of them stores, deletes, requeues and ends. No I/O."""
+"""Turns a batch of outcomes into the rows to write: retries, dead letters, results and requeues. No I/O.
+
+`Transaction.settle` stores the resulting `Settlement`.
+"""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
 from typing import Any, assert_never
 
 from msgspec.structs import replace
@@ -12,16 +14,13 @@ from dibs.brokers.sql import rows
 from dibs.brokers.sql.changes import JobEnded
 from dibs.brokers.sql.ledger.runs import RunRow
 from dibs.brokers.sql.split_batch import SplitBatch
+from dibs.brokers.sql.workers import Receipt
 from dibs.brokers.tables.states import DELAYED, READY
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE, body_note
 from dibs.model.headers import CHECKPOINT, STARTED
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.start_marks import with_void_mark
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, Released, RetryIn, Run
-
-#: `Delivery.receipt`: the job's `seq`, and the number that identifies its claim.
-Receipt = tuple[int, int]
-Settled = Sequence[tuple[Delivery, Outcome]]
 
 
 class Settlement:

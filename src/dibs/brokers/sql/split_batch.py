@@ -19,6 +19,9 @@ from dibs.model.keys import KEYS
 from dibs.model.message import Message, now_ms
 from dibs.outcome import ERROR_BYTES, Dead, Done, FannedOut, Outcome, RetryIn
 
+#: Deliveries with their outcomes.
+Settled = Sequence[Ended]
+
 #: The headers of the jobs whose end has further consequences.
 _CONSEQUENTIAL = frozenset((KEYS, FLOW, SCHEDULE))
 

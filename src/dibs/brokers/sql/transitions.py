@@ -35,8 +35,9 @@ from dibs.brokers.sql.job_table import Cutoff, JobTable, Place, Removed, Resched
 from dibs.brokers.sql.ledger import runs
 from dibs.brokers.sql.pauses import pause_table
 from dibs.brokers.sql.pauses import pause_table as pauses
-from dibs.brokers.sql.retries_and_ends import Receipt, Settled, Settlement
-from dibs.brokers.sql.split_batch import SplitBatch, split
+from dibs.brokers.sql.retries_and_ends import Settlement
+from dibs.brokers.sql.split_batch import Settled, SplitBatch, split
+from dibs.brokers.sql.workers import Receipt
 from dibs.brokers.tables import pruning, tags
 from dibs.brokers.tables.connection import Connection
 from dibs.errors import DibsError, UsageError

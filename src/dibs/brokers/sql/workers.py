@@ -14,6 +14,9 @@ from typing import NamedTuple
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import insert_into
 
+#: `Delivery.receipt`: the job's `seq`, and the number that identifies its claim.
+Receipt = tuple[int, int]
+
 #: The low bits of a receipt, which number a worker's claims. The number wraps around.
 CLAIM_BITS = 40
 #: The last id that fits into the other bits. Later workers get the free ids from 1 on.

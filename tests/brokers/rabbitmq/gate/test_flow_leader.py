@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from dibs.brokers.flows import records
-from dibs.brokers.flows.records import Record
+from dibs.brokers.flows.records import FlowRecord
 from dibs.brokers.rabbitmq.gate.flows import reader as flow_reader
 from dibs.brokers.rabbitmq.gate.flows import releases as flow_releases
 from dibs.brokers.rabbitmq.gate.flows import state as flow_state
@@ -273,7 +273,7 @@ def test_a_job_that_cannot_get_its_arguments_tells_its_worker_why(server, result
     assert len(worker.message("flow").body) < 1000
 
 
-@pytest.mark.parametrize("body", [b"", b"text", records.encode([Record("a", "flow", 1, "ready", 0, b"no call")])])
+@pytest.mark.parametrize("body", [b"", b"text", records.encode([FlowRecord("a", "flow", 1, "ready", 0, b"no call")])])
 def test_an_invalid_message_is_logged_and_stops_no_flow(server, caplog, body):
     server.log.ready.append(body)
     server.send(member("b"))

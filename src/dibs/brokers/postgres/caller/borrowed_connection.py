@@ -17,7 +17,7 @@ from psycopg.pq import ConnStatus, TransactionStatus
 
 from dibs.brokers.postgres.database import QUERY_SETTINGS, Database
 from dibs.brokers.postgres.libpq.binding import literal
-from dibs.brokers.postgres.libpq.connection import NO_VALUES, Cursor, PostgresConnection, Queued
+from dibs.brokers.postgres.libpq.connection import NO_VALUES, PostgresConnection, PostgresCursor, Queued
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError
 from dibs.process.deadlines import limited
 from dibs.system.polling import wait_for
@@ -60,7 +60,7 @@ class BorrowedConnection(PostgresConnection):
         self._libpq.enter_pipeline_mode()
         if self._first_status == TransactionStatus.IDLE:
             return True
-        isolation = Cursor(self)
+        isolation = PostgresCursor(self)
         self._run([_SAVE, (b"SHOW transaction_isolation", NO_VALUES, isolation)])
         self._has_savepoint = True
         return isolation.fetchone()[0] in {"read committed", "read uncommitted"}

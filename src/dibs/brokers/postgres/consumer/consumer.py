@@ -20,7 +20,7 @@ from dibs.brokers.postgres.consumer.reconciler import PostgresReconciler
 from dibs.brokers.postgres.consumer.thread import ConsumerThread
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.sql.consumer.consumer import check_caller, receive_whole
-from dibs.brokers.sql.retries_and_ends import Settled
+from dibs.brokers.sql.split_batch import Settled
 from dibs.errors import BrokerUnavailable, ReceiptLost
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo

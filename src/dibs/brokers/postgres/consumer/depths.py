@@ -39,7 +39,7 @@ _END_OF_SLICE = f"SELECT CAST(xid AS text) AS place, seq {_REST} ORDER BY xid, s
 _COUNT_REST = f"SELECT count(*) {_REST}"
 
 
-class Depths:
+class PostgresDepths:
     """Counts on one session. An error abandons the count, which leaves a gap in a chart."""
 
     def __init__(self, session: Session) -> None:

@@ -17,7 +17,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dibs.brokers.batches import join
 from dibs.brokers.postgres import timeouts
 from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
-from dibs.brokers.postgres.libpq.connection import PostgresConnection, Reading
+from dibs.brokers.postgres.libpq.connection import PostgresConnection, ReadBlock
 from dibs.brokers.postgres.tables.job_table import PostgresJobTable
 from dibs.brokers.sql.consumer.claim import Claimer
 from dibs.brokers.sql.consumer.consumer import SqlConsumer
@@ -169,4 +169,4 @@ class PipeliningConsumer(SqlConsumer):
                 self._session.lease.renew_if_late()
 
     def _without_transaction(self) -> AbstractContextManager[Transaction]:
-        return Reading(self._connection, Transaction(self._connection, self._jobs, self._prefix))
+        return ReadBlock(self._connection, Transaction(self._connection, self._jobs, self._prefix))

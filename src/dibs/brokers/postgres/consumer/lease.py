@@ -18,7 +18,7 @@ import msgspec
 
 from dibs.brokers.postgres import errors, wakeups
 from dibs.brokers.postgres.database import Database
-from dibs.brokers.postgres.libpq.connection import Cursor, PostgresConnection
+from dibs.brokers.postgres.libpq.connection import PostgresConnection, PostgresCursor
 from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.sql import workers
 from dibs.brokers.sql.transitions import transaction
@@ -59,7 +59,7 @@ def connect(
     That fails if the server has not noticed the end of the earlier connection. The new one then needs another lock.
     """
     lock = None if earlier is None else earlier.lock
-    attempts: list[Cursor] = []
+    attempts: list[PostgresCursor] = []
 
     def relock(connection: PostgresConnection) -> None:
         attempts.append(connection.execute(_RELOCK, (lock,)))

@@ -18,7 +18,8 @@ from dibs.brokers.batches import join, ungrouped
 from dibs.brokers.postgres.consumer.reconciler import PostgresReconciler
 from dibs.brokers.rates import as_unstarted
 from dibs.brokers.sql.consumer.held import Held
-from dibs.brokers.sql.retries_and_ends import Receipt, Settled
+from dibs.brokers.sql.split_batch import Settled
+from dibs.brokers.sql.workers import Receipt
 from dibs.errors import BrokerError
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo

@@ -23,9 +23,9 @@ from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.errors import ConnectionLost, Refused
 from dibs.brokers.postgres.wakeups import Polling
 from dibs.brokers.sql.claimed_rows import FREE_JOBS
-from dibs.brokers.sql.retries_and_ends import Receipt
 from dibs.brokers.sql.schedules.scheduler import SqlScheduler
 from dibs.brokers.sql.split_batch import SplitBatch, split
+from dibs.brokers.sql.workers import Receipt
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, ReceiptLost, StoreGone
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.backoff import Backoff

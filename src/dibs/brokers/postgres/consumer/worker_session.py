@@ -9,14 +9,13 @@ from collections.abc import Collection, Sequence
 
 from dibs.brokers.postgres import session, wakeups
 from dibs.brokers.postgres.consumer import lease, recovery, restoring
-from dibs.brokers.postgres.consumer.depths import Depths
+from dibs.brokers.postgres.consumer.depths import PostgresDepths
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.postgres.tables import job_table
 from dibs.brokers.sql.engine import WorkerSession
-from dibs.brokers.sql.retries_and_ends import Receipt
 from dibs.brokers.sql.transitions import transaction
-from dibs.brokers.sql.workers import Worker, receipts_of
+from dibs.brokers.sql.workers import Receipt, Worker, receipts_of
 from dibs.brokers.tables.ledger.queue_stats import Begun
 from dibs.brokers.tables.states import RUNNING
 from dibs.ledger.snapshot import WorkerInfo
@@ -59,7 +58,7 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         self._queues = {wakeups.WORK + queue: queue for queue in queues}
         self._next_announcement = self._next_survey = 0.0
         self._served_with_room: set[str] = set()
-        self._depths = Depths(self)
+        self._depths = PostgresDepths(self)
         self.id = self.lease.identity.id
         self.is_open = True
 

@@ -42,12 +42,12 @@ _SYNC = int(pq.ExecStatus.PIPELINE_SYNC)
 _FAILED = int(pq.ExecStatus.FATAL_ERROR)
 
 #: A statement's text and parameters, and the cursor that gets its result.
-Queued = tuple[bytes, Values | tuple[None, None, None], "Cursor | None"]
+Queued = tuple[bytes, Values | tuple[None, None, None], "PostgresCursor | None"]
 NO_VALUES = None, None, None
 _T = TypeVar("_T")
 
 
-class Cursor:
+class PostgresCursor:
     """The result of a queued statement. Reading it sends the statement."""
 
     __slots__ = ("_connection", "_rows", "results")
@@ -179,23 +179,23 @@ class PostgresConnection:
             self._exchange([(b"PREPARE %b AS %b" % (name, text), NO_VALUES, None) for text, name in names.items()])
             self._prepared = names
 
-    def execute(self, statement: str, parameters: Any = (), /) -> Cursor:
+    def execute(self, statement: str, parameters: Any = (), /) -> PostgresCursor:
         """Queue a statement with a sequence or a mapping of parameters."""
-        bound, cursor = self._bind(statement), Cursor(self)
+        bound, cursor = self._bind(statement), PostgresCursor(self)
         self._queued.append((bound.text, bound.encode(parameters), cursor))
         return cursor
 
-    def executemany(self, statement: str, parameters: Iterable[Any], /) -> Cursor:
+    def executemany(self, statement: str, parameters: Iterable[Any], /) -> PostgresCursor:
         """Queue a statement once for each set of parameters."""
-        bound, cursor = self._bind(statement), Cursor(self)
+        bound, cursor = self._bind(statement), PostgresCursor(self)
         if bound.takes_columns and (parameters := list(parameters)):
             parameters = [list(zip(*parameters, strict=True))]
         self._queued += [(bound.text, bound.encode(each), cursor) for each in parameters]
         return cursor
 
-    def execute_verbatim(self, statement: str) -> Cursor:
+    def execute_verbatim(self, statement: str) -> PostgresCursor:
         """Queue a statement that has no parameters, and whose names are qualified."""
-        cursor = Cursor(self)
+        cursor = PostgresCursor(self)
         self._queued.append((statement.encode(), NO_VALUES, cursor))
         return cursor
 
@@ -261,9 +261,9 @@ class PostgresConnection:
         if ahead.failure is not None:
             raise ahead.failure
 
-    def reading(self) -> Reading[None]:
+    def reading(self) -> ReadBlock[None]:
         """Leave no statement queued after the block, unless it is inside a transaction."""
-        return Reading(self, None)
+        return ReadBlock(self, None)
 
     def end_reading(self, *, has_failed: bool) -> None:
         """End a block of `reading`."""
@@ -429,7 +429,7 @@ class PostgresConnection:
             raise errors.lost(self._location, "it is closed")
 
 
-class Reading(Generic[_T]):
+class ReadBlock(Generic[_T]):
     """See `PostgresConnection.reading`. The block gets `value`. Every job passes here, and a generator costs more."""
 
     def __init__(self, connection: PostgresConnection, value: _T) -> None:

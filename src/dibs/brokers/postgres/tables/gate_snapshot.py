@@ -54,7 +54,7 @@ class QueueLook(msgspec.Struct, array_like=True):
     is_paused: bool
     timers: Timers | None
     has_held_back: bool
-    #: Each priority with the fields of `Clock`. None if the look met no turn.
+    #: Each priority with the fields of `TurnClock`. None if the look met no turn.
     clocks: list[tuple[int, int, int]] | None
 
 

@@ -21,8 +21,8 @@ from dibs.brokers.sql import rows
 from dibs.brokers.sql.gate import covers
 from dibs.brokers.sql.gate.limit_terms import Numbers
 from dibs.brokers.sql.gate.lines import BEHIND
-from dibs.brokers.sql.gate.table import GatedJob, GateTable, Header, InLine, Locked, Times, WaitingRow, to_jobs
-from dibs.brokers.sql.gate.turn_table import Value
+from dibs.brokers.sql.gate.table import GatedJob, GateTable, Header, InLine, Locked, ParkedTimes, WaitingRow, to_jobs
+from dibs.brokers.sql.gate.turn_table import FairValue
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import PARKED
 from dibs.model.headers import SNOOZES
@@ -136,14 +136,14 @@ class PostgresGateTable(GateTable):
         self.looks.take(connection, queues, prefix, wanted)
         self._rates.follow_terms(connection)
 
-    def times(self, connection: Connection, queue: str) -> Times:
+    def times(self, connection: Connection, queue: str) -> ParkedTimes:
         """See `GateTable.times`. A call that waits to be merged counts as due."""
         found = self.looks.read(connection).queues[queue]
         if found.is_paused:
-            return Times()
+            return ParkedTimes()
         has_unmerged = any(line == _UNMERGED and page for line, _, page in found.parts)
         expiry = None if found.deadline is None else found.deadline + 1
-        return Times(0 if has_unmerged else found.due, expiry, found.timers is not None, found.has_held_back)
+        return ParkedTimes(0 if has_unmerged else found.due, expiry, found.timers is not None, found.has_held_back)
 
     def lines(self, connection: Connection, queue: str, wanted: int) -> list[tuple[str, Iterator[InLine]]]:
         """See `GateTable.lines`. Each priority is a part of its own."""
@@ -171,11 +171,11 @@ class PostgresGateTable(GateTable):
     def covered(self, connection: Connection, keys: Collection[str]) -> dict[str, int]:
         return self.looks.read_ahead(connection, keys, covers.count)
 
-    def promote(self, connection: Connection, queue: str, now: int, most: int) -> list[tuple[int, Value]]:
+    def promote(self, connection: Connection, queue: str, now: int, most: int) -> list[tuple[int, FairValue]]:
         if (due := self.looks.read(connection).queues[queue].due) is None or due > now:
             return []
         self.looks.discard()
-        return [(seq, Value(*value)) for seq, *value in connection.execute(_PROMOTE, (queue, due, now, most))]
+        return [(seq, FairValue(*value)) for seq, *value in connection.execute(_PROMOTE, (queue, due, now, most))]
 
     def find_expired(self, connection: Connection, queue: str, now: int, most: int) -> list[int]:
         deadline = self.looks.read(connection).queues[queue].deadline

@@ -34,8 +34,8 @@ from dibs.brokers.sql.job_table import (
     Removed,
 )
 from dibs.brokers.sql.pauses import pause_table
-from dibs.brokers.sql.retries_and_ends import Receipt, Settlement
-from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
+from dibs.brokers.sql.retries_and_ends import Settlement
+from dibs.brokers.sql.workers import CLAIM_BITS, Receipt, receipts_of
 from dibs.brokers.tables.connection import Connection, Cursor
 from dibs.brokers.tables.ledger.queue_stats import Begun
 from dibs.brokers.tables.states import CANCELLED, DEAD, DONE, PARKED, PENDING, READY, RUNNING, STALLED

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from itertools import starmap
 
 from dibs.brokers.postgres.tables.gate_snapshot import Looks
-from dibs.brokers.sql.gate.turn_table import Clock, Span, TurnTable, Value, read_clocks
+from dibs.brokers.sql.gate.turn_table import FairValue, Span, TurnClock, TurnTable, read_clocks
 from dibs.brokers.tables.connection import Connection
 
 _SPANS = "SELECT * FROM dibs_spans_1(?, ?, ?)"
@@ -20,23 +20,23 @@ class PostgresTurnTable(TurnTable):
     def __init__(self, looks: Looks) -> None:
         self._looks = looks
 
-    def spans(self, connection: Connection, values: Collection[Value]) -> dict[Value, Span]:
+    def spans(self, connection: Connection, values: Collection[FairValue]) -> dict[FairValue, Span]:
         found = connection.execute(_SPANS, list(zip(*values, strict=True)))
         return dict(zip(values, starmap(Span, found), strict=True))
 
     def fronts(self, connection: Connection, keys: Sequence[tuple[str, int, str]]) -> list[int | None]:
         return [turn for (turn,) in connection.execute(_FRONTS, list(zip(*keys, strict=True)))]
 
-    def of_jobs(self, connection: Connection, seqs: Sequence[int]) -> dict[tuple[int, Value], int]:
-        return {(seq, Value(*value)): turn for seq, *value, turn in connection.execute(_OF_JOBS, (seqs,))}
+    def of_jobs(self, connection: Connection, seqs: Sequence[int]) -> dict[tuple[int, FairValue], int]:
+        return {(seq, FairValue(*value)): turn for seq, *value, turn in connection.execute(_OF_JOBS, (seqs,))}
 
     def assign(self, connection: Connection, turns: Sequence[tuple[int, int, str]]) -> None:
         connection.execute(_ASSIGN, list(zip(*turns, strict=True)))
 
-    def clocks(self, connection: Connection, queue: str) -> dict[int, Clock]:
+    def clocks(self, connection: Connection, queue: str) -> dict[int, TurnClock]:
         if (clocks := self._looks.read(connection).queues[queue].clocks) is None:
             return read_clocks(connection, queue)
-        return {rank: Clock(*clock) for rank, *clock in clocks}
+        return {rank: TurnClock(*clock) for rank, *clock in clocks}
 
-    def advance(self, connection: Connection, clocks: Mapping[tuple[str, int], Clock]) -> None:
+    def advance(self, connection: Connection, clocks: Mapping[tuple[str, int], TurnClock]) -> None:
         connection.executemany(_ADVANCE, [(*of, *clock) for of, clock in clocks.items()])

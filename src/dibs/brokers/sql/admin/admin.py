@@ -20,7 +20,7 @@ from dibs.brokers.sql import cancel_requests, queue_list, workers
 from dibs.brokers.sql.admin.dead_letters import BATCH, DeadLetters, write_batch
 from dibs.brokers.sql.admin.moving import SqlSink, SqlSource
 from dibs.brokers.sql.admin.purging import purge
-from dibs.brokers.sql.app_scope import Ownership
+from dibs.brokers.sql.app_scope import AppScope
 from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.sql.failover import at_most_once, repeatable
 from dibs.brokers.sql.flows.canceller import complete_cancels
@@ -66,7 +66,7 @@ class SqlAdmin:
         unstored: returns the queues that are declared but not stored. They count as empty.
     """
 
-    def __init__(self, engine: Engine, ownership: Ownership, unstored: Callable[[], frozenset[str]]) -> None:
+    def __init__(self, engine: Engine, ownership: AppScope, unstored: Callable[[], frozenset[str]]) -> None:
         self._engine = engine
         self._ownership = ownership
         self._prefix = ownership.prefix

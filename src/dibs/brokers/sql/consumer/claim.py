@@ -22,10 +22,9 @@ from dibs.brokers.sql.gate import limit_terms
 from dibs.brokers.sql.gate.parked_claim import ParkedClaimer
 from dibs.brokers.sql.job_table import Exchange, QueueHead
 from dibs.brokers.sql.pauses.paused_jobs import PausedJobs
-from dibs.brokers.sql.retries_and_ends import Receipt
 from dibs.brokers.sql.split_batch import SplitBatch
 from dibs.brokers.sql.transitions import Transaction, transaction
-from dibs.brokers.sql.workers import CLAIM_BITS, first_claim, own_name
+from dibs.brokers.sql.workers import CLAIM_BITS, Receipt, first_claim, own_name
 from dibs.model import message
 from dibs.model.keys import Declared
 from dibs.model.message import Delivery

@@ -21,11 +21,10 @@ from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.ledger.recorder import Recorder
 from dibs.brokers.sql.ledger.stack_requests import StackRequests
 from dibs.brokers.sql.reconciling.reconciler import SqlReconciler
-from dibs.brokers.sql.retries_and_ends import Receipt, Settled
 from dibs.brokers.sql.schedules.scheduler import SqlScheduler
-from dibs.brokers.sql.split_batch import NO_OUTCOMES, SplitBatch, split
+from dibs.brokers.sql.split_batch import NO_OUTCOMES, Settled, SplitBatch, split
 from dibs.brokers.sql.transitions import Transaction, transaction
-from dibs.brokers.sql.workers import CLAIM_BITS, own_name
+from dibs.brokers.sql.workers import CLAIM_BITS, Receipt, own_name
 from dibs.errors import BrokerBusy, BrokerError, DibsError, ReceiptLost
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo

@@ -9,7 +9,8 @@ from itertools import repeat
 from typing import Any
 
 from dibs.brokers.batches import DoneGroup, Group, parts_of
-from dibs.brokers.sql.retries_and_ends import Receipt, Settled
+from dibs.brokers.sql.split_batch import Settled
+from dibs.brokers.sql.workers import Receipt
 from dibs.model.message import Delivery
 
 

@@ -12,7 +12,8 @@ from collections import Counter
 from collections.abc import Callable
 
 from dibs.brokers.faults import Faults, Rejected
-from dibs.brokers.sql.retries_and_ends import Receipt, Settled
+from dibs.brokers.sql.split_batch import Settled
+from dibs.brokers.sql.workers import Receipt
 from dibs.model.deaths import with_follow_ups
 from dibs.model.message import Delivery
 from dibs.outcome import Dead, Outcome, Released, Run, clip_error

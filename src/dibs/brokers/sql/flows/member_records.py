@@ -15,14 +15,14 @@ from msgspec.structs import astuple, replace
 
 from dibs.brokers.flows import records, rules, statements
 from dibs.brokers.flows.contract import Cause
-from dibs.brokers.flows.records import Record
+from dibs.brokers.flows.records import FlowRecord
 from dibs.brokers.flows.rules import Step
 from dibs.brokers.flows.table import FlowTable
 from dibs.brokers.flows.update import Effects
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.changes import JobEnded
 from dibs.brokers.sql.flows import cancel_backlog, pending
-from dibs.brokers.sql.retries_and_ends import Settled
+from dibs.brokers.sql.split_batch import Settled
 from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import STALLED
@@ -57,7 +57,7 @@ class Rewritten(NamedTuple):
     is_revived: bool = False
 
 
-class FlowChanges:
+class MemberRecords:
     """The flows in one write transaction. `now` is by this machine's clock, and `skew` is that of `JobTable`."""
 
     def __init__(self, connection: Connection, prefix: str, *, now: int, skew: int) -> None:
@@ -185,7 +185,7 @@ class FlowChanges:
         used = {*taken, *repeated, *self.table.steps([*children, *plain])}
         return [(delivery, _refuse(outcome, used)) for delivery, outcome in outcomes] if used else None
 
-    def _apply(self, changes: Sequence[Record]) -> Effects:
+    def _apply(self, changes: Sequence[FlowRecord]) -> Effects:
         return self.table.apply(changes, most_skips=cancel_backlog.BATCH)
 
     def _release(self, message: Message, ends: Sequence[InputEnd]) -> Rewritten:
@@ -204,7 +204,7 @@ class FlowChanges:
             row.due, row.reason, row.death_error, row.ended = old.due, old.reason, old.death_error, old.ended
         return Rewritten(message, row, is_newly_stalled=cause is not None, is_revived=is_revived)
 
-    def _to_record(self, event: JobEnded, done: Done | None) -> Record:
+    def _to_record(self, event: JobEnded, done: Done | None) -> FlowRecord:
         now = self._stored_now
         if event.status == "dead":
             return records.following(event.id, "dead", now, detail=death_detail(event.reason or "", event.error))

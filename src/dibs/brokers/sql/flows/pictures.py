@@ -48,7 +48,7 @@ class Picture:
     due: int
 
 
-class Job(NamedTuple):
+class MemberRow(NamedTuple):
     """The row of a job that has the id of a member."""
 
     id: str
@@ -121,9 +121,9 @@ def name_of(flow: str, ended: int) -> str:
     return f"{flow}\n{ended}"
 
 
-def find_jobs(connection: Connection, ids: Collection[str]) -> dict[str, Job]:
+def find_jobs(connection: Connection, ids: Collection[str]) -> dict[str, MemberRow]:
     """Return the rows of the jobs that have these ids now."""
-    return {row[0]: Job(*row) for row in connection.execute(JOBS, (listed(ids),))} if ids else {}
+    return {row[0]: MemberRow(*row) for row in connection.execute(JOBS, (listed(ids),))} if ids else {}
 
 
 def find_whole(connection: Connection, flows: Iterable[str]) -> list[tuple[str, str, int]]:

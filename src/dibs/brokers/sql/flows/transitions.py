@@ -18,11 +18,11 @@ from dibs.brokers.sql import workers
 from dibs.brokers.sql.changes import ALL, Changes, JobEnded
 from dibs.brokers.sql.flows import cancel_backlog, pictures
 from dibs.brokers.sql.flows.cancel_backlog import Stage
-from dibs.brokers.sql.flows.member_records import FlowChanges, Rewritten
+from dibs.brokers.sql.flows.member_records import MemberRecords, Rewritten
 from dibs.brokers.sql.gate import covers, lines, parking
 from dibs.brokers.sql.job_table import JobTable
-from dibs.brokers.sql.retries_and_ends import Settled, Settlement
-from dibs.brokers.sql.split_batch import split
+from dibs.brokers.sql.retries_and_ends import Settlement
+from dibs.brokers.sql.split_batch import Settled, split
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import PENDING, STALLED
 from dibs.model.covering import FREED, covered_keys, find_kept_above
@@ -59,7 +59,7 @@ class FlowTransitions:
         self._changing = changing
         self._connection = connection
         self._jobs = jobs
-        self.records = FlowChanges(connection, prefix, now=now_ms(), skew=jobs.skew)
+        self.records = MemberRecords(connection, prefix, now=now_ms(), skew=jobs.skew)
         self.table = self.records.table
 
     def enqueue(self, members: Sequence[Message]) -> None:

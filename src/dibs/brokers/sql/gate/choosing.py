@@ -17,7 +17,7 @@ from typing import NamedTuple
 from dibs.brokers.sql.gate import lines, turns
 from dibs.brokers.sql.gate.key_use import Candidate, KeyUse
 from dibs.brokers.sql.gate.limit_terms import Numbers
-from dibs.brokers.sql.gate.table import GateTable, InLine, Times
+from dibs.brokers.sql.gate.table import GateTable, InLine, ParkedTimes
 from dibs.brokers.tables.connection import Connection
 from dibs.model.message import now_ms
 
@@ -56,14 +56,14 @@ def next_times(connection: Connection, gate: GateTable, queue: str) -> list[int]
     return list_times(connection, gate, queue, gate.times(connection, queue), now_ms())
 
 
-def list_times(connection: Connection, gate: GateTable, queue: str, times: Times, now: int) -> list[int]:
+def list_times(connection: Connection, gate: GateTable, queue: str, times: ParkedTimes, now: int) -> list[int]:
     """Do as `next_times` with the result of `GateTable.times`."""
     wake = gate.rates.next_wake(connection, queue, now) if times.has_timers else None
     return [time for time in (times.due, times.expiry, wake) if time is not None]
 
 
 def has_candidates(
-    connection: Connection, gate: GateTable, queues: Mapping[str, Times], prefix: str, now: int
+    connection: Connection, gate: GateTable, queues: Mapping[str, ParkedTimes], prefix: str, now: int
 ) -> bool:
     """Tell without a write transaction whether any line of due jobs is open, or has an outdated timer."""
     found = _Lines(connection, gate, queues, prefix, wanted=1, now=now)
@@ -126,7 +126,7 @@ def choose(
 
 
 def _advance_time(
-    connection: Connection, gate: GateTable, queues: Mapping[str, Times], limit: int, now: int
+    connection: Connection, gate: GateTable, queues: Mapping[str, ParkedTimes], limit: int, now: int
 ) -> list[Candidate] | None:
     """Put the jobs that have become due in line, or take the expired jobs of the first queue that has any."""
     for queue, times in queues.items():
@@ -160,7 +160,7 @@ class _Lines:
         self,
         connection: Connection,
         gate: GateTable,
-        queues: Mapping[str, Times],
+        queues: Mapping[str, ParkedTimes],
         prefix: str,
         *,
         rivals: Collection[str] = (),

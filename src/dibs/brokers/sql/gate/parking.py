@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from dibs.brokers.sql.gate import covers, lines, turns
 from dibs.brokers.sql.gate.table import GatedJob, WaitingRow, unindex
-from dibs.brokers.sql.gate.turn_table import Value
+from dibs.brokers.sql.gate.turn_table import FairValue
 from dibs.brokers.sql.job_table import JobTable
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import IS_PARKED
@@ -356,7 +356,7 @@ def _park(
     jobs: JobTable,
     gated: list[GatedJob],
     now: int,
-    kept: Mapping[tuple[int, Value], int],
+    kept: Mapping[tuple[int, FairValue], int],
     returning: Collection[int] = (),
 ) -> None:
     """Park jobs. `kept` has the turns that they had until now. See `turns.give` for `returning`."""
@@ -375,7 +375,7 @@ def _park(
             for queue in _stored_queues(job.queue, keys)
         ]
     if fair := {
-        index: (row.place, Value(row.of_queue, row.rank, row.fair))
+        index: (row.place, FairValue(row.of_queue, row.rank, row.fair))
         for index, row in enumerate(waiting)
         if row.fair and row.line is not None
     }:

@@ -9,10 +9,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from dibs.brokers.gate import Blocker, GateReport, Group, KeyChoice, LimitInfo, find_blockers, make_report
+from dibs.brokers.gate import Blocker, GatedGroup, GateReport, KeyChoice, LimitInfo, find_blockers, make_report
 from dibs.brokers.rates import RateState
 from dibs.brokers.sql import queue_list
-from dibs.brokers.sql.app_scope import Ownership
+from dibs.brokers.sql.app_scope import AppScope
 from dibs.brokers.sql.engine import Engine
 from dibs.brokers.sql.failover import at_most_once, repeatable
 from dibs.brokers.sql.gate import covers, limit_terms, order_table, rate_table
@@ -70,7 +70,7 @@ SELECT count(*) FROM (
 class SqlGate:
     """The `Gate` of one database: its reports, and the changes that operators make."""
 
-    def __init__(self, engine: Engine, ownership: Ownership) -> None:
+    def __init__(self, engine: Engine, ownership: AppScope) -> None:
         self._engine = engine
         self._ownership = ownership
         self._prefix = ownership.prefix
@@ -97,7 +97,7 @@ class SqlGate:
             now = self._engine.now()
             if not (keys := self._paused(connection, now)):
                 return []
-            groups: list[Group] = []
+            groups: list[GatedGroup] = []
             for queue, (low, high) in product(queues, parked_ranges(states.PARKED // 2)):
                 values = {"prefix": self._prefix, "now": now, "queue": self._prefix + queue, "low": low, "high": high}
                 groups += _to_groups(connection.execute(FRONT, values))
@@ -185,10 +185,10 @@ class SqlGate:
     def _paused(self, connection: Connection, now: int) -> list[str]:
         return [key for (key,) in connection.execute(rate_table.PAUSED, {"now": now, "prefix": self._prefix})]
 
-    def _holders(self, connection: Connection) -> list[Group]:
+    def _holders(self, connection: Connection) -> list[GatedGroup]:
         return self._groups(connection, RUNNING) + self._groups(connection, COVERING)
 
-    def _groups(self, connection: Connection, query: str, **values: str) -> list[Group]:
+    def _groups(self, connection: Connection, query: str, **values: str) -> list[GatedGroup]:
         hidden = json.dumps(list(self._ownership.foreign_queues(connection)))
         rows = connection.execute(
             query, {"prefix": self._prefix, "hidden": hidden, "now": self._engine.now(), **values}
@@ -196,23 +196,23 @@ class SqlGate:
         return _to_groups(rows)
 
 
-def _to_groups(rows: Iterable[Sequence[Any]]) -> list[Group]:
-    return [Group(keys, *fields) for header, *fields in rows if (keys := decode_keys(header))]
+def _to_groups(rows: Iterable[Sequence[Any]]) -> list[GatedGroup]:
+    return [GatedGroup(keys, *fields) for header, *fields in rows if (keys := decode_keys(header))]
 
 
-def _find_firsts(connection: Connection, groups: list[Group], limits: limit_terms.Numbers) -> dict[str, str]:
+def _find_firsts(connection: Connection, groups: list[GatedGroup], limits: limit_terms.Numbers) -> dict[str, str]:
     """Return the id of the first job of each ordered key among these."""
     keys = {group.keys.limit_key for group in groups if group.keys.limit and limits.terms(group.keys).is_ordered}
     return {key: first.id for key, first in order_table.firsts(connection, keys).items()} if keys else {}
 
 
-def _with_first(group: Group, firsts: dict[str, str]) -> Group:
+def _with_first(group: GatedGroup, firsts: dict[str, str]) -> GatedGroup:
     first = firsts.get(group.keys.limit_key, group.id)
     return group if first == group.id else replace(group, behind=first)
 
 
 def _find_rate_states(
-    connection: Connection, groups: list[Group], limits: limit_terms.Numbers, paused: Collection[str]
+    connection: Connection, groups: list[GatedGroup], limits: limit_terms.Numbers, paused: Collection[str]
 ) -> dict[str, RateState]:
     keys = {group.keys.limit_key for group in groups if group.keys.limit and limits.terms(group.keys).rate}
     return rate_table.read(connection, keys.union(paused)) if keys or paused else {}

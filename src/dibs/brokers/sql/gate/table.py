@@ -17,7 +17,7 @@ from dibs.brokers.sql import rows
 from dibs.brokers.sql.gate import limit_terms
 from dibs.brokers.sql.gate.order_table import OrderTable
 from dibs.brokers.sql.gate.rate_table import RateTable
-from dibs.brokers.sql.gate.turn_table import TurnTable, Value
+from dibs.brokers.sql.gate.turn_table import FairValue, TurnTable
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import PARKED, RUNNING, STALLED
 from dibs.model.keys import KEYS, Keys, read_keys
@@ -78,7 +78,7 @@ class WaitingRow(NamedTuple):
     turn: int | None = None
 
 
-class Times(NamedTuple):
+class ParkedTimes(NamedTuple):
     """What the parked jobs of a queue wait for."""
 
     #: When the next one becomes due, and when the next one expires.
@@ -152,7 +152,7 @@ class GateTable(Protocol):
         """Announce reads of these queues for a claim of about `wanted` jobs. An engine may answer them from now."""
 
     @abstractmethod
-    def times(self, connection: Connection, queue: str) -> Times:
+    def times(self, connection: Connection, queue: str) -> ParkedTimes:
         """Return what the parked jobs wait for. In a paused queue they wait for nothing."""
 
     @abstractmethod
@@ -181,7 +181,7 @@ class GateTable(Protocol):
         """Do as `covers.count`."""
 
     @abstractmethod
-    def promote(self, connection: Connection, queue: str, now: int, most: int) -> list[tuple[int, Value]]:
+    def promote(self, connection: Connection, queue: str, now: int, most: int) -> list[tuple[int, FairValue]]:
         """Put at most `most` jobs that have become due in the line "". Return the fair ones' rows, earliest first."""
 
     @abstractmethod

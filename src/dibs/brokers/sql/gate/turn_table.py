@@ -16,7 +16,7 @@ from dibs.brokers.tables.connection import Connection
 _CLOCKS = "SELECT rank, clock, shared FROM dibs_turns WHERE of_queue = ?"
 
 
-class Value(NamedTuple):
+class FairValue(NamedTuple):
     """A value of `fair` in one queue and priority."""
 
     queue: str
@@ -25,14 +25,14 @@ class Value(NamedTuple):
 
 
 class Span(NamedTuple):
-    """The clock of a `Value`, and the lowest and highest turn of its waiting jobs."""
+    """The clock of a `FairValue`, and the lowest and highest turn of its waiting jobs."""
 
     clock: int
     first: int | None
     last: int | None
 
 
-class Clock(NamedTuple):
+class TurnClock(NamedTuple):
     """The progress of one queue and priority. Both numbers only grow."""
 
     #: The highest turn that was started.
@@ -45,7 +45,7 @@ class TurnTable(Protocol):
     """As `GateTable`. Concurrent writers may give one turn twice, which does no harm."""
 
     @abstractmethod
-    def spans(self, connection: Connection, values: Collection[Value]) -> dict[Value, Span]:
+    def spans(self, connection: Connection, values: Collection[FairValue]) -> dict[FairValue, Span]:
         """Return the span of each value."""
 
     @abstractmethod
@@ -53,7 +53,7 @@ class TurnTable(Protocol):
         """Return the lowest turn in the lines of each limit's key, which follows a queue and a priority."""
 
     @abstractmethod
-    def of_jobs(self, connection: Connection, seqs: Sequence[int]) -> dict[tuple[int, Value], int]:
+    def of_jobs(self, connection: Connection, seqs: Sequence[int]) -> dict[tuple[int, FairValue], int]:
         """Return the turns that these jobs have, by their `seq` and value."""
 
     @abstractmethod
@@ -61,14 +61,14 @@ class TurnTable(Protocol):
         """Put rows that `GateTable.promote` returned in the line `FAIR`. Each is a turn, a `seq` and a queue."""
 
     @abstractmethod
-    def clocks(self, connection: Connection, queue: str) -> dict[int, Clock]:
+    def clocks(self, connection: Connection, queue: str) -> dict[int, TurnClock]:
         """Return the clocks of a queue by priority."""
 
     @abstractmethod
-    def advance(self, connection: Connection, clocks: Mapping[tuple[str, int], Clock]) -> None:
+    def advance(self, connection: Connection, clocks: Mapping[tuple[str, int], TurnClock]) -> None:
         """Store clocks by queue and priority. An engine may skip one that another claim has locked."""
 
 
-def read_clocks(connection: Connection, queue: str) -> dict[int, Clock]:
+def read_clocks(connection: Connection, queue: str) -> dict[int, TurnClock]:
     """Return the clocks of a queue by priority."""
-    return {rank: Clock(*clock) for rank, *clock in connection.execute(_CLOCKS, (queue,))}
+    return {rank: TurnClock(*clock) for rank, *clock in connection.execute(_CLOCKS, (queue,))}

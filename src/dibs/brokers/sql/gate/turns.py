@@ -16,7 +16,7 @@ import msgspec
 from dibs.brokers.rates import next_turn
 from dibs.brokers.sql.gate.key_use import Candidate
 from dibs.brokers.sql.gate.table import GateTable
-from dibs.brokers.sql.gate.turn_table import Clock, Value
+from dibs.brokers.sql.gate.turn_table import FairValue, TurnClock
 from dibs.brokers.tables.connection import Connection
 
 _AFTER_ALL_TURNS = 2**63
@@ -25,7 +25,7 @@ _AFTER_ALL_TURNS = 2**63
 def give(
     connection: Connection,
     gate: GateTable,
-    due: Sequence[tuple[int, Value]],
+    due: Sequence[tuple[int, FairValue]],
     returning: Collection[int] = (),
     limit_keys: Mapping[int, str] | None = None,
 ) -> list[int]:
@@ -80,9 +80,9 @@ class Rounds:
         served: `start` updates its rounds.
     """
 
-    def __init__(self, clocks: dict[str, dict[int, Clock]], served: Served) -> None:
+    def __init__(self, clocks: dict[str, dict[int, TurnClock]], served: Served) -> None:
         self._stored = clocks
-        self._clocks: dict[tuple[str, int], Clock] = {}
+        self._clocks: dict[tuple[str, int], TurnClock] = {}
         self._served = {queue: place for place, queue in enumerate(served.queues)}
         self._rounds = served.rounds
 
@@ -132,23 +132,23 @@ class Rounds:
             return
         clock = self._clock(job.queue, job.rank)
         if job.turn is None:
-            after = Clock(clock.turn, min(_shared_turn(clock), clock.turn + 1))
+            after = TurnClock(clock.turn, min(_shared_turn(clock), clock.turn + 1))
         else:
-            after = Clock(max(clock.turn, job.turn), clock.shared)
+            after = TurnClock(max(clock.turn, job.turn), clock.shared)
         if after != clock:
             self._clocks[job.queue, job.rank] = after
 
-    def confirm(self, started: Iterable[Candidate]) -> dict[tuple[str, int], Clock]:
+    def confirm(self, started: Iterable[Candidate]) -> dict[tuple[str, int], TurnClock]:
         """Count only the starts of these jobs, and return the clocks that have changed."""
         self._clocks = {}
         for job in started:
             self._advance_clock(job)
         return self._clocks
 
-    def _clock(self, queue: str, rank: int) -> Clock:
-        return self._clocks.get((queue, rank)) or self._stored.get(queue, {}).get(rank) or Clock()
+    def _clock(self, queue: str, rank: int) -> TurnClock:
+        return self._clocks.get((queue, rank)) or self._stored.get(queue, {}).get(rank) or TurnClock()
 
 
-def _shared_turn(clock: Clock) -> int:
+def _shared_turn(clock: TurnClock) -> int:
     """Return the next turn of the jobs without `fair`. If they have missed rounds, they join the current one."""
     return next_turn(clock.turn - 1, clock.shared)

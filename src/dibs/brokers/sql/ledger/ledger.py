@@ -11,7 +11,7 @@ from typing import TypeVar
 import msgspec
 
 from dibs.brokers.sql import queue_list
-from dibs.brokers.sql.app_scope import Ownership
+from dibs.brokers.sql.app_scope import AppScope
 from dibs.brokers.sql.engine import Engine
 from dibs.brokers.sql.failover import repeatable
 from dibs.brokers.sql.gate import merges
@@ -44,7 +44,7 @@ SELECT min(asked) FROM dibs_cancels WHERE (SELECT flow FROM dibs_steps AS step W
 class SqlLedger(TableLedger):
     """The record of one app's jobs. Thread-safe."""
 
-    def __init__(self, engine: Engine, ownership: Ownership) -> None:
+    def __init__(self, engine: Engine, ownership: AppScope) -> None:
         self._engine = engine
         self.on_progress: Callable[[int, int], None] | None = None
         self._ownership = ownership

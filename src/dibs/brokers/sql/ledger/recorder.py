@@ -12,8 +12,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from dibs.brokers.sql.engine import Session
-from dibs.brokers.sql.retries_and_ends import Settled
-from dibs.brokers.sql.split_batch import SplitBatch, split
+from dibs.brokers.sql.split_batch import Settled, SplitBatch, split
 from dibs.brokers.tables.ledger import releases, task_sums
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, StoreGone
 from dibs.ledger.snapshot import WorkerInfo

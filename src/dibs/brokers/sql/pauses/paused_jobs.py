@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 
 from dibs.brokers.sql.admin.dead_letters import BATCH
-from dibs.brokers.sql.app_scope import Ownership
+from dibs.brokers.sql.app_scope import AppScope
 from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.sql.failover import repeatable
 from dibs.brokers.sql.pauses import pause_table
@@ -26,7 +26,7 @@ _EXTEND_EVERY, _BATCH_EVERY = 60.0, 0.1
 
 
 @repeatable
-def set_pause(engine: Engine, ownership: Ownership, task: str, pause: PausedTask | None) -> None:
+def set_pause(engine: Engine, ownership: AppScope, task: str, pause: PausedTask | None) -> None:
     """Store a task's pause, or end it with None. Then apply that to the task's waiting jobs."""
     prefix = ownership.prefix
     with engine.session() as session:

@@ -14,7 +14,7 @@ from dibs.brokers.batches import Group, parts_of
 from dibs.brokers.reconciling import Precedence, Standing
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.reconciling import catalogs, passes, reading, revisions
-from dibs.brokers.sql.reconciling.scans import CatchUp, PassScan, Step
+from dibs.brokers.sql.reconciling.scans import CatchUp, PassScan, ScanStep
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.errors import BrokerError
 from dibs.model.keys import KEYS, read_keys
@@ -53,7 +53,7 @@ class SqlReconciler:
         self._pass: PassScan | None = None
         self._catch_up = CatchUp(prefix, frozenset(member.queues))
         #: The batch that the owner has, until a `_plan` voids it.
-        self._step: Step | None = None
+        self._step: ScanStep | None = None
         #: The monotonic time of the next step. Infinite while the owner has a batch, and after `close`.
         self._due = 0.0
         #: See `_YIELD`.
@@ -199,7 +199,7 @@ class SqlReconciler:
         passes.store(connection, self._prefix, stored, {name: passes.seal(each) for name, each in rows.items()})
         return shares, stored | rows
 
-    def _read_step(self) -> Step | None:
+    def _read_step(self) -> ScanStep | None:
         """Return the next step of the pass, or else of the catch-up. None if this worker has neither."""
         connection, seen = self._session.connection, len(self._catch_up.seen)
         with self._session.read():
@@ -219,7 +219,7 @@ class SqlReconciler:
             self._update_standing()
         return step
 
-    def _write(self, step: Step, revised: Sequence[Message]) -> Step | None:
+    def _write(self, step: ScanStep, revised: Sequence[Message]) -> ScanStep | None:
         """Store a step, and return it with its stragglers. None: the workers have changed, so it may be outdated."""
         connection, prefix = self._session.connection, self._prefix
         with self._transaction(revised) as changing:

@@ -23,7 +23,7 @@ _WIDE = 2000
 _MOST_IGNORED = 10_000
 
 
-class Step(NamedTuple):
+class ScanStep(NamedTuple):
     """A batch, and where its scan continues."""
 
     jobs: dict[str, WaitingJob]
@@ -59,7 +59,7 @@ class PassScan:
         """Whether jobs wait for its end."""
         return bool(self._held)
 
-    def read(self, connection: Connection) -> Step:
+    def read(self, connection: Connection) -> ScanStep:
         """Return the next step."""
         if any(
             self.shares[name].task.debounce for name in self._held
@@ -80,13 +80,13 @@ class PassScan:
         jobs = reading.waiting_jobs(connection, chosen) if chosen else {}
         ordered = {job.seq for job in found if job.seq <= position and self._may_be_overtaken(job)}
         stragglers = frozenset(ordered.difference(job.seq for job in jobs.values()))
-        return Step(jobs, position, position < self._last_seq or len(chosen) < len(waiting), stragglers, left_out)
+        return ScanStep(jobs, position, position < self._last_seq or len(chosen) < len(waiting), stragglers, left_out)
 
-    def with_skipped(self, step: Step, skipped: Collection[WaitingJob]) -> Step:
+    def with_skipped(self, step: ScanStep, skipped: Collection[WaitingJob]) -> ScanStep:
         """Return a step after these of its jobs could not be stored."""
         return step._replace(stragglers=step.stragglers | {job.seq for job in skipped})
 
-    def confirm(self, step: Step) -> None:
+    def confirm(self, step: ScanStep) -> None:
         """Continue after this step."""
         self._position, self._stragglers = step.position, step.stragglers
         self._width = BATCH_JOBS if step.jobs else _WIDE
@@ -141,7 +141,7 @@ class CatchUp:
             cursors = (row.last_seq or row.position for share in shares.values() for row in share.rows.values())
             self.position = min(cursors, default=0)
 
-    def read(self, connection: Connection) -> Step:
+    def read(self, connection: Connection) -> ScanStep:
         """Return the next step. A round is the sweep's next rows, and then all rows after the cursor."""
         after = self._swept if self._is_sweeping else self.position
         seqs = reading.next_seqs(connection, after, BATCH_JOBS, only_parked=True)
@@ -152,10 +152,10 @@ class CatchUp:
         self._offered = outdated[: len(chosen)]
         jobs = reading.waiting_jobs(connection, chosen) if chosen else {}
         if len(chosen) < len(outdated):
-            return Step(jobs, chosen[-1], has_more=True)
-        return Step(jobs, max(seqs, default=after), has_more=len(seqs) == BATCH_JOBS)
+            return ScanStep(jobs, chosen[-1], has_more=True)
+        return ScanStep(jobs, max(seqs, default=after), has_more=len(seqs) == BATCH_JOBS)
 
-    def confirm(self, step: Step, revised: Collection[int]) -> bool:
+    def confirm(self, step: ScanStep, revised: Collection[int]) -> bool:
         """Continue after this step, of which the jobs `revised` were outdated. Tell whether the round goes on."""
         if len(self._ignored) > _MOST_IGNORED:
             self._ignored.clear()

@@ -41,7 +41,7 @@ SELECT count(*), max(seq) FROM (
 _COUNT_DUE = f"SELECT {COUNT_DUE}"
 
 
-class Depths:
+class SqliteDepths:
     """Counts for one consumer. Called by one thread."""
 
     def __init__(self, store: Store) -> None:

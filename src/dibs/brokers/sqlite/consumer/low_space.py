@@ -9,7 +9,8 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
-from dibs.brokers.sql.retries_and_ends import Receipt, Settled
+from dibs.brokers.sql.split_batch import Settled
+from dibs.brokers.sql.workers import Receipt
 from dibs.brokers.sqlite.storage.errors import DiskFull
 from dibs.brokers.sqlite.storage.space import deleting, shrinking
 from dibs.brokers.sqlite.storage.store import Store

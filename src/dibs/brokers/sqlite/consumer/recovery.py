@@ -58,7 +58,7 @@ WHERE state = {RUNNING} AND receipt >= 1 << ?1 AND receipt >> ?1 NOT IN (SELECT 
 _RUNNING = f"SELECT seq, receipt FROM dibs_jobs WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?"
 
 
-class Membership:
+class RegisteredWorker:
     """One worker among the others of its database. Used by one thread."""
 
     def __init__(

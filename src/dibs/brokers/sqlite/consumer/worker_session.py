@@ -16,12 +16,13 @@ from dibs.brokers.faults import Rejected
 from dibs.brokers.sql.claimed_rows import to_deliveries
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.job_table import Exchange
-from dibs.brokers.sql.retries_and_ends import Receipt, Settled
+from dibs.brokers.sql.split_batch import Settled
+from dibs.brokers.sql.workers import Receipt
 from dibs.brokers.sqlite.consumer import fast_path
-from dibs.brokers.sqlite.consumer.depths import Depths
+from dibs.brokers.sqlite.consumer.depths import SqliteDepths
 from dibs.brokers.sqlite.consumer.low_space import Shortage
 from dibs.brokers.sqlite.consumer.older_versions import FlowSweeper, OrderSweeper, TagSweeper, repair_gate
-from dibs.brokers.sqlite.consumer.recovery import Membership
+from dibs.brokers.sqlite.consumer.recovery import RegisteredWorker
 from dibs.brokers.sqlite.liveness import snapshot_path
 from dibs.brokers.sqlite.notifier import IdleWorkers, Waiters, queue_mask
 from dibs.brokers.sqlite.session import SqliteSession
@@ -47,7 +48,7 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
             connection = store.connect(synchronous="NORMAL")
         super().__init__(store, connection, board, waiters)
         self._mask = queue_mask(queues)
-        self._depths = Depths(store)
+        self._depths = SqliteDepths(store)
         self._shortage = Shortage(store, connection)
         self._sweepers = TagSweeper(self), FlowSweeper(self), OrderSweeper(self)
         self._may_have_strays = False
@@ -55,7 +56,7 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
         self._next_erasure = 0.0
         try:
             repair_gate(self, queues)
-            self._membership = Membership(store, connection, self, board, queues)
+            self._membership = RegisteredWorker(store, connection, self, board, queues)
         except BrokerError:
             store.disconnect(connection)
             raise

@@ -20,12 +20,12 @@ from dibs.brokers.sql.gate.table import (
     Header,
     InLine,
     Locked,
-    Times,
+    ParkedTimes,
     WaitingRow,
     to_jobs,
     unindex,
 )
-from dibs.brokers.sql.gate.turn_table import Value
+from dibs.brokers.sql.gate.turn_table import FairValue
 from dibs.brokers.sqlite.tables.order_table import SqliteOrderTable
 from dibs.brokers.sqlite.tables.rate_table import SqliteRateTable, woken
 from dibs.brokers.sqlite.tables.turn_table import SqliteTurnTable
@@ -168,8 +168,8 @@ class SqliteGateTable(GateTable):
     def look(self, connection: Connection, queues: Collection[str], prefix: str, wanted: int) -> None:  # noqa: ARG002
         return
 
-    def times(self, connection: Connection, queue: str) -> Times:
-        return Times(*connection.execute(_TIMES, (queue,)).fetchone() or ())
+    def times(self, connection: Connection, queue: str) -> ParkedTimes:
+        return ParkedTimes(*connection.execute(_TIMES, (queue,)).fetchone() or ())
 
     def lines(self, connection: Connection, queue: str, wanted: int) -> list[tuple[str, Iterator[InLine]]]:
         heads = connection.execute(_HEADS, (queue,)).fetchall()
@@ -189,9 +189,9 @@ class SqliteGateTable(GateTable):
     def covered(self, connection: Connection, keys: Collection[str]) -> dict[str, int]:
         return covers.count(connection, keys)
 
-    def promote(self, connection: Connection, queue: str, now: int, most: int) -> list[tuple[int, Value]]:
+    def promote(self, connection: Connection, queue: str, now: int, most: int) -> list[tuple[int, FairValue]]:
         promoted = sorted(row for row in connection.execute(_PROMOTE, (queue, now, most)).fetchall() if row[-1])
-        return [(seq, Value(*value)) for _, seq, *value in promoted]
+        return [(seq, FairValue(*value)) for _, seq, *value in promoted]
 
     def find_expired(self, connection: Connection, queue: str, now: int, most: int) -> list[int]:
         expired = connection.execute(_EXPIRED, (queue, now, most)).fetchall()

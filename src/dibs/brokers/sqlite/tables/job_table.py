@@ -30,9 +30,9 @@ from dibs.brokers.sql.job_table import (
     Rescheduling,
 )
 from dibs.brokers.sql.pauses import pause_table
-from dibs.brokers.sql.retries_and_ends import Receipt, Settlement
+from dibs.brokers.sql.retries_and_ends import Settlement
 from dibs.brokers.sql.split_batch import FinishedJobs
-from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
+from dibs.brokers.sql.workers import CLAIM_BITS, Receipt, receipts_of
 from dibs.brokers.sqlite import fast_path
 from dibs.brokers.sqlite.tables.gate_table import SqliteGateTable
 from dibs.brokers.tables import pruning

@@ -6,7 +6,7 @@ import json
 from collections.abc import Collection, Mapping, Sequence
 
 from dibs.brokers.sql.gate.lines import FAIR, RESTING
-from dibs.brokers.sql.gate.turn_table import Clock, Span, TurnTable, Value, read_clocks
+from dibs.brokers.sql.gate.turn_table import FairValue, Span, TurnClock, TurnTable, read_clocks
 from dibs.brokers.tables.connection import Connection
 
 # Served by the primary key and dibs_waiting_fair. A plus sign hides a type from the converters of `enqueue_in`.
@@ -32,21 +32,21 @@ _ADVANCE = "INSERT OR REPLACE INTO dibs_turns (of_queue, rank, clock, shared) VA
 
 
 class SqliteTurnTable(TurnTable):
-    def spans(self, connection: Connection, values: Collection[Value]) -> dict[Value, Span]:
+    def spans(self, connection: Connection, values: Collection[FairValue]) -> dict[FairValue, Span]:
         return {value: Span(*connection.execute(_SPAN, value).fetchone()) for value in values}
 
     def fronts(self, connection: Connection, keys: Sequence[tuple[str, int, str]]) -> list[int | None]:
         return [connection.execute(_FRONT_OF_KEY, key).fetchone()[0] for key in keys]
 
-    def of_jobs(self, connection: Connection, seqs: Sequence[int]) -> dict[tuple[int, Value], int]:
+    def of_jobs(self, connection: Connection, seqs: Sequence[int]) -> dict[tuple[int, FairValue], int]:
         found = connection.execute(_OF_JOBS, (json.dumps(seqs),))
-        return {(seq, Value(*value)): turn for seq, *value, turn in found}
+        return {(seq, FairValue(*value)): turn for seq, *value, turn in found}
 
     def assign(self, connection: Connection, turns: Sequence[tuple[int, int, str]]) -> None:
         connection.executemany(_ASSIGN, turns)
 
-    def clocks(self, connection: Connection, queue: str) -> dict[int, Clock]:
+    def clocks(self, connection: Connection, queue: str) -> dict[int, TurnClock]:
         return read_clocks(connection, queue)
 
-    def advance(self, connection: Connection, clocks: Mapping[tuple[str, int], Clock]) -> None:
+    def advance(self, connection: Connection, clocks: Mapping[tuple[str, int], TurnClock]) -> None:
         connection.executemany(_ADVANCE, [(*of, *clock) for of, clock in clocks.items()])

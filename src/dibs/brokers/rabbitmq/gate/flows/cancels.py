@@ -11,7 +11,7 @@ from collections.abc import Collection, Container, Iterator
 
 from dibs.brokers.flows import records
 from dibs.brokers.flows.cancellation import Cancellation
-from dibs.brokers.flows.records import Record
+from dibs.brokers.flows.records import FlowRecord
 from dibs.brokers.flows.rules import Step, decide
 from dibs.brokers.flows.table import HoldingFlowTable
 from dibs.brokers.flows.update import Effects
@@ -59,7 +59,7 @@ class FlowCancels:
             steps = *effects.ready, *effects.pending, *(step for step, _ in effects.stalled)
             self._unchecked.update(step.job for step in steps if id_of(step.job) in cancels)
 
-    def advance(self, most: int, now: int, incomplete: Container[str]) -> Iterator[list[Record]]:
+    def advance(self, most: int, now: int, incomplete: Container[str]) -> Iterator[list[FlowRecord]]:
         """Yield the ends of at most `most` jobs of each cancel. The caller applies them before it takes the next.
 
         The cancel of a pending job waits while its flow is in `incomplete`, because it would miss some inputs.
@@ -95,7 +95,7 @@ class FlowCancels:
         calls = self._table.calls(steps.keys() - self._unchecked)
         return [job for job, call in calls.items() if self._control.means(call)]
 
-    def _stop(self, steps: Collection[Step], now: int) -> list[Record]:
+    def _stop(self, steps: Collection[Step], now: int) -> list[FlowRecord]:
         """Return the ends of the jobs that wait. A member that runs is ended by its worker."""
         calls, ends = self._table.calls([step.job for step in steps]), []
         running = self._releases.interrupt(steps, calls)

@@ -11,7 +11,7 @@ from itertools import islice
 import msgspec
 
 from dibs.brokers.flows import records
-from dibs.brokers.flows.records import Record
+from dibs.brokers.flows.records import FlowRecord
 from dibs.brokers.flows.rules import SEEN, Step
 from dibs.brokers.flows.table import HoldingFlowTable
 from dibs.brokers.flows.update import Effects
@@ -86,7 +86,7 @@ class FlowEntries:
             self._write(Replayed([message.id], message.queue, at, message.enqueued))
         self._write(entries.ended(message, outcome, self._worker, at), message.properties.get("reply_to"))
 
-    def describe(self, most: int, now: int, *, is_taking_over: bool) -> list[Record]:
+    def describe(self, most: int, now: int, *, is_taking_over: bool) -> list[FlowRecord]:
         """Write the state of at most `most` changed jobs. Return the records that keep skipped ones cancelled."""
         if not self._changed:
             return []

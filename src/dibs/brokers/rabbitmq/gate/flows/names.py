@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from dibs.brokers.flows.contract import Cause, Links, Member, Neighbours
 from dibs.brokers.flows.reading import listed
-from dibs.brokers.flows.records import Record
+from dibs.brokers.flows.records import FlowRecord
 from dibs.brokers.rabbitmq.queues.flow_batch import shown_flow
 from dibs.model.flows import InputEnd
 
@@ -30,7 +30,7 @@ ORDER BY dibs_steps.rowid
 """
 
 
-def named(record: Record) -> Record:
+def named(record: FlowRecord) -> FlowRecord:
     """Return a record of the log for the tables. Its children stay as they are."""
     suffix = _suffix(record.flow)
     inputs = record.inputs and tuple([(job + suffix, needed, used) for job, needed, used in record.inputs])
@@ -38,7 +38,7 @@ def named(record: Record) -> Record:
     return replace(record, job=record.job + suffix, inputs=inputs, origin=origin)
 
 
-def name_of(record: Record) -> str:
+def name_of(record: FlowRecord) -> str:
     """Return the name of the job in a record of the log."""
     return record.job + _suffix(record.flow)
 
@@ -58,7 +58,7 @@ def id_of(name: str) -> str:
     return name.rpartition("\t")[0]
 
 
-def record_with_ids(record: Record) -> Record:
+def record_with_ids(record: FlowRecord) -> FlowRecord:
     """Undo `named`."""
     inputs = record.inputs and tuple([(id_of(job), needed, used) for job, needed, used in record.inputs])
     return replace(record, job=id_of(record.job), inputs=inputs, origin=tuple(map(id_of, record.origin)))

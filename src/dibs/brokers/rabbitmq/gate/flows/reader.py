@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
-from dibs.brokers.flows.records import Record
+from dibs.brokers.flows.records import FlowRecord
 from dibs.brokers.rabbitmq.gate.protocol import Barrier, LoggedRates, LogPart, Returns, Signal
 from dibs.brokers.rabbitmq.queues.gate_stamp import new_token
 
@@ -140,9 +140,9 @@ class Feed:
 
     def __init__(self) -> None:
         #: The rest of the last message.
-        self.current: deque[Record] = deque()
+        self.current: deque[FlowRecord] = deque()
         #: The large messages, which later ones overtake.
-        self.large: deque[Record] = deque()
+        self.large: deque[FlowRecord] = deque()
         #: The flows in `large`, and the last barrier that was read before them.
         self._flows: set[str] = set()
         self._barrier = 0
@@ -156,7 +156,7 @@ class Feed:
         """The flows of which only some members may be applied."""
         return {record.flow for record in islice(self.current, 1)}.union(self._flows if self.large else ())
 
-    def add(self, message: Sequence[Record], *, is_large: bool, barrier: int) -> None:
+    def add(self, message: Sequence[FlowRecord], *, is_large: bool, barrier: int) -> None:
         """Add the records of a message. `barrier` is the last one that was read."""
         if not self.large:
             self._flows, self._barrier = set(), barrier

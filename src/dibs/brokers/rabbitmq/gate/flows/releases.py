@@ -16,7 +16,7 @@ from typing import NamedTuple, Protocol
 from msgspec.structs import replace
 
 from dibs.brokers.flows import records, statements
-from dibs.brokers.flows.records import Record
+from dibs.brokers.flows.records import FlowRecord
 from dibs.brokers.flows.rules import Step
 from dibs.brokers.flows.table import HoldingFlowTable
 from dibs.brokers.flows.update import Effects
@@ -92,7 +92,7 @@ class Releases:
         #: The jobs that a cancel will reach, and those of them that wait for it outside the gate.
         self._held_back: set[str] = set()
         self.withheld: list[str] = []
-        self._filled: list[Record] = []
+        self._filled: list[FlowRecord] = []
         self._windows: Counter[str | None] = Counter()
         self._paused: frozenset[str] = frozenset()
         #: How many workers were lost while they held a member, by token.
@@ -124,7 +124,7 @@ class Releases:
                 self.returns.pop(run.token, None)
                 self._gate.end_member(run.token)
 
-    def finish(self, most: int, now: int) -> list[Record]:
+    def finish(self, most: int, now: int) -> list[FlowRecord]:
         """Describe and return the ends of at most `most` fan-outs."""
         if not self._fan_outs:
             return []
@@ -157,7 +157,7 @@ class Releases:
                 self._windows[None] += 1
                 self._runs[job] = run._replace(window=None)
 
-    def take_filled(self) -> list[Record]:
+    def take_filled(self) -> list[FlowRecord]:
         """Return the jobs that have got a dead input's end, which start only once these records are applied.
 
         Otherwise a replay of that input would make them pending again for the next leader.

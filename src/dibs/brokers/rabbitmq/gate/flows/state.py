@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from dibs.brokers.flows import records, rules
 from dibs.brokers.flows.contract import FlowSummary
-from dibs.brokers.flows.records import Record
+from dibs.brokers.flows.records import FlowRecord
 from dibs.brokers.flows.table import HoldingFlowTable
 from dibs.brokers.flows.update import Effects
 from dibs.brokers.rabbitmq.gate.flows import listing
@@ -102,7 +102,7 @@ class FlowState:
         self._cancels = FlowCancels(self.table, database, control, self.releases, self._entries)
         self._feed = Feed()
         #: This leader's records and crash counts that are not in the log yet.
-        self._unlogged: list[Record] = []
+        self._unlogged: list[FlowRecord] = []
         self._returns: dict[str, int] = {}
         #: The replayed letters whose dependents still have their expiry.
         self._replayed: set[str] = set()
@@ -194,8 +194,8 @@ class FlowState:
 
     # Reading
 
-    def _apply_slice(self, unapplied: deque[Record], most: int, now: int) -> None:
-        batch: list[Record] = []
+    def _apply_slice(self, unapplied: deque[FlowRecord], most: int, now: int) -> None:
+        batch: list[FlowRecord] = []
         for _ in range(most):
             if not unapplied and not (unapplied is self._feed.current and self._read_message()):
                 break
@@ -234,7 +234,7 @@ class FlowState:
                 return True
         return False
 
-    def _unfold(self, fan_out: Record, now: int) -> list[Record]:
+    def _unfold(self, fan_out: FlowRecord, now: int) -> list[FlowRecord]:
         """Return a fan-out and its children as records of their own, unless an earlier run of the job counts."""
         name, children = name_of(fan_out), {name_of(child): child for child in fan_out.children}
         step = self.table.steps([name]).get(name)
@@ -247,7 +247,7 @@ class FlowState:
             self._refuse(fan_out, [children[job] for job in taken], now)
         return []
 
-    def _refuse(self, fan_out: Record, taken: Sequence[Record], now: int) -> None:
+    def _refuse(self, fan_out: FlowRecord, taken: Sequence[FlowRecord], now: int) -> None:
         """Let a worker bury a job whose children have the ids of other jobs in its flow."""
         problem = f"JobExists: The flow already has a job with the id {taken[0].job!r}. Give each job its own id."
         for child in taken:  # the ledger now shows this call under that id
@@ -256,7 +256,7 @@ class FlowState:
         self._entries.release(name_of(fan_out), (fan_out.version or 0) + 1, job, now)
         self._decide(records.enqueued([job], now, with_calls=True))
 
-    def _apply(self, batch: Sequence[Record]) -> None:
+    def _apply(self, batch: Sequence[FlowRecord]) -> None:
         if batch:
             effects = self.table.apply(batch, most_skips=min(_ASIDE, SLICE))
             self.releases.add(effects)
@@ -282,7 +282,7 @@ class FlowState:
 
     # Ends that the leader decides
 
-    def _decide(self, written: Iterable[Record]) -> None:
+    def _decide(self, written: Iterable[FlowRecord]) -> None:
         """Apply records of this leader, and store them with the step."""
         batch = list(map(named, written))
         self._unlogged += batch
@@ -322,7 +322,7 @@ class FlowState:
         while finished_before is not None and (flows := self.table.finished(finished_before, SLICE)):
             self.table.forget(flows, SLICE)
             yield None
-        page: list[Record] = []
+        page: list[FlowRecord] = []
         size = 0
         for more in self.table.dump(min(_DUMPED, SLICE)):
             page += more
@@ -335,11 +335,11 @@ class FlowState:
         while part := dict(islice(counts, SLICE)):
             yield Returns(part)
 
-    def _encode(self, written: Sequence[Record]) -> Iterator[LogPart]:
+    def _encode(self, written: Sequence[FlowRecord]) -> Iterator[LogPart]:
         return self.log.split(records.encode(list(map(record_with_ids, written)))) if written else iter(())
 
 
-def _decode(body: bytes) -> list[Record]:
+def _decode(body: bytes) -> list[FlowRecord]:
     """Decode a message. Raise `ValueError` now if a call is invalid: later it would stop every leader."""
     decoded = records.decode(body)
     for record in (each for parent in decoded for each in (parent, *parent.children)):

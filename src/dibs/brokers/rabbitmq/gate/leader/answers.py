@@ -10,7 +10,7 @@ from typing import assert_never
 import msgspec
 
 from dibs.brokers.contract import PurgeState
-from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_report
+from dibs.brokers.gate import Blocker, GatedGroup, GateReport, find_blockers, make_report
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.reconciling import Passes
 from dibs.brokers.rabbitmq.gate.flows.names import links_with_ids
@@ -147,9 +147,9 @@ class Answers:
             group, running, declared, overrides, rates=rates, rate_states=rate_states, now=now, ahead=ahead
         )
 
-    def _covering(self) -> Iterable[Group]:
+    def _covering(self) -> Iterable[GatedGroup]:
         holders = (cover for cover in self._covers.held.values() if cover.keys.is_gated)
-        return (Group(keys, job.task or "", job.queue, "running", job.id) for job, keys in holders)
+        return (GatedGroup(keys, job.task or "", job.queue, "running", job.id) for job, keys in holders)
 
     def _find_rate_states(self, jobs: Iterable[BacklogJob]) -> dict[str, RateState]:
         limited = {job.keys.limit_key: job.keys for job in jobs if job.keys.limit}
@@ -172,12 +172,12 @@ class Answers:
             for each in places.values()
         )
 
-    def _group(self, job: BacklogJob, now: int) -> Group:
+    def _group(self, job: BacklogJob, now: int) -> GatedGroup:
         message, holders = job.message, self._registry.holders.get(job.token)
         if holders and any(peer.holds[job.token].keys for peer in holders):
-            return Group(job.keys, message.task or "", message.queue, "running", message.id)
+            return GatedGroup(job.keys, message.task or "", message.queue, "running", message.id)
         status: PurgeState = "ready" if job.is_due(now) else "delayed"
         since = max(job.place // 1_000_000, message.due or 0)
         first = self._waitlist.orders.find_first(job.token)
         behind = "" if first is None else self._backlog.jobs[first].message.id
-        return Group(job.keys, message.task or "", message.queue, status, message.id, since=since, behind=behind)
+        return GatedGroup(job.keys, message.task or "", message.queue, status, message.id, since=since, behind=behind)

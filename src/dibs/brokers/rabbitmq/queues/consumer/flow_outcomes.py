@@ -13,7 +13,7 @@ from typing import assert_never
 from msgspec.structs import replace
 
 from dibs.brokers.flows import records
-from dibs.brokers.flows.records import Record
+from dibs.brokers.flows.records import FlowRecord
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of
 from dibs.brokers.rabbitmq.queues.consumer.held import GatedReceipt, HeldMessage, Replacement, replacement_of
@@ -33,7 +33,7 @@ _BATCH_BYTES, _END_BYTES = 128 * 1024, 150
 class LogWrite(Replacement, frozen=True, kw_only=True):
     """Records that must be confirmed before a delivery is acknowledged. `message` is the job."""
 
-    records: Sequence[Record]
+    records: Sequence[FlowRecord]
     #: The new members of a fan-out.
     children: Sequence[Message] = ()
 
@@ -85,7 +85,7 @@ def prepare(
     )
 
 
-def done_record(message: Message, outcome: Done, now: int) -> Record:
+def done_record(message: Message, outcome: Done, now: int) -> FlowRecord:
     """Return the record of a member that is done."""
     result, note = (None, None) if message.is_private else (outcome.result, outcome.note)
     return records.ended(message, "done", now, result=result, detail=note or "")
@@ -116,7 +116,7 @@ def _in_flow_of(parent: Message, members: list[Message]) -> list[Message]:
     return members if flow == tag else [in_flow(member, flow, tag=tag) for member in members]
 
 
-def _add_end(hold: HeldMessage, message: Message, record: Record) -> None:
+def _add_end(hold: HeldMessage, message: Message, record: FlowRecord) -> None:
     end = LogWrite(message, on_too_large=partial(_omit_result, message), records=[record], is_end=True)
     hold.follow_ups = [*hold.follow_ups, end]
 
