@@ -144,7 +144,7 @@ def test_a_pause_takes_ready_jobs_out_of_the_way_and_keeps_their_order(sql_shop,
     assert abs(later.info().due - due) < 60_000
 
 
-def test_one_claim_sets_the_following_jobs_aside_too(sql_shop):
+def test_one_claim_delays_the_following_jobs_too(sql_shop):
     sql_shop.control.pause_task("bill")
     for number in range(20):
         sql_shop.bill.enqueue(number)

@@ -16,8 +16,10 @@ import sys
 from dibs.brokers import connect
 broker = connect(sys.argv[1])
 broker.queues()
-(module,) = [each for name, each in sys.modules.items() if "dibs." in name and hasattr(each, "_LOOK_OFTEN")]
-module._LOOK_EVERY = module._LOOK_OFTEN = 3600.0  # so only a wake-up ends the wait
+often = {"_POLL_OFTEN", "_LOOK_OFTEN"}  # the second is its name in the releases
+(module,) = [each for name, each in sys.modules.items() if "dibs." in name and often & vars(each).keys()]
+module._POLL_EVERY = module._POLL_OFTEN = 3600.0  # so only a wake-up ends the wait
+module._LOOK_EVERY = module._LOOK_OFTEN = 3600.0
 future = broker.ledger.watch(sys.argv[2], is_ours=True)
 print("waiting", flush=True)
 print(future.result().result.decode())

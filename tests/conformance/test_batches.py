@@ -178,7 +178,7 @@ def test_groups_are_split_into_the_same_columns_as_single_outcomes(seed):
 
     grouped, single = split(with_runs), split(list(with_runs))
 
-    for name in ("finished", "ids", "logs", "rest", "size", "is_plain"):
+    for name in ("finished", "ids", "logs", "rest", "size", "is_simply_done"):
         assert getattr(grouped, name) == getattr(single, name), name
 
 
@@ -267,7 +267,7 @@ def test_the_end_of_a_group_wakes_the_waiters_of_its_jobs(world, monkeypatch):
     monkeypatch.setattr(postgres_results._Listener, "_check", lambda listener: checks.append(check(listener)))
     monkeypatch.setattr(postgres_results, "_SHORTEST", 3600.0)
     monkeypatch.setattr(postgres_results, "_LONGEST", 3600.0)
-    monkeypatch.setattr(sqlite_results, "_LOOK_EVERY", 3600.0)
+    monkeypatch.setattr(sqlite_results, "_POLL_EVERY", 3600.0)
     consumer, got = claim(world.open(), calls("a"))
     future = world.open().ledger.watch(got[5].message.id, is_ours=True)
     until(lambda: checks or world.name != "postgres")
@@ -347,7 +347,7 @@ def test_a_claim_of_large_jobs_is_cut_and_the_next_one_follows_at_once(world, fi
 
 
 @on("sqlite", "postgres")
-def test_an_owner_without_groups_gets_all_large_jobs_that_it_asks_for(world):
+def test_a_caller_without_groups_gets_all_large_jobs_that_it_asks_for(world):
     broker = world.open()
     consumer = broker.consume(["a"], limit=1000)
     broker.send(sent := [job("a", LARGE) for _ in range(claimed_rows.FREE_JOBS + 3)])

@@ -31,7 +31,7 @@ def test_the_ledger_shows_the_values_of_a_running_job_until_it_is_done(world):
 
 
 @pytest.mark.parametrize("is_private", [False, True])
-def test_a_handover_keeps_the_newest_values_and_costs_nothing(world, is_private):
+def test_an_interruption_keeps_the_newest_values_and_costs_nothing(world, is_private):
     broker, consumer, delivery = start(world, is_private=is_private, priority=7)
 
     hand_over(consumer, saved(save(consumer, delivery, last=1, old=1), last=2))
@@ -97,7 +97,7 @@ def test_a_value_that_arrives_after_the_end_is_dropped(world):
     assert life(broker, "j", lambda job: job.status == "done").checkpoints == {}
 
 
-def test_a_cancel_wins_over_a_handover(world):
+def test_a_cancel_wins_over_an_interruption(world):
     broker, consumer, delivery = start(world)
     broker.cancel(["j"])
 
@@ -107,7 +107,7 @@ def test_a_cancel_wins_over_a_handover(world):
     assert broker.ledger.job("j").checkpoints == {}
 
 
-def test_a_handover_is_no_failure(world):
+def test_an_interruption_is_not_a_failure(world):
     broker, consumer, delivery = start(world)
 
     hand_over(consumer, saved(delivery, last=1))
@@ -160,7 +160,7 @@ def test_a_debounced_job_starts_over_with_the_arguments_of_a_call_during_its_run
     assert (b"new" in message.body, values(message)) == (True, {})
 
 
-def test_an_ordered_job_keeps_its_place_through_a_handover(shop):
+def test_an_ordered_job_keeps_its_place_through_an_interruption(shop):
     book = shop.app.task(name="book", limit=Limit("books", ordered=True))(long_work)
     first, second = book.enqueue(1), book.enqueue(2)
 

@@ -55,7 +55,7 @@ def test_many_short_delays_come_once_each_and_none_before_its_time(world: World)
     assert max(late for _, late in came) < 30  # what is promised is 1 s, on a machine that has nothing else to do
 
 
-def test_who_waits_is_told_of_a_job_that_fell_due_after_he_looked(world: World) -> None:
+def test_a_waiting_worker_learns_of_a_job_that_fell_due_after_its_poll(world: World) -> None:
     broker = world.open()
     consumer = broker.consume(["a"], limit=1)
 

@@ -46,7 +46,7 @@ def test_snoozes_keep_the_last_error_and_do_not_grow_the_history(world):
     assert (info.attempt, info.error) == (2, "boom")
 
 
-def test_a_snooze_and_a_handover_count_as_runs_of_the_task_but_not_as_failures(world):
+def test_a_snooze_and_an_interruption_count_as_runs_of_the_task_but_not_as_failures(world):
     broker, consumer, delivery = start(world)
 
     snooze(consumer, delivery)

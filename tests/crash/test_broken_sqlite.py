@@ -333,7 +333,7 @@ def test_a_job_that_was_claimed_after_a_restore_outlives_its_worker(stage: Sqlit
     script = f"""
 consumer = connect({stage.world.url!r}, namespace={stage.namespace!r}).consume(["default"], limit=1)
 consumer.receive(0)
-consumer._session._membership._next_look += 60
+consumer._session._worker._next_check += 60
 say("joined"); input(); say(len(consumer.receive(1))); input()
 """
     with Process(stage.world.url, script) as doomed:

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from dibs import Dibs
-from dibs.brokers.sqlite.diagnostics import look
+from dibs.brokers.sqlite.diagnostics import examine_file
 from dibs.brokers.sqlite.storage.filesystem import is_shared
 from dibs.errors import StoreUnusable
 from dibs.system import mounts
@@ -58,8 +58,8 @@ def test_a_synchronised_folder_is_refused_unless_the_url_allows_it(home, monkeyp
     send("?unsafe_fs=1")
 
     path = Path("jobs.db").resolve()
-    assert look(path, is_allowed=False, is_deep=False).trouble == str(raised.value)
-    assert look(path, is_allowed=True, is_deep=False).trouble is None
+    assert examine_file(path, is_allowed=False, is_deep=False).trouble == str(raised.value)
+    assert examine_file(path, is_allowed=True, is_deep=False).trouble is None
 
 
 @pytest.mark.parametrize(

@@ -80,7 +80,7 @@ def test_an_enqueue_wakes_an_idle_worker(open_broker):
 
 
 def test_the_end_of_a_job_wakes_each_of_its_waiters(open_broker, folder, monkeypatch):
-    monkeypatch.setattr(results, "_LOOK_EVERY", 3600.0)
+    monkeypatch.setattr(results, "_POLL_EVERY", 3600.0)
     broker = open_broker()
     broker.send([message := job("a")])
     consumer = broker.consume(["a"], limit=1)

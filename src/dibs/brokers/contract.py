@@ -191,7 +191,7 @@ class DrainCheck:
 
 
 def known_queues(broker: Broker, names: Iterable[str]) -> frozenset[str]:
-    """Return `names`. For a broker that cannot list its queues, its ledger adds each family's members.
+    """Return `names`. For a broker that cannot list its queues, its ledger adds each family's queues.
 
     Families themselves are left out. Without any name, the ledger adds all its queues.
     """
@@ -226,7 +226,7 @@ class Broker(Protocol):
     def declare(self, queues: Sequence[Queue]) -> None:
         """Create the missing queues. An existing queue is used unchanged.
 
-        A family, such as `export-*`, creates nothing. Its settings apply to the members that are created later.
+        A family, such as `export-*`, creates nothing. Its settings apply to its queues that are created later.
         """
         ...
 
@@ -253,7 +253,7 @@ class Broker(Protocol):
 
         Args:
             queues: the queues' names. Their order matters only after `Consumer.use_strict_order`.
-            limit: the maximum number of deliveries that the consumer's owner will hold at a time (its slots).
+            limit: the maximum number of deliveries that the consumer's caller will hold at a time (its slots).
         """
         ...
 
@@ -436,11 +436,11 @@ class Broker(Protocol):
 
 
 class Consumer(Protocol):
-    """Receives deliveries from a set of queues. Only its owner uses it: one thread of one process."""
+    """Receives deliveries from a set of queues. Only its caller uses it: one thread of one process."""
 
     @property
     def faults(self) -> Faults:
-        """The errors that keep this consumer from working. It adds those of its threads, and the owner its own."""
+        """The errors that keep this consumer from working. It adds those of its threads, and the caller its own."""
         ...
 
     @property
@@ -498,7 +498,7 @@ class Consumer(Protocol):
         ...
 
     def fileno(self) -> int:
-        """Return a descriptor that is readable when `receive` has work to do. The owner always waits on it."""
+        """Return a descriptor that is readable when `receive` has work to do. The caller always waits on it."""
         ...
 
     def timeout(self) -> float | None:
@@ -510,8 +510,8 @@ class Consumer(Protocol):
 
         After `use_groups`, a batch of large jobs may be shorter although more are ready. `timeout` is then 0.
 
-        `fileno` then stays unreadable until something changes, so the owner calls again whenever a slot becomes free.
-        With `limit=0`, this only does housekeeping, such as requeueing the jobs of a dead worker.
+        `fileno` then stays unreadable until something changes, so the caller calls again whenever a slot becomes
+        free. With `limit=0`, this only does housekeeping, such as requeueing the jobs of a dead worker.
 
         Raises:
             BrokerError: the broker is unreachable, and retrying cannot fix that.
@@ -521,7 +521,7 @@ class Consumer(Protocol):
     def mark_start(self, delivery: Delivery) -> Future[MarkAnswer]:
         """Store a delivery's start mark durably, unless its attempt has one. See `dibs.model.start_marks`.
 
-        A later delivery of that attempt has the mark in its message, or gets the answer "found". The owner adds a
+        A later delivery of that attempt has the mark in its message, or gets the answer "found". The caller adds a
         mark that was stored or found to the delivery that it settles. A retry and a death then end the mark, and a
         release keeps it. `fileno` becomes readable when the answer has come.
 
@@ -560,12 +560,12 @@ class Consumer(Protocol):
         Held by `tests/conformance/test_exchange.py`.
 
         Raises:
-            BrokerError: neither was done. The owner passes the outcomes again.
+            BrokerError: neither was done. The caller passes the outcomes again.
         """
         ...
 
     def lost(self) -> Sequence[Delivery]:
-        """Return the owner's deliveries that the broker has taken back. Other consumers may have them by now.
+        """Return the caller's deliveries that the broker has taken back. Other consumers may have them by now.
 
         The result is nearly always empty. A delivery that returns to this consumer is held again and leaves the list.
         `fileno` becomes readable when the list changes.
@@ -573,7 +573,7 @@ class Consumer(Protocol):
         ...
 
     def cancelled(self) -> Sequence[Delivery]:
-        """Return the owner's deliveries whose cancellation was requested. The owner settles them as cancelled.
+        """Return the caller's deliveries whose cancellation was requested. The caller settles them as cancelled.
 
         The result is nearly always empty. It may include a delivery that was only just received. `fileno` becomes
         readable when the list changes.
@@ -590,18 +590,18 @@ class Consumer(Protocol):
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
         """Record the progress of running jobs in the ledger. The latest note wins; lost or late ones are ignored.
 
-        The owner calls this at most a few times a second, for all of its jobs together.
+        The caller calls this at most a few times a second, for all of its jobs together.
 
         `Note.checkpoint` needs no ledger. It must outlast this consumer's death, so that the job's next delivery has
         it. The call may return before it is stored, but the consumer then keeps the newest one through an outage.
 
         Raises:
-            BrokerError: the notes were not stored. The owner repeats those that have checkpoints.
+            BrokerError: the notes were not stored. The caller repeats those that have checkpoints.
         """
         ...
 
     def save(self, delivery: Delivery) -> Future[None]:
-        """Store the checkpoints in a delivery's message without delay. Call `note` for them too, at its own pace.
+        """Store the checkpoints in a delivery's message without delay. Call `note` for them too, at the usual times.
 
         The future is done when they outlast this consumer's death, or when they never will. It may stay pending
         during an outage. `fileno` becomes readable when it is done.
@@ -614,7 +614,7 @@ class Consumer(Protocol):
         ...
 
     def show(self, snapshot: WorkerInfo) -> None:
-        """Publish this worker's status. The owner calls this about once a second while the status changes."""
+        """Publish this worker's status. The caller calls this about once a second while the status changes."""
         ...
 
     def keep_open(self) -> Sequence[int]:

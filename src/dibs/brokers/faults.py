@@ -83,9 +83,9 @@ class Faults:
         self._streaks: dict[Hashable, _Streak] = {}
         #: Whether `lasting` may change without a call of `fail`. Without that, `succeed` does nothing.
         self.has_any = False
-        #: Set by the owner, so that a burial includes the jobs of `on_dead`.
+        #: Set by the caller, so that a burial includes the jobs of `on_dead`.
         self.on_dead: Sequence[DeathHandler] = ()
-        #: The stored deaths that replaced rejected outcomes. The owner removes and logs them.
+        #: The stored deaths that replaced rejected outcomes. The caller removes and logs them.
         self.buried: deque[tuple[Delivery, Dead]] = deque()
 
     def fail(self, step: Hashable, error: DibsError) -> None:

@@ -115,9 +115,9 @@ class GateReport(msgspec.Struct, frozen=True, kw_only=True):
     blocked: dict[str, int] = {}
     #: By queue, when the oldest job that only waits for a worker became due. `Ledger.ready_since` has no gated jobs.
     ready_since: dict[str, int] = {}
-    #: Gated jobs that are missing from these numbers (RabbitMQ): no worker runs, or the owner is full.
+    #: Gated jobs that are missing from these numbers (RabbitMQ): no worker runs, or the leader is full.
     unread: int = 0
-    #: The owner holds as many jobs or bytes as it can (RabbitMQ).
+    #: The leader holds as many jobs or bytes as it can (RabbitMQ).
     is_full: bool = False
     #: The tasks that have jobs with `fair`. A job that only waits for its turn is not blocked: more workers start it.
     fair_tasks: list[str] = []
@@ -190,7 +190,7 @@ class Gate(Protocol):
         `key` is a `KeyInfo.label`, or None for all keys. A private or shortened label names only keys that have jobs.
 
         Raises:
-            UsageError: the owner has an older version (RabbitMQ).
+            UsageError: the leader has an older version (RabbitMQ).
         """
         ...
 
@@ -220,12 +220,12 @@ class Turns:
         self.is_gated_next = True
 
     def take(
-        self, room: int, gated: Callable[[int], list[Delivery]], plain: Callable[[int], list[Delivery]]
+        self, room: int, gated: Callable[[int], list[Delivery]], ungated: Callable[[int], list[Delivery]]
     ) -> list[Delivery]:
         """Take half of `room` from each source, or more if the other one has too few."""
         share = (room + self.is_gated_next) // 2
         first = gated(share) if share else []
-        second = plain(room - len(first)) if len(first) < room else []
+        second = ungated(room - len(first)) if len(first) < room else []
         if len(first) == share and (left := room - share - len(second)):
             first += gated(left)
         if first or second:

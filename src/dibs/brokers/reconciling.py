@@ -156,8 +156,8 @@ def with_tasks(member: Registration, tasks: dict[str, TaskEntry]) -> Registratio
 class Precedence:
     """Which declaration is active for each task and queue, among these live workers."""
 
-    def __init__(self, members: Iterable[Registration]) -> None:
-        newest_first = sorted(members, key=lambda member: (member.started, member.catalog), reverse=True)
+    def __init__(self, registrations: Iterable[Registration]) -> None:
+        newest_first = sorted(registrations, key=lambda member: (member.started, member.catalog), reverse=True)
         #: The different catalogs and queues of the workers. Equal values mean an equal precedence.
         self.kinds = list(
             dict.fromkeys((each.catalog, frozenset(each.queues)) for each in newest_first if each.catalog)
@@ -242,6 +242,6 @@ class Precedence:
                 yield name
 
 
-def find_standing(own: Registration, members: Iterable[Registration]) -> Standing:
+def find_standing(own: Registration, registrations: Iterable[Registration]) -> Standing:
     """Compare a worker with the other live workers."""
-    return Precedence([own, *members]).standing(own)
+    return Precedence([own, *registrations]).standing(own)

@@ -74,10 +74,12 @@ class Jobs(Protocol):
         ...
 
 
-def follow_members(table: Table, records: Iterable[Record], members: Collection[Registration], now: int) -> None:
+def follow_registrations(
+    table: Table, records: Iterable[Record], registrations: Collection[Registration], now: int
+) -> None:
     """Make the declared schedules follow the live workers."""
     before: dict[str, Record | None] = {}
-    for change in reconcile(records, members, now):
+    for change in reconcile(records, registrations, now):
         before.setdefault(change.name, table.get(change.name))
         try:
             apply(table, change)
@@ -86,10 +88,10 @@ def follow_members(table: Table, records: Iterable[Record], members: Collection[
     log_standstills(before, table)
 
 
-def tick(table: Table, jobs: Jobs, due: Sequence[Record], members: Collection[Registration], now: int) -> None:
+def tick(table: Table, jobs: Jobs, due: Sequence[Record], registrations: Collection[Registration], now: int) -> None:
     """Decide the due ticks of these schedules, and enqueue their jobs."""
     found = jobs.find_jobs([job_id for record in due for job_id in record.unfinished()])
-    crew = LiveWorkers(members)
+    crew = LiveWorkers(registrations)
     for record in due:
         name = record.name
         for job_id in record.unfinished():  # cancelled, purged, or run by an older version
@@ -99,7 +101,7 @@ def tick(table: Table, jobs: Jobs, due: Sequence[Record], members: Collection[Re
                 apply(table, release(name, job_id, found[job_id].queue))
         latest = table.get(name) or record
         saves = sum(jobs.count_saves(each) for each in latest.unfinished() if each in found and found[each].started)
-        advance = decide(latest, crew, now=now, up_since=up_since(record, members, now), saves=saves)
+        advance = decide(latest, crew, now=now, up_since=up_since(record, registrations, now), saves=saves)
         for job in apply(table, advance):
             if (stored_id := jobs.enqueue(job)) is None:
                 apply(table, TickEnded(name, job.id, "skipped", now))

@@ -105,8 +105,8 @@ def parse(url: str) -> Address:
     name = name.lower()
     if not separator:
         raise BadURL(f"A broker URL must begin with a scheme, as in {_list_examples()}; this one has none.")
-    if (plain := name.partition("+")[0]) in SCHEMES and SCHEMES[plain].is_libpq:
-        name = plain
+    if (bare := name.partition("+")[0]) in SCHEMES and SCHEMES[bare].is_libpq:
+        name = bare
     if (scheme := SCHEMES.get(name)) is None:
         shown = f"scheme {name!r}" if re.fullmatch(r"[a-z0-9+.-]{1,20}", name) else "scheme"
         raise BadURL(f"Unknown {shown} in the broker URL. Use {_list_examples()}.")

@@ -59,7 +59,7 @@ class SandboxBroker(SqlBroker):
         self._history = History(on_insert)
         self.engine = MemoryEngine(self._history.database, self._history.record)
         super().__init__(self.engine)
-        self._ledger = _Ledger(self, self._ownership, observer)
+        self._ledger = _Ledger(self, self._app_scope, observer)
         self._observer = observer
         self._awaited: RecordedJob | None = None
 
@@ -150,7 +150,7 @@ class SandboxBroker(SqlBroker):
         """Ask the gate and roll back, because choosing an expired job takes it out of its wait queue."""
         database = self.engine.database
         choose = functools.partial(choosing.choose, database.connection, JOBS.gate, queues, "", limit=1, now=now)
-        with database.write(is_trial=True):
+        with database.write(rolls_back=True):
             choice = choose()
         if choice.jobs or choice.is_cut:
             return True
@@ -162,8 +162,8 @@ class SandboxBroker(SqlBroker):
 class _Ledger(SqlLedger):
     """Ends a wait for a job that nothing will run, so that the test fails instead of hanging."""
 
-    def __init__(self, broker: SandboxBroker, ownership: AppScope, observer: Observer) -> None:
-        super().__init__(broker.engine, ownership)
+    def __init__(self, broker: SandboxBroker, app_scope: AppScope, observer: Observer) -> None:
+        super().__init__(broker.engine, app_scope)
         self._broker = broker
         self._observer = observer
 

@@ -204,7 +204,9 @@ def test_after_a_flush_nothing_is_claimed_until_the_next_receive(postgres_world)
 
 
 @pytest.mark.parametrize("queues", ["a", "ab"])
-def test_after_a_claim_of_large_bodies_the_thread_waits_for_the_owners_new_limit(postgres_world, monkeypatch, queues):
+def test_after_a_claim_of_large_bodies_the_thread_waits_for_the_callers_new_limit(
+    postgres_world, monkeypatch, queues
+):
     monkeypatch.setattr(claimed_rows, "FREE_JOBS", 4)
     monkeypatch.setattr(claimed_rows, "MOST_BYTES", 1000)
     postgres_world.open().send([job(queue, b"x" * 1000) for queue in queues for _ in range(20)])

@@ -77,7 +77,7 @@ def test_a_job_that_has_run_for_days_stays_with_its_worker(postgres_world, let_j
     assert status(postgres_world, delivery) == "done"
 
 
-def test_heartbeats_go_on_while_the_owner_does_not_call(postgres_world, monkeypatch):
+def test_heartbeats_go_on_while_the_caller_is_busy(postgres_world, monkeypatch):
     monkeypatch.setattr(lease, "LEASE", 0.3)
     _, delivery = hold(postgres_world)
     ((lease_end,),) = postgres_world.sql("SELECT beat + lease FROM dibs.dibs_sessions")

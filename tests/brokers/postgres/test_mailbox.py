@@ -8,7 +8,7 @@ from dibs.brokers.postgres.consumer.mailbox import Mailbox
 from dibs.errors import BrokerBusy
 
 
-def test_an_error_that_ended_during_the_owners_pause_causes_no_further_pause():
+def test_an_error_that_ended_during_the_callers_pause_causes_no_further_pause():
     with closing(Mailbox()) as mailbox, closing(mailbox):  # for the owner and for the thread
         for _incident in range(2):
             mailbox.fail(BrokerBusy("first"))

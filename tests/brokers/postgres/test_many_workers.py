@@ -65,7 +65,7 @@ def left_after_two_looks(world, judges):
 
 
 @pytest.mark.parametrize("kind", ["new", "steady", "pooled"])
-def test_a_look_for_dead_workers_costs_the_same_among_4_and_16(postgres_world, join, kind):
+def test_a_check_for_dead_workers_costs_the_same_among_4_and_16(postgres_world, join, kind):
     sessions, costs = [], []
 
     for more in (4, 12):
@@ -95,7 +95,7 @@ def test_an_idle_scheduler_among_many_workers_rarely_reads_them(postgres_world, 
 
 
 @pytest.mark.parametrize("survivor", [0, 3, 7])
-def test_the_only_survivor_recovers_all_others_in_two_looks(postgres_world, join, survivor):
+def test_the_only_survivor_recovers_all_others_in_two_checks(postgres_world, join, survivor):
     sessions = join(8)
     judge = sessions.pop(survivor)
 
@@ -117,7 +117,7 @@ def test_one_frozen_watcher_does_not_delay_a_recovery(postgres_world, join):
     ["beat = beat - lease / 4", "steady = now()", "lock = NULL", "boot = NULL"],
     ids=["late", "reconnected", "pooled", "absent"],
 )
-def test_a_worker_looks_beyond_watchers_that_it_cannot_rely_on(postgres_world, join, weakness):
+def test_a_worker_checks_beyond_watchers_that_it_cannot_rely_on(postgres_world, join, weakness):
     judge, *_, doomed = join(6)
     make_steady(postgres_world)
     postgres_world.sql(f"UPDATE dibs.dibs_sessions SET {weakness} WHERE worker BETWEEN 2 AND 5")

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.everyday
 @pytest.fixture
 def shop(open_shop, monkeypatch):
     """Its workers never check for keys that were left closed, which would hide a lost race."""
-    monkeypatch.setattr(OrderCheck, "look", lambda *_: False)
+    monkeypatch.setattr(OrderCheck, "check", lambda *_: False)
     return open_shop()
 
 

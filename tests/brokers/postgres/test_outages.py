@@ -68,7 +68,7 @@ def test_an_outcome_whose_answer_was_lost_is_not_reported_as_refused(postgres_wo
     assert status(postgres_world, delivery) == "done"
 
 
-def test_closing_requeues_the_jobs_that_the_owner_has_not_taken(postgres_world):
+def test_closing_requeues_the_jobs_that_the_caller_has_not_taken(postgres_world):
     broker = postgres_world.open()
     broker.send([message := job("a")])
     consumer = broker.consume(["a"], limit=1)

@@ -96,7 +96,7 @@ def test_a_send_takes_one_round_trip(broker, proxy):
 
 def test_threads_share_a_round_trip_and_a_taken_id_refuses_only_its_own_call(postgres_world, broker, proxy):
     before = proxy.round_trips
-    line = broker._engine._producer._line.get()
+    line = broker._engine._producer._wait_queue.get()
 
     with ThreadPoolExecutor(4) as pool, broker._engine.session():
         sends = [pool.submit(broker.send, [job("mail", id=name)]) for name in ("a", "first", "b", "c")]
@@ -138,7 +138,7 @@ def test_a_connection_that_the_server_ended_while_idle_is_replaced(postgres_worl
 
 def test_a_connection_that_the_network_dropped_silently_is_replaced(postgres_world, broker, proxy, monkeypatch):
     monkeypatch.setattr(shared_session, "_TRUST", 0)
-    monkeypatch.setattr(shared_session, "_TRIAL", 0.05)
+    monkeypatch.setattr(shared_session, "_CHECK_TIMEOUT", 0.05)
 
     with ThreadPoolExecutor(1) as pool, proxy.silence():
         sending = pool.submit(broker.send, [job("mail", id="second")])

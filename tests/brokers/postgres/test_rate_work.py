@@ -42,7 +42,7 @@ def test_round_trips_do_not_grow_with_the_keys(shop, session, option):
 def test_no_step_reads_other_keys_though_the_statistics_date_from_empty_tables(
     shop, session, postgres_world, monkeypatch
 ):
-    monkeypatch.setattr(OrderCheck, "look", lambda *_: False)  # it reads 200 keys each second
+    monkeypatch.setattr(OrderCheck, "check", lambda *_: False)  # it reads 200 keys each second
     for table in _TABLES:
         postgres_world.sql(f"ALTER TABLE {table} SET (autovacuum_enabled = off)")
     rated = shop.task("rated", **OPTIONS["rate"], fair="key")

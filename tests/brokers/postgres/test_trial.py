@@ -10,7 +10,7 @@ SIZE = "SELECT sum(pg_relation_size(oid)) FROM pg_class WHERE relnamespace = 'di
 READER = "IN ROLE pg_read_all_data"
 
 
-def test_a_trial_leaves_less_for_vacuum_than_a_small_job(postgres_world):
+def test_a_storage_check_leaves_less_for_vacuum_than_a_small_job(postgres_world):
     broker = postgres_world.open()
     broker.check_storage()
     ((before,),) = postgres_world.sql(SIZE)

@@ -158,7 +158,7 @@ def test_a_worker_stops_waiting_for_a_pass_that_a_restore_has_removed(shop):
     assert follower.catch_up().reconciler.is_caught_up
 
 
-def test_a_job_that_a_pause_sets_aside_during_its_batch_is_read_again(shop):
+def test_a_job_that_a_pause_delays_during_its_batch_is_read_again(shop):
     job = shop.produce().enqueue(7)
     worker = shop.deploy(tags="key")
     batch = worker.take()

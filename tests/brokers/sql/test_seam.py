@@ -47,7 +47,7 @@ def test_the_shared_code_never_asks_which_engine_it_has():
 
 
 def test_only_the_job_table_and_the_gate_have_statements_that_change_jobs():
-    changes = r"""(INSERT INTO|UPDATE|DELETE FROM) dibs_jobs\b|insert_into\("dibs_jobs"|\{_INSERT_PLAIN\}"""
+    changes = r"""(INSERT INTO|UPDATE|DELETE FROM) dibs_jobs\b|insert_into\("dibs_jobs"|\{_INSERT_FAST\}"""
 
     assert modules_with(changes, SQL_BROKER) == {
         "dibs.brokers.sqlite.tables.job_table",

@@ -95,7 +95,7 @@ def test_nothing_of_it_is_left_when_its_job_is_not_kept(world: SqliteWorld, fiel
     assert apart(world) == []
 
 
-def test_a_refused_handover_leaves_the_body_of_the_other_job_alone(world: SqliteWorld) -> None:
+def test_a_refused_send_leaves_the_body_of_the_other_job_alone(world: SqliteWorld) -> None:
     broker = world.open()
     broker.send([job("a", LARGE, id="twice")])
 

@@ -420,7 +420,7 @@ def test_a_settle_is_one_transaction(broker: SqlBroker) -> None:
 
 
 @pytest.mark.usefixtures("stopped_clock")
-def test_a_woken_consumer_needs_no_separate_look(broker: SqlBroker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_woken_consumer_needs_no_separate_poll(broker: SqlBroker, monkeypatch: pytest.MonkeyPatch) -> None:
     consumer = broker.consume(["a"], limit=3)
     peek, looks = JOBS.peek, []
 
@@ -446,7 +446,7 @@ def test_a_woken_consumer_needs_no_separate_look(broker: SqlBroker, monkeypatch:
 
 
 @pytest.mark.usefixtures("stopped_clock")
-def test_one_who_is_woken_for_a_job_that_is_gone_or_not_due_looks_as_always(broker: SqlBroker) -> None:
+def test_a_worker_that_is_woken_for_a_job_that_is_gone_or_not_due_polls_as_usual(broker: SqlBroker) -> None:
     consumer = broker.consume(["a"], limit=1)
     assert consumer.receive(1) == []
     broker.send([job("a")])

@@ -108,7 +108,7 @@ def test_room_for_a_key_wakes_the_worker_of_another_queue(shop, change):
         case _:
             shop.app.broker.gate.override("api", 2)
 
-    assert not other._session._board.is_waiting(other._session._membership.slot)
+    assert not other._session._idle_workers.is_waiting(other._session._worker.slot)
     assert shop.start(waiting, on=other)
 
 

@@ -200,7 +200,7 @@ def test_a_single_send_stores_nothing_in_a_file_that_another_version_has_changed
         assert other.execute("SELECT count(*) FROM dibs_jobs").fetchone() == (1,)
 
 
-def test_a_single_send_waits_for_one_who_locks_the_file_and_then_looks_whether_it_is_still_there(
+def test_a_single_send_waits_for_a_lock_and_then_checks_that_the_file_is_still_there(
     world: SqliteWorld,
 ) -> None:
     broker = world.open()
@@ -247,7 +247,7 @@ def test_a_single_send_writes_less_than_four_pages(world: SqliteWorld) -> None:
     assert 3 * 200 <= pages < 4 * 200
 
 
-def test_a_single_send_stands_in_line_and_looks_for_other_files_once(
+def test_a_single_send_waits_its_turn_and_checks_for_other_files_once(
     world: SqliteWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     broker = world.open()
@@ -283,9 +283,9 @@ def test_only_what_a_job_says_is_bound_to_its_insert(world: SqliteWorld) -> None
     more |= {"is_private": True}
     more |= {"due": later, "expires": later, "headers": {"h": 1}, "properties": {"reply_to": "r"}}
 
-    assert NewJobs([plain], "").plain
-    assert not any(NewJobs([job("a", **{name: value})], "").plain for name, value in more.items())
-    assert not NewJobs([job("a"), job("a", due=0)], "").plain
+    assert NewJobs([plain], "").fast_rows
+    assert not any(NewJobs([job("a", **{name: value})], "").fast_rows for name, value in more.items())
+    assert not NewJobs([job("a"), job("a", due=0)], "").fast_rows
     broker.send([plain])
     assert [each.message for each in receive(broker.consume(["a"], limit=1), 1)] == [plain]
 

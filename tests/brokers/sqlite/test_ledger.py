@@ -256,7 +256,7 @@ def test_another_process_is_told_of_the_end(world: SqliteWorld) -> None:
         assert process.heard() == "b'42'"
 
 
-def test_nobody_is_poked_while_nobody_waits_and_one_look_is_enough(
+def test_no_process_is_poked_while_none_waits_and_one_read_is_enough(
     world: SqliteWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     poked: list[Path] = []
@@ -269,7 +269,7 @@ def test_nobody_is_poked_while_nobody_waits_and_one_look_is_enough(
     assert poked == []
 
 
-def test_who_waits_is_woken_once_however_much_ends_before_it_looks(
+def test_a_waiter_is_woken_once_however_many_jobs_end_before_it_polls(
     world: SqliteWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     poked: list[Path] = []
@@ -299,7 +299,7 @@ def test_the_end_is_noticed_though_its_hint_was_lost(world: SqliteWorld, monkeyp
     assert ending.result == b"42"
 
 
-def test_who_finds_no_room_on_the_board_looks_by_itself(world: SqliteWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_waiter_without_a_slot_polls_by_itself(world: SqliteWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(results, "SLOTS", 0)
     broker = world.open()
     broker.send([job("a")])
@@ -313,7 +313,7 @@ def test_who_finds_no_room_on_the_board_looks_by_itself(world: SqliteWorld, monk
     assert future.result(TIMEOUT) is not None
 
 
-def test_a_place_on_the_board_is_free_again_when_its_process_died(world: SqliteWorld) -> None:
+def test_a_waiters_slot_is_free_again_when_its_process_died(world: SqliteWorld) -> None:
     broker = world.open()
     broker.send([job("a")])
     (job_id,) = listed(broker)
@@ -474,7 +474,7 @@ def test_a_cancel_is_noticed_though_its_hint_was_lost(world: SqliteWorld, monkey
 
     consumer.receive(0)
     assert list(consumer.cancelled()) == []
-    consumer._session._membership._next_look = 0.0  # 5 s later
+    consumer._session._worker._next_check = 0.0  # 5 s later
     consumer.receive(0)
     assert list(consumer.cancelled()) == [held]
 
@@ -524,7 +524,7 @@ def test_a_cancel_reaches_no_job_of_another_namespace(world: SqliteWorld) -> Non
     assert status(left, message.id) == "ready"
 
 
-def test_a_look_for_requests_is_taken_once_a_batch(world: SqliteWorld) -> None:
+def test_requests_are_read_once_a_batch(world: SqliteWorld) -> None:
     broker = world.open()
     broker.send([job("a") for _ in range(50)])
     consumer = broker.consume(["a"], limit=50)
@@ -550,7 +550,7 @@ def test_a_claim_takes_nothing_of_a_queue_that_was_paused_a_moment_ago(world: Sq
         assert changing.claim("a", receipt=1, limit=1) == []
 
 
-def test_a_paused_queue_costs_its_workers_a_look_and_no_transaction(world: SqliteWorld) -> None:
+def test_a_paused_queue_costs_its_workers_a_poll_and_no_transaction(world: SqliteWorld) -> None:
     broker = world.open()
     broker.send([job("a", delay=0.05)])
     (job_id,) = listed(broker)
@@ -584,7 +584,7 @@ def test_runs_that_others_in_the_file_crowded_out_are_told_to_be_missing(world: 
     assert (found.runs, found.whole_since) == ([], now - 4000)
 
 
-def test_a_word_on_the_board_is_as_wide_as_its_mask() -> None:
+def test_a_word_in_the_shared_table_is_as_wide_as_its_mask() -> None:
     names = [str(number) for number in range(5000)]
     assert notifier.mask_of(names) == notifier.queue_mask(names) == 2**64 - 1
     assert {notifier.queue_mask([name]).bit_count() for name in names} == {2}

@@ -47,7 +47,7 @@ def world(tmp_path: Path) -> Iterator[SqliteWorld]:
 def no_polling(monkeypatch):
     """Turn off the periodic check, so that only the death itself can cause a takeover."""
     if REPORTS_DEATHS:
-        monkeypatch.setattr("dibs.brokers.sqlite.consumer.recovery._LOOK_EVERY", 3600.0)
+        monkeypatch.setattr("dibs.brokers.sqlite.consumer.recovery._CHECK_EVERY", 3600.0)
 
 
 def told_within(consumer: SqlConsumer, seconds: float) -> bool:
@@ -259,13 +259,13 @@ def test_a_worker_makes_its_lock_file_anew(world: SqliteWorld, caplog: pytest.Lo
     shutil.rmtree(world.path.with_name("dibs.db-run"))
 
     for _ in range(2):
-        consumer._session._membership._next_look = 0.0
+        consumer._session._worker._next_check = 0.0
         consumer.receive(0)
 
     assert caplog.text.count("it created a new one") == 1
     (row,) = consumer._connection.execute("SELECT id, host, pid, boot, lock, queues, slot FROM dibs_workers")
-    with examine(broker._engine._open().store.directory, Worker(*row)) as standing:
-        assert standing is Liveness.ALIVE
+    with examine(broker._engine._open().store.directory, Worker(*row)) as liveness:
+        assert liveness is Liveness.ALIVE
 
 
 def test_who_has_not_lived_through_a_restart_of_the_machine_is_dead(world: SqliteWorld) -> None:
@@ -393,35 +393,35 @@ def test_a_worker_that_was_killed_while_it_waited_does_not_wait_any_more(world: 
         broker = world.open()
         consumer = broker.consume(["a"], limit=1)
         assert consumer.receive(1) == []
-    board = broker._engine._open().board
-    assert board.is_waiting(0)
+    idle_workers = broker._engine._open().idle_workers
+    assert idle_workers.is_waiting(0)
 
     assert receive_nothing(consumer)
 
-    assert not board.is_waiting(0)
+    assert not idle_workers.is_waiting(0)
 
 
 def test_who_joins_does_not_wait_because_one_before_him_did(world: SqliteWorld) -> None:
     broker = world.open()
-    board = broker._engine._open().board
-    board.wait(0, 4711, 1)  # as a power cut leaves it
+    idle_workers = broker._engine._open().idle_workers
+    idle_workers.wait(0, 4711, 1)  # as a power cut leaves it
 
     broker.consume(["a"], limit=1)
 
-    assert not board.is_waiting(0)
+    assert not idle_workers.is_waiting(0)
 
 
 def test_a_takeover_that_fails_is_tried_again_at_once(world: SqliteWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     broker = world.open()
     consumer = broker.consume(["a"], limit=1)
     assert consumer.receive(1) == []
-    membership = consumer._session._membership
+    registered = consumer._session._worker
 
     def fail() -> None:
         raise BrokerBusy("")
 
-    monkeypatch.setattr(membership, "_look", fail)
-    poke(fifo_path(broker._engine._open().store.directory, membership.id), MEMBERS)
+    monkeypatch.setattr(registered, "_check", fail)
+    poke(fifo_path(broker._engine._open().store.directory, registered.id), MEMBERS)
     with pytest.raises(BrokerBusy):
         consumer.receive(1)
 
@@ -432,7 +432,7 @@ def test_a_job_that_nobody_announced_is_found_within_a_second(world: SqliteWorld
     broker = world.open()
     consumer = broker.consume(["a"], limit=1)
     assert consumer.receive(1) == []
-    broker._engine._open().board.clear(0)  # as if the sender had died between its commit and its word
+    broker._engine._open().idle_workers.clear(0)  # as if the sender had died between its commit and its word
 
     broker.send([job("a")])
 
@@ -479,7 +479,7 @@ def test_descriptors_do_not_leak_into_other_programs(world: SqliteWorld) -> None
 
 
 def test_a_worker_whose_database_was_removed_is_told_though_it_only_waits(world, monkeypatch):
-    monkeypatch.setattr("dibs.brokers.sqlite.consumer.recovery._LOOK_EVERY", 0.05)
+    monkeypatch.setattr("dibs.brokers.sqlite.consumer.recovery._CHECK_EVERY", 0.05)
     broker = world.open()
     consumer = broker.consume(["a"], limit=1)
     consumer.receive(1)
@@ -497,7 +497,7 @@ def test_an_idle_worker_is_told_of_a_migration(world: SqliteWorld) -> None:
 
     with broker._engine._open().connection() as connection:
         connection.execute("UPDATE dibs_meta SET version = version + 1")
-    consumer._session._membership._next_look = 0.0
+    consumer._session._worker._next_check = 0.0
 
     with pytest.raises(StoreGone, match=f"changed to schema version {SCHEMA_VERSION + 1}"):
         consumer.receive(1)
@@ -505,9 +505,9 @@ def test_an_idle_worker_is_told_of_a_migration(world: SqliteWorld) -> None:
 
 def test_a_worker_that_stops_while_it_is_examined_causes_no_warning(world, caplog):
     leaving, staying = (world.open().consume(["a"], limit=1) for _ in range(2))
-    membership = staying._session._membership
-    (seen,) = membership._others()
+    registered = staying._session._worker
+    (seen,) = registered._others()
     leaving.close()
 
-    assert not membership._examine(seen)
+    assert not registered._examine(seen)
     assert caplog.text == ""

@@ -118,7 +118,7 @@ def test_new_jobs_come_behind_the_old_ones_and_new_workers_get_new_ids(world: Sq
     got = receive(consumer, 3)
 
     assert [delivery.message.body for delivery in got] == [b"1", b"3", b"new"]
-    assert consumer._session._membership.id > 7
+    assert consumer._session._worker.id > 7
 
 
 def test_a_copy_of_the_file_as_it_was_is_kept_for_its_owner_alone(world: SqliteWorld, older: int) -> None:

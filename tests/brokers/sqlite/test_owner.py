@@ -64,7 +64,7 @@ def wait_as_nobody(world: SqliteWorld, *, is_closed: bool = False) -> str:
     return ran.stdout.strip()
 
 
-def test_who_may_not_open_anothers_place_on_the_board_takes_the_next_one(world: SqliteWorld) -> None:
+def test_a_waiter_that_may_not_open_a_slot_takes_the_next_one(world: SqliteWorld) -> None:
     assert wait_as_nobody(world, is_closed=True) == "b'42' 1"
 
 

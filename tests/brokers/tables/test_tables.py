@@ -86,7 +86,7 @@ _SELECTIONS = [
 
 @pytest.mark.parametrize("few", [0, 20_000], ids=["all from the newest on", "those of the states"])
 @pytest.mark.parametrize("limit", [1, 7, 1000])
-def test_every_way_to_look_finds_the_same_jobs_newest_first(
+def test_every_way_to_search_finds_the_same_jobs_newest_first(
     connection: sqlite3.Connection, monkeypatch: pytest.MonkeyPatch, few: int, limit: int
 ) -> None:
     fill(connection, 120)
@@ -103,7 +103,7 @@ def test_every_way_to_look_finds_the_same_jobs_newest_first(
 
 
 @pytest.mark.parametrize("few", [0, 20_000], ids=["all from the newest on", "those of the states"])
-def test_a_look_that_takes_too_long_is_cut_and_goes_on_where_it_was(
+def test_a_search_that_takes_too_long_is_cut_and_goes_on_where_it_was(
     connection: sqlite3.Connection, monkeypatch: pytest.MonkeyPatch, few: int
 ) -> None:
     fill(connection, 12_000)
@@ -120,7 +120,7 @@ def test_a_look_that_takes_too_long_is_cut_and_goes_on_where_it_was(
     assert not pages[-1].is_cut
 
 
-def test_a_queue_that_never_was_costs_no_look_at_all_jobs(connection: sqlite3.Connection) -> None:
+def test_a_queue_that_never_was_costs_no_scan_of_all_jobs(connection: sqlite3.Connection) -> None:
     fill(connection, 12_000)
 
     page = queries.jobs(connection, JobSelection(queue="q"), prefix="n.", now=_NOW, limit=50, budget=0.0)

@@ -90,7 +90,7 @@ class FlowSummary(msgspec.Struct, frozen=True, kw_only=True):
     held_up_jobs: int = 0
     #: At most `MOST_CAUSES`, from different flows.
     causes: list[Cause] = []
-    #: RabbitMQ only: the messages in the log that no owner has read, and whether an owner reads it.
+    #: RabbitMQ only: the messages in the log that no leader has read, and whether a leader reads it.
     unread: int = 0
     has_reader: bool = True
 
@@ -109,7 +109,7 @@ class Member(msgspec.Struct, array_like=True, gc=False):
 
 
 class Flows(Protocol):
-    """Thread-safe. On RabbitMQ the gate's owner answers, and a `BrokerError` says so if there is none."""
+    """Thread-safe. On RabbitMQ the gate's leader answers, and a `BrokerError` says so if there is none."""
 
     def links(self, job_id: str) -> Links | None:
         """Return the job's inputs and dependents. None if it is in no flow, or its finished flow is forgotten."""

@@ -162,7 +162,7 @@ def progress(connection: Connection, jobs: Collection[str]) -> dict[str, Progres
     while complete:
         job = complete.pop()
         parent = parents[job]
-        for index, count in enumerate(counts.get(job, ())):  # a new owner may not have read the job yet
+        for index, count in enumerate(counts.get(job, ())):  # a new leader may not have read the job yet
             counts[parent][index] += count
         missing[parent] -= 1
         if not missing[parent] and parent in parents:

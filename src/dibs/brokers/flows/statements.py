@@ -119,7 +119,7 @@ SELECT step.job, task, state FROM dibs_inputs AS edge CROSS JOIN dibs_steps AS s
 WHERE edge.input = ? AND step.job = edge.job ORDER BY edge.job
 """
 
-# Served by dibs_steps_waiting. Only RabbitMQ's owner leaves jobs ready.
+# Served by dibs_steps_waiting. Only RabbitMQ's leader leaves jobs ready.
 READY = f"SELECT {STEP} FROM dibs_steps WHERE state = 'ready' AND {_WAITING} AND queue = ? ORDER BY rowid LIMIT ?"
 _UNRELEASED = f"FROM dibs_steps WHERE state IN ('pending', 'ready') AND {_WAITING}"
 UNRELEASED = f"SELECT job {_UNRELEASED} AND queue = ? AND task = ? AND (? OR waits = 1 AND version > {FIRST_VERSION})"

@@ -1,4 +1,4 @@
-"""The tables of flows in a database. A SQL broker keeps them beside its jobs, RabbitMQ's owner in a private one.
+"""The tables of flows in a database. A SQL broker keeps them beside its jobs, RabbitMQ's leader in a private one.
 
     table = FlowTable(connection)
     effects = table.apply(records.enqueued(messages, now))

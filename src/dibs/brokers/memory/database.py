@@ -100,14 +100,14 @@ class MemoryDatabase:
             raise StoreUnusable(f"memory:// could not be used: {error}.") from error
 
     @contextmanager
-    def write(self, *, is_trial: bool = False) -> Iterator[None]:
-        """Run a transaction, or a part of the one that a signal handler has interrupted. A trial is rolled back."""
+    def write(self, *, rolls_back: bool = False) -> Iterator[None]:
+        """Run a transaction, or a part of the one that a signal handler has interrupted. `rolls_back` undoes it."""
         with self.read():
             self.connection.execute("SAVEPOINT write")
             is_kept = False
             try:
                 yield
-                is_kept = not is_trial
+                is_kept = not rolls_back
             except BaseException as error:
                 release_frames(error)  # a cursor with unread rows of a write would fail the RELEASE
                 raise

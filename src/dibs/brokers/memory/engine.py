@@ -80,7 +80,7 @@ class MemoryEngine(Engine):
         """See `Engine.send`.
 
         A signal handler or finalizer may have interrupted a transaction, which is incomplete and may be rolled back.
-        Then a trial gives the answer, and the jobs are stored when the interrupted call ends.
+        Then a rolled-back insert gives the answer, and the jobs are stored when the interrupted call ends.
         """
         with self.session():
             if self.database.is_interrupted():
@@ -92,7 +92,7 @@ class MemoryEngine(Engine):
 
     def check(self, jobs: NewJobs) -> None:
         """Raise as `send` would, and set `jobs.merged`, but store nothing."""
-        with self.database.write(is_trial=True):
+        with self.database.write(rolls_back=True):
             self._enqueue(Transaction(self._session.connection, self._session.jobs), jobs)
 
     def send_in(self, connection: object, jobs: NewJobs) -> None:  # noqa: ARG002

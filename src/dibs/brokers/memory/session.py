@@ -133,7 +133,7 @@ class MemoryWorkerSession(MemorySession, WorkerSession):
         """Return infinity: no worker can die unnoticed."""
         return math.inf
 
-    def tend(self) -> bool:
+    def maintain(self) -> bool:
         with self._database.lock:
             self._mailbox.waker.clear()
             has_cancels, self._mailbox.has_cancels = self._mailbox.has_cancels, False

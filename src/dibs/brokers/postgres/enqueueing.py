@@ -68,7 +68,7 @@ class _Answer(msgspec.Struct):
 
 def is_one_statement(jobs: rows.NewJobs) -> bool:
     """Tell whether `ENQUEUE` does all that `Transaction.enqueue` would do for these jobs."""
-    return jobs.size < _MOST_BYTES // 4 and bool(jobs.plain or not gated_ids(jobs.messages))
+    return jobs.size < _MOST_BYTES // 4 and bool(jobs.fast_rows or not gated_ids(jobs.messages))
 
 
 def encode(
@@ -91,8 +91,8 @@ def encode(
     Raises:
         MessageTooLarge: the jobs do not fit into one statement.
     """
-    if jobs.plain:
-        batch = _to_batch(plain_values(jobs.plain, skew))
+    if jobs.fast_rows:
+        batch = _to_batch(fast_values(jobs.fast_rows, skew))
     else:
         gated = set(gated_ids(jobs.messages))
         new = [shift(row, skew) for row in jobs.rows]
@@ -132,10 +132,10 @@ def check(answer: str, jobs: rows.NewJobs, location: str) -> None:
     raise jobs.refuse_ids(refusal.taken, location)
 
 
-def plain_values(plain: Iterable[rows.Alike], skew: int) -> list[_Job]:
+def fast_values(fast_rows: Iterable[rows.Alike], skew: int) -> list[_Job]:
     """Return the values of plain jobs, with the server's times."""
     jobs: list[_Job] = []
-    for shared, own in plain:
+    for shared, own in fast_rows:
         times = [time and time + skew for time in own[1::3]] if skew else own[1::3]
         jobs += zip(own[0::3], times, own[2::3], *map(repeat, shared), strict=False)
     return jobs

@@ -34,8 +34,8 @@ def to_call(jobs: rows.NewJobs, *, skew: int, is_new_queue: bool, notify: bool) 
     messages = jobs.messages
     if 1 < len(messages) < _MANY or jobs.members:
         return None
-    if len(jobs.plain) == 1:
-        shared, tags = (*jobs.plain[0][0], *_OPTIONS.values()), None
+    if len(jobs.fast_rows) == 1:
+        shared, tags = (*jobs.fast_rows[0][0], *_OPTIONS.values()), None
     elif _are_new_and_alike(jobs.rows):
         shared, tags = _shared_values(rows.shift(jobs.rows[0], skew)), enqueueing.encode_tags(messages)
     else:

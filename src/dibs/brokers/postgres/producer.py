@@ -34,7 +34,7 @@ BODY_BYTES = 128 * 1024 * 1024
 #: Seconds before each attempt after the second. They double up to the limit while a lock is taken.
 _PAUSE, _LONGEST_PAUSE = 0.1, 1.0
 #: Seconds after which a waiting thread checks by itself. The thread that should wake it may have been interrupted.
-_LOOK_EVERY = 0.1
+_POLL_EVERY = 0.1
 #: A flow with more would keep the shared connection from the other threads for too long.
 _MANY_MEMBERS = 15_000
 #: Seconds that a send waits for a lock on the shared connection: at first, when the holder may only be committing
@@ -43,7 +43,7 @@ _LOCK_TIMEOUT, _REPEATED_LOCK_TIMEOUT = 1.0, 0.05
 _LIMIT_WAITS = "SELECT set_config('lock_timeout', ?, true)"
 #: Parsing and planning it would take a tenth of the time of an enqueue.
 FREQUENT = (fast_path.ONE,)
-# The default method, pglz, would take most of the time of a large job. Readers get plain bytes either way.
+# The default method, pglz, would take most of the time of a large job. Readers get the same bytes either way.
 _PREFER_LZ4 = "SELECT dibs_prefer_compression_1('lz4')"
 #: The server compresses rows from about this size.
 _COMPRESSED_BYTES = 2000
@@ -77,14 +77,14 @@ class _Call:
             return  # it was already woken
 
 
-class _Line:
+class _WaitQueue:
     """The calls of one process that have not been sent. The thread that has the turn sends all of them."""
 
     def __init__(self) -> None:
         self.waiting: deque[_Call] = deque()
         self.turn = threading.RLock()
         #: Held by the thread that has the separate connection.
-        self.aside = threading.RLock()
+        self.separate_turn = threading.RLock()
 
     def wait(self, call: _Call, deadline: float) -> None:
         """Return when this thread has the turn, when the call has its answer, or at the deadline."""
@@ -92,7 +92,7 @@ class _Line:
         while call.answer is None and not self.turn.acquire(blocking=False):
             if (left := deadline - time.monotonic()) <= 0:
                 return
-            call.wait(min(left, _LOOK_EVERY))
+            call.wait(min(left, _POLL_EVERY))
 
     def leave(self, call: _Call) -> None:
         """Remove a call, and pass the turn on if this thread has it."""
@@ -119,7 +119,7 @@ class Producer:
         self._database = database
         self._shared = shared
         self._commit_timeout = _to_setting(database.timeout)
-        self._line = PerProcess(_Line)
+        self._wait_queue = PerProcess(_WaitQueue)
         #: The queues that exist, by the schema's id. Queues are never deleted.
         self._queues: dict[str, set[str]] = {}
 
@@ -128,10 +128,10 @@ class Producer:
         left, pause = self._database.timeout, 0.0
         deadline = time.monotonic() + left
         unanswered: list[_Call] = []
-        ways: list[Callable[[_Call, float], None]] = [self._store_alone, self._store_aside]
+        ways: list[Callable[[_Call, float], None]] = [self._store_alone, self._store_separately]
         if len(jobs.members) > _MANY_MEMBERS:
-            ways = [self._store_aside]
-        elif enqueueing.is_one_statement(jobs) and not is_held(self._line.get().turn):  # as in a signal handler
+            ways = [self._store_separately]
+        elif enqueueing.is_one_statement(jobs) and not is_held(self._wait_queue.get().turn):  # as in a signal handler
             ways.insert(0, self._store_together)
         way = 0
         while True:
@@ -155,20 +155,20 @@ class Producer:
             pause = min(max(_PAUSE, 2 * pause), _LONGEST_PAUSE) if way else _PAUSE
 
     def _store_together(self, call: _Call, timeout: float) -> None:
-        deadline, line = time.monotonic() + timeout, self._line.get()
+        deadline, senders = time.monotonic() + timeout, self._wait_queue.get()
         try:
             try:
-                line.wait(call, deadline)
+                senders.wait(call, deadline)
                 if call.answer is None:
                     with self._shared.lend(max(0, deadline - time.monotonic())) as session:
-                        self._send_all(session.connection, line.waiting)
+                        self._send_all(session.connection, senders.waiting)
             except BrokerError:
-                if line.withdraw(call):  # otherwise another thread has taken it, and that thread's answer counts
+                if senders.withdraw(call):  # otherwise another thread has taken it, and that thread's answer counts
                     raise
             finally:
-                line.leave(call)
+                senders.leave(call)
         except BaseException:
-            line.leave(call)  # the first call may have been interrupted
+            senders.leave(call)  # the first call may have been interrupted
             raise
         if call.answer is None:  # the thread that took it is still waiting, or was interrupted
             raise errors.lost(self._database.location, "the server has not answered in time", is_uncertain=True)
@@ -236,10 +236,10 @@ class Producer:
                 refusal = Transaction(session.connection, session.jobs).explain(fault, jobs, self._database.location)
                 raise refusal from fault
 
-    def _store_aside(self, call: _Call, timeout: float) -> None:
-        aside = self._line.get().aside
-        with ensuring(partial(release_if_held, aside)):
-            self._store_alone(call, timeout, is_separate=aside.acquire(blocking=False))
+    def _store_separately(self, call: _Call, timeout: float) -> None:
+        separate_turn = self._wait_queue.get().separate_turn
+        with ensuring(partial(release_if_held, separate_turn)):
+            self._store_alone(call, timeout, is_separate=separate_turn.acquire(blocking=False))
 
     def _resolve(self, error: BrokerError, unanswered: list[_Call]) -> None:
         """Return if the last attempt failed only because an unanswered one has stored the jobs. Otherwise raise."""

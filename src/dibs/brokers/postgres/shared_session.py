@@ -24,8 +24,9 @@ from dibs.system.forks import PerProcess
 
 #: Seconds after which the connection is tried before its next use, and the most seconds for that. A router may have
 #: dropped it silently, and then the call itself would time out without knowing its outcome.
-_TRUST, _TRIAL = 10.0, 2.0
-#: Seconds after which the server ends an idle connection. Far above `_TRUST`, so only a trial can meet that moment.
+_TRUST, _CHECK_TIMEOUT = 10.0, 2.0
+#: Seconds after which the server ends an idle connection. Far above `_TRUST`, so only that check can meet that
+#: moment.
 _IDLE = 60.0
 #: Seconds between two attempts to connect.
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 0.5
@@ -156,7 +157,7 @@ class _Lender:
         if not connection.is_usable():
             return False
         if time.monotonic() - self._tried >= _TRUST:
-            connection.timeout = _TRIAL
+            connection.timeout = _CHECK_TIMEOUT
             try:
                 self._database.read_clock(connection)
             except ConnectionLost:

@@ -59,7 +59,7 @@ class SqlBroker:
         self._engine = engine
         self._body_bytes = engine.capabilities.body_bytes
         self._prefix = f"{namespace}." if namespace else ""
-        self._ownership = AppScope(self._prefix, own_queues)
+        self._app_scope = AppScope(self._prefix, own_queues)
         #: The queues that `declare` could not store, as inside the application's transaction. They count as empty.
         self._unstored: frozenset[str] = frozenset()
 
@@ -75,7 +75,7 @@ class SqlBroker:
     def declare(self, queues: Sequence[Queue]) -> None:
         """Create the missing queues."""
         names = [queue.name for queue in queues]
-        self._ownership.add(names)
+        self._app_scope.add(names)
         names = [name for name in names if not is_family(name)]
         stored = {self._prefix + name for name in names}
         if self._engine.is_interrupted():
@@ -87,7 +87,7 @@ class SqlBroker:
             with session.read():
                 existing = session.connection.execute(_EXISTING, (json.dumps(list(stored)),))
                 missing = stored.difference(name for (name,) in existing)
-                claims = self._ownership.missing_claims(session.connection, names)
+                claims = self._app_scope.missing_claims(session.connection, names)
             if missing or claims:
                 self._unstored |= {name.removeprefix(self._prefix) for name in missing}
                 session.refuse_deadlock(is_thorough=True)
@@ -188,7 +188,7 @@ class SqlBroker:
         """The links between the jobs of flows."""
         from dibs.brokers.sql.flows.report import SqlFlows  # noqa: PLC0415 -- most programs have no flows
 
-        return SqlFlows(self._engine, self._prefix, has_app=self._ownership.has_app)
+        return SqlFlows(self._engine, self._prefix, has_app=self._app_scope.has_app)
 
     @property
     def schedules(self) -> SqlSchedules:
@@ -215,9 +215,9 @@ class SqlBroker:
     def _ledger(self) -> SqlLedger:
         from dibs.brokers.sql.ledger.ledger import SqlLedger  # noqa: PLC0415 -- many producers await no result
 
-        return SqlLedger(self._engine, self._ownership)
+        return SqlLedger(self._engine, self._app_scope)
 
     def _admin(self) -> SqlAdmin:
         from dibs.brokers.sql.admin.admin import SqlAdmin  # noqa: PLC0415 -- producers do not need it
 
-        return SqlAdmin(self._engine, self._ownership, lambda: self._unstored)
+        return SqlAdmin(self._engine, self._app_scope, lambda: self._unstored)

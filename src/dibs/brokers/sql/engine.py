@@ -193,10 +193,10 @@ class WorkerSession(Session, Protocol):
 
     @abstractmethod
     def timeout(self) -> float:
-        """Return the seconds until `tend` must be called, even without a wake-up."""
+        """Return the seconds until `maintain` must be called, even without a wake-up."""
 
     @abstractmethod
-    def tend(self) -> bool:
+    def maintain(self) -> bool:
         """Consume the wake-ups, and run `Transaction.recover` for dead workers. True: look for cancel requests."""
 
     @abstractmethod
@@ -246,7 +246,7 @@ class WorkerSession(Session, Protocol):
         return False
 
     def repair(self, held: Collection[Receipt]) -> None:  # noqa: ARG002
-        """Do a bounded amount of the engine's own upkeep. `held` has the receipts of the worker's jobs."""
+        """Do a bounded amount of the engine's own maintenance. `held` has the receipts of the worker's jobs."""
         return
 
     def count_depths(self, minutes: Collection[Begun]) -> None:  # noqa: ARG002

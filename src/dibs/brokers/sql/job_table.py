@@ -46,12 +46,11 @@ COUNT_DUE = " + ".join(
     for part in WAITING["ready"][1:]
 )
 
-#: Why waiting jobs get another due time. `pauses/pause_table.py` explains "set aside"; "spread" is for a replay with
-#: a rate.
-Rescheduling = Literal["set aside", "resume", "retry", "spread"]
+#: Why waiting jobs get another due time. "pause": see `pauses/pause_table.py`. "spread": a replay with a rate.
+Rescheduling = Literal["pause", "resume", "retry", "spread"]
 #: The jobs to which each change applies. A job may have moved on since it was found.
 RESCHEDULABLE: dict[Rescheduling, str] = {
-    "set aside": f"+state < {RUNNING} AND (+state = {READY} OR +receipt = 0 OR coalesce({DUE}, 0) <= :now)",
+    "pause": f"+state < {RUNNING} AND (+state = {READY} OR +receipt = 0 OR coalesce({DUE}, 0) <= :now)",
     "resume": f"+state = {DELAYED} AND +receipt = 0",
     "retry": f"+state = {DELAYED} AND +due < {STALLED} AND receipt IS NULL AND {DUE} > :now",
     "spread": f"+state = {READY}",
@@ -117,7 +116,7 @@ class Removed(NamedTuple):
 
 #: The columns of a job that is being moved.
 MOVING = rows.columns(rows.MovingRow, due=DUE)
-#: Marks a job for a move. One that is set aside was due, and the target could not tell that delay from its own.
+#: Marks a job for a move. A paused job was due, and the target could not tell that delay from its own.
 MARK_FOR_MOVE = f"""
 state = {RUNNING}, due = CASE WHEN receipt = 0 THEN NULL ELSE due END,
 receipt = CAST(? AS bigint) << {rows.STATE_BITS} | CASE WHEN receipt = 0 THEN {READY} ELSE state END
@@ -176,8 +175,8 @@ class JobTable(Protocol):
         """Insert rows at the end of their queues, in this order."""
 
     @abstractmethod
-    def insert_plain(self, connection: Connection, plain: Iterable[rows.Alike]) -> None:
-        """Insert plain jobs, in this order."""
+    def insert_fast(self, connection: Connection, fast_rows: Iterable[rows.Alike]) -> None:
+        """Insert the jobs of `NewJobs.fast_rows`, in this order."""
 
     @abstractmethod
     def store_bodies(self, connection: Connection, messages: Iterable[Message]) -> None:
@@ -246,7 +245,7 @@ class JobTable(Protocol):
     ) -> dict[str, str]:
         """Give waiting jobs other due times. `dues` has each time with its ids. Return each changed job's queue."""
         statement, now = self.rescheduling[change], self.now()
-        values = {"now": now, "receipt": 0 if change == "set aside" else None}
+        values = {"now": now, "receipt": 0 if change == "pause" else None}
         # All are started before the first is read, so they take one round trip.
         cursors = [
             connection.execute(
@@ -262,7 +261,7 @@ class JobTable(Protocol):
 
     @abstractmethod
     def unpark(self, connection: Connection, jobs: Mapping[int, rows.JobRow]) -> None:
-        """Give waiting jobs, by `seq`, the state and due time of these rows. None stays parked or set aside."""
+        """Give waiting jobs, by `seq`, the state and due time of these rows. None stays parked or paused."""
 
     @abstractmethod
     def replay(self, connection: Connection, places: Sequence[Place]) -> list[str]:

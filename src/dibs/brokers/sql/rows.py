@@ -112,7 +112,7 @@ class NewJobs:
         MessageTooLarge: a body is over `body_bytes`.
     """
 
-    __slots__ = ("members", "merged", "messages", "plain", "prefix", "queues", "rows", "size")
+    __slots__ = ("fast_rows", "members", "merged", "messages", "prefix", "queues", "rows", "size")
 
     def __init__(self, messages: Sequence[Message], prefix: str, body_bytes: int = MAX_BODY_BYTES) -> None:
         #: In the form in which they are stored. See `pending`.
@@ -128,11 +128,11 @@ class NewJobs:
             self.size += 256 + len(message.body)
         #: Set by the insertion. See `Merged`.
         self.merged: dict[str, str] = {}
-        #: All messages are in `plain` if they use no optional feature, and otherwise all are in `rows`.
-        self.plain = _to_plain(messages, prefix)
+        #: All messages are in `fast_rows` if they qualify for the fast path, and otherwise all are in `rows`.
+        self.fast_rows = _to_fast_rows(messages, prefix)
         self.rows: Sequence[JobRow] = ()
-        if self.plain:
-            for shared, _ in self.plain:
+        if self.fast_rows:
+            for shared, _ in self.fast_rows:
                 self.queues.add(shared[0])
             return
         for message in messages:
@@ -166,8 +166,8 @@ def columns(row: type[MessageRow], **expressions: str) -> str:
     return select_list(row.__struct_fields__, body=BODY, **expressions)
 
 
-def _to_plain(messages: Sequence[Message], prefix: str) -> list[Alike]:
-    """Return the messages in groups, in their order. The list is empty if any of them is not plain."""
+def _to_fast_rows(messages: Sequence[Message], prefix: str) -> list[Alike]:
+    """Return the messages in groups, in their order. The list is empty if any of them cannot take the fast path."""
     if len(messages) == 1:  # grouping saves time only with many
         message = messages[0]
         own: list[Any] = [message.id, message.enqueued, bytearray(message.body)]
@@ -188,7 +188,7 @@ def _to_plain(messages: Sequence[Message], prefix: str) -> list[Alike]:
 
 
 def _to_shared(message: Message, prefix: str) -> tuple[Any, ...] | None:
-    """Return the values of `SHARED`, or None if this is not a plain job."""
+    """Return the values of `SHARED`, or None if the job has a value that the fast path does not store."""
     if message.due is not None or message.expires is not None or message.unknown_since is not None:
         return None
     if message.attempt != 1 or message.crashes or message.is_suspect or message.error is not None:

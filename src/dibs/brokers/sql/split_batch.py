@@ -82,7 +82,7 @@ class SplitBatch(Batch[Ended]):
             else:
                 self._add_each(part)
         #: There is no rest and no log, so one `JobTable.settle` stores everything.
-        self.is_plain = not (self.rest or self.logs)
+        self.is_simply_done = not (self.rest or self.logs)
 
     def _add_group(self, done: DoneGroup) -> None:
         finished, columns = self.finished, done.jobs.columns

@@ -5,8 +5,8 @@
 
 `Transaction` begins with the life of a plain job: `enqueue`, `claim`, `settle`, and `recover` if its worker dies.
 A retry is a `settle` that inserts the job again. The consequences follow, each written once: `_insert` for a new job,
-`line_up` for a job that waits, `_requeue` for a job that lost its holder, and `_end` for every way in which a job
-ends. The features come last. `flows/transitions.py` has the consequences for the other jobs of a flow, and
+`park_and_wake` for a job that waits, `_requeue` for a job that lost its holder, and `_end` for every way in which a
+job ends. The features come last. `flows/transitions.py` has the consequences for the other jobs of a flow, and
 `reconciling/revisions.py` those of new keys.
 
 Only an engine's fast path bypasses this module, for jobs that have no consequences but wake-ups and statistics.
@@ -117,12 +117,12 @@ class Transaction:
         Raises:
             JobTable.faults: a message was refused. The caller must roll back.
         """
-        for is_plain, group in groupby(sends, lambda send: bool(send.plain)):
+        for is_fast, group in groupby(sends, lambda send: bool(send.fast_rows)):
             alike = list(group)
-            if is_plain:
-                self._jobs.insert_plain(self._connection, [each for send in alike for each in send.plain])
+            if is_fast:
+                self._jobs.insert_fast(self._connection, [each for send in alike for each in send.fast_rows])
             for send in alike:
-                if is_plain:
+                if is_fast:
                     self.changes.inserted += send.messages
                     self.wake(send.queues, len(send.messages))
                 else:
@@ -215,7 +215,7 @@ class Transaction:
         count = self._requeue(self._jobs.requeue_worker(self._connection, worker.id, most, has_died=True))
         return Departure(count, count < most and self._remove_worker(worker.id))
 
-    def requeue_strays(self, receipts: Collection[Receipt]) -> int:
+    def requeue_orphans(self, receipts: Collection[Receipt]) -> int:
         """Requeue running jobs that no worker holds, and return their number."""
         self._jobs.lock_flows(self._connection, None)
         return self._requeue(self._jobs.requeue(self._connection, receipts))
@@ -243,7 +243,7 @@ class Transaction:
             self._store_parts(stored, tagged=stored)
         elif merged:
             self._jobs.forget(self._connection, merged)
-        self.line_up([row.queue for row in new], unparked)  # a merged call may have made its job due
+        self.park_and_wake([row.queue for row in new], unparked)  # a merged call may have made its job due
         self.changes.inserted += stored
         return merged
 
@@ -254,14 +254,14 @@ class Transaction:
             self._connection, {each.id: own for each in tagged if each.headers and (own := visible_tags(each))}
         )
 
-    def line_up(
+    def park_and_wake(
         self,
         queues: Collection[str],
         ids: Sequence[str],
         returning: Container[str] = (),
         origin: parking.Origin = None,
     ) -> None:
-        """Complete a statement that made jobs ready or delayed.
+        """Complete a statement that made jobs ready or delayed: park those with keys, and wake workers.
 
         Args:
             queues: the queue of each job.
@@ -306,7 +306,7 @@ class Transaction:
                 (job.receipt[0], job.message, end.message) for job, end in outcomes if isinstance(end, RetryIn)
             ]
             parking.keep_seqs(connection, self._jobs, retried)
-            self.line_up(queues, parking.gated_ids(returning), released, "run")
+            self.park_and_wake(queues, parking.gated_ids(returning), released, "run")
             ordering.place_newcomers(connection, self._jobs.gate, retried)
             if requeued := [after for _, _, after in retried if FLOW in after.headers]:
                 self.flows().free_kept_above(requeued)
@@ -345,7 +345,7 @@ class Transaction:
 
     def _requeue(self, queues: Mapping[str, str]) -> int:
         """Complete a statement that took jobs from their holder. `queues` has the queue of each job by its id."""
-        self.line_up(list(queues.values()), list(queues), queues, "run")
+        self.park_and_wake(list(queues.values()), list(queues), queues, "run")
         if queues:
             self._apply_cancels(queues)
         self.wake_blocked()  # their keys are free, and the limits that their worker declared no longer count
@@ -395,7 +395,7 @@ class Transaction:
             dues = [(next(starts) + self._jobs.skew, [job_id]) for job_id in ids]
             self._jobs.reschedule(self._connection, "spread", dues)
         pruning.forget_notes(self._connection, ids)
-        self.line_up([queue] * len(ids), ids, origin="death")
+        self.park_and_wake([queue] * len(ids), ids, origin="death")
         self.flows().replay(ids)
         return len(ids)
 
@@ -474,17 +474,17 @@ class Transaction:
             pauses.store(self._connection, self._prefix, self._jobs.skew, pause)
 
     def apply_pauses(self, jobs: Mapping[str, Sequence[str]]) -> None:
-        """Set waiting jobs aside if their task is paused, or else make them ready. `jobs` has ids by task."""
+        """Delay waiting jobs if their task is paused, or else make them ready. `jobs` has ids by task."""
         self._jobs.lock_flows(self._connection, None)
         paused = pauses.read(self._connection, self._prefix, self._jobs.skew)
         for task, ids in jobs.items():
             if (pause := paused.get(task)) is None:
                 self._reschedule("resume", ids, now_ms())
             else:
-                self._reschedule("set aside", ids, next_check(pause, now_ms(), pause_table.LONGEST_DELAY))
+                self._reschedule("pause", ids, next_check(pause, now_ms(), pause_table.LONGEST_DELAY))
 
     def retry(self, ids: Sequence[str]) -> list[str]:
-        """Make the delayed jobs among these ready, unless they are set aside. Return their ids."""
+        """Make the delayed jobs among these ready, unless they are paused. Return their ids."""
         self._jobs.lock_flows(self._connection, None)
         return self._reschedule("retry", ids, now_ms())
 
@@ -492,7 +492,7 @@ class Transaction:
         """Give waiting jobs another due time, by this machine's clock. Return the ids that were changed."""
         self._jobs.lock_jobs(self._connection, ids)
         queues = self._jobs.reschedule(self._connection, change, [(due + self._jobs.skew, ids)])
-        self.line_up(list(queues.values()), list(queues))
+        self.park_and_wake(list(queues.values()), list(queues))
         return list(queues)
 
     # Checkpoints and start marks
@@ -526,12 +526,12 @@ class Transaction:
         )
         return [replace(delivery, granted=now) for delivery in deliveries]
 
-    def park_strays(self, claimed: Sequence[Delivery]) -> Sequence[Delivery]:
+    def park_orphans(self, claimed: Sequence[Delivery]) -> Sequence[Delivery]:
         """Park the claimed jobs with keys, which an older version made ready. Return the others."""
         if not (ids := parking.gated_ids([each.message for each in ungrouped(claimed) if each.message.headers])):
             return claimed
         queues = self._jobs.requeue(self._connection, [each.receipt for each in claimed if each.message.id in ids])
-        self.line_up(list(queues.values()), ids)
+        self.park_and_wake(list(queues.values()), ids)
         return [each for each in claimed if each.message.id not in ids]
 
     def _free_keys(self, outcomes: Settled, ordered: Container[str]) -> None:

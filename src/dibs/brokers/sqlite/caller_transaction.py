@@ -131,7 +131,7 @@ def store_in(connection: sqlite3.Connection, jobs: NewJobs, path: Path, *, may_s
             raise
 
 
-def store_aside(jobs: NewJobs, path: Path, *, timeout: float, may_share: bool) -> None:
+def store_separately(jobs: NewJobs, path: Path, *, timeout: float, may_share: bool) -> None:
     """Commit jobs on a new connection, for a thread that was interrupted while it held the store's locks."""
     try:
         with translated(path), closing(open_connection(path, timeout=timeout, synchronous="FULL")) as connection:

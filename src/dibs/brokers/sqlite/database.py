@@ -28,23 +28,23 @@ if TYPE_CHECKING:
 
 
 class OpenDatabase:
-    """The store, the wake-up boards, the sessions, and the thread that waits for results."""
+    """The store, the wake-up tables, the sessions, and the thread that waits for results."""
 
     def __init__(self, store: Store, *, timeout: float) -> None:
         self.store = store
-        boards = ExitStack()
+        tables = ExitStack()
         try:
             with store.read():
-                self.board = boards.enter_context(closing(IdleWorkers(store.directory)))
-                self.waiters = boards.enter_context(closing(Waiters(store.directory)))
-                self.commits = GroupCommit(store, self.board, timeout=timeout)
+                self.idle_workers = tables.enter_context(closing(IdleWorkers(store.directory)))
+                self.waiters = tables.enter_context(closing(Waiters(store.directory)))
+                self.commits = GroupCommit(store, self.idle_workers, timeout=timeout)
                 self._connection = store.connect(synchronous="FULL")
         except BrokerError:
-            boards.close()
+            tables.close()
             store.close()
             raise
         #: For everything but sending. Use it only while `store.lending` is held.
-        self.session = SqliteSession(store, self._connection, self.board, self.waiters)
+        self.session = SqliteSession(store, self._connection, self.idle_workers, self.waiters)
         self._second: sqlite3.Connection | None = None
         #: Kept, so that a consumer that was never closed still returns its jobs at the end.
         self._workers: list[SqliteWorkerSession] = []
@@ -102,7 +102,7 @@ class OpenDatabase:
     def join(self, queues: Sequence[str]) -> SqliteWorkerSession:
         from dibs.brokers.sqlite.consumer.worker_session import SqliteWorkerSession  # noqa: PLC0415 -- for workers
 
-        worker = SqliteWorkerSession(self.store, self.board, self.waiters, queues)
+        worker = SqliteWorkerSession(self.store, self.idle_workers, self.waiters, queues)
         self._workers = [known for known in self._workers if known.is_open] + [worker]
         return worker
 
@@ -138,7 +138,7 @@ class OpenDatabase:
                 self._waiting.abandon()
             return
         with ExitStack() as stack:  # runs every step, even if one fails
-            stack.callback(self.board.close)
+            stack.callback(self.idle_workers.close)
             stack.callback(self.waiters.close)
             stack.callback(self._close_store)
             stack.callback(self._close_waiting)

@@ -57,7 +57,7 @@ SELECT (SELECT count(*) FROM dibs_jobs)
 def diagnose(location: Path, server: str, *, is_unsafe: bool, is_deep: bool) -> Diagnostics:
     """Examine the file and its surroundings."""
     path = Path(os.path.realpath(location))
-    store = look(path, is_allowed=is_unsafe, is_deep=is_deep)
+    store = examine_file(path, is_allowed=is_unsafe, is_deep=is_deep)
     is_usable = store.trouble is None and store.schema == SCHEMA_VERSION and store.has_run_directory
     is_usable = is_usable and not store.lost_tables and (is_unsafe or not store.is_network)
     return Diagnostics(
@@ -70,7 +70,7 @@ def diagnose(location: Path, server: str, *, is_unsafe: bool, is_deep: bool) -> 
     )
 
 
-def look(path: Path, *, is_allowed: bool, is_deep: bool) -> SqliteDiagnostics:
+def examine_file(path: Path, *, is_allowed: bool, is_deep: bool) -> SqliteDiagnostics:
     """Return the diagnostics of the database at `path`.
 
     Args:

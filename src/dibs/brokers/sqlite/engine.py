@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 #: Seconds that a health check waits for other writers at most.
 _CHECK_TIMEOUT = 3.0
 #: Together they need a new page. One job might fit into a gap that the next real one does not find.
-_TRIAL_BODIES = (b" " * 1024,) * 8
+_CHECK_BODIES = (b" " * 1024,) * 8
 
 _CAPABILITIES = replace(CAPABILITIES, server=f"SQLite {sqlite3.sqlite_version}")
 
@@ -93,8 +93,10 @@ class SqliteEngine(Engine):
         """Return when the jobs are on disk. Concurrent sends share a commit."""
         if self.is_interrupted():
             # This must not use the locks of the interrupted call. Idle workers notice the jobs within a second.
-            self._space.admit_aside(jobs.size)
-            caller_transaction.store_aside(jobs, self._check_path(), timeout=self._timeout, may_share=self._may_share)
+            self._space.admit_separately(jobs.size)
+            caller_transaction.store_separately(
+                jobs, self._check_path(), timeout=self._timeout, may_share=self._may_share
+            )
         else:
             self._open().commits.send(PendingWrite(jobs))
 
@@ -117,7 +119,7 @@ class SqliteEngine(Engine):
                 self._open()  # switches to WAL and migrates, which would wait for the caller's own lock
             elif not self._is_path_checked:
                 self._check_path()
-            self._space.admit_aside(jobs.size)
+            self._space.admit_separately(jobs.size)
             had_transaction = unwrapped.in_transaction
             try:
                 caller_transaction.store_in(unwrapped, jobs, self._path, may_share=self._may_share)
@@ -157,7 +159,7 @@ class SqliteEngine(Engine):
             store.limit_waiting(connection, _CHECK_TIMEOUT)
             try:
                 with store.write(connection):
-                    try_jobs(opened.session, _TRIAL_BODIES)
+                    try_jobs(opened.session, _CHECK_BODIES)
                     write_version(connection)
             finally:
                 store.limit_waiting(connection, self._timeout)

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dibs.brokers.sql.rows import NewJobs
-from dibs.brokers.sqlite.fast_path import FAULTS, insert_plain
+from dibs.brokers.sqlite.fast_path import FAULTS, insert_fast
 from dibs.brokers.sqlite.session import job_table
 from dibs.brokers.sqlite.storage.errors import is_uncertain
 from dibs.brokers.tables.connection import Connection
@@ -28,7 +28,7 @@ def choose_insert(connection: Connection, sends: Sequence[NewJobs]) -> Insert:
     """Return the function that inserts these sends. It may have to be imported, so do not hold the write lock yet."""
     if any(send.rows for send in sends):
         return transitions(connection).enqueue
-    return lambda plain: insert_plain(connection, chain.from_iterable(send.plain for send in plain))
+    return lambda group: insert_fast(connection, chain.from_iterable(send.fast_rows for send in group))
 
 
 def insert_each(

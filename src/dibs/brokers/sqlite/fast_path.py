@@ -25,7 +25,7 @@ FAULTS = (sqlite3.IntegrityError, sqlite3.ProgrammingError, sqlite3.InterfaceErr
 _AT_ONCE = 64
 #: The columns that are the same for every plain job.
 _CONSTANTS = {"state": READY, "attempt": 1, "crashes": 0, "suspect": 0, "private": 0}
-_INSERT_PLAIN = f"INSERT INTO dibs_jobs ({', '.join([*_CONSTANTS, *rows.SHARED, *rows.OWN])})"
+_INSERT_FAST = f"INSERT INTO dibs_jobs ({', '.join([*_CONSTANTS, *rows.SHARED, *rows.OWN])})"
 
 
 class JobConnection(sqlite3.Connection):
@@ -38,14 +38,14 @@ class JobConnection(sqlite3.Connection):
         self.create_function("dibs_result", 1, self.results.get)
 
 
-def insert_plain(connection: Connection, plain: Iterable[rows.Alike]) -> None:
+def insert_fast(connection: Connection, fast_rows: Iterable[rows.Alike]) -> None:
     """Insert plain jobs in this order. Neighbours with the same shared values bind them once, in one statement.
 
     Most jobs are enqueued together with others of their task. Such a statement takes half the time of single
     inserts, and does not release the GIL in between.
     """
     width = len(rows.OWN)
-    for shared, alike in groupby(plain, itemgetter(0)):
+    for shared, alike in groupby(fast_rows, itemgetter(0)):
         own = list(chain.from_iterable(each for _, each in alike))
         done = 0
         while left := (len(own) - done) // width:
@@ -58,11 +58,11 @@ def insert_plain(connection: Connection, plain: Iterable[rows.Alike]) -> None:
 @functools.cache
 def _insertion(count: int) -> str:
     """Return the statement for `count` plain jobs, which is a power of two."""
-    return f"{_INSERT_PLAIN} VALUES " + ", ".join(f"({_plain_values(index)})" for index in range(count))
+    return f"{_INSERT_FAST} VALUES " + ", ".join(f"({_fast_values(index)})" for index in range(count))
 
 
-def _plain_values(index: int) -> str:
-    """Return the values of one job for `_INSERT_PLAIN`. The shared parameters come first, then those of each job."""
+def _fast_values(index: int) -> str:
+    """Return the values of one job for `_INSERT_FAST`. The shared parameters come first, then those of each job."""
     shared = range(1, 1 + len(rows.SHARED))
     first = shared.stop + index * len(rows.OWN)
     parameters = [f"?{number}" for number in (*shared, *range(first, first + len(rows.OWN)))]
@@ -70,4 +70,4 @@ def _plain_values(index: int) -> str:
 
 
 #: Takes the shared and the own values of one plain job. Inserts nothing if the schema's version has changed.
-INSERT_ONE = f"{_INSERT_PLAIN} SELECT {_plain_values(0)} FROM dibs_meta WHERE version = {SCHEMA_VERSION}"
+INSERT_ONE = f"{_INSERT_FAST} SELECT {_fast_values(0)} FROM dibs_meta WHERE version = {SCHEMA_VERSION}"

@@ -33,7 +33,7 @@ from dibs.system.blocking import is_held
 #: after the other; a commit takes twice as long.
 _TIMEOUT = 0.0001
 #: Seconds after which a waiting thread checks by itself. The thread that should wake it may have been interrupted.
-_LOOK_EVERY = 0.1
+_POLL_EVERY = 0.1
 
 
 class PendingWrite:
@@ -57,9 +57,9 @@ class PendingWrite:
 class GroupCommit:
     """The sends of one process. Shared by its threads."""
 
-    def __init__(self, store: Store, board: IdleWorkers, *, timeout: float) -> None:
+    def __init__(self, store: Store, idle_workers: IdleWorkers, *, timeout: float) -> None:
         self._store = store
-        self._board = board
+        self._idle_workers = idle_workers
         self._timeout = timeout
         self._connection = store.connect(synchronous="NORMAL", is_hasty=True)
         #: Held by the thread that stores.
@@ -72,61 +72,61 @@ class GroupCommit:
         self._gathered.acquire()
         self._known_queues: set[str] = set()
 
-    def send(self, handover: PendingWrite) -> None:
+    def send(self, pending: PendingWrite) -> None:
         """Return when the jobs are on disk, or raise the send's error."""
         try:
             try:
-                if self.turn.acquire(blocking=False) or self._wait(handover):
-                    if handover.is_inserted and not handover.is_over and self._has_committed(handover):
-                        self._finish([handover])
-                    elif not (handover.is_over or self._store_alone(handover)):
-                        self._store_all(handover)
+                if self.turn.acquire(blocking=False) or self._wait(pending):
+                    if pending.is_inserted and not pending.is_over and self._has_committed(pending):
+                        self._finish([pending])
+                    elif not (pending.is_over or self._store_alone(pending)):
+                        self._store_all(pending)
             finally:
-                self._leave(handover)
+                self._leave(pending)
         except BaseException:
-            self._leave(handover)  # the first call may have been interrupted
+            self._leave(pending)  # the first call may have been interrupted
             raise
-        if handover.follower is not None:
-            _wake(handover.follower)
-        if handover.error is not None:
-            raise handover.error
+        if pending.follower is not None:
+            _wake(pending.follower)
+        if pending.error is not None:
+            raise pending.error
 
-    def _wait(self, handover: PendingWrite) -> bool:
+    def _wait(self, pending: PendingWrite) -> bool:
         """Wait until another thread has stored this send. True: this thread has the turn instead."""
         deadline = time.monotonic() + self._timeout
         check_at = time.monotonic() + deadlocks.TIMEOUT
-        handover.bell = threading.Lock()
-        handover.bell.acquire()
-        self._waiting.append(handover)
+        pending.bell = threading.Lock()
+        pending.bell.acquire()
+        self._waiting.append(pending)
         if len(self._waiting) >= self._crowd - 1:
             _ring(self._gathered)
-        while not handover.is_over:
+        while not pending.is_over:
             if self.turn.acquire(blocking=False):
                 return True
             if time.monotonic() >= check_at:  # the thread that has the turn may be waiting for this one
                 check_at = math.inf
-                self._refuse_deadlock(handover)
+                self._refuse_deadlock(pending)
             left = deadline - time.monotonic()
             if left <= 0:
-                self._withdraw(handover)
-            handover.bell.acquire(timeout=min(left, _LOOK_EVERY))
+                self._withdraw(pending)
+            pending.bell.acquire(timeout=min(left, _POLL_EVERY))
         return False
 
-    def _leave(self, handover: PendingWrite) -> None:
+    def _leave(self, pending: PendingWrite) -> None:
         """Pass the turn on if this thread has it. No thread may store a send that has failed for its caller."""
-        if self._waiting and not handover.is_over:
+        if self._waiting and not pending.is_over:
             with suppress(ValueError):
-                self._waiting.remove(handover)
+                self._waiting.remove(pending)
         if is_held(self.turn):
             self.turn.release()
             if self._waiting:  # they arrived meanwhile; a later send finds the turn free
                 self._call_next()
 
-    def _refuse_deadlock(self, handover: PendingWrite) -> None:
+    def _refuse_deadlock(self, pending: PendingWrite) -> None:
         try:
             deadlocks.refuse_deadlock(self._store.path)
         except deadlocks.Deadlock as error:
-            handover.error = error  # another thread may have gathered it, and must not store it later
+            pending.error = error  # another thread may have gathered it, and must not store it later
             raise
 
     def _call_next(self) -> None:
@@ -136,34 +136,34 @@ class GroupCommit:
         except IndexError:
             return
 
-    def _withdraw(self, handover: PendingWrite) -> None:
+    def _withdraw(self, pending: PendingWrite) -> None:
         try:
-            self._waiting.remove(handover)
+            self._waiting.remove(pending)
         except ValueError:
             raise HandoverUncertain(
                 f"Another thread has been storing these jobs in {self._store.path} for {self._timeout:g} s and "
                 "has not finished. Enqueue them again with the same ids.",
-                ids=handover.jobs.ids,
+                ids=pending.jobs.ids,
             ) from None
         raise BrokerBusy(
             f"Other threads of this process kept {self._store.path} busy for {self._timeout:g} s: nothing was stored."
         )
 
-    def _store_alone(self, handover: PendingWrite) -> bool:
+    def _store_alone(self, pending: PendingWrite) -> bool:
         """Store a single plain job with one statement, if no other thread is sending. False: it is not stored."""
-        if self._crowd > 1 or self._waiting or len(handover.jobs.messages) > 1 or not handover.jobs.plain:
+        if self._crowd > 1 or self._waiting or len(pending.jobs.messages) > 1 or not pending.jobs.fast_rows:
             return False
-        if not self._known_queues.issuperset(handover.jobs.queues):
+        if not self._known_queues.issuperset(pending.jobs.queues):
             return False
-        ((shared, own),) = handover.jobs.plain
+        ((shared, own),) = pending.jobs.fast_rows
         try:
-            if not self._store.run_alone(self._connection, INSERT_ONE, (*shared, *own), size=handover.jobs.size):
+            if not self._store.run_alone(self._connection, INSERT_ONE, (*shared, *own), size=pending.jobs.size):
                 return False
-            self._finish([handover])
+            self._finish([pending])
         except FAULTS as error:
-            raise transitions(self._connection).explain(error, handover.jobs, str(self._store.path)) from error
+            raise transitions(self._connection).explain(error, pending.jobs, str(self._store.path)) from error
         except DibsError as error:
-            handover.error = outcome_of(handover.jobs, self._store.path, error)
+            pending.error = outcome_of(pending.jobs, self._store.path, error)
         finally:
             self._crowd += len(self._waiting)
         return True
@@ -172,14 +172,14 @@ class GroupCommit:
         """Store all waiting sends, in one transaction."""
         batch = self._gather(mine)
         try:
-            queues = set().union(*(handover.jobs.queues for handover in batch)) - self._known_queues
-            size = sum(handover.jobs.size for handover in batch)
-            insert = choose_insert(self._connection, [handover.jobs for handover in batch])
+            queues = set().union(*(pending.jobs.queues for pending in batch)) - self._known_queues
+            size = sum(pending.jobs.size for pending in batch)
+            insert = choose_insert(self._connection, [pending.jobs for pending in batch])
             with self._store.write(self._connection, size=size, is_enqueue=True):
                 queue_list.add(self._connection, queues)
                 self._insert(insert, [each for each in batch if not isinstance(each.error, deadlocks.Deadlock)])
-                for handover in batch:
-                    handover.is_inserted = handover.error is None
+                for pending in batch:
+                    pending.is_inserted = pending.error is None
             if len(self._known_queues) > REMEMBERED_QUEUES:
                 self._known_queues.clear()
             self._known_queues |= queues
@@ -187,29 +187,29 @@ class GroupCommit:
         except deadlocks.Deadlock:
             raise  # the other threads take the turn themselves
         except DibsError as error:
-            for handover in batch:
-                handover.error = handover.error or outcome_of(handover.jobs, self._store.path, error)
+            for pending in batch:
+                pending.error = pending.error or outcome_of(pending.jobs, self._store.path, error)
         self._crowd = len(batch) + len(self._waiting)
-        for handover, follower in pairwise(batch):
-            handover.follower = follower
-        for handover in batch:
-            handover.is_over = True
+        for pending, follower in pairwise(batch):
+            pending.follower = follower
+        for pending in batch:
+            pending.is_over = True
 
     def _finish(self, batch: Sequence[PendingWrite]) -> None:
         """Wake workers for the committed jobs, and sync them to the disk."""
-        for handover in batch:
-            if handover.error is None:
-                self._board.wake(handover.jobs.queues, len(handover.jobs.messages))
+        for pending in batch:
+            if pending.error is None:
+                self._idle_workers.wake(pending.jobs.queues, len(pending.jobs.messages))
         try:
             self._store.sync(self._connection)
         except (OSError, BrokerError) as error:
-            for handover in batch:
-                handover.error = handover.error or uncertain(handover.jobs, self._store.path, error)
+            for pending in batch:
+                pending.error = pending.error or uncertain(pending.jobs, self._store.path, error)
 
-    def _has_committed(self, handover: PendingWrite) -> bool:
+    def _has_committed(self, pending: PendingWrite) -> bool:
         """Tell whether a send is stored although the storing thread was interrupted."""
         # A merge can be repeated.
-        stored = [job_id for job_id in handover.jobs.ids if job_id not in handover.jobs.merged]
+        stored = [job_id for job_id in pending.jobs.ids if job_id not in pending.jobs.merged]
         with self._store.read():
             return bool(job_table().find_taken(self._connection, stored[:1]))
 
@@ -223,29 +223,29 @@ class GroupCommit:
         batch = [mine]
         with suppress(IndexError):  # the last one has just left
             while self._waiting:
-                handover = self._waiting.popleft()
-                if handover is not mine:
-                    batch.append(handover)
+                pending = self._waiting.popleft()
+                if pending is not mine:
+                    batch.append(pending)
         return batch
 
     def _insert(self, insert: Insert, batch: Sequence[PendingWrite]) -> None:
-        sends, path = [handover.jobs for handover in batch], self._store.path
+        sends, path = [pending.jobs for pending in batch], self._store.path
         if len(sends) == 1 and len(sends[0].messages) == 1:  # one job needs no savepoint
             try:
                 insert(sends)
             except FAULTS as error:
                 raise transitions(self._connection).explain(error, sends[0], str(path)) from error
             return
-        for handover, refusal in zip(batch, insert_each(self._connection, insert, sends, path), strict=True):
+        for pending, refusal in zip(batch, insert_each(self._connection, insert, sends, path), strict=True):
             if refusal is not None:
-                handover.error = refusal
+                pending.error = refusal
         if len(batch) == 1 and batch[0].error is not None:
             raise batch[0].error
 
 
-def _wake(handover: PendingWrite) -> None:
-    if handover.bell is not None:
-        _ring(handover.bell)
+def _wake(pending: PendingWrite) -> None:
+    if pending.bell is not None:
+        _ring(pending.bell)
 
 
 def _ring(bell: threading.Lock) -> None:

@@ -1,9 +1,10 @@
-"""Wakes idle workers and the callers that wait for results, through shared boards and one FIFO per process.
+"""Wakes idle workers and the callers that wait for results, through shared memory and one FIFO per process.
 
-The workers' board is a file that all processes map. Each worker has two words on it: its id (0 while it is not idle)
-and a mask of its queues. After a commit, a producer reads the board and writes a byte to the FIFOs of as many workers
-as it has jobs for. All of this is a hint: an idle worker also polls once a second. `results.py` explains the callers'
-board.
+The idle-worker table is a file that all processes map. Each worker has two words in it: its id (0 while it is not
+idle) and a mask of its queues. After a commit, a producer reads the table and writes a byte to the FIFOs of as many
+workers as it has jobs for. All of this is a hint: an idle worker also polls once a second. `results.py` explains the
+callers'
+table.
 """
 
 from __future__ import annotations
@@ -18,15 +19,15 @@ from dibs.brokers.sqlite.storage.permissions import open_file
 from dibs.system.fifos import poke
 from dibs.system.files import write_at
 
-#: The processes that fit on a board. Further ones are not woken, and rely on polling.
+#: The processes that fit into a table. Further ones are not woken, and rely on polling.
 SLOTS = 256
 #: The size of the ids. The masks follow them.
 _BYTES = SLOTS * 8
-_NOBODY = bytes(_BYTES)
+_EMPTY = bytes(_BYTES)
 _MASK_BITS = 64
 
 #: The bytes for a FIFO: there may be jobs; a worker has joined or left; running jobs must be cancelled.
-JOBS, MEMBERS, CANCELS = b"j", b"m", b"c"
+JOBS, WORKERS, CANCELS = b"j", b"m", b"c"
 
 
 def mask_of(names: Iterable[str]) -> int:
@@ -56,7 +57,7 @@ def fifo_path(directory: Path, worker: int) -> Path:
 
 
 def waiter_fifo_path(directory: Path, slot: int) -> Path:
-    """Return the path of a waiting process's FIFO. It is never removed, because two files would allow two owners."""
+    """Return the path of a waiting process's FIFO. It is never removed, because two files would allow two holders."""
     return directory / f"waiting.{slot}"
 
 
@@ -78,7 +79,7 @@ def _map_file(path: Path, size: int) -> mmap.mmap:
 
 
 class IdleWorkers:
-    """The board, mapped into this process."""
+    """The idle-worker table, mapped into this process."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -107,7 +108,7 @@ class IdleWorkers:
 
     def wake(self, queues: Iterable[str], count: int) -> None:
         """Wake at most `count` idle workers of one queue. For several queues, wake all their idle workers."""
-        if self._map[:_BYTES] == _NOBODY:
+        if self._map[:_BYTES] == _EMPTY:
             return
         masks = [queue_mask([queue]) for queue in set(queues)]
         if len(masks) > 1:  # the first workers may not consume the queues that have the jobs
@@ -121,13 +122,13 @@ class IdleWorkers:
                     return
 
     def close(self) -> None:
-        """Unmap the board."""
+        """Unmap the table."""
         self._words.release()
         self._map.close()
 
 
 class Waiters:
-    """The board of all waiting processes, mapped into this one."""
+    """The table of all waiting processes, mapped into this one."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -140,7 +141,7 @@ class Waiters:
 
     def wake(self, ids: Iterable[str]) -> None:
         """Wake each process that may be waiting for one of these ended jobs."""
-        if self._map[:] == _NOBODY:
+        if self._map[:] == _EMPTY:
             return
         mask = mask_of(ids)
         for slot, word in enumerate(self._words.tolist()):
@@ -149,6 +150,6 @@ class Waiters:
                 poke(waiter_fifo_path(self._directory, slot), b"e")
 
     def close(self) -> None:
-        """Unmap the board."""
+        """Unmap the table."""
         self._words.release()
         self._map.close()

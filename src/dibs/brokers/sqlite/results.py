@@ -1,6 +1,6 @@
 """Wakes the callers that wait for jobs to end.
 
-Each waiting process has a FIFO, a thread, and a word on a shared board, which is a mask of the awaited ids. After a
+Each waiting process has a FIFO, a thread, and a word in a shared table, which is a mask of the awaited ids. After a
 commit that ends jobs, the writer writes a byte to each FIFO whose mask matches. While no process waits, that costs
 one read of mapped memory. A wake-up is only a hint: a waiting process also checks once a second.
 """
@@ -24,8 +24,8 @@ from dibs.ledger.job_info import Ending
 from dibs.system.fifos import Fifo, claim_fifo
 from dibs.system.polling import Waker, is_readable
 
-#: Seconds between two checks without a wake-up: with a word on the board, and without one.
-_LOOK_EVERY, _LOOK_OFTEN = 1.0, 0.5
+#: Seconds between two checks without a wake-up: with a word in the table, and without one.
+_POLL_EVERY, _POLL_OFTEN = 1.0, 0.5
 #: The longest rest after a check that finds nothing, in seconds. Other jobs may share bits with the awaited ones and
 #: cause constant wake-ups. The checks must then take at most half of the thread's time.
 _LONGEST_REST = 0.005
@@ -111,7 +111,7 @@ class ResultWaiter:
                 if self._is_closed:
                     return
                 ids = self._watchers.ids()
-            timeout = (_LOOK_OFTEN if self._slot is None else _LOOK_EVERY) if ids else None
+            timeout = (_POLL_OFTEN if self._slot is None else _POLL_EVERY) if ids else None
             is_woken = is_readable(self._waker, timeout)
             if is_woken:
                 self._waker.clear()
@@ -120,13 +120,13 @@ class ResultWaiter:
             begun = time.monotonic()
             if not ids:
                 continue
-            if self._look(ids, is_checked=not is_woken):
+            if self._poll(ids, is_checked=not is_woken):
                 with self._lock:
                     self._renew_mask()
             else:
                 time.sleep(min(time.monotonic() - begun, _LONGEST_REST))
 
-    def _look(self, ids: Collection[str], *, is_checked: bool) -> int:
+    def _poll(self, ids: Collection[str], *, is_checked: bool) -> int:
         """Resolve the futures of the jobs among these that have ended, and return the number of those jobs."""
         try:
             ended = self._read(ids, missing=FORGOTTEN, is_checked=is_checked)

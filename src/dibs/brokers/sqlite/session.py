@@ -42,10 +42,12 @@ def job_table() -> SqliteJobTable:
 class SqliteSession(Session):
     """Used by one thread at a time."""
 
-    def __init__(self, store: Store, connection: sqlite3.Connection, board: IdleWorkers, waiters: Waiters) -> None:
+    def __init__(
+        self, store: Store, connection: sqlite3.Connection, idle_workers: IdleWorkers, waiters: Waiters
+    ) -> None:
         self._store = store
         self._connection = connection
-        self._board = board
+        self._idle_workers = idle_workers
         self._waiters = waiters
 
     @property
@@ -65,7 +67,7 @@ class SqliteSession(Session):
     def notify(self, changes: Changes) -> None:
         """Write to the FIFOs of the processes that wait for these changes."""
         for queues, count in changes.wakeups:
-            self._board.wake(queues, count)
+            self._idle_workers.wake(queues, count)
         if changes.ended or changes.done:
             self._waiters.wake(chain(changes.done, (event.id for event in changes.ended)))
         for worker in changes.cancelling:

@@ -30,7 +30,7 @@ class Cursor(Protocol):
 
 
 class Connection(Protocol):
-    """Runs statements. Its owner begins and ends the transactions."""
+    """Runs statements. Its caller begins and ends the transactions."""
 
     def execute(self, statement: str, parameters: Any = ..., /) -> Cursor:
         """Run a statement with a sequence or a mapping of parameters."""

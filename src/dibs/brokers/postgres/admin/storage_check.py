@@ -1,6 +1,6 @@
 """Finds out whether the server can store a job, as far as the role's rights allow.
 
-A job that is rolled back leaves dead rows until the next vacuum, so the trial job is tiny. Such a job fits into a gap
+A job that is rolled back leaves dead rows until the next vacuum, so the test job is tiny. Such a job fits into a gap
 on a full disk. A temporary file tests the disk instead: it leaves nothing, and needs no right to write.
 """
 

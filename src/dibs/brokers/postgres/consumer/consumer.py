@@ -1,4 +1,4 @@
-"""`Consumer` for PostgreSQL. It runs on its owner's thread, and passes all work to `thread.py`.
+"""`Consumer` for PostgreSQL. It runs on its caller's thread, and passes all work to `thread.py`.
 
 At first each call waits for the server, so it behaves as on the other engines. After `run_in_background` no call
 waits, and the thread claims jobs for the room that the last `receive` left.
@@ -34,7 +34,7 @@ _LOG = logging.getLogger("dibs.postgres")
 #: Seconds that closing waits at least: with a connection, and without one.
 _LAST_MOMENT, _LAST_ATTEMPT = 5.0, 1.0
 #: Seconds between two checks of the remaining time while closing.
-_LOOK = 0.25
+_POLL_EVERY = 0.25
 #: Seconds that a worker waits for the outcomes of jobs that have outlived another worker.
 _SUSPECT_TIMEOUT = 1.0
 
@@ -99,7 +99,7 @@ class PostgresConsumer:
         return self._mailbox.reconciler
 
     def fileno(self) -> int:
-        return self._mailbox.for_owner.fileno()
+        return self._mailbox.for_caller.fileno()
 
     def timeout(self) -> float | None:
         """Return 0 if the thread waits for a `receive`, or the seconds until the lease ends and `lost` changes."""
@@ -182,7 +182,7 @@ class PostgresConsumer:
         mailbox.begin_closing()
         began = time.monotonic()
         try:
-            while not self._thread.join(_LOOK):
+            while not self._thread.join(_POLL_EVERY):
                 waited = time.monotonic() - began
                 is_late = waited >= self._database.timeout or (timeout is not None and timeout() <= 0)
                 if is_late and waited >= (_LAST_MOMENT if mailbox.outage is None else _LAST_ATTEMPT):
@@ -218,7 +218,7 @@ class PostgresScheduler:
     def __init__(self, mailbox: Mailbox, member: Registration, wait: Callable[[int], bool]) -> None:
         self._mailbox = mailbox
         self._wait = wait
-        mailbox.member = member
+        mailbox.registration = member
 
     @property
     def is_caught_up(self) -> bool:
@@ -232,8 +232,8 @@ class PostgresScheduler:
 
     def close(self) -> None:
         mailbox = self._mailbox
-        if mailbox.member is not None and not mailbox.is_closing:
-            mailbox.member = None
+        if mailbox.registration is not None and not mailbox.is_closing:
+            mailbox.registration = None
             self._wait(mailbox.post())
 
 

@@ -152,7 +152,7 @@ class PipeliningConsumer(SqlConsumer):
         return self._without_transaction()
 
     def _settling(self, batch: SplitBatch) -> AbstractContextManager[Transaction]:
-        if self.settles_at_once and batch.is_plain:
+        if self.settles_at_once and batch.is_simply_done:
             self._session.announce_ends()
             return self._without_transaction()
         return self._settling_in_transaction(batch)

@@ -1,7 +1,7 @@
-"""What a consumer's owner and its thread share. Every method is thread-safe, and none touches the network.
+"""What a consumer's caller and its thread share. Every method is thread-safe, and none touches the network.
 
-The owner posts requests, and the thread collects them in one batch per turn. A delivery arrives, is taken by the
-owner, and leaves when the owner settles it.
+The caller posts requests, and the thread collects them in one batch per turn. A delivery arrives, is taken by the
+caller, and leaves when the caller settles it.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from dibs.system.polling import Waker
 
 
 class Requests(msgspec.Struct):
-    """What the owner has asked for since the thread's last turn."""
+    """What the caller has asked for since the thread's last turn."""
 
     starts: list[tuple[Delivery, Future[MarkAnswer]]] = []
     notes: list[tuple[Delivery, Note]] = []
@@ -44,7 +44,7 @@ class Requests(msgspec.Struct):
     polls_scheduler: bool = False
     #: These are the last requests.
     is_closing: bool = False
-    #: Counts the owner's posts, so that it can wait for the turn that handles one.
+    #: Counts the caller's posts, so that it can wait for the turn that handles one.
     number: int = 0
 
 
@@ -62,16 +62,16 @@ class Mailbox:
     """The attributes without an underscore have one writer each, and are replaced, never changed."""
 
     def __init__(self) -> None:
-        # Written by the owner. Each new connection needs them again.
+        # Written by the caller. Each new connection needs them again.
         self.limits: Mapping[str, Declared] | None = None
-        self.member: Registration | None = None
+        self.registration: Registration | None = None
         self.reconciler: PostgresReconciler | None = None
         self.status: WorkerInfo | None = None
-        #: The owner waits for no answer, and its last `take` tells how many jobs it wants from now on.
+        #: The caller waits for no answer, and its last `take` tells how many jobs it wants from now on.
         self.is_in_background = False
         self.is_strict = False
         self.is_closing = False
-        #: The owner has stopped waiting for the thread's end.
+        #: The caller has stopped waiting for the thread's end.
         self.is_abandoned = False
         # Written by the thread.
         self.lease_end = math.inf
@@ -80,25 +80,25 @@ class Mailbox:
         #: Why there is no connection.
         self.outage: BrokerError | None = None
 
-        #: The thread has no room although the owner may have some, so the owner must call `take` again.
+        #: The thread has no room although the caller may have some, so the caller must call `take` again.
         self.needs_take = False
         #: See `take_refused`.
         self.refused: Sequence[Delivery] = ()
-        self.for_owner, self.for_thread = Waker(), Waker()
+        self.for_caller, self.for_thread = Waker(), Waker()
         self._lock = threading.Lock()
         self._changed = threading.Condition(self._lock)
         self._is_unannounced = self._is_thread_woken = False
         self._users = 2
         self._requests = Requests()
-        #: The numbers of the last post that the thread has handled, and of the last that the owner has waited for.
+        #: The numbers of the last post that the thread has handled, and of the last that the caller has waited for.
         self._answered = self._awaited = 0
         self._room = 0
-        #: The owner's last `take` left room, or there was none.
+        #: The caller's last `take` left room, or there was none.
         self._is_hungry = True
         #: In a strict order, requeued jobs wait for `collect`. A claim cannot see them, so it would overtake them.
         self._is_requeueing = False
         self._arrived: Sequence[Delivery] = []
-        #: A claim has stopped at its bound in bytes. The owner must count those before it asks for more.
+        #: A claim has stopped at its bound in bytes. The caller must count those before it asks for more.
         self._is_cut = False
         self._taken = Held()
         self._lost: set[Receipt] = set()
@@ -106,10 +106,10 @@ class Mailbox:
         self._stack_requests: list[str] = []
         self._error: Exception | None = None
         self._has_stopped = False
-        #: The owner's last `take` raised an error, so it is pausing.
+        #: The caller's last `take` raised an error, so it is pausing.
         self._has_raised = False
 
-    # For the owner
+    # For the caller
 
     def post(
         self, *, notes: Sequence[tuple[Delivery, Note]] = (), outcomes: Settled = (), polls_scheduler: bool = False
@@ -172,8 +172,8 @@ class Mailbox:
                 raise self._error
 
     def take(self, limit: int) -> Sequence[Delivery]:
-        """Give the owner at most `limit` deliveries, and requeue the others. Raises the thread's error."""
-        self.for_owner.clear()
+        """Give the caller at most `limit` deliveries, and requeue the others. Raises the thread's error."""
+        self.for_caller.clear()
         with self._lock:
             self._has_raised = self._error is not None
             if (error := self._error) is not None:
@@ -241,7 +241,7 @@ class Mailbox:
         """Pass on the ids of jobs whose stacks are requested."""
         with self._lock:
             self._stack_requests += ids
-            self.for_owner.wake()
+            self.for_caller.wake()
 
     @property
     def room(self) -> int:
@@ -281,34 +281,34 @@ class Mailbox:
             self.announce()
 
     def announce(self) -> None:
-        """Wake the owner for new deliveries. If it were woken before the thread waits, both would need the GIL."""
+        """Wake the caller for new deliveries. If it were woken before the thread waits, both would need the GIL."""
         if self._is_unannounced:
             self._is_unannounced = False
-            self.for_owner.wake()
+            self.for_caller.wake()
 
     def refuse(self, deliveries: Sequence[Delivery]) -> None:
         """Report outcomes that were not recorded."""
         with self._lock:
             self.refused = [*self.refused, *deliveries]
-            self.for_owner.wake()
+            self.for_caller.wake()
 
     def answer(self, number: int, cancelled: frozenset[Receipt], *, may_have_work: bool) -> None:
-        """End a turn. If a claim may find work, an owner that must ask for claims is woken."""
+        """End a turn. If a claim may find work, a caller that must ask for claims is woken."""
         with self._lock:
             if self._has_raised:  # an error that has ended would cause a second pause
                 self._error = None
             if cancelled - self._cancelled or (may_have_work and self._is_hungry and not self.is_in_background):
-                self.for_owner.wake()
+                self.for_caller.wake()
             self._cancelled = cancelled
             if self._answered < self._awaited <= number:
                 self._changed.notify_all()
             self._answered = number
 
     def renew(self, lease_end: float) -> None:
-        """Record a heartbeat. After a lease that had run out, the owner has its deliveries again."""
+        """Record a heartbeat. After a lease that had run out, the caller has its deliveries again."""
         with self._lock:
             if time.monotonic() >= self.lease_end:
-                self.for_owner.wake()
+                self.for_caller.wake()
             self.lease_end = lease_end
 
     def keep_only(self, held: Collection[Receipt]) -> None:
@@ -316,12 +316,12 @@ class Mailbox:
         with self._lock:
             self._arrived = [each for each in self._arrived if each.receipt in held]
             if lost := self._taken.keys() - held:
-                self.for_owner.wake()
+                self.for_caller.wake()
             self._lost = lost
 
-    def wake_owner(self) -> None:
-        """Make the owner look at the consumer's faults, its start marks, its saves and its reconciler."""
-        self.for_owner.wake()
+    def wake_caller(self) -> None:
+        """Make the caller check the consumer's faults, its start marks, its saves and its reconciler."""
+        self.for_caller.wake()
 
     def sleep(self, seconds: float) -> None:
         """Pause after a failure. The start of closing ends the pause."""
@@ -329,20 +329,20 @@ class Mailbox:
             self._changed.wait(seconds)
 
     def fail(self, error: Exception, *, has_stopped: bool = False) -> None:
-        """Make the owner's next `take` raise an error, or every one if the thread has stopped."""
+        """Make the caller's next `take` raise an error, or every one if the thread has stopped."""
         with self._lock:
             self._error, self._has_stopped, self._room = error, has_stopped, 0
-            self.for_owner.wake()
+            self.for_caller.wake()
             self._changed.notify_all()
 
     # For both
 
     def close(self) -> None:
-        """Close the descriptors, once the owner and the thread have both called this."""
+        """Close the descriptors, once the caller and the thread have both called this."""
         with self._lock:
             self._users -= 1
             if not self._users:
-                self.for_owner.close()
+                self.for_caller.close()
                 self.for_thread.close()
 
     def _requeue(self, deliveries: Sequence[Delivery]) -> None:

@@ -20,8 +20,8 @@ class PostgresReconciler:
 
     def __init__(self, member: Registration, post: Callable[[], object]) -> None:
         self._post = post
-        #: Written by the owner. None after `close`.
-        self._member: Registration | None = member
+        #: Written by the caller. None after `close`.
+        self._registration: Registration | None = member
         #: Each has at most one batch.
         self._taken: deque[Sequence[Message]] = deque()
         self._revised: deque[Sequence[Message]] = deque()
@@ -32,7 +32,7 @@ class PostgresReconciler:
         self._is_lent = False
         self._announced: object = None
 
-    # For the owner
+    # For the caller
 
     @property
     def standing(self) -> Standing:
@@ -40,10 +40,10 @@ class PostgresReconciler:
 
     @property
     def is_caught_up(self) -> bool:
-        return self._applied is self._member and self._shared is not None and self._shared.is_caught_up
+        return self._applied is self._registration and self._shared is not None and self._shared.is_caught_up
 
     def update(self, member: Registration) -> None:
-        self._member = member
+        self._registration = member
         self._post()
 
     def take(self) -> Sequence[Message]:
@@ -54,8 +54,8 @@ class PostgresReconciler:
         self._post()
 
     def close(self) -> None:
-        if self._member is not None:
-            self._member = None
+        if self._registration is not None:
+            self._registration = None
             self._post()
 
     # For the thread
@@ -63,15 +63,15 @@ class PostgresReconciler:
     @property
     def has_begun(self) -> bool:
         """Whether the consumer has the shared reconciler. No claim may come before that."""
-        return self._shared is not None or self._member is None
+        return self._shared is not None or self._registration is None
 
     def timeout(self) -> float:
         """Return the seconds until the next `run`."""
         return math.inf if self._shared is None or self._is_lent else self._shared.timeout()
 
     def run(self, consumer: SqlConsumer) -> bool:
-        """Do one step with the consumer of the present connection. Tell whether the owner has news."""
-        member = self._member
+        """Do one step with the consumer of the present connection. Tell whether the caller has news."""
+        member = self._registration
         if member is None:
             if self._shared is not None:
                 self._shared.close()

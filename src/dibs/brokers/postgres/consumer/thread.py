@@ -1,6 +1,6 @@
 """The thread that owns a worker's only connection. It runs the shared `SqlConsumer`, scheduler and reconciler.
 
-Each turn records outcomes, claims what the owner has asked for, and keeps the lease. When the connection ends, the
+Each turn records outcomes, claims what the caller has asked for, and keeps the lease. When the connection ends, the
 thread keeps the outcomes, connects again and compares: a job that the server says it holds unknowingly is requeued,
 and a job that it no longer holds is lost. A worker that was taken for dead joins again under a new id.
 """
@@ -123,7 +123,7 @@ class ConsumerThread:
     def _run(self) -> None:
         try:
             self._serve()
-        except Exception as error:  # noqa: BLE001 -- the owner raises it
+        except Exception as error:  # noqa: BLE001 -- the caller raises it
             self._mailbox.fail(error, has_stopped=True)
         finally:
             self._session.connection.close()
@@ -170,7 +170,7 @@ class ConsumerThread:
             self._consumer.declare_limits(limits)
             self._limits = limits
         if mailbox.reconciler is not None and mailbox.reconciler.run(self._consumer):
-            mailbox.wake_owner()
+            mailbox.wake_caller()
             polling.hurry()
         if self._requests.starts:
             self._mark_starts()
@@ -178,7 +178,7 @@ class ConsumerThread:
         self._run_schedules()
         room = mailbox.room
         if room and mailbox.is_in_background and self._consumer.claimer.may_skip_poll:
-            polling.hurry()  # the next turn claims without a look, and records the newest outcomes too
+            polling.hurry()  # the next turn claims without a poll, and records the newest outcomes too
             self._consumer.keep_house()
         elif room and (time.monotonic() >= polling.due or not mailbox.is_in_background):
             self._claim(room)
@@ -195,7 +195,7 @@ class ConsumerThread:
         self._failures, self._warnings = 0, {}
         if self.faults.has_any:
             self.faults.succeed(self)
-        # An owner in the background wakes this thread when it has room again. Any other must be told when to ask.
+        # A caller in the background wakes this thread when it has room again. Any other must be told when to ask.
         self._wait(polls=bool(mailbox.room) or not (may_have_work or mailbox.is_in_background))
 
     def _mark_starts(self) -> None:
@@ -210,15 +210,15 @@ class ConsumerThread:
                     raise
                 answer.set_exception(error)
             del starts[0]
-            self._mailbox.wake_owner()
+            self._mailbox.wake_caller()
 
     def _exchange(self) -> None:
-        """Record the outcomes, and claim. Few plain outcomes share the claim's round trip, and many follow it."""
+        """Record the outcomes, and claim. Few simple outcomes share the claim's round trip, and many follow it."""
         mailbox, consumer, claimer = self._mailbox, self._consumer, self._consumer.claimer
         consumer.settles_at_once = mailbox.is_in_background
         batch = split(self._requests.outcomes)
         is_backlog = batch.total >= _MANY_OUTCOMES and _may_be_overtaken(batch)
-        if self._requests.notes or not (batch.is_plain or is_backlog):
+        if self._requests.notes or not (batch.is_simply_done or is_backlog):
             self._record(batch)
         # After a failure the outcomes travel alone, so that the error of a claim cannot bury a job.
         room = mailbox.room if mailbox.is_in_background and not self._failures else 0
@@ -242,7 +242,7 @@ class ConsumerThread:
             claimer.poll_if_due()
 
     def _pass_on_early(self) -> None:
-        """Give the owner the claimed jobs while the server records the outcomes."""
+        """Give the caller the claimed jobs while the server records the outcomes."""
         self._mailbox.put(self._consumer.collect_if_cleared(), is_cut=self._consumer.claimer.is_cut)
         self._mailbox.announce()
 
@@ -257,7 +257,7 @@ class ConsumerThread:
             requests.notes = []
             while requests.saves:
                 requests.saves.pop().set_result(None)
-                self._mailbox.wake_owner()
+                self._mailbox.wake_caller()
         if not requests.outcomes:
             return
         try:
@@ -270,11 +270,11 @@ class ConsumerThread:
             raise
         finally:
             if self.faults.buried:
-                self._mailbox.wake_owner()
+                self._mailbox.wake_caller()
         requests.outcomes = []
-        if not (batch.is_plain or requests.is_closing):
+        if not (batch.is_simply_done or requests.is_closing):
             self._polling.hurry()  # an outcome may have freed a key, or made a job ready
-            self._read_news()  # the settle's own notification names the queues, so the claim needs no look
+            self._read_news()  # the settle's own notification names the queues, so the claim needs no poll
 
     def _show_status(self) -> None:
         status = self._mailbox.status
@@ -283,14 +283,14 @@ class ConsumerThread:
             self._status = status
 
     def _run_schedules(self) -> None:
-        mailbox, member = self._mailbox, self._mailbox.member
-        if member is None:
+        mailbox, registration = self._mailbox, self._mailbox.registration
+        if registration is None:
             if self._scheduler is not None:
                 self._scheduler.close()
                 self._scheduler = None
             return
         if self._scheduler is None:
-            self._scheduler, mailbox.next_schedule_poll = self._consumer.schedule(member), 0.0
+            self._scheduler, mailbox.next_schedule_poll = self._consumer.schedule(registration), 0.0
         is_due = mailbox.is_in_background and time.monotonic() >= mailbox.next_schedule_poll
         if is_due or self._requests.polls_scheduler:
             wait = self._scheduler.poll()
@@ -314,7 +314,7 @@ class ConsumerThread:
             self._database.read_clock(self._session.connection)
             self._next_clock_reading = time.monotonic() + _CLOCK_EVERY
         if time.monotonic() >= self._next_comparison:
-            self._session.requeue_strays(self._consumer.held)
+            self._session.requeue_orphans(self._consumer.held)
             self._next_comparison = math.inf
 
     def _wait(self, *, polls: bool) -> None:
@@ -345,7 +345,7 @@ class ConsumerThread:
         self._events = poll_for(self._waker, session)
         is_same = session.lease.identity == earlier
         try:
-            held = session.requeue_strays(self._consumer.held)
+            held = session.requeue_orphans(self._consumer.held)
         except BrokerError:
             session.connection.close()
             raise
@@ -371,7 +371,7 @@ class ConsumerThread:
         if has_reconnected and isinstance(error, ConnectionLost):  # the server is up, so this is not an outage
             error = BrokerError(f"Each new connection ends at once. {error}")
         self.faults.fail(self, error)
-        self._mailbox.wake_owner()
+        self._mailbox.wake_caller()
 
     def _warn(self, error: BrokerError) -> None:
         """Log why there is no connection. The same cause is repeated only after `_WARN_EVERY` seconds."""

@@ -1,4 +1,4 @@
-"""One connection of a worker, with its lease, its wake-ups and its upkeep. A new connection needs a new session."""
+"""One connection of a worker, with its lease, wake-ups and maintenance. A new connection needs a new session."""
 # ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         self.lease.has_cancels |= wakeups.CANCEL in payloads
         return [self._queues[payload] for payload in payloads if payload in self._queues]
 
-    def tend(self) -> bool:
+    def maintain(self) -> bool:
         """Tell whether to look for cancel requests. The consumer's thread calls `heartbeat`."""
         has_cancels, self.lease.has_cancels = self.lease.has_cancels, False
         return has_cancels
@@ -124,14 +124,14 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
             self._next_announcement = now + _ANNOUNCE_EVERY
             self._connection.execute(wakeups.WAKE_WAITERS)
 
-    def requeue_strays(self, known: Collection[Receipt]) -> set[Receipt]:
+    def requeue_orphans(self, known: Collection[Receipt]) -> set[Receipt]:
         """Requeue the jobs that this worker holds without knowing it. Return those of `known` that it holds."""
         with self.read():
             held = set(self._connection.execute(_HELD, receipts_of(self.id)))
-        if strays := held.difference(known):
+        if orphans := held.difference(known):
             with transaction(self) as changing:
-                changing.requeue_strays(strays)
-        return held - strays
+                changing.requeue_orphans(orphans)
+        return held - orphans
 
     def count_depths(self, minutes: Collection[Begun]) -> None:
         """Leave the count to `repair`, so that a fault in it cannot fail a settle."""

@@ -33,7 +33,7 @@ _BEGIN = b"BEGIN ISOLATION LEVEL READ COMMITTED"
 _BEGIN_SNAPSHOT = b"BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
 _COMMIT = b"COMMIT"
 _ROLLBACK = b"ROLLBACK"
-#: A snapshot blocks nobody, and its reader may be slow.
+#: A snapshot blocks no writer, and its reader may be slow.
 _PATIENCE = b"SET LOCAL idle_in_transaction_session_timeout = '10min'"
 
 _BINARY = int(pq.Format.BINARY)

@@ -1,6 +1,6 @@
 """Reads in one round trip what a claim needs to choose parked jobs, and keeps it until the lines change.
 
-Each scan starts at a bookmark from the previous look, so an old snapshot does not slow it.
+Each scan starts at a bookmark from the previous read, so the dead rows of an old transaction do not slow it.
 """
 
 from __future__ import annotations
@@ -15,15 +15,15 @@ from dibs.brokers.sql.gate import limit_terms, lines
 from dibs.brokers.sql.gate.table import InLine, decode_keys
 from dibs.brokers.tables.connection import Connection
 
-#: The most jobs of a key's line that a look reads. Such a line usually has room for few.
+#: The most jobs of a key's line that a snapshot reads. Such a line usually has room for few.
 _OF_KEY = 4
 #: The same for the lines of the due jobs.
 _MOST = 1000
-#: A queue without parked jobs gets a look after this many checks for news. That moves its bookmark past the jobs that
-#: other workers took.
-_CHECKS_PER_LOOK = 256
+#: A queue without parked jobs gets a snapshot after this many checks for news. That moves its bookmark past the jobs
+#: that other workers took.
+_CHECKS_PER_SNAPSHOT = 256
 
-_LOOK = "SELECT dibs_look_at_gate_1(?, ?, ?, ?, ?)"
+_TAKE = "SELECT dibs_look_at_gate_1(?, ?, ?, ?, ?)"
 _PAGE = "SELECT CAST(dibs_line_1(?, ?, ?, ?, ?, ?) AS text)"
 _WOKEN = "SELECT CAST(dibs_woken_lines_1(?, ?, ?, ?, ?, ?) AS text)"
 _HOLDERS = "SELECT CAST(dibs_holders_1(?, ?) AS text)"
@@ -44,8 +44,8 @@ class Timers(msgspec.Struct, array_like=True):
     last_set: int
 
 
-class QueueLook(msgspec.Struct, array_like=True):
-    """The parked jobs of one queue at a look."""
+class QueueSnapshot(msgspec.Struct, array_like=True):
+    """The parked jobs of one queue at a snapshot."""
 
     due: int | None
     deadline: int | None
@@ -54,21 +54,21 @@ class QueueLook(msgspec.Struct, array_like=True):
     is_paused: bool
     timers: Timers | None
     has_held_back: bool
-    #: Each priority with the fields of `TurnClock`. None if the look met no turn.
+    #: Each priority with the fields of `TurnClock`. None if the snapshot met no turn.
     clocks: list[tuple[int, int, int]] | None
 
 
-class Look(msgspec.Struct, array_like=True):
+class GateSnapshot(msgspec.Struct, array_like=True):
     """The result of `dibs_look_at_gate_1`."""
 
     #: None if the transaction has written. It may write more under the same xid or roll back, so it sets no bookmark.
     snapshot: str | None
-    queues: dict[str, QueueLook]
+    queues: dict[str, QueueSnapshot]
     holders: _Holders
 
 
 class _Bookmark(msgspec.Struct, array_like=True):
-    """Where the scans of one queue start, apart from the rows that are newer than the snapshot."""
+    """Where the scans of one queue start, apart from the rows that are newer than `snapshot`."""
 
     snapshot: str | None = None
     due: int | None = None
@@ -79,67 +79,67 @@ class _Bookmark(msgspec.Struct, array_like=True):
     has_held_back: bool = False
 
 
-class Looks:
-    """The looks of one connection."""
+class GateSnapshots:
+    """The snapshots of one connection."""
 
     def __init__(self) -> None:
         self._bookmarks: dict[str, _Bookmark] = {}
         self._checks: dict[str, int] = {}
-        #: A snapshot, and the jobs that held keys in it.
+        #: A snapshot of the server, and the jobs that held keys in it.
         self._known_holders: tuple[str | None, list[int]] = None, []
         #: The arguments of the last `take`.
         self._queues: Collection[str] = ()
         self._prefix = ""
         self._wanted = 1
-        self._look: Look | None = None
+        self._last: GateSnapshot | None = None
         #: By `seq`, the keys of the jobs in the lines that were read since `take`.
         self._keys: dict[int, str | None] = {}
-        #: For `read_ahead`: the pages that were begun since the look, and what each reader has returned, by key.
+        #: For `read_ahead`: the pages that were begun since the snapshot, and what each reader has returned, by key.
         self._pages: list[_Page] = []
         self._ahead: dict[object, dict[str, Any]] = {}
-        #: As they were at the last look.
+        #: As they were at the last snapshot.
         self.numbers = limit_terms.Numbers()
 
     def seen(self, queue: str) -> str | None:
-        """Return the snapshot for `dibs_gate_news_1`."""
+        """Return the server's snapshot for `dibs_gate_news_1`."""
         return mark.snapshot if (mark := self._bookmarks.get(queue)) else None
 
     def has_parked(self, queue: str, has_news: bool) -> bool:
-        """Tell whether a queue needs a look, given the result of `dibs_gate_news_1`."""
+        """Tell whether a queue needs a snapshot, given the result of `dibs_gate_news_1`."""
         mark = self._bookmarks.get(queue) or _Bookmark()
         self._checks[queue] = checks = self._checks.get(queue, 0) + 1
-        return has_news or mark != _Bookmark(mark.snapshot) or checks >= _CHECKS_PER_LOOK
+        return has_news or mark != _Bookmark(mark.snapshot) or checks >= _CHECKS_PER_SNAPSHOT
 
     def take(self, connection: Connection, queues: Collection[str], prefix: str, wanted: int) -> None:
-        """Take a new look. See `GateTable.look`."""
+        """Take a new snapshot. See `GateTable.take_snapshot`."""
         self._queues, self._prefix, self._wanted = list(queues), prefix, min(wanted, _MOST)
         self._keys = {}
         self.discard()
         self.read(connection)
 
     def discard(self) -> None:
-        """Forget the last look, because a write has changed the lines."""
-        self._look = None
+        """Forget the last snapshot, because a write has changed the lines."""
+        self._last = None
         self.discard_keys()
 
     def discard_keys(self) -> None:
         """Forget what `read_ahead` has read, because keys were locked."""
         self._pages, self._ahead = [], {}
 
-    def read(self, connection: Connection) -> Look:
-        """Return the last look, or take it again if it was discarded."""
-        if self._look is None:
+    def read(self, connection: Connection) -> GateSnapshot:
+        """Return the last snapshot, or take it again if it was discarded."""
+        if self._last is None:
             marks = msgspec.json.encode({queue: self._bookmarks.get(queue) or _Bookmark() for queue in self._queues})
             found = connection.execute(
-                _LOOK, (marks.decode(), *self._known_holders, self._size(""), self._size("key"))
+                _TAKE, (marks.decode(), *self._known_holders, self._size(""), self._size("key"))
             )
             self.numbers = limit_terms.read(connection, self._prefix)
-            self._look = look = msgspec.json.decode(found.fetchone()[0], type=Look)
-            if look.snapshot is not None:
-                self._known_holders = look.snapshot, [seq for seq, _ in look.holders]
-                for name, queue in look.queues.items():
-                    self._bookmarks[name], self._checks[name] = _to_bookmark(look.snapshot, queue), 0
-        return self._look
+            self._last = taken = msgspec.json.decode(found.fetchone()[0], type=GateSnapshot)
+            if taken.snapshot is not None:
+                self._known_holders = taken.snapshot, [seq for seq, _ in taken.holders]
+                for name, queue in taken.queues.items():
+                    self._bookmarks[name], self._checks[name] = _to_bookmark(taken.snapshot, queue), 0
+        return self._last
 
     def read_ahead(
         self, connection: Connection, keys: Collection[str], read: Callable[[Connection, set[str]], Mapping[str, _T]]
@@ -188,11 +188,11 @@ class Looks:
             page = msgspec.json.decode(text, type=_Page)
 
     def _size(self, line: str) -> int:
-        """Return how many jobs of a line a look reads. One more than a claim takes shows whether the line ends."""
+        """Return how many jobs of a line to read. One more than a claim takes shows whether the line ends."""
         return min(self._wanted, _OF_KEY) + 1 if lines.key_of(line) else self._wanted + _OF_KEY
 
 
-def _to_bookmark(snapshot: str, queue: QueueLook) -> _Bookmark:
+def _to_bookmark(snapshot: str, queue: QueueSnapshot) -> _Bookmark:
     starts = [(line, rank, page[0][0], page[0][1]) for line, rank, page in queue.parts if page]
     wake = queue.timers.first_wake if queue.timers else None
     return _Bookmark(snapshot, queue.due, queue.deadline, starts, wake, queue.has_held_back)

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from dibs.brokers.postgres.clock import ServerClock
-from dibs.brokers.postgres.tables.gate_snapshot import Looks
+from dibs.brokers.postgres.tables.gate_snapshot import GateSnapshots
 from dibs.brokers.postgres.tables.order_table import PostgresOrderTable
 from dibs.brokers.postgres.tables.rate_table import PostgresRateTable
 from dibs.brokers.postgres.tables.turn_table import PostgresTurnTable
@@ -76,10 +76,10 @@ class PostgresGateTable(GateTable):
 
     def __init__(self, clock: ServerClock) -> None:
         self._clock = clock
-        self.looks = Looks()
-        self.rates = self._rates = PostgresRateTable(self.looks)
-        self.order = PostgresOrderTable(self.looks)
-        self.turns = PostgresTurnTable(self.looks)
+        self.snapshots = GateSnapshots()
+        self.rates = self._rates = PostgresRateTable(self.snapshots)
+        self.order = PostgresOrderTable(self.snapshots)
+        self.turns = PostgresTurnTable(self.snapshots)
 
     def find(self, connection: Connection, ids: Sequence[str]) -> Iterable[GatedJob]:
         return _to_jobs(connection.execute(_FIND, (list(ids),)))
@@ -88,7 +88,7 @@ class PostgresGateTable(GateTable):
         found = [
             connection.execute(_FIND_UNMERGED, (queue, page[0][1], most))
             for queue in queues
-            for line, _, page in self.looks.read(connection).queues[queue].parts
+            for line, _, page in self.snapshots.read(connection).queues[queue].parts
             if line == _UNMERGED and page
         ]
         return sorted((job for each in found for job in _to_jobs(each)), key=lambda job: job.seq)
@@ -126,19 +126,19 @@ class PostgresGateTable(GateTable):
             for job in jobs
         ]
         connection.execute(_PARK, (_to_json(parked), _to_json(waiting)))
-        self.looks.discard()
+        self.snapshots.discard()
 
     def blocked_queues(self, connection: Connection) -> list[str]:
         """Return the queues that ever had such a job. An exact answer would have to scan dead rows."""
         return [name for (name,) in connection.execute(_BLOCKED_QUEUES)]
 
-    def look(self, connection: Connection, queues: Collection[str], prefix: str, wanted: int) -> None:
-        self.looks.take(connection, queues, prefix, wanted)
+    def take_snapshot(self, connection: Connection, queues: Collection[str], prefix: str, wanted: int) -> None:
+        self.snapshots.take(connection, queues, prefix, wanted)
         self._rates.follow_terms(connection)
 
     def times(self, connection: Connection, queue: str) -> ParkedTimes:
         """See `GateTable.times`. A call that waits to be merged counts as due."""
-        found = self.looks.read(connection).queues[queue]
+        found = self.snapshots.read(connection).queues[queue]
         if found.is_paused:
             return ParkedTimes()
         has_unmerged = any(line == _UNMERGED and page for line, _, page in found.parts)
@@ -147,9 +147,9 @@ class PostgresGateTable(GateTable):
 
     def lines(self, connection: Connection, queue: str, wanted: int) -> list[tuple[str, Iterator[InLine]]]:
         """See `GateTable.lines`. Each priority is a part of its own."""
-        found = self.looks.read(connection).queues[queue]
+        found = self.snapshots.read(connection).queues[queue]
         return [
-            (line, self.looks.follow(connection, (queue, line, rank), page, wanted))
+            (line, self.snapshots.follow(connection, (queue, line, rank), page, wanted))
             for line, rank, page in found.parts
             if page and line != _UNMERGED and not found.is_paused
         ]
@@ -158,35 +158,35 @@ class PostgresGateTable(GateTable):
         self, connection: Connection, queue: str, now: int, most: int
     ) -> list[tuple[str, Iterator[InLine]]]:
         return [
-            (line, chain(*(self.looks.follow(connection, (queue, line, rank), page, 1) for rank, page in parts)))
-            for line, parts in self.looks.read_woken(connection, queue, now, now + MAX_STEP_BACK, most)
+            (line, chain(*(self.snapshots.follow(connection, (queue, line, rank), page, 1) for rank, page in parts)))
+            for line, parts in self.snapshots.read_woken(connection, queue, now, now + MAX_STEP_BACK, most)
         ]
 
     def numbers(self, connection: Connection, prefix: str) -> Numbers:  # noqa: ARG002
-        return self.looks.numbers
+        return self.snapshots.numbers
 
     def holders(self, connection: Connection) -> list[Header]:
-        return [keys for _, keys in self.looks.read(connection).holders]
+        return [keys for _, keys in self.snapshots.read(connection).holders]
 
     def covered(self, connection: Connection, keys: Collection[str]) -> dict[str, int]:
-        return self.looks.read_ahead(connection, keys, covers.count)
+        return self.snapshots.read_ahead(connection, keys, covers.count)
 
     def promote(self, connection: Connection, queue: str, now: int, most: int) -> list[tuple[int, FairValue]]:
-        if (due := self.looks.read(connection).queues[queue].due) is None or due > now:
+        if (due := self.snapshots.read(connection).queues[queue].due) is None or due > now:
             return []
-        self.looks.discard()
+        self.snapshots.discard()
         return [(seq, FairValue(*value)) for seq, *value in connection.execute(_PROMOTE, (queue, due, now, most))]
 
     def find_expired(self, connection: Connection, queue: str, now: int, most: int) -> list[int]:
-        deadline = self.looks.read(connection).queues[queue].deadline
-        self.looks.discard()
+        deadline = self.snapshots.read(connection).queues[queue].deadline
+        self.snapshots.discard()
         return [seq for (seq,) in connection.execute(_EXPIRED, (queue, deadline, now, most))]
 
     def lock_keys(self, connection: Connection, keys: Collection[str]) -> Locked:
         """See `GateTable.lock_keys`. The holders are read by a later statement, whose snapshot follows the locks."""
         busy = connection.execute(_TRY_KEYS, (list(keys),))
-        self.looks.discard_keys()
-        holders = self.looks.read_holders(connection)
+        self.snapshots.discard_keys()
+        holders = self.snapshots.read_holders(connection)
         # After the running jobs, so that a job that fans out in between is not missed.
         covered = dict.fromkeys(keys, 0) | covers.count(connection, keys)
         return Locked({key for (key,) in busy}, [*holders], covered)
@@ -195,17 +195,17 @@ class PostgresGateTable(GateTable):
         """See `GateTable.move`. A job stays where it is if another transaction has locked it, or its order."""
         for line, seqs in lines.items():
             connection.execute(_HOLD_BACK if line.startswith(BEHIND) else _MOVE, (line, seqs))
-        self.looks.discard()
+        self.snapshots.discard()
 
     def remove_stale(self, connection: Connection, seqs: Sequence[int]) -> None:
         connection.execute(_REMOVE_STALE, (seqs,))
-        self.looks.discard()
+        self.snapshots.discard()
 
     def hold(
         self, connection: Connection, seqs: Sequence[int], queue: str, receipt: int, now: int
     ) -> list[rows.ClaimedRow]:
-        limits = _to_json(self.looks.limits_of(seqs))
-        self.looks.discard()
+        limits = _to_json(self.snapshots.limits_of(seqs))
+        self.snapshots.discard()
         held = starmap(rows.ClaimedRow, connection.execute(_HOLD, (seqs, queue, receipt, now, limits)))
         return [rows.shift(row, -self._clock.skew) for row in held]
 

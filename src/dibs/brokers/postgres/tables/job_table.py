@@ -258,7 +258,7 @@ class PostgresJobTable(JobTable):
     def __init__(self, clock: ServerClock) -> None:
         self._clock = clock
         gate = PostgresGateTable(clock)
-        self.gate, self._looks = gate, gate.looks
+        self.gate, self._snapshots = gate, gate.snapshots
         self._bookmarks: dict[str, str] = {}
         #: For each state, the time before which no finished job is left to prune.
         self._pruned: dict[int, int] = dict.fromkeys((CANCELLED, DONE), _EARLIEST)
@@ -307,8 +307,8 @@ class PostgresJobTable(JobTable):
         """See `JobTable.insert`. A fault is raised when the statement is sent, and aborts the transaction."""
         connection.executemany(_INSERT, zip(enqueueing.batches(enqueueing.row_values(jobs, self.skew))))
 
-    def insert_plain(self, connection: Connection, plain: Iterable[rows.Alike]) -> None:
-        connection.executemany(_INSERT, zip(enqueueing.batches(enqueueing.plain_values(plain, self.skew))))
+    def insert_fast(self, connection: Connection, fast_rows: Iterable[rows.Alike]) -> None:
+        connection.executemany(_INSERT, zip(enqueueing.batches(enqueueing.fast_values(fast_rows, self.skew))))
 
     def store_bodies(self, connection: Connection, messages: Iterable[Message]) -> None:
         if large := [(each.id, each.body) for each in messages if rows.is_apart(each)]:
@@ -318,10 +318,10 @@ class PostgresJobTable(JobTable):
         self._expire_bookmarks()
         queues = json.loads(queues_json)
         heads = []
-        values = queues, [*map(self._bookmarks.get, queues)], [*map(self._looks.seen, queues)]
+        values = queues, [*map(self._bookmarks.get, queues)], [*map(self._snapshots.seen, queues)]
         for queue, has_ready, due, bookmark, has_news, has_pauses in connection.execute(_PEEK, values):
             self._bookmarks[queue] = bookmark
-            heads.append(QueueHead(queue, has_ready, due, self._looks.has_parked(queue, has_news), has_pauses))
+            heads.append(QueueHead(queue, has_ready, due, self._snapshots.has_parked(queue, has_news), has_pauses))
         return heads
 
     def promote(self, connection: Connection, queue: str, limit: int) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
-from dibs.brokers.postgres.tables.gate_snapshot import Looks
+from dibs.brokers.postgres.tables.gate_snapshot import GateSnapshots
 from dibs.brokers.sql.gate.order_table import First, OrderTable, firsts
 from dibs.brokers.tables.connection import Connection
 
@@ -22,8 +22,8 @@ _HELD_BACK = "SELECT * FROM dibs_held_back_1(?, ?, ?)"
 
 
 class PostgresOrderTable(OrderTable):
-    def __init__(self, looks: Looks) -> None:
-        self._looks = looks
+    def __init__(self, snapshots: GateSnapshots) -> None:
+        self._snapshots = snapshots
 
     def join(self, connection: Connection, jobs: Sequence[tuple[str, int, str]]) -> None:
         connection.execute(_JOIN, list(zip(*jobs, strict=True)))
@@ -39,14 +39,14 @@ class PostgresOrderTable(OrderTable):
         return {key for (key,) in connection.execute(_LEAVE, (list(ids),))}
 
     def firsts(self, connection: Connection, keys: Collection[str]) -> dict[str, First]:
-        return self._looks.read_ahead(connection, keys, firsts)
+        return self._snapshots.read_ahead(connection, keys, firsts)
 
     def release_firsts(self, connection: Connection, keys: Collection[str]) -> list[str]:
-        self._looks.discard()
+        self._snapshots.discard()
         return [queue for (queue,) in connection.execute(_RELEASE_FIRSTS, (list(keys),))]
 
     def release_all(self, connection: Connection, queue: str, keys: Collection[str], most: int) -> None:
-        self._looks.discard()
+        self._snapshots.discard()
         connection.execute(_RELEASE_ALL, (queue, list(keys), most))
 
     def held_back(self, connection: Connection, queue: str, after: str, most: int) -> list[str]:

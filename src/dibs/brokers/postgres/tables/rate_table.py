@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
-from dibs.brokers.postgres.tables.gate_snapshot import Looks
+from dibs.brokers.postgres.tables.gate_snapshot import GateSnapshots
 from dibs.brokers.rates import RateState
 from dibs.brokers.sql.gate import lines, rate_table
 from dibs.brokers.sql.gate.limit_terms import Numbers
@@ -40,13 +40,13 @@ WHERE ctid = ANY(ARRAY(SELECT ctid FROM dibs_timers WHERE wake > 0 FOR UPDATE SK
 
 
 class PostgresRateTable(RateTable):
-    def __init__(self, looks: Looks) -> None:
-        self._looks = looks
+    def __init__(self, snapshots: GateSnapshots) -> None:
+        self._snapshots = snapshots
         #: The terms under which this connection has set timers.
         self._timed_under: Numbers | None = None
 
     def read(self, connection: Connection, keys: Collection[str]) -> dict[str, RateState]:
-        return self._looks.read_ahead(connection, keys, rate_table.read)
+        return self._snapshots.read_ahead(connection, keys, rate_table.read)
 
     def store(self, connection: Connection, states: Mapping[str, RateState]) -> None:
         rows = [
@@ -56,19 +56,19 @@ class PostgresRateTable(RateTable):
 
     def give_back(self, connection: Connection, starts: Sequence[rate_table.UnusedStart], now: int) -> None:
         connection.execute(_AWAIT_KEYS, ([start.key for start in starts],))
-        self._looks.discard_keys()
+        self._snapshots.discard_keys()
         rate_table.undo_starts(self, connection, starts, now)
-        self._looks.discard_keys()
+        self._snapshots.discard_keys()
 
     def pause(self, connection: Connection, durations: Mapping[str, int], now: int, prefix: str) -> None:
         """See `RateTable.pause`. It waits for the claims that have locked these keys."""
         connection.execute(_AWAIT_KEYS, (list(durations),))
-        self._looks.discard_keys()
+        self._snapshots.discard_keys()
         rate_table.store_pauses(self, connection, durations, now, prefix)
 
     def resume(self, connection: Connection, keys: Collection[str], now: int) -> int:
         connection.execute(_AWAIT_KEYS, (list(keys),))
-        self._looks.discard_keys()
+        self._snapshots.discard_keys()
         return rate_table.end_pauses(self, connection, keys, now)
 
     def hold_pauses(self, connection: Connection, keys: Collection[str]) -> Collection[str]:
@@ -81,7 +81,7 @@ class PostgresRateTable(RateTable):
         return int(connection.execute(_PRUNE, (now, most)).fetchone()[0])
 
     def next_wake(self, connection: Connection, queue: str, now: int) -> int | None:
-        timers = self._looks.read(connection).queues[queue].timers
+        timers = self._snapshots.read(connection).queues[queue].timers
         if timers is not None and timers.first_wake > now:
             return timers.first_wake
         wake: int | None = connection.execute(_NEXT_WAKE, (queue, now)).fetchone()[0]
@@ -89,18 +89,18 @@ class PostgresRateTable(RateTable):
 
     def set_timers(self, connection: Connection, wakes: Mapping[str, int], now: int) -> None:
         connection.execute(_SET_TIMERS, (list(wakes), list(wakes.values()), now))
-        self._timed_under = self._timed_under or self._looks.numbers
-        self._looks.discard()
+        self._timed_under = self._timed_under or self._snapshots.numbers
+        self._snapshots.discard()
 
     def wake_all(self, connection: Connection) -> None:
         """See `RateTable.wake_all`. It misses the timers of claims that are not committed; see `follow_terms`."""
         connection.execute(_WAKE_ALL)
-        self._looks.discard()
+        self._snapshots.discard()
 
     def follow_terms(self, connection: Connection) -> None:
         """Let all timers run out if the terms have changed since this connection has set some."""
-        before, after = self._timed_under, self._looks.numbers
+        before, after = self._timed_under, self._snapshots.numbers
         if before and (before.declared, before.rates, before.held) != (after.declared, after.rates, after.held):
             self.wake_all(connection)
-            self._looks.read(connection)
+            self._snapshots.read(connection)
             self._timed_under = None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from itertools import starmap
 
-from dibs.brokers.postgres.tables.gate_snapshot import Looks
+from dibs.brokers.postgres.tables.gate_snapshot import GateSnapshots
 from dibs.brokers.sql.gate.turn_table import FairValue, Span, TurnClock, TurnTable, read_clocks
 from dibs.brokers.tables.connection import Connection
 
@@ -17,8 +17,8 @@ _ADVANCE = "SELECT dibs_advance_turns_1(?, ?, ?, ?)"
 
 
 class PostgresTurnTable(TurnTable):
-    def __init__(self, looks: Looks) -> None:
-        self._looks = looks
+    def __init__(self, snapshots: GateSnapshots) -> None:
+        self._snapshots = snapshots
 
     def spans(self, connection: Connection, values: Collection[FairValue]) -> dict[FairValue, Span]:
         found = connection.execute(_SPANS, list(zip(*values, strict=True)))
@@ -34,7 +34,7 @@ class PostgresTurnTable(TurnTable):
         connection.execute(_ASSIGN, list(zip(*turns, strict=True)))
 
     def clocks(self, connection: Connection, queue: str) -> dict[int, TurnClock]:
-        if (clocks := self._looks.read(connection).queues[queue].clocks) is None:
+        if (clocks := self._snapshots.read(connection).queues[queue].clocks) is None:
             return read_clocks(connection, queue)
         return {rank: TurnClock(*clock) for rank, *clock in clocks}
 

@@ -62,14 +62,14 @@ class SqlAdmin:
     """Implements the methods of `Broker` that have the same names. Thread-safe.
 
     Args:
-        engine, ownership: those of the broker.
+        engine, app_scope: those of the broker.
         unstored: returns the queues that are declared but not stored. They count as empty.
     """
 
-    def __init__(self, engine: Engine, ownership: AppScope, unstored: Callable[[], frozenset[str]]) -> None:
+    def __init__(self, engine: Engine, app_scope: AppScope, unstored: Callable[[], frozenset[str]]) -> None:
         self._engine = engine
-        self._ownership = ownership
-        self._prefix = ownership.prefix
+        self._app_scope = app_scope
+        self._prefix = app_scope.prefix
         self._unstored = unstored
 
     @repeatable
@@ -80,7 +80,7 @@ class SqlAdmin:
             if only:
                 return _count_queues(session, prefix=self._prefix, only=[self._prefix + name for name in names])
             queue_list.complete(session)
-            hidden = self._ownership.foreign_queues(session.connection, names)
+            hidden = self._app_scope.foreign_queues(session.connection, names)
             found = _count_queues(session, prefix=self._prefix)
         for name in self._unstored().difference(info.name for info in found):
             empty = QueueInfo(name=name, ready=0, running=0, delayed=0, dead=0, pending=0, consumers=0)
@@ -107,10 +107,10 @@ class SqlAdmin:
             changing.wake([self._prefix + queue])
 
     def pause_task(self, pause: PausedTask) -> None:
-        set_pause(self._engine, self._ownership, pause.task, pause)
+        set_pause(self._engine, self._app_scope, pause.task, pause)
 
     def resume_task(self, task: str) -> None:
-        set_pause(self._engine, self._ownership, task, None)
+        set_pause(self._engine, self._app_scope, task, None)
 
     @repeatable
     def paused_tasks(self) -> list[PausedTask]:
@@ -133,7 +133,7 @@ class SqlAdmin:
 
         def request(session: Session, most: int) -> int:
             with transaction(session, self._prefix, size=most * 512) as changing:
-                jobs = self._ownership.own_jobs(session.connection, merges.resolve(session.connection, left[:most]))
+                jobs = self._app_scope.own_jobs(session.connection, merges.resolve(session.connection, left[:most]))
                 answered = changing.cancel(jobs)
             answers.update(answered)
             backlogs.update(changing.changes.cancel_backlogs)
@@ -154,13 +154,13 @@ class SqlAdmin:
     @at_most_once
     def record_action(self, record: AuditRecord) -> None:
         with self._engine.session() as session, session.write():
-            prefix = self._ownership.prefix_of(session.connection, record.targets)
+            prefix = self._app_scope.prefix_of(session.connection, record.targets)
             audit.store(session.connection, [record], prefix=prefix)
 
     @property
     def gate(self) -> SqlGate:
         """The unique and limited jobs."""
-        return SqlGate(self._engine, self._ownership)
+        return SqlGate(self._engine, self._app_scope)
 
     @property
     def schedules(self) -> SqlSchedules:
@@ -204,7 +204,7 @@ class SqlAdmin:
             stored, connection = self._prefix + queue, session.connection
             is_listed = queue in self._unstored() or connection.execute(_EXISTS, (stored,)).fetchone() is not None
             if not is_listed and stored not in queue_list.complete(session):
-                hidden = self._ownership.foreign_queues(connection)
+                hidden = self._app_scope.foreign_queues(connection)
                 names = queries.queues(connection, prefix=self._prefix, hidden=hidden)
                 close = " or ".join(map(repr, nearest(queue, names)))
                 advice = f"Did you mean {close}?" if close else f"List the queues with: {command('queues')}"

@@ -142,8 +142,8 @@ class Claimer:
             if self.is_strict:
                 got = self.parked.claim_in_order(changing, limit, receipt, self.queues, ready)
             else:
-                plain = functools.partial(self._share, changing, ready, receipt) if ready else None
-                got = self.parked.claim(changing, limit, receipt, plain)
+                ungated = functools.partial(self._share, changing, ready, receipt) if ready else None
+                got = self.parked.claim(changing, limit, receipt, ungated)
         self.parked.has_more |= is_reduced
         self.held.add(got)
         return got

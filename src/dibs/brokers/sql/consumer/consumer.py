@@ -156,7 +156,7 @@ class SqlConsumer:
         """Do the maintenance that is due. `receive` includes it."""
         self._read_wakeups()
         self._pruner.prune(is_idle=self._state.has_room)  # first: a repair may keep failing on a full disk
-        self._recorder.tend()
+        self._recorder.maintain()
         self._session.repair(self._claimer.held)
         if self._state.has_pauses:
             self._claimer.paused.maintain()
@@ -254,7 +254,7 @@ class SqlConsumer:
 
     def _read_wakeups(self) -> None:
         """Make `fileno` unreadable, and read the cancel requests that it has announced."""
-        if not self._session.tend():
+        if not self._session.maintain():
             return
         with self._session.read():
             found = cancel_requests.held_by(self._connection, self._session.id)

@@ -1,4 +1,4 @@
-"""The deliveries that a consumer or its owner holds, by receipt. The jobs of a group stay columns. No I/O."""
+"""The deliveries that a consumer or its caller holds, by receipt. The jobs of a group stay columns. No I/O."""
 
 from __future__ import annotations
 

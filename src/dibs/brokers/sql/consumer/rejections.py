@@ -26,7 +26,7 @@ _Write = Callable[[Settled], list[Delivery]]
 
 
 class Rejections:
-    """Belongs to one consumer, whose owner passes a failed batch again."""
+    """Belongs to one consumer, whose caller passes a failed batch again."""
 
     def __init__(self, faults: Faults, rehearse: Callable[[Settled], None]) -> None:
         """`rehearse` raises what a write would raise, and stores nothing."""

@@ -1,6 +1,6 @@
 """How a job that waits for other jobs is stored. No I/O.
 
-It is a delayed row that never becomes due. Its own time, expiry and keys are set aside in a header, so that neither
+It is a delayed row that never becomes due. Its own time, expiry and keys are kept in a header, so that neither
 the gate nor an older version of dibs acts on them.
 """
 

@@ -38,7 +38,7 @@ class JobTransitions(Protocol):
 
     changes: Changes
 
-    def line_up(self, queues: Collection[str], ids: Sequence[str]) -> None: ...
+    def park_and_wake(self, queues: Collection[str], ids: Sequence[str]) -> None: ...
     def announce(self, events: list[JobEnded]) -> None: ...
     def cancel_alone(self, ids: Collection[str]) -> list[JobEnded]: ...
     def wake_blocked(self, count: int) -> list[str]: ...
@@ -234,7 +234,7 @@ class FlowTransitions:
             deaths += [_death(job) for job in page if job.is_newly_stalled]
             finished += [(job.message, job.done) for job in page if job.done is not None]
             self._cover([job.message for job in page if job.is_revived])
-        self._changing.line_up(queues, gated)
+        self._changing.park_and_wake(queues, gated)
         ends, outcomes = self._finish(finished) if finished else ([], [])
         self._changing.announce(deaths + ends)
         self._uncover([event.id for event in deaths + ends if covered_keys(event.headers)])

@@ -36,7 +36,7 @@ class Choice(NamedTuple):
 
     #: The jobs that the caller must now hold.
     jobs: list[Candidate]
-    #: The search stopped early or has lined up more jobs, so the caller must ask again at once.
+    #: The search stopped early or has added jobs to a line, so the caller must ask again at once.
     is_cut: bool
     numbers: Numbers = Numbers()
     #: The keys that another claim had locked.

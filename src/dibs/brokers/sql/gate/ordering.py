@@ -63,7 +63,7 @@ class OrderCheck:
         self._closed: set[str] = set()
         self._unordered: dict[str, list[str]] = {}
 
-    def look(self, queues: Collection[str], now: int) -> bool:
+    def check(self, queues: Collection[str], now: int) -> bool:
         """Check some keys of these queues if it is time, by reading. Tell whether `release` has work."""
         if queues and (self._checked_at is None or not 0 <= now - self._checked_at < _CHECK_EVERY):
             self._checked_at = now
@@ -79,7 +79,7 @@ class OrderCheck:
         return bool(self._closed or self._unordered)
 
     def release(self) -> list[str]:
-        """Release what `look` found, and return the queues. If there are any, the next check follows at once."""
+        """Release what `check` found, and return the queues. If there are any, the next check follows at once."""
         if not (self._closed or self._unordered):
             return []
         closed, unordered = self._closed, self._unordered

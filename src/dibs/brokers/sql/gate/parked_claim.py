@@ -37,7 +37,7 @@ class ParkedClaimer:
         self._jobs = jobs
         self._prefix = prefix
         self._turns = Turns()
-        #: In a strict order, plain and parked jobs take turns within each queue.
+        #: In a strict order, ungated and parked jobs take turns within each queue.
         self._turns_in = defaultdict[str, Turns](Turns)
         #: The last claim stopped before it had seen all jobs that could start.
         self._is_cut = False
@@ -69,11 +69,11 @@ class ParkedClaimer:
             return []
         connection, gate = self._connection, self._jobs.gate
         self._rivals = {queue: since for queue, since in self._rivals.items() if since <= now < since + _YIELD_MS}
-        gate.look(connection, [*self.queues, *self._rivals], self._prefix, self._last_limit)
+        gate.take_snapshot(connection, [*self.queues, *self._rivals], self._prefix, self._last_limit)
         waits = {queue: gate.times(connection, queue) for queue in self.queues}
         times = [time for queue in waits for time in choosing.list_times(connection, gate, queue, waits[queue], now)]
         self.has_more = any(time <= now for time in times)  # the time after that one is still unknown
-        self.has_more |= self._order_check.look([queue for queue in waits if waits[queue].has_held_back], now)
+        self.has_more |= self._order_check.check([queue for queue in waits if waits[queue].has_held_back], now)
         if not (
             self.has_more or self._is_flowing or choosing.has_candidates(connection, gate, waits, self._prefix, now)
         ):
@@ -83,24 +83,28 @@ class ParkedClaimer:
         return [time for time in times if time > now] + [since + _YIELD_MS for since in self._rivals.values()]
 
     def claim(
-        self, changing: Transaction, limit: int, receipt: int, claim_plain: Callable[[int], Sequence[Delivery]] | None
+        self,
+        changing: Transaction,
+        limit: int,
+        receipt: int,
+        claim_ungated: Callable[[int], Sequence[Delivery]] | None,
     ) -> Sequence[Delivery]:
-        """Take at most `limit` jobs. `claim_plain` is None if no plain job is ready."""
-        if claim_plain is not None and not self.queues:
+        """Take at most `limit` jobs. `claim_ungated` is None if no plain job is ready."""
+        if claim_ungated is not None and not self.queues:
             self._turns.is_gated_next = True
-            return self._without_strays(changing, claim_plain(limit))
+            return self._without_orphans(changing, claim_ungated(limit))
         self._last_limit = limit
         self._header_warnings.log(changing.admit_unmerged(self.queues).dropped)
         changing.wake(self._order_check.release())
-        if claim_plain is None:
+        if claim_ungated is None:
             got = self._claim_parked(changing, limit, receipt)
         else:
             got = self._turns.take(
                 limit,
                 lambda room: self._claim_parked(changing, room, receipt),
-                lambda room: list(self._without_strays(changing, claim_plain(room))),
+                lambda room: list(self._without_orphans(changing, claim_ungated(room))),
             )
-        self._jobs.gate.make_durable(self._connection)  # last, because a plain claim asks for the opposite
+        self._jobs.gate.make_durable(self._connection)  # last, because an ungated claim asks for the opposite
         return got
 
     def claim_in_order(
@@ -114,8 +118,8 @@ class ParkedClaimer:
                 continue
             self.queues = [queue] if queue in gated else []
             self._turns, self._busy, self._is_cut = self._turns_in[queue], avoided, False
-            plain = partial(changing.claim, queue, receipt) if queue in ready else None
-            taken = self.claim(changing, limit - len(got), receipt, plain)
+            ungated = partial(changing.claim, queue, receipt) if queue in ready else None
+            taken = self.claim(changing, limit - len(got), receipt, ungated)
             got = join(got, taken)
             if self.queues:
                 busy |= self._busy
@@ -129,11 +133,11 @@ class ParkedClaimer:
             self._jobs.gate.make_durable(self._connection)
         return got
 
-    def _without_strays(self, changing: Transaction, taken: Sequence[Delivery]) -> Sequence[Delivery]:
-        plain = changing.park_strays(taken)
-        if len(plain) < len(taken) or changing.is_full:
+    def _without_orphans(self, changing: Transaction, taken: Sequence[Delivery]) -> Sequence[Delivery]:
+        ungated = changing.park_orphans(taken)
+        if len(ungated) < len(taken) or changing.is_full:
             self.has_more = self._is_cut = True
-        return plain
+        return ungated
 
     def _claim_parked(self, changing: Transaction, limit: int, receipt: int) -> list[Delivery]:
         now, room, limit = self._jobs.now(), limit, min(limit, MOST_PARKED)

@@ -70,10 +70,10 @@ SELECT count(*) FROM (
 class SqlGate:
     """The `Gate` of one database: its reports, and the changes that operators make."""
 
-    def __init__(self, engine: Engine, ownership: AppScope) -> None:
+    def __init__(self, engine: Engine, app_scope: AppScope) -> None:
         self._engine = engine
-        self._ownership = ownership
-        self._prefix = ownership.prefix
+        self._app_scope = app_scope
+        self._prefix = app_scope.prefix
 
     @repeatable
     def report(self) -> GateReport:
@@ -189,7 +189,7 @@ class SqlGate:
         return self._groups(connection, RUNNING) + self._groups(connection, COVERING)
 
     def _groups(self, connection: Connection, query: str, **values: str) -> list[GatedGroup]:
-        hidden = json.dumps(list(self._ownership.foreign_queues(connection)))
+        hidden = json.dumps(list(self._app_scope.foreign_queues(connection)))
         rows = connection.execute(
             query, {"prefix": self._prefix, "hidden": hidden, "now": self._engine.now(), **values}
         )

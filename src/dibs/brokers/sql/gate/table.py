@@ -148,7 +148,7 @@ class GateTable(Protocol):
         """Return at least the queues whose workers must be woken when a key gets room."""
 
     @abstractmethod
-    def look(self, connection: Connection, queues: Collection[str], prefix: str, wanted: int) -> None:
+    def take_snapshot(self, connection: Connection, queues: Collection[str], prefix: str, wanted: int) -> None:
         """Announce reads of these queues for a claim of about `wanted` jobs. An engine may answer them from now."""
 
     @abstractmethod

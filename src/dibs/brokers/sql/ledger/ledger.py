@@ -44,11 +44,11 @@ SELECT min(asked) FROM dibs_cancels WHERE (SELECT flow FROM dibs_steps AS step W
 class SqlLedger(TableLedger):
     """The record of one app's jobs. Thread-safe."""
 
-    def __init__(self, engine: Engine, ownership: AppScope) -> None:
+    def __init__(self, engine: Engine, app_scope: AppScope) -> None:
         self._engine = engine
         self.on_progress: Callable[[int, int], None] | None = None
-        self._ownership = ownership
-        self._prefix = ownership.prefix
+        self._app_scope = app_scope
+        self._prefix = app_scope.prefix
 
     @property
     def missed(self) -> int:
@@ -66,7 +66,7 @@ class SqlLedger(TableLedger):
             found = read(id) or read(merges.resolve(connection, [id])[id])
             if found is None:
                 return None
-            if "." in found.queue and self._prefix + found.queue in self._ownership.foreign_queues(connection):
+            if "." in found.queue and self._prefix + found.queue in self._app_scope.foreign_queues(connection):
                 return None
             if found.status == "pending":
                 found = _with_cancel(connection, found, self._engine.now())
@@ -86,7 +86,7 @@ class SqlLedger(TableLedger):
     def jobs(self, selection: JobSelection, *, limit: int, after: str | None = None) -> Page:
         """Return a page of the selected jobs, newest first. See `Ledger.jobs`."""
         with queue_list.snapshot(self._engine) as connection:
-            hidden = self._ownership.foreign_queues(connection) if selection.queue is None else ()
+            hidden = self._app_scope.foreign_queues(connection) if selection.queue is None else ()
             page = queries.jobs(
                 connection,
                 selection,
@@ -147,7 +147,7 @@ class SqlLedger(TableLedger):
         """Return the latest status of each live worker. See `Ledger.workers`."""
         found = []
         with self._engine.session() as session, session.read():
-            hidden = self._ownership.foreign_queues(session.connection)
+            hidden = self._app_scope.foreign_queues(session.connection)
             for worker in read_all(session.connection):
                 stored = [queue for queue in json.loads(worker.queues) if queue not in hidden]
                 ours = [queue.removeprefix(self._prefix) for queue in stored if queue.startswith(self._prefix)]
@@ -173,14 +173,14 @@ class SqlLedger(TableLedger):
         return self._engine.now()
 
     def _hidden(self, connection: Connection) -> Collection[str]:
-        return self._ownership.foreign_queues(connection)
+        return self._app_scope.foreign_queues(connection)
 
     def _audit_prefix(self) -> str | None:
-        return self._prefix if self._prefix or self._ownership.has_app else None
+        return self._prefix if self._prefix or self._app_scope.has_app else None
 
     def _resolve(self, connection: Connection, ids: Collection[str]) -> Mapping[str, str]:
         """Return the id of the job that does each call's work, unless that job is another app's."""
-        return self._ownership.own_jobs(connection, merges.resolve(connection, ids))
+        return self._app_scope.own_jobs(connection, merges.resolve(connection, ids))
 
     def _is_foreign(self, job_id: str) -> bool:
         with self._engine.snapshot() as connection:

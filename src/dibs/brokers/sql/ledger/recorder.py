@@ -66,7 +66,7 @@ class Recorder:
             self._next_write = time.monotonic() + _WRITE_AFTER
 
     def count_interrupted(self, task: str | None, run: Run) -> None:
-        """Count a run that ended without an outcome, as at a handover."""
+        """Count a run that ended without an outcome, as after an interruption at a checkpoint."""
         jobs = self._jobs
         self._tally.add(task, run.started + jobs.skew, run.ended + jobs.skew, is_failed=False, now=jobs.now())
         if self._next_write == math.inf:
@@ -78,9 +78,9 @@ class Recorder:
             self._has_seen_release = True
             self._release = snapshot.release, snapshot.started + self._jobs.skew
             self._next_write = 0.0
-            self.tend()
+            self.maintain()
 
-    def tend(self) -> None:
+    def maintain(self) -> None:
         """Write if it is time. Jobs do not depend on it, so a busy or full database only postpones it."""
         if time.monotonic() >= self._next_write:
             self._next_write = time.monotonic() + _RETRY_AFTER

@@ -30,15 +30,15 @@ _REMOVE = "DELETE FROM dibs_pauses WHERE namespace = ? AND task = ?"
 _ENDED = "FROM dibs_pauses WHERE namespace >= '' AND until <= ?"
 _HAS_ENDED, _PRUNE = f"SELECT 1 {_ENDED}", f"DELETE {_ENDED}"
 
-#: The longest delay of a job that is set aside, in seconds. It waits that long at most after a rollback.
+#: The longest delay of a paused job, in seconds. It waits that long at most after a rollback.
 LONGEST_DELAY = 3600.0
 
-Kind = Literal["ready", "aside"]
+Kind = Literal["ready", "paused"]
 
-#: The index ranges with the jobs of each kind. Those that are set aside must be due by `:until`.
+#: The index ranges with the jobs of each kind. Paused jobs must be due by `:until`.
 RANGES: dict[Kind, tuple[str, ...]] = {
     "ready": WAITING["ready"],
-    "aside": (
+    "paused": (
         f"state = {DELAYED} AND due BETWEEN :now AND :until AND +receipt = 0",
         f"state = {DELAYED} AND due BETWEEN {PARKED} + :now AND {PARKED} + :until AND +receipt = 0",
     ),

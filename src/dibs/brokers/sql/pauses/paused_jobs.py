@@ -1,6 +1,6 @@
 """Keeps the jobs of paused tasks from starting. `pause_table.py` explains how such a job is stored.
 
-The command that pauses a task sets its ready jobs aside in batches. A worker does that for the jobs that become ready
+The command that pauses a task delays its ready jobs in batches. A worker does that for the jobs that become ready
 later, when its claim meets them.
 """
 
@@ -26,25 +26,25 @@ _EXTEND_EVERY, _BATCH_EVERY = 60.0, 0.1
 
 
 @repeatable
-def set_pause(engine: Engine, ownership: AppScope, task: str, pause: PausedTask | None) -> None:
+def set_pause(engine: Engine, app_scope: AppScope, task: str, pause: PausedTask | None) -> None:
     """Store a task's pause, or end it with None. Then apply that to the task's waiting jobs."""
-    prefix = ownership.prefix
+    prefix = app_scope.prefix
     with engine.session() as session:
         connection, jobs = session.connection, session.jobs
         with transaction(session, prefix) as changing:
             changing.set_pause(task, pause)
         with session.read():
-            hidden = ownership.foreign_queues(connection)
+            hidden = app_scope.foreign_queues(connection)
             queues = occupied.read(connection, occupied.WITH_WAITING, prefix=prefix, hidden=hidden)
             find = partial(pause_table.find_jobs, connection, queues=queues, tasks=[task], now=jobs.now())
-            ids = find("aside")[task] + (find("ready")[task] if pause else [])
+            ids = find("paused")[task] + (find("ready")[task] if pause else [])
     for first in range(0, len(ids), BATCH):
         with engine.session() as session, transaction(session, prefix, size=BATCH * 256) as changing:
             changing.apply_pauses({task: ids[first : first + BATCH]})
 
 
 class PausedJobs:
-    """A worker's part. `queues` has its queues, with the namespace `prefix`."""
+    """A worker's part in a pause. `queues` has its queues, with the namespace `prefix`."""
 
     def __init__(self, session: Session, queues: Collection[str], prefix: str) -> None:
         self._session = session
@@ -53,7 +53,7 @@ class PausedJobs:
         self._next_extension = 0.0
 
     def delay(self, claimed: Sequence[Delivery]) -> list[Delivery]:
-        """Set the claimed jobs of paused tasks aside, and the next ones in their queues. Return the rest."""
+        """Delay the claimed jobs of paused tasks, and the next ones in their queues. Return the rest."""
         session, prefix = self._session, self._prefix
         with session.read():
             paused = pause_table.read(session.connection, prefix, session.jobs.skew)
@@ -68,7 +68,7 @@ class PausedJobs:
             for delivery, pause in stopped:
                 ids[pause.task].append(delivery.message.id)
             with transaction(session, prefix, size=_size(ids)) as changing:
-                changing.requeue_strays([delivery.receipt for delivery, _ in stopped])
+                changing.requeue_orphans([delivery.receipt for delivery, _ in stopped])
                 changing.apply_pauses(ids)
         return free
 
@@ -83,7 +83,7 @@ class PausedJobs:
             paused = pause_table.read(connection, self._prefix, session.jobs.skew).values()
             lasting = [pause.task for pause in paused if pause.until is None or pause.until > now_ms() + half]
             queues = self._queues if lasting else ()
-            ids = pause_table.find_jobs(connection, "aside", queues, lasting, now=now, until=now + half, most=BATCH)
+            ids = pause_table.find_jobs(connection, "paused", queues, lasting, now=now, until=now + half, most=BATCH)
             has_ended = pause_table.has_ended(connection, now)
         if ids or has_ended:
             with transaction(session, self._prefix, size=_size(ids)) as changing:

@@ -46,7 +46,7 @@ class _Joined(Registration, frozen=True, kw_only=True):
 class Roster(NamedTuple):
     """The live workers of a namespace."""
 
-    members: list[Registration]
+    registrations: list[Registration]
     precedence: Precedence
     #: The tasks of the workers that reconcile, by id.
     catalogs: dict[int, dict[str, TaskEntry]]
@@ -69,11 +69,13 @@ class Roster(NamedTuple):
         return max(able, default=None)
 
 
-def join(connection: Connection, prefix: str, worker: int, member: Registration) -> None:
+def join(connection: Connection, prefix: str, worker: int, registration: Registration) -> None:
     """Store or replace a worker's catalog, and delete those of workers that are gone."""
     connection.execute(_PRUNE)
     connection.execute(_TOUCH, (prefix,))
-    connection.execute(_JOIN, (worker, prefix, msgspec.json.encode(_Joined(**asdict(member), knows_queues=True))))
+    connection.execute(
+        _JOIN, (worker, prefix, msgspec.json.encode(_Joined(**asdict(registration), knows_queues=True)))
+    )
 
 
 def leave(connection: Connection, worker: int) -> None:
@@ -88,16 +90,16 @@ def version(connection: Connection, prefix: str) -> str:
 
 def read(session: Session, prefix: str) -> Roster:
     """Read the workers' catalogs."""
-    members: list[Registration] = []
+    registrations: list[Registration] = []
     catalogs, older = {}, set()
     for data, revision, *row in session.connection.execute(_READ, (prefix,)).fetchall():
         worker = Worker(*row)
         if session.is_alive(worker):
-            members.append(member := msgspec.json.decode(data, type=_Joined))
+            registrations.append(registration := msgspec.json.decode(data, type=_Joined))
             if revision is not None:
-                catalogs[worker.id] = unpack_catalog(member.catalog).tasks
-                if not member.knows_queues:
+                catalogs[worker.id] = unpack_catalog(registration.catalog).tasks
+                if not registration.knows_queues:
                     older.add(worker.id)
-    precedence = Precedence(members)
+    precedence = Precedence(registrations)
     undivided = (name for each in older for name, task in catalogs[each].items() if precedence.is_newest(name, task))
-    return Roster(members, precedence, catalogs, frozenset(older), frozenset(undivided))
+    return Roster(registrations, precedence, catalogs, frozenset(older), frozenset(undivided))

@@ -52,7 +52,7 @@ class WaitingJob(NamedTuple):
 
     seq: int
     queue: str
-    is_set_aside: bool
+    is_paused: bool
     row: rows.MessageRow
 
     def to_message(self, prefix: str, skew: int) -> Message:
@@ -79,5 +79,5 @@ def outlines(connection: Connection, seqs: Collection[int], prefix: str) -> list
 def waiting_jobs(connection: Connection, seqs: Iterable[int]) -> dict[str, WaitingJob]:
     """Return the waiting and pending jobs among these by id, in order."""
     found = connection.execute(WAITING, (json.dumps(list(seqs)),)).fetchall()
-    jobs = [WaitingJob(seq, queue, bool(is_aside), rows.MessageRow(*row)) for seq, queue, is_aside, *row in found]
+    jobs = [WaitingJob(seq, queue, bool(is_paused), rows.MessageRow(*row)) for seq, queue, is_paused, *row in found]
     return {job.row.id: job for job in jobs}

@@ -43,7 +43,7 @@ class SqlReconciler:
         self.is_caught_up = False
         self._session = session
         self._prefix = prefix
-        self._member = member
+        self._registration = member
         self._has_joined = self._is_closed = False
         self._roster = catalogs.Roster([], Precedence(()), {}, frozenset(), frozenset())
         #: The roster's version at the last `_plan`.
@@ -52,16 +52,16 @@ class SqlReconciler:
         self._awaited: dict[str, passes.Share] = {}
         self._pass: PassScan | None = None
         self._catch_up = CatchUp(prefix, frozenset(member.queues))
-        #: The batch that the owner has, until a `_plan` voids it.
+        #: The batch that the caller has, until a `_plan` voids it.
         self._step: ScanStep | None = None
-        #: The monotonic time of the next step. Infinite while the owner has a batch, and after `close`.
+        #: The monotonic time of the next step. Infinite while the caller has a batch, and after `close`.
         self._due = 0.0
         #: See `_YIELD`.
         self._yields_until = 0.0
         self.update(member)
 
     def update(self, member: Registration) -> None:
-        self._member = replace(member, declared=b"", started=member.started + self._session.jobs.skew)
+        self._registration = replace(member, declared=b"", started=member.started + self._session.jobs.skew)
         self._tasks = unpack_catalog(member.catalog).tasks
         self._has_joined = self.is_caught_up = False
         with suppress(BrokerError):  # the next `take` or claim tries again
@@ -164,7 +164,7 @@ class SqlReconciler:
         session, connection, prefix = self._session, self._session.connection, self._prefix
         with self._transaction() as changing:
             if not self._has_joined:
-                catalogs.join(connection, prefix, session.id, self._member)
+                catalogs.join(connection, prefix, session.id, self._registration)
             version, workers = catalogs.version(connection, prefix), catalogs.read(session, prefix)
             shares, rows = self._begin_passes(workers)
             awaited = {name: share for name, share in shares.items() if share.unfinished}
@@ -190,7 +190,7 @@ class SqlReconciler:
         stored, last_seq = passes.read(connection, self._prefix), reading.last_seq(connection)
         if self._session.id not in workers.catalogs:  # the others take it for dead
             return {}, stored
-        standing = workers.precedence.standing(self._member, (), workers.undivided)
+        standing = workers.precedence.standing(self._registration, (), workers.undivided)
         rows = {name: passes.divide(workers, name, stored.get(name, {})) for name in self._tasks}
         shares = {name: passes.Share(workers, name, self._tasks[name], rows[name]) for name in standing.current}
         for name, share in shares.items():
@@ -212,7 +212,7 @@ class SqlReconciler:
                     passes.Share(self._roster, name, self._tasks[name], rows.get(name, {})) for name in self._awaited
                 )
                 self._awaited = {share.name: share for share in shares if share.unfinished}
-            if not self._catch_up.shares and unpack_catalog(self._member.catalog).is_complete:
+            if not self._catch_up.shares and unpack_catalog(self._registration.catalog).is_complete:
                 return None
             step = self._catch_up.read(connection)
         if len(self._catch_up.seen) > seen:
@@ -241,10 +241,10 @@ class SqlReconciler:
     def _rest(self) -> None:
         self.is_caught_up = not self._awaited
         wait = _CHECK_EVERY if self.is_caught_up else _WAIT
-        self._due = time.monotonic() + wait * (1 + len(self._roster.members) // _READERS)
+        self._due = time.monotonic() + wait * (1 + len(self._roster.registrations) // _READERS)
 
     def _update_standing(self) -> None:
-        standing = self._roster.precedence.standing(self._member, self._catch_up.seen, self._roster.undivided)
+        standing = self._roster.precedence.standing(self._registration, self._catch_up.seen, self._roster.undivided)
         if standing != self.standing:
             self.standing = standing
 

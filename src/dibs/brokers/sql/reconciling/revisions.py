@@ -35,25 +35,25 @@ def store(
     parking.lock_revised(connection, jobs, revised)
     jobs.lock_jobs(connection, [job.id for job in revised])
     present = waiting_jobs(connection, [taken[job.id].seq for job in revised])
-    skipped, changed, rekeyed, set_aside = [], [], [], defaultdict[str, list[str]](list)
+    skipped, changed, rekeyed, paused = [], [], [], defaultdict[str, list[str]](list)
     for after in revised:
         job = taken[after.id]
         if present.get(after.id) != job:
             skipped.append(job)
             continue
         before = job.to_message(prefix, jobs.skew)
-        changed.append(_Revision(job.seq, before, replace(after, due=None) if job.is_set_aside else after))
+        changed.append(_Revision(job.seq, before, replace(after, due=None) if job.is_paused else after))
         if (before.headers.get(KEYS), before.due) != (after.headers.get(KEYS), after.due):
             rekeyed.append(changed[-1])
-            if job.is_set_aside:
-                set_aside[after.task or ""].append(after.id)
+            if job.is_paused:
+                paused[after.task or ""].append(after.id)
     jobs.set_headers(connection, {seq: rows.to_row(after, prefix) for seq, _, after in changed})
     tags.store(
         connection, {after.id: visible_tags(after) for _, before, after in changed if before.tags != after.tags}
     )
     merged = _change_keys(session, changing, prefix, rekeyed) if rekeyed else {}
-    if set_aside:
-        changing.apply_pauses({task: [merged.get(each, each) for each in ids] for task, ids in set_aside.items()})
+    if paused:
+        changing.apply_pauses({task: [merged.get(each, each) for each in ids] for task, ids in paused.items()})
     return skipped
 
 

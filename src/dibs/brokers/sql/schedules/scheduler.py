@@ -36,7 +36,7 @@ _BUSY = 0.05
 _READERS = 8
 
 JOIN = "UPDATE dibs_workers SET schedules_namespace = ?, schedules = ? WHERE id = ?"
-_MEMBERS = f"SELECT schedules, {COLUMNS} FROM dibs_workers WHERE schedules_namespace = ? ORDER BY id"  # noqa: S608
+_REGISTRATIONS = f"SELECT schedules, {COLUMNS} FROM dibs_workers WHERE schedules_namespace = ? ORDER BY id"  # noqa: S608
 # Served by dibs_schedules_wake and dibs_schedules_rewind. The last id also reveals a worker that came and went.
 PEEK = """
 SELECT (SELECT min(wake) FROM dibs_schedules WHERE namespace = ?1),
@@ -60,32 +60,32 @@ class SqlScheduler:
         self._session = session
         self._connection = session.connection
         self._jobs = session.jobs
-        self._member = msgspec.structs.replace(member, started=member.started + session.jobs.skew)
+        self._registration = msgspec.structs.replace(member, started=member.started + session.jobs.skew)
         self._worker = session.id
         self._prefix = prefix
         self._header_warnings = HeaderWarnings()
         self._has_joined = False
-        self._members: list[Registration] = []
+        self._registrations: list[Registration] = []
         #: The ids of the workers that the declared schedules were last compared with.
-        self._member_ids: str | None = None
+        self._worker_ids: str | None = None
         self._polls = 0
 
     def poll(self) -> float:
         """Handle one batch of due schedules, and return the seconds until the next call."""
         self._polls += 1
-        is_reader = (self._polls + self._worker) % (1 + len(self._members) // _READERS) == 0
-        wake, member_ids = self._peek(reads_workers=is_reader)
-        if not self._has_joined or wake <= self._jobs.now() or member_ids != self._member_ids:
+        is_reader = (self._polls + self._worker) % (1 + len(self._registrations) // _READERS) == 0
+        wake, worker_ids = self._peek(reads_workers=is_reader)
+        if not self._has_joined or wake <= self._jobs.now() or worker_ids != self._worker_ids:
             if not self._step():
                 return _BUSY
             wake, _ = self._peek(reads_workers=False)
         now, self.next_tick = self._jobs.now(), wake - self._jobs.skew
-        self.is_caught_up = wake > min(now, self._member.started)
+        self.is_caught_up = wake > min(now, self._registration.started)
         return max(0.0, min(_POLL, (wake - now) / 1000))
 
     def close(self) -> None:
         """Withdraw the worker's declarations. If that fails, they end with the consumer."""
-        if self._has_joined and self._member.declared:
+        if self._has_joined and self._registration.declared:
             with suppress(BrokerError), self._session.write():
                 self._connection.execute(JOIN, (None, None, self._worker))
         self._has_joined = False
@@ -93,10 +93,10 @@ class SqlScheduler:
     def _peek(self, *, reads_workers: bool = True) -> tuple[float, str | None]:
         """Return when the next schedule is due, and a text that changes with the workers if there are schedules."""
         with self._session.read():
-            wake, rewind, member_ids = self._connection.execute(PEEK, (self._prefix, int(reads_workers))).fetchone()
+            wake, rewind, worker_ids = self._connection.execute(PEEK, (self._prefix, int(reads_workers))).fetchone()
         if not reads_workers:
-            member_ids = self._member_ids
-        return 0 if (rewind or 0) > self._jobs.now() else math.inf if wake is None else wake, member_ids
+            worker_ids = self._worker_ids
+        return 0 if (rewind or 0) > self._jobs.now() else math.inf if wake is None else wake, worker_ids
 
     def _step(self) -> bool:
         """Follow the workers and enqueue due ticks. False: another transaction is changing the schedules."""
@@ -104,28 +104,28 @@ class SqlScheduler:
             if not self._jobs.try_lock(self._connection, lock_name(self._prefix)):
                 return False
             if not self._has_joined:
-                self._connection.execute(JOIN, (self._prefix, msgspec.json.encode(self._member), self._worker))
-            table, now, (_, member_ids) = (
+                self._connection.execute(JOIN, (self._prefix, msgspec.json.encode(self._registration), self._worker))
+            table, now, (_, worker_ids) = (
                 ScheduleTable(self._connection, self._prefix),
                 self._jobs.now(),
                 self._peek(),
             )
-            if not self._has_joined or member_ids != self._member_ids:
-                self._members = self._live_members()
-                schedules.follow_members(table, table.all(only_declared=True), self._members, now)
+            if not self._has_joined or worker_ids != self._worker_ids:
+                self._registrations = self._live_registrations()
+                schedules.follow_registrations(table, table.all(only_declared=True), self._registrations, now)
             due, deadline = table.due(now, _BATCH), time.monotonic() + _LONGEST
             jobs = _Jobs(self._session, changing, self._prefix, self._header_warnings)
             for first in range(0, len(due), _PART):
-                schedules.tick(table, jobs, due[first : first + _PART], self._members, now)
+                schedules.tick(table, jobs, due[first : first + _PART], self._registrations, now)
                 if time.monotonic() > deadline:
                     break
             if due:  # a tick whose job has started must not be undone, and enqueued again
                 self._jobs.gate.make_durable(self._connection)
-        self._has_joined, self._member_ids = True, member_ids
+        self._has_joined, self._worker_ids = True, worker_ids
         return True
 
-    def _live_members(self) -> list[Registration]:
-        found = self._connection.execute(_MEMBERS, (self._prefix,)).fetchall()
+    def _live_registrations(self) -> list[Registration]:
+        found = self._connection.execute(_REGISTRATIONS, (self._prefix,)).fetchall()
         return [
             msgspec.json.decode(data, type=Registration)
             for data, *row in found

@@ -13,7 +13,7 @@ from dibs.schedules.changes import Change, apply
 from dibs.schedules.records import Record
 from dibs.schedules.registrations import Registration
 
-_MEMBERS = "SELECT schedules FROM dibs_workers WHERE schedules_namespace = ? ORDER BY id"
+_REGISTRATIONS = "SELECT schedules FROM dibs_workers WHERE schedules_namespace = ? ORDER BY id"
 
 
 class SqlSchedules:
@@ -33,7 +33,7 @@ class SqlSchedules:
     @repeatable
     def members(self) -> list[Registration]:
         with self._engine.snapshot() as connection:
-            found = connection.execute(_MEMBERS, (self._prefix,)).fetchall()
+            found = connection.execute(_REGISTRATIONS, (self._prefix,)).fetchall()
         return [msgspec.json.decode(data, type=Registration) for (data,) in found]
 
     @at_most_once

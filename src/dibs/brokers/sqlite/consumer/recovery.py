@@ -23,7 +23,7 @@ from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.transitions import Departure, Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, Worker, receipts_of
 from dibs.brokers.sqlite.liveness import HELD, Liveness, examine, lock_path, snapshot_path
-from dibs.brokers.sqlite.notifier import CANCELS, MEMBERS, IdleWorkers, fifo_path
+from dibs.brokers.sqlite.notifier import CANCELS, WORKERS, IdleWorkers, fifo_path
 from dibs.brokers.sqlite.storage.permissions import make_directory, make_file
 from dibs.brokers.sqlite.storage.space import shrinking
 from dibs.brokers.sqlite.storage.store import Store
@@ -39,10 +39,10 @@ from dibs.text.commands import shell
 _LOG = logging.getLogger("dibs.sqlite")
 
 #: Seconds between two checks of all workers.
-_LOOK_EVERY = 5.0 if REPORTS_DEATHS else 0.25
+_CHECK_EVERY = 5.0 if REPORTS_DEATHS else 0.25
 #: The same after a worker's FIFO was closed, and for how long. Its lock is released a moment later, or another worker
 #: is recovering it.
-_LOOK_SOON, _HURRY = 0.02, 1.0
+_CHECK_SOON, _HURRY = 0.02, 1.0
 
 #: How many workers watch each one.
 _NEIGHBOURS = 2
@@ -66,20 +66,20 @@ class RegisteredWorker:
         store: Store,
         connection: sqlite3.Connection,
         session: Session,
-        board: IdleWorkers,
+        idle_workers: IdleWorkers,
         queues: Sequence[str],
     ) -> None:
         self._store = store
         self._connection = connection
         self._session = session
-        self._board = board
-        self._next_look = self._hurry_until = 0.0
+        self._idle_workers = idle_workers
+        self._next_check = self._hurry_until = 0.0
         self._reported: set[int] = set()
         self._started = now_ms()
         with transaction(session) as changing:
             changing.add_queues(queues)
             self.id, self.slot, self.lock = self._register(queues)
-            board.clear(self.slot)  # its last owner may have been killed while idle
+            idle_workers.clear(self.slot)  # its last worker may have been killed while idle
         try:
             with store.read():
                 # After the commit: an earlier check by another worker finds the lock taken.
@@ -90,7 +90,7 @@ class RegisteredWorker:
         self._tell_predecessors(self.id)
 
     def fileno(self) -> int:
-        """Return a descriptor that is readable when `tend` has work, or a job may be ready."""
+        """Return a descriptor that is readable when `maintain` has work, or a job may be ready."""
         return self._ring.fileno()
 
     def keep_open(self) -> Sequence[int]:
@@ -98,38 +98,38 @@ class RegisteredWorker:
         return (self.lock, *self._ring.keep_open())
 
     def timeout(self) -> float:
-        """Return the seconds until `tend` must check all workers again."""
-        return max(0.0, self._next_look - time.monotonic())
+        """Return the seconds until `maintain` must check all workers again."""
+        return max(0.0, self._next_check - time.monotonic())
 
-    def tend(self) -> bool:
+    def maintain(self) -> bool:
         """Read the FIFO, and check all other workers if it is time.
 
-        Returns whether to look for cancel requests: after a wake-up for one, and at each periodic check.
+        Returns whether to read the cancel requests: after a wake-up for one, and at each periodic check.
         """
         news = self._ring.drain()
-        is_time = time.monotonic() >= self._next_look
+        is_time = time.monotonic() >= self._next_check
         if news.has_changed or news.has_gone or is_time:
             if news.has_gone:
                 self._hurry_until = time.monotonic() + _HURRY
-            self._next_look = 0.0  # in case this check fails: a death is reported only once
-            self._look()
+            self._next_check = 0.0  # in case this check fails: a death is reported only once
+            self._check()
         return news.has_cancels or is_time
 
-    def requeue_strays(self, held: Collection[tuple[int, int]]) -> None:
+    def requeue_orphans(self, held: Collection[tuple[int, int]]) -> None:
         """Requeue the running jobs that no worker holds, as after a restore. `held` has this worker's receipts.
 
         SQLite's online restore replaces all rows while the files stay the same. It can remove the row of a live
         worker, and bring back jobs as running that have ended since the backup.
         """
         with self._store.read():
-            strays = set(self._connection.execute(_RUNNING, receipts_of(self.id))).difference(held)
+            orphans = set(self._connection.execute(_RUNNING, receipts_of(self.id))).difference(held)
             for (worker,) in self._connection.execute(_UNREGISTERED, (CLAIM_BITS,)).fetchall():
                 if not _is_locked(lock_path(self._store.directory, worker)):
-                    strays.update(self._connection.execute(_RUNNING, receipts_of(worker)))
-        if not strays:
+                    orphans.update(self._connection.execute(_RUNNING, receipts_of(worker)))
+        if not orphans:
             return
-        with transaction(self._session, size=len(strays) * 256) as changing:
-            requeued = changing.requeue_strays(strays)
+        with transaction(self._session, size=len(orphans) * 256) as changing:
+            requeued = changing.requeue_orphans(orphans)
         if requeued:
             _LOG.warning("Running jobs had no worker, as after a restore, and were requeued. jobs=%d", requeued)
 
@@ -165,7 +165,7 @@ class RegisteredWorker:
             self._connection.execute(_SET_LOCK, (_identity(descriptor), worker))
             return worker, slot, descriptor
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         """Recover the dead workers, and watch the next live ones."""
         self._store.check(self._connection)
         with self._store.read():
@@ -183,7 +183,7 @@ class RegisteredWorker:
             self._ring.watch(_neighbours(self.id, self._others()))
             self._hurry_until = time.monotonic() + _HURRY  # a death since the check is not reported
         now = time.monotonic()
-        self._next_look = now + (_LOOK_SOON if now < self._hurry_until else _LOOK_EVERY)
+        self._next_check = now + (_CHECK_SOON if now < self._hurry_until else _CHECK_EVERY)
         if wal_bytes(self._store.path) > WAL_BYTES:
             # The connections of `enqueue_in` make no checkpoints, and their writes are not counted. An empty
             # transaction of this size makes a checkpoint due.
@@ -228,10 +228,10 @@ class RegisteredWorker:
 
     def _examine(self, worker: Worker) -> bool:
         """Recover a worker if it is dead, and tell whether that was done."""
-        with examine(self._store.directory, worker) as standing:
-            if standing is Liveness.DEAD:
+        with examine(self._store.directory, worker) as liveness:
+            if liveness is Liveness.DEAD:
                 return self._take_over(worker)
-        is_new = standing is Liveness.UNKNOWN and worker.id not in self._reported
+        is_new = liveness is Liveness.UNKNOWN and worker.id not in self._reported
         if is_new and any(other.id == worker.id for other in self._others()):  # else it has just stopped
             self._reported.add(worker.id)
             _LOG.warning(
@@ -274,7 +274,7 @@ class RegisteredWorker:
             with transaction(self._session, size=most * 256) as changing:
                 count, is_removed = depart(changing, most)
                 if is_removed:
-                    self._board.clear(slot)  # before the commit, after which another worker may have the slot
+                    self._idle_workers.clear(slot)  # before the commit, after which another worker may have the slot
             requeued += count
             return 0 if count < most else most
 
@@ -287,7 +287,7 @@ class RegisteredWorker:
     def _tell_predecessors(self, worker: int) -> None:
         """Tell the workers before `worker` in the ring that their neighbours have changed."""
         for before in _neighbours(worker, self._others()[::-1], is_backwards=True):
-            poke(fifo_path(self._store.directory, before), MEMBERS)
+            poke(fifo_path(self._store.directory, before), WORKERS)
 
 
 class News(msgspec.Struct, frozen=True):
@@ -327,7 +327,7 @@ class PeerMonitor:
     def drain(self) -> News:
         """Consume and return the notifications."""
         data, has_gone = self._watch.drain()
-        return News(MEMBERS in data, has_gone, CANCELS in data) if data or has_gone else _NO_NEWS
+        return News(WORKERS in data, has_gone, CANCELS in data) if data or has_gone else _NO_NEWS
 
     def watch(self, workers: Iterable[int]) -> None:
         """Watch these workers and no others. An earlier death is not reported, so check for it afterwards."""

@@ -1,4 +1,4 @@
-"""A worker's connection to a database file, with its lock, its wake-ups and its upkeep.
+"""A worker's connection to a database file, with its lock, its wake-ups and its maintenance.
 
 The connection commits without an fsync. If a power cut undoes a claim or a settle, the job only runs again.
 Only a start mark is synced.
@@ -43,29 +43,29 @@ _ERASE_EVERY = 2.0
 class SqliteWorkerSession(SqliteSession, WorkerSession):
     """See `WorkerSession`. The names in `queues` include the namespace."""
 
-    def __init__(self, store: Store, board: IdleWorkers, waiters: Waiters, queues: Sequence[str]) -> None:
+    def __init__(self, store: Store, idle_workers: IdleWorkers, waiters: Waiters, queues: Sequence[str]) -> None:
         with store.read():
             connection = store.connect(synchronous="NORMAL")
-        super().__init__(store, connection, board, waiters)
+        super().__init__(store, connection, idle_workers, waiters)
         self._mask = queue_mask(queues)
         self._depths = SqliteDepths(store)
         self._shortage = Shortage(store, connection)
         self._sweepers = TagSweeper(self), FlowSweeper(self), OrderSweeper(self)
-        self._may_have_strays = False
+        self._may_have_orphans = False
         self._has_private_remains = False
         self._next_erasure = 0.0
         try:
             repair_gate(self, queues)
-            self._membership = RegisteredWorker(store, connection, self, board, queues)
+            self._worker = RegisteredWorker(store, connection, self, idle_workers, queues)
         except BrokerError:
             store.disconnect(connection)
             raise
         store.limit_waiting(connection, _TIMEOUT)
-        self.id, self._slot = self._membership.id, self._membership.slot
+        self.id, self._slot = self._worker.id, self._worker.slot
         self.is_open = True
 
     def fileno(self) -> int:
-        return self._membership.fileno()
+        return self._worker.fileno()
 
     def sync(self) -> None:
         with self.read():
@@ -73,28 +73,28 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
 
     def keep_open(self) -> Sequence[int]:
         """Return the lock, and the FIFO that other workers watch."""
-        return self._membership.keep_open()
+        return self._worker.keep_open()
 
     def timeout(self) -> float:
-        return self._membership.timeout()
+        return self._worker.timeout()
 
-    def tend(self) -> bool:
-        has_news = self._membership.tend()
-        self._may_have_strays |= has_news
+    def maintain(self) -> bool:
+        has_news = self._worker.maintain()
+        self._may_have_orphans |= has_news
         return has_news
 
     def set_idle(self, *, is_idle: bool) -> None:
-        """Write on the board of idle workers."""
+        """Update the idle-worker table."""
         if is_idle:
-            self._board.wait(self._slot, self.id, self._mask)
+            self._idle_workers.wait(self._slot, self.id, self._mask)
         else:
-            self._board.clear(self._slot)
+            self._idle_workers.clear(self._slot)
 
     def is_idle(self) -> bool:
-        return self._board.is_waiting(self._slot)
+        return self._idle_workers.is_waiting(self._slot)
 
     def has_idle_worker(self, queue: str) -> bool:
-        return self._board.has_idle_worker(queue)
+        return self._idle_workers.has_idle_worker(queue)
 
     def exchange(self, request: Exchange) -> Sequence[Delivery] | None:
         """See `WorkerSession.exchange`. A lack of space and a rejected write are left to the ordinary calls."""
@@ -106,7 +106,7 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
                 count = 0
                 for group in claim.groups:
                     count += len(group.seqs)
-                # Under the write lock, so the producer of any newer job finds this on the board.
+                # Under the write lock, so the producer of any newer job finds this in the idle-worker table.
                 self.set_idle(is_idle=count < request.limit)
         except (fast_path.Declined, DiskFull, Rejected):
             return None
@@ -133,9 +133,9 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
 
     def repair(self, held: Collection[Receipt]) -> None:
         """Catch up with restores and with older versions, and erase finished private jobs from the WAL."""
-        if self._may_have_strays:
-            self._may_have_strays = False
-            self._membership.requeue_strays(held)
+        if self._may_have_orphans:
+            self._may_have_orphans = False
+            self._worker.requeue_orphans(held)
         now = time.monotonic()
         for sweeper in self._sweepers:
             if now >= sweeper.due:
@@ -160,7 +160,7 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
         self.is_open = False
         self._depths.close()
         try:
-            self._membership.leave()
+            self._worker.leave()
             if self._has_private_remains:
                 super().erase_deleted()
         finally:

@@ -109,7 +109,7 @@ class Files:
         database, wal, _ = map(_identity, self._paths)
         return database not in {None, self._known[0]} and wal == self._known[1]
 
-    def step_aside(self) -> None:
+    def remove_wal(self) -> None:
         """Remove this database's -wal and -shm files after another database has replaced it."""
         for path, known in zip(self._paths[1:], self._known[1:], strict=True):
             if _identity(path) == known:

@@ -45,7 +45,7 @@ _SOME_TIMEOUT = 2.0
 _POLL = 0.001
 
 
-class _Owner(Protocol):
+class _Opener(Protocol):
     #: Not `Connection.in_transaction`: in newer SQLite that blocks, with the GIL, while the connection waits.
     in_transaction: set[sqlite3.Connection]
 
@@ -71,7 +71,7 @@ class _Use(NamedTuple):
 #: The blocks of `using` that are running.
 _uses: dict[object, _Use] = {}
 #: The open databases, by their stores.
-_opened: weakref.WeakKeyDictionary[_Owner, _Database] = weakref.WeakKeyDictionary()
+_opened: weakref.WeakKeyDictionary[_Opener, _Database] = weakref.WeakKeyDictionary()
 #: The mutexes that are held during a fork.
 _halted: list[threading.RLock] = []
 
@@ -80,17 +80,17 @@ _halted: list[threading.RLock] = []
 NO_FORK = PerProcess(threading.RLock)
 
 
-def register(owner: _Owner, path: Path, mutexes: Sequence[threading.RLock]) -> None:
+def register(opener: _Opener, path: Path, mutexes: Sequence[threading.RLock]) -> None:
     """Protect this database in every later fork."""
     with NO_FORK.get():
-        _opened[owner] = _Database(path, mutexes, os.getpid())
+        _opened[opener] = _Database(path, mutexes, os.getpid())
 
 
-def unregister(owner: _Owner) -> None:
+def unregister(opener: _Opener) -> None:
     """Stop protecting a closed or abandoned database."""
     _INHERITED.get()
     with NO_FORK.get():
-        _opened.pop(owner, None)
+        _opened.pop(opener, None)
 
 
 @contextmanager
@@ -127,9 +127,9 @@ def _halt_all() -> None:
         NO_FORK.get().acquire()
     _halted.append(NO_FORK.get())
     begun = time.monotonic()
-    for owner, database in list(_opened.items()):
+    for opener, database in list(_opened.items()):
         if database.pid == os.getpid():
-            _halted.extend(mutex for mutex in database.mutexes if _halt(mutex, owner, database, begun))
+            _halted.extend(mutex for mutex in database.mutexes if _halt(mutex, opener, database, begun))
 
 
 def _is_in_use(waited: float) -> bool:
@@ -141,16 +141,16 @@ def _is_in_use(waited: float) -> bool:
     return waited < _TIMEOUT and not is_only_thread() and any(pid in writers(path) for path in paths)
 
 
-def _halt(mutex: threading.RLock, owner: _Owner, database: _Database, begun: float) -> bool:
+def _halt(mutex: threading.RLock, opener: _Opener, database: _Database, begun: float) -> bool:
     while not mutex.acquire(timeout=_TIMEOUT):
-        if time.monotonic() - begun > _timeout_for(owner, database):
+        if time.monotonic() - begun > _timeout_for(opener, database):
             return False
     return True
 
 
-def _timeout_for(owner: _Owner, database: _Database) -> float:
+def _timeout_for(opener: _Opener, database: _Database) -> float:
     """Return how many seconds a fork waits for the thread that uses this database."""
-    if owner.in_transaction:
+    if opener.in_transaction:
         return _LONG_TIMEOUT
     return _SOME_TIMEOUT if os.getpid() in writers(database.path) else 0.0
 
@@ -161,20 +161,20 @@ def _go_on() -> None:
 
 def _take_over() -> dict[Path, bool]:
     """Lock the databases that this process has inherited. Return for each whether the fork interrupted its use."""
-    inherited = [(owner, database) for owner, database in list(_opened.items()) if database.pid != os.getpid()]
+    inherited = [(opener, database) for opener, database in list(_opened.items()) if database.pid != os.getpid()]
     for _, database in inherited:
         for suffix, first, count in _LOCKS:
             with suppress(OSError):  # it was removed
                 hold_read_lock(f"{database.path}{suffix}", first, count)
-    interrupted = [database.path for owner, database in inherited if _was_writing(owner, database)]
+    interrupted = [database.path for opener, database in inherited if _was_writing(opener, database)]
     interrupted += [use.path for use in list(_uses.values()) if use.pid != os.getpid()]
     return {database.path: False for _, database in inherited} | dict.fromkeys(interrupted, True)
 
 
-def _was_writing(owner: _Owner, database: _Database) -> bool:
+def _was_writing(opener: _Opener, database: _Database) -> bool:
     """Tell whether the fork may have interrupted a transaction. A fork from C has not waited for the writer."""
-    if owner.in_transaction or _halted:
-        return bool(owner.in_transaction)
+    if opener.in_transaction or _halted:
+        return bool(opener.in_transaction)
     is_free = database.mutexes[-1].acquire(blocking=False)
     if is_free:
         database.mutexes[-1].release()

@@ -79,7 +79,7 @@ class Space:
             self.expire()
             raise full(self._path)
 
-    def admit_aside(self, size: int) -> None:
+    def admit_separately(self, size: int) -> None:
         """Do as `admit` for a caller's own connection, which must not read before it has the write lock."""
         if self.is_due(size):
             uri = f"{file_uri(self._path)}?mode=rw"

@@ -79,7 +79,7 @@ class Store:
         if Path(f"{self.path}-journal").exists():  # without WAL, a writer can block readers too
             refuse_deadlock(self.path)
         with translated(self.path):
-            self._look()
+            self._check_file()
             make_directory(self.directory, self.path)
             self.fair_lock = FairLock(self.directory)
             try:
@@ -370,7 +370,7 @@ class Store:
             raise BrokerBusy(busy_text(self.path, patience)) from busy
         check_known(connection, self.path)
 
-    def _look(self) -> None:
+    def _check_file(self) -> None:
         """Raise for a file that is not a database, before anything is created beside it.
 
         SQLite itself must read it. Opening and closing the file directly would release this process's locks on it.

@@ -72,7 +72,7 @@ class Checkpoints:
             elif self._files.has_successor():
                 _, pages, copied = connection.execute(_CHECKPOINT).fetchone()
                 if copied == pages:  # so the old database is complete, wherever it is now
-                    self._files.step_aside()
+                    self._files.remove_wal()
 
 
 def wal_bytes(path: Path) -> int:

@@ -165,7 +165,7 @@ class SqliteGateTable(GateTable):
     def blocked_queues(self, connection: Connection) -> list[str]:
         return [name for (name,) in connection.execute(_BLOCKED_QUEUES)]
 
-    def look(self, connection: Connection, queues: Collection[str], prefix: str, wanted: int) -> None:  # noqa: ARG002
+    def take_snapshot(self, connection: Connection, queues: Collection[str], prefix: str, wanted: int) -> None:  # noqa: ARG002
         return
 
     def times(self, connection: Connection, queue: str) -> ParkedTimes:

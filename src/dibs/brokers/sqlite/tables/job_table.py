@@ -238,8 +238,8 @@ class SqliteJobTable(JobTable):
     def insert(self, connection: Connection, jobs: Iterable[rows.JobRow]) -> None:
         connection.executemany(_INSERT, map(astuple, jobs))
 
-    def insert_plain(self, connection: Connection, plain: Iterable[rows.Alike]) -> None:
-        fast_path.insert_plain(connection, plain)
+    def insert_fast(self, connection: Connection, fast_rows: Iterable[rows.Alike]) -> None:
+        fast_path.insert_fast(connection, fast_rows)
 
     def store_bodies(self, connection: Connection, messages: Iterable[Message]) -> None:
         # The length comes first, which saves a call for each small job.

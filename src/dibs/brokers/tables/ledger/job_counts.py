@@ -92,10 +92,10 @@ def count(
         return JobCounts(Counter({each: found[each] for each in statuses}), statuses if is_cut else frozenset())
     if selection.tags or selection.error is not None:
         return _count_checked(connection, selection, wanted, statuses)
-    is_plain = selection == JobSelection(statuses=selection.statuses, queue=selection.queue)
+    is_unfiltered = selection == JobSelection(statuses=selection.statuses, queue=selection.queue)
     numbers, cut = Counter[Status](), set[Status]()
     for status in statuses:
-        for statement in (IN_QUEUES if is_plain else FITTING)[status]:
+        for statement in (IN_QUEUES if is_unfiltered else FITTING)[status]:
             read, selected = connection.execute(statement, wanted).fetchone()
             numbers[status] += min(selected, MOST_READ)
             if read > MOST_READ:
