@@ -1,4 +1,4 @@
-"""Handing over: what `send` promises (P1)."""
+"""Sending: what `send` promises (P1)."""
 
 from __future__ import annotations
 

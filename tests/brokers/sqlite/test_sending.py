@@ -1,4 +1,4 @@
-"""Handing over: shared commits, forks, deaths between commits, and the caller's own transaction (P1)."""
+"""Sending: shared commits, forks, deaths between commits, and the caller's own transaction (P1)."""
 
 from __future__ import annotations
 
