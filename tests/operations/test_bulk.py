@@ -57,7 +57,7 @@ class Mill:
 
 @pytest.fixture
 def mill(shared_world, monkeypatch):
-    for name in ("operations.batches._BATCH", "brokers.tables.ledger.calls.AT_ONCE"):
+    for name in ("operations.batches._BATCH", "brokers.tables.ledger.bulk_reads.AT_ONCE"):
         monkeypatch.setattr(f"dibs.{name}", 2)
     with closing(Dibs(shared_world.url, namespace=getattr(shared_world, "namespace", ""))) as app:
         yield Mill(add_tasks(app))

@@ -17,7 +17,7 @@ from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.workers import Worker
 from dibs.brokers.sqlite.consumer.recovery import RegisteredWorker
 from dibs.brokers.sqlite.liveness import Liveness, examine
-from dibs.brokers.sqlite.notifier import MEMBERS, fifo_path
+from dibs.brokers.sqlite.notifier import WORKERS, fifo_path
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, StoreGone
 from dibs.outcome import Done
@@ -421,7 +421,7 @@ def test_a_takeover_that_fails_is_tried_again_at_once(world: SqliteWorld, monkey
         raise BrokerBusy("")
 
     monkeypatch.setattr(registered, "_check", fail)
-    poke(fifo_path(broker._engine._open().store.directory, registered.id), MEMBERS)
+    poke(fifo_path(broker._engine._open().store.directory, registered.id), WORKERS)
     with pytest.raises(BrokerBusy):
         consumer.receive(1)
 
