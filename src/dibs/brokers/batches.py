@@ -211,7 +211,7 @@ def join(*batches: Sequence[_T]) -> Sequence[_T]:
     parts: list[Sequence[_T]] = []
     loose: list[_T] = []
     for batch in batches:
-        for part in getattr(batch, "parts", (batch,)):  # `parts_of` without a call
+        for part in parts_of(batch):
             if type(part) in _GROUPS:
                 parts += (loose, part) if loose else (part,)
                 loose = []
