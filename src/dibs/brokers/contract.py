@@ -84,7 +84,7 @@ Merged = Mapping[str, str] | None
 class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     """The differences between brokers that the code above them must know."""
 
-    #: What this is, with its version: "SQLite 3.40.1", "RabbitMQ 3.10.8".
+    #: The server's name and version: "SQLite 3.40.1", "RabbitMQ 3.10.8".
     server: str
     #: Other processes can use the same broker.
     is_shared: bool
@@ -168,7 +168,7 @@ class DrainCheck:
         self._is_outdated = True
 
     def poll(self) -> bool:
-        """Return True if the broker has answered that the queues are drained. Raises what `Broker.queues` raises."""
+        """Return True if the broker has answered that the queues are drained. Raises as `Broker.queues` does."""
         if not self._broker.capabilities.pushes_deliveries:
             return are_drained(self._broker.queues(self._names, only=True), self._names)
         if self._thread is None:
@@ -215,7 +215,7 @@ class Broker(Protocol):
 
     @property
     def capabilities(self) -> Capabilities:
-        """What this broker can do. Connects if that is necessary to find out."""
+        """The capabilities of this broker. It may connect to find them out."""
         ...
 
     @property
@@ -269,7 +269,7 @@ class Broker(Protocol):
     def dead(
         self, queue: str, selection: Selection = EVERY, *, limit: int, after: str | None = None
     ) -> list[DeadLetter]:
-        """Return one page of what `each_dead` yields: at most `limit` letters."""
+        """Return one page of the letters of `each_dead`: at most `limit`."""
         ...
 
     def each_dead(
@@ -318,7 +318,7 @@ class Broker(Protocol):
     def claim_dead_scan(self, queue: str, rest: float) -> bool:
         """Tell whether a periodic `drop` by age should read the dead letters of `queue` now.
 
-        If that drop must read many letters that stay, one caller gets True, and then none for `rest` seconds.
+        If that drop must read many letters that it keeps, only one caller gets True in `rest` seconds.
         Held by `tests/worker/test_keep_dead.py`.
         """
         ...
@@ -368,7 +368,7 @@ class Broker(Protocol):
     def retry(self, ids: Sequence[str]) -> list[str]:
         """End the delay or debounce of these jobs in one batch, and return the ids of those that it has changed.
 
-        A delay that a task's pause has caused stays. So does one that the broker cannot reach; see `counts_held`.
+        A paused task's jobs keep their delay. So do jobs that the broker cannot change; see `counts_held`.
         """
         ...
 
@@ -436,11 +436,11 @@ class Broker(Protocol):
 
 
 class Consumer(Protocol):
-    """Receives deliveries from a set of queues. Only its caller uses it: one thread of one process."""
+    """Receives deliveries from a set of queues. It has one *caller*: a single thread of one process."""
 
     @property
     def faults(self) -> Faults:
-        """The errors that keep this consumer from working. It adds those of its threads, and the caller its own."""
+        """The errors that keep this consumer from working. Its threads and its caller both add to them."""
         ...
 
     @property
@@ -467,7 +467,7 @@ class Consumer(Protocol):
         ...
 
     def use_strict_order(self) -> None:
-        """Take a job of a queue only if no queue before it has one that could start.
+        """Prefer earlier queues: take a job of a queue only if no earlier queue has one that could start.
 
         A worker calls this before it receives, and only for `--queue-order strict`.
         """
@@ -511,7 +511,7 @@ class Consumer(Protocol):
         After `use_groups`, a batch of large jobs may be shorter although more are ready. `timeout` is then 0.
 
         `fileno` then stays unreadable until something changes, so the caller calls again whenever a slot becomes
-        free. With `limit=0`, this only does housekeeping, such as requeueing the jobs of a dead worker.
+        free. With `limit=0`, this only does maintenance, such as requeueing the jobs of a dead worker.
 
         Raises:
             BrokerError: the broker is unreachable, and retrying cannot fix that.
@@ -552,7 +552,7 @@ class Consumer(Protocol):
         ...
 
     def exchange(self, outcomes: Sequence[tuple[Delivery, Outcome]], limit: int) -> Sequence[Delivery] | None:
-        """Do as `settle` and then `receive`, if one step for both is cheaper. None: neither was done, so call them.
+        """Settle and then receive in one step, if that is cheaper. None: neither was done, so call both methods.
 
         It returns None for a lost delivery and for outcomes that have failed before. So the error of a claim never
         counts against an outcome.
@@ -581,7 +581,7 @@ class Consumer(Protocol):
         ...
 
     def take_stack_requests(self) -> Sequence[str]:
-        """Return the job ids of the calls of `Ledger.ask_for_stack` since the last call. Nearly always empty.
+        """Return the ids of the jobs for which `Ledger.ask_for_stack` has a new request. Nearly always empty.
 
         It may include jobs of other consumers. `fileno` becomes readable for a request, and `receive` reads it.
         """
@@ -592,18 +592,18 @@ class Consumer(Protocol):
 
         The caller calls this at most a few times a second, for all of its jobs together.
 
-        `Note.checkpoint` needs no ledger. It must outlast this consumer's death, so that the job's next delivery has
+        `Note.checkpoint` needs no ledger. It must survive this consumer's death, so that the job's next delivery has
         it. The call may return before it is stored, but the consumer then keeps the newest one through an outage.
 
         Raises:
-            BrokerError: the notes were not stored. The caller repeats those that have checkpoints.
+            BrokerError: the notes were not stored. The caller resends those that have checkpoints.
         """
         ...
 
     def save(self, delivery: Delivery) -> Future[None]:
         """Store the checkpoints in a delivery's message without delay. Call `note` for them too, at the usual times.
 
-        The future is done when they outlast this consumer's death, or when they never will. It may stay pending
+        The future is done when they survive this consumer's death, or when they never will. It may stay pending
         during an outage. `fileno` becomes readable when it is done.
 
         Held by `tests/conformance/test_checkpoints.py`.

@@ -1,13 +1,14 @@
 """The contract for gated jobs, which are unique, limited or fair. `tests/conformance/test_gate*.py` hold it.
 
 - A key is in use while a consumer holds a job with that key. `receive` returns a gated job only if all its
-  keys have room, whichever way it came. The exception is an expired job: it needs no keys, as the worker buries it.
-- A job whose keys cover its children also uses them from its fan-out on, exactly while it is pending. That is no
-  start for a rate. If a replay makes it pending again, it uses them at once, even if they are full.
+  keys have room, however the job was enqueued or requeued. The exception is an expired job: it needs no keys, as the
+  worker buries it.
+- If a job's keys cover its children, it also uses them while it is pending after its fan-out. That does not count
+  as a start for a rate. If a replay makes it pending again, it uses them at once, even if they are full.
 - Among the gated jobs that may start, priority decides, then the turn, then age, across queues. They alternate with
-  plain jobs and go first. `Released` keeps a job's place. A retry or a replay counts as new.
-- Only `send` merges: into the unexpired waiting job of the key that is due first, or with `skips` into a running one.
-  The waiting job then also waits in the call's queue, and changes to it if a consumer of that queue takes it.
+  ungated jobs and go first. `Released` keeps a job's place. A retry or a replay counts as new.
+- Only `send` merges a call. Its target is the key's unexpired waiting job that is due first, or with `skips` a
+  running one. The waiting job then also waits in the call's queue, and moves there if a consumer of it takes the job.
   `dibs.model.merging` has the rules for the job's times, for follow-ups and for headers that differ.
 - A waiting job is "ready" if it is due and otherwise "delayed": in counts, in the ledger and for `purge`.
 - A limit's terms are those of the live consumer that declared it last, else the job's own. A number or a rate that
@@ -149,7 +150,7 @@ class Gate(Protocol):
     """The operator's side of gated jobs, as `Broker.gate`. Thread-safe. Every method can raise `BrokerError`."""
 
     def report(self) -> GateReport:
-        """Return what runs and what waits. The cost grows with the number of waiting jobs."""
+        """Count the running and waiting jobs. The cost grows with the number of waiting jobs."""
         ...
 
     def paused(self, queues: Collection[str]) -> list[LimitInfo]:
@@ -161,7 +162,7 @@ class Gate(Protocol):
         ...
 
     def blockers(self, job_id: str) -> list[Blocker]:
-        """Return why a waiting job cannot start. Any other id has none."""
+        """Return why a waiting job cannot start. The list is empty for any other id."""
         ...
 
     def overrides(self) -> dict[str, int]:
@@ -181,7 +182,7 @@ class Gate(Protocol):
         ...
 
     def override_rate(self, name: str, rate: float | None, per: int | None = None) -> None:
-        """Set a limit's starts in `per` ms as `override` sets its number. Neither changes the other."""
+        """Set a limit's starts per `per` ms durably; None resets them. It is independent of `override`."""
         ...
 
     def resume(self, name: str, key: str | None = None) -> int:
@@ -196,14 +197,14 @@ class Gate(Protocol):
 
 
 class KeyChoice(msgspec.Struct, frozen=True):
-    """The keys that `Gate.resume` means."""
+    """The keys that a call of `Gate.resume` selects."""
 
     namespace: str
     limit: str
     label: str | None
 
     def among(self, paused: Iterable[str], jobs: Iterable[Keys]) -> set[str]:
-        """Return the chosen ones of these limit keys. It reads `jobs` only if the label's values name none."""
+        """Return the selected keys among `paused`. It reads `jobs` only if the label's values match no key."""
         from dibs.functions.key_parts import limit_key_of  # noqa: PLC0415 -- only an operator needs it
 
         keys = {key for key in paused if key.rpartition(":")[0] == self.limit}
@@ -214,7 +215,7 @@ class KeyChoice(msgspec.Struct, frozen=True):
 
 
 class Turns:
-    """Divides a consumer's room between gated and plain jobs, so that neither kind starves."""
+    """Divides a consumer's room between gated and ungated jobs, so that neither kind starves."""
 
     def __init__(self) -> None:
         self.is_gated_next = True

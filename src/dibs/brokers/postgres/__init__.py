@@ -1,5 +1,12 @@
 """`postgresql://`: the SQL broker's engine for a PostgreSQL server.
 
-`engine.py` and `session.py` implement `dibs.brokers.sql.engine`. `database.py` opens every connection,
-`libpq/connection.py` runs statements on one, and `installer.py` creates the objects of `schema/`.
+Begin with `engine.py`, which implements `dibs.brokers.sql.engine` together with `session.py`.
+
+    enqueue   producer.py, enqueueing.py, fast_path.py; caller/ for `enqueue_in`
+    claim     tables/job_table.py, consumer/fast_path.py
+    recovery  consumer/recovery.py, by the leases of consumer/lease.py
+    wake-ups  wakeups.py, and results.py for callers
+
+`database.py` opens every connection, and `libpq/` runs statements on one. `installer.py` creates the tables and
+functions of `schema/`. Released files there never change, so their comments may name modules that have moved.
 """

@@ -1,7 +1,12 @@
 """The SQL broker: the broker contract on any database that has an engine. It imports no driver and no engine.
 
-The seam:     engine (what a database must provide), job_table (how it must change jobs)
-A job's life: transitions (each change of state, with its consequences), changes, end_events
-The contract: broker, consumer, ledger, gate/, schedules, scheduler, dead (dead letters), moving
-Their parts:  rows, claims, batch, settlement, runs, cancels, workers, counts, pruner, ownership, schedule_table
+Begin with `transitions.py`, which has each change of a job's state. The basic queue is:
+
+    enqueue   broker.py, rows.py
+    claim     consumer/claim.py
+    retry     retries_and_ends.py, which also has results and dead letters
+    recovery  `Transaction.recover`, called by an engine's consumer/recovery.py
+
+`engine.py` and `job_table.py` state what a database must provide. `admin/` serves operators. Each of `flows/`,
+`gate/`, `ledger/`, `pauses/`, `reconciling/` and `schedules/` is one feature.
 """

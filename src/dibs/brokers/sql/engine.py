@@ -1,6 +1,6 @@
-"""What a database must provide to the SQL broker: an `Engine`, and the sessions that it opens.
+"""The interface that a database implements for the SQL broker: an `Engine`, and the sessions that it opens.
 
-An engine owns connections, transactions, wake-ups and the knowledge of which workers are alive. It inherits from
+An engine owns connections, transactions, wake-ups and the liveness of workers. It inherits from
 these protocols and implements their abstract members. The other members have defaults, which suit an engine without
 a disk. `tests/conformance/` holds the contract.
 """
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 
-#: What every engine can do. An engine replaces the values in which it differs.
+#: The default capabilities. An engine replaces the values in which it differs.
 CAPABILITIES = Capabilities(
     server="",
     is_shared=True,
@@ -55,7 +55,7 @@ class Engine(Protocol):
     @property
     @abstractmethod
     def capabilities(self) -> Capabilities:
-        """What a broker on this database can do."""
+        """The capabilities of a broker on this database."""
 
     @abstractmethod
     def session(self, *, checks_deadlock: bool = False) -> AbstractContextManager[Session]:
@@ -67,7 +67,7 @@ class Engine(Protocol):
 
     @abstractmethod
     def snapshot(self) -> AbstractContextManager[Connection]:
-        """Lend a connection whose reads all see the same state. Driver errors leave as `BrokerError`."""
+        """Lend a connection whose reads all see the same state. Driver errors are raised as `BrokerError`."""
 
     @abstractmethod
     def send(self, jobs: NewJobs) -> None:
@@ -75,7 +75,7 @@ class Engine(Protocol):
 
     @abstractmethod
     def send_in(self, connection: object, jobs: NewJobs) -> None:
-        """Do as `send` in the caller's own transaction, without a commit. See `Broker.send_in`."""
+        """Store jobs in the caller's own transaction, without a commit. See `Broker.send_in`."""
 
     @abstractmethod
     def consume(self, queues: Sequence[str], *, prefix: str) -> Consumer:
@@ -109,7 +109,7 @@ class Engine(Protocol):
         return self.location
 
     def lock_moves(self) -> AbstractContextManager[object]:
-        """Keep other movers out during the block, or raise `BrokerBusy`. The lock ends with its process."""
+        """Block other moves during the block, or raise `BrokerBusy`. The lock ends with its process."""
         return nullcontext()
 
 
@@ -164,7 +164,7 @@ class Session(Protocol):
         return True
 
     def include_unlisted_queues(self) -> None:
-        """Make later queries read the list of queues as if it were complete. Called if it cannot be written."""
+        """Make later queries also find the queues that are not listed. Called if the list cannot be written."""
         return
 
     def deleting(self, delete: Callable[[int], _T], most: int) -> _T:
@@ -197,7 +197,7 @@ class WorkerSession(Session, Protocol):
 
     @abstractmethod
     def maintain(self) -> bool:
-        """Consume the wake-ups, and run `Transaction.recover` for dead workers. True: look for cancel requests."""
+        """Consume the wake-ups, and run `Transaction.recover` for dead workers. True: read the cancel requests."""
 
     @abstractmethod
     def set_idle(self, *, is_idle: bool) -> None:
@@ -216,7 +216,7 @@ class WorkerSession(Session, Protocol):
         """Run `Transaction.leave`, and disconnect. Called once."""
 
     def sync(self) -> None:
-        """Return when the last commit, which has called `GateTable.make_durable`, would outlast a power cut."""
+        """Wait until the last commit is on disk. Its transaction must have called `GateTable.make_durable`."""
         return
 
     def keep_open(self) -> Sequence[int]:
@@ -227,9 +227,9 @@ class WorkerSession(Session, Protocol):
         return False
 
     def exchange(self, request: Exchange) -> Sequence[Delivery] | None:  # noqa: ARG002
-        """Record, look and claim in one transaction, and become idle if room is left. None: nothing was done.
+        """The fast path: settle, poll and claim in one transaction, and become idle if room is left.
 
-        It declines if anything but the claim of one queue's ready jobs without keys would have to follow.
+        It returns None and changes nothing, unless the only work is to claim one queue's ready jobs without keys.
         """
         return None
 

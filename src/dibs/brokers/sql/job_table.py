@@ -1,4 +1,4 @@
-"""What an engine must provide to insert, claim, requeue, finish and delete jobs: a `JobTable`.
+"""`JobTable`: the statements with which an engine inserts, claims, requeues, finishes and deletes jobs.
 
 Its methods change only the jobs. `transitions.py` calls them and adds the consequences. A change of a running job is
 fenced by its receipt, so a worker that has lost a job cannot change it. `tests/conformance/` holds the contract.
@@ -70,7 +70,7 @@ class Cutoff(NamedTuple):
 
 
 class QueueHead(NamedTuple):
-    """What a queue has to offer."""
+    """The result of polling one queue."""
 
     queue: str
     has_ready: int
@@ -84,7 +84,7 @@ class QueueHead(NamedTuple):
 class Exchange(msgspec.Struct):
     """A request for `WorkerSession.exchange`."""
 
-    #: It has no rest, and may be empty.
+    #: Only jobs that are simply done. It may be empty.
     batch: SplitBatch
     sums: MinuteSums
     #: The worker's name, its queues, and their namespace with its dot, or "".
@@ -126,7 +126,7 @@ receipt = CAST(? AS bigint) << {rows.STATE_BITS} | CASE WHEN receipt = 0 THEN {R
 class JobTable(Protocol):
     """Except for `peek`, the caller holds a write transaction. Queue names include the namespace."""
 
-    #: What the driver raises for the values of one row. The transaction can continue after it.
+    #: The driver's errors for invalid values in one row. The transaction can continue after them.
     faults: tuple[type[Exception], ...]
     #: The statements for unique and limited jobs.
     gate: GateTable
@@ -148,7 +148,7 @@ class JobTable(Protocol):
 
     @abstractmethod
     def try_lock(self, connection: Connection, key: str) -> bool:
-        """Do as `lock`, or return False instead of waiting."""
+        """Lock a key as `lock` does, or return False instead of waiting."""
 
     @abstractmethod
     def lock_jobs(self, connection: Connection, ids: Collection[str]) -> Collection[str]:
@@ -156,11 +156,11 @@ class JobTable(Protocol):
 
     @abstractmethod
     def lock_flows(self, connection: Connection, flows: Collection[str] | None) -> None:
-        """Do as `lock` for these flows, or for all. A transaction must call it before it locks any job."""
+        """Lock these flows, or all for None, until the commit. A transaction must call it before it locks any job."""
 
     @abstractmethod
     def try_lock_flow(self, connection: Connection, flow: str) -> bool:
-        """Do as `lock_flows`, or return False instead of waiting for this flow."""
+        """Lock a flow as `lock_flows` does, or return False instead of waiting."""
 
     @abstractmethod
     def is_duplicate(self, fault: Exception) -> bool:
@@ -168,7 +168,7 @@ class JobTable(Protocol):
 
     @abstractmethod
     def find_taken(self, connection: Connection, ids: Sequence[str]) -> set[str]:
-        """Return those of these ids that a job has."""
+        """Return the ids among these that are already in use."""
 
     @abstractmethod
     def insert(self, connection: Connection, jobs: Iterable[rows.JobRow]) -> None:
@@ -184,7 +184,7 @@ class JobTable(Protocol):
 
     @abstractmethod
     def peek(self, connection: Connection, queues_json: str) -> list[QueueHead]:
-        """Look into those of these queues that are not paused."""
+        """Poll these queues, except for the paused ones."""
 
     @abstractmethod
     def promote(self, connection: Connection, queue: str, limit: int) -> None:
@@ -200,11 +200,11 @@ class JobTable(Protocol):
 
     @abstractmethod
     def set_held_headers(self, connection: Connection, jobs: Mapping[Receipt, rows.JobRow]) -> None:
-        """Give the jobs that still run under these receipts the headers of these rows."""
+        """Replace the headers of running jobs with those of these rows. A lost receipt is skipped."""
 
     @abstractmethod
     def find_held(self, connection: Connection, receipts: Collection[Receipt]) -> set[Receipt]:
-        """Return those of these receipts under which a job still runs."""
+        """Return the receipts among these whose jobs are still running."""
 
     @abstractmethod
     def settle(self, connection: Connection, settlement: Settlement) -> bool:
@@ -220,7 +220,7 @@ class JobTable(Protocol):
 
     @abstractmethod
     def requeue_worker(self, connection: Connection, worker: int, most: int, *, has_died: bool) -> dict[str, str]:
-        """Do as `requeue` for the first `most` jobs of a worker. A death is counted in their `returns`."""
+        """Requeue the first `most` jobs of a worker, as `requeue` does. A death is counted in their `returns`."""
 
     @abstractmethod
     def take_pending(self, connection: Connection, ids: Collection[str]) -> list[rows.JobRow]:
@@ -228,7 +228,7 @@ class JobTable(Protocol):
 
     @abstractmethod
     def hold(self, connection: Connection, ids: Collection[str]) -> dict[str, Receipt]:
-        """Make jobs that this transaction has inserted running, without a worker. It must `settle` them."""
+        """Mark jobs that this transaction has inserted as running, without a worker. It must then `settle` them."""
 
     @abstractmethod
     def cancel_requested(self, connection: Connection) -> list[Removed]:
@@ -273,7 +273,7 @@ class JobTable(Protocol):
 
     @abstractmethod
     def hold_for_move(self, connection: Connection, seqs: Sequence[int], mark: int) -> list[rows.MovingRow]:
-        """Make these jobs look as if they ran, and return them in any order. It may skip busy ones."""
+        """Mark these jobs as running for a move, and return them in any order. It may skip locked ones."""
 
     @abstractmethod
     def return_from_move(self, connection: Connection, seqs: Collection[int]) -> dict[str, str]:
@@ -281,7 +281,7 @@ class JobTable(Protocol):
 
     @abstractmethod
     def delete_moved(self, connection: Connection, seqs: Sequence[int]) -> list[Removed]:
-        """Delete those of these jobs that are held for a move."""
+        """Delete the jobs among these that are held for a move."""
 
     @abstractmethod
     def has_forgettable(self, connection: Connection) -> bool:

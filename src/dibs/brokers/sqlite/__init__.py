@@ -1,11 +1,11 @@
 """The SQL broker's engine for SQLite: one file in WAL mode that producers and workers on one machine open directly.
 
-The seam:      engine, session, worker_session, tables/, and database (a process's open resources)
-Sending:       group_commit (threads share an fsync), caller_transaction and savepoints (`enqueue_in`)
-Workers:       liveness (recovery from dead workers), peer_monitor (notices a death at once), depths (statistics)
-Wake-ups:      notifier (idle workers), results (callers that wait for a job)
-The file:      store, transactions, fairlock, checkpoints, forking, migration, errors
-A full disk:   space, room, shortage
-Checks:        diagnostics (`dibs doctor`), repairs, restores, deadlocks, files, filesystem, locks, path_checks,
-               permissions
+Begin with `engine.py`, which implements `dibs.brokers.sql.engine` together with `session.py`.
+
+    enqueue   group_commit.py, enqueueing.py, fast_path.py; caller_transaction.py for `enqueue_in`
+    claim     tables/job_table.py, consumer/fast_path.py
+    recovery  consumer/recovery.py, by the lock files of liveness.py
+    wake-ups  notifier.py for workers, results.py for callers
+
+`storage/` has the file itself: its connections, locks and disk space.
 """

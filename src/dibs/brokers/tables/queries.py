@@ -66,7 +66,7 @@ IN_SCOPE = "queue BETWEEN :low AND :high AND queue NOT IN (SELECT value FROM jso
 
 #: The headers that may be shown and searched.
 HEADERS = "CASE WHEN private = 0 THEN headers END"
-#: The error by which a dead letter is grouped, and its stored group or NULL. See `brokers.tables.letters`.
+#: The error by which a dead letter is grouped, and its stored group or NULL. See `ledger/letter_groups.py`.
 LETTER_ERROR = "CASE WHEN private = 0 THEN coalesce(death_error, '') ELSE '' END"
 LETTER_GROUP = "(SELECT error_group FROM dibs_letters WHERE letter = seq AND died = ended)"
 

@@ -1,1 +1,1 @@
-"""Enqueueing and reading on the application's own connection."""
+"""Enqueueing (`transaction.py`) and reading (`session.py`) on the application's own connection."""

@@ -1,1 +1,1 @@
-"""PostgreSQL's implementations of `JobTable` and of the gate's tables."""
+"""PostgreSQL's implementations of `JobTable`, which is the basic queue, and of the gate's tables."""

@@ -1,1 +1,1 @@
-"""What operators do to whole queues: count and purge them, replay their dead letters, and move them."""
+"""Operators' actions on whole queues: counts, purges, dead letters and moves. Begin with `admin.py`."""

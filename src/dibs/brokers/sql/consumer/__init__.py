@@ -1,1 +1,1 @@
-"""A worker's side of the SQL broker: when and what it claims, what it holds, and its pruning."""
+"""A worker's side of the SQL broker. `consumer.py` receives and settles, and `claim.py` takes the jobs."""

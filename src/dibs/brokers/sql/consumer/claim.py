@@ -35,7 +35,7 @@ _PROMOTED_AT_ONCE = 1000
 
 
 class Claimer:
-    """The claims of one consumer, which passes its own arguments."""
+    """The claims of one consumer. See `SqlConsumer` for the arguments."""
 
     def __init__(self, session: WorkerSession, queues: Sequence[str], prefix: str) -> None:
         self._name = own_name()
@@ -126,7 +126,7 @@ class Claimer:
         return self.without_paused(self._session.claim(functools.partial(self._take, ready, due), limit))
 
     def _poll(self) -> tuple[list[str], list[str]]:
-        """Return the queues that have plain jobs to claim, and those among them that have due ones."""
+        """Return the queues that have ungated jobs to claim, and those among them that have due ones."""
         with self._session.read():
             heads = self._jobs.peek(self._connection, self._queues_json)
             now = self._jobs.now()
@@ -199,7 +199,7 @@ class ClaimState:
         self.due: int | None = None
 
     def on_poll(self, heads: Sequence[QueueHead], gate_times: Sequence[int], now: int) -> tuple[list[str], list[str]]:
-        """Return the queues that have plain jobs to claim, and those among them that have due ones.
+        """Return the queues that have ungated jobs to claim, and those among them that have due ones.
 
         Args:
             heads: the first jobs of each queue.

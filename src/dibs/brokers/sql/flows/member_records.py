@@ -1,4 +1,4 @@
-"""Translates between the jobs of the SQL broker and the tables of flows. It changes no job: the transitions do.
+"""Turns the changes of members into records for the tables of flows, and their effects into rows. It writes no job.
 
 The transitions import it when they meet the first member of a flow, so programs without flows never load it.
 """

@@ -1,4 +1,4 @@
-"""A consumer's claims of parked jobs, which take turns with its claims of plain jobs."""
+"""The claim of parked jobs, which takes turns with that of ungated jobs. `consumer/claim.py` calls it."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ class ParkedClaimer:
         receipt: int,
         claim_ungated: Callable[[int], Sequence[Delivery]] | None,
     ) -> Sequence[Delivery]:
-        """Take at most `limit` jobs. `claim_ungated` is None if no plain job is ready."""
+        """Take at most `limit` jobs. `claim_ungated` is None if no ungated job is ready."""
         if claim_ungated is not None and not self.queues:
             self._turns.is_gated_next = True
             return self._without_orphans(changing, claim_ungated(limit))
@@ -110,7 +110,7 @@ class ParkedClaimer:
     def claim_in_order(
         self, changing: Transaction, limit: int, receipt: int, queues: Iterable[str], ready: Container[str]
     ) -> Sequence[Delivery]:
-        """Take at most `limit` jobs, each from the first queue that has one. The queues `ready` have plain jobs."""
+        """Take at most `limit` jobs, each from the first queue that has one. The queues `ready` have ungated jobs."""
         got: Sequence[Delivery] = []
         gated, avoided, busy = self.queues, self._busy, set[str]()
         for queue in queues:

@@ -2,7 +2,7 @@
 
 Each worker stores its catalog (`catalogs.py`). Of the workers with one declaration of a task, the last to join
 *leads* it, and only it reads the task's jobs (`reading.py`). It revises those in the queues where that declaration
-counts. It has three scans by `seq` (`scans.py`):
+is active. It has three scans by `seq` (`scans.py`):
 
 - The *pass* follows a change, and returns every waiting or pending job. Its cursor is stored (`passes.py`).
 - The *catch-up* continues from that cursor, and returns the parked jobs whose keys look outdated.

@@ -1,1 +1,1 @@
-"""The database file, whatever it holds: opening, locks, write transactions, the WAL and disk space."""
+"""The database file, whatever it holds: locks, transactions, the WAL and disk space. Begin with `store.py`."""

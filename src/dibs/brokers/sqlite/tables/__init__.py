@@ -1,4 +1,4 @@
 """SQLite's implementations of `JobTable` and of the gate's tables, for a file and for `memory://`.
 
-Their statements assume one writer at a time, so they need no locks.
+`job_table.py` is the basic queue. The statements assume one writer at a time, so they need no locks.
 """

@@ -1,1 +1,1 @@
-"""The history of jobs: statistics, groups of errors, the audit, and the queries of reports."""
+"""The history of jobs: statistics, groups of errors and the audit. Begin with `reports.py`, which reads them."""

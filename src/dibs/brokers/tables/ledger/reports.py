@@ -1,7 +1,7 @@
 """The reports of a `Ledger` that the tables alone can answer, for the SQL brokers and for RabbitMQ's index.
 
 A subclass lends the connection, and adds the methods that need more than the tables. Some queries are imported on
-first use: only operators need them, and every process that enqueues on a SQL broker loads this module.
+first use: only operators need them, and every process that reads the ledger loads this module.
 """
 
 from __future__ import annotations
