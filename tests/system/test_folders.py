@@ -32,6 +32,9 @@ def enter(folder, monkeypatch, platform=sys.platform):
     folder.mkdir(parents=True, exist_ok=True)
     monkeypatch.chdir(folder)
     monkeypatch.setattr(mounts, "sys", SimpleNamespace(platform=platform))
+    # Finding the file system would use the API of that platform.
+    monkeypatch.setattr("dibs.brokers.sqlite.storage.filesystem.find_filesystem", lambda _: "")
+    monkeypatch.setattr("dibs.brokers.sqlite.diagnostics.find_filesystem", lambda _: "")
 
 
 def send(options=""):
