@@ -29,7 +29,6 @@ import msgspec
 
 from dibs.errors import LedgerUnavailable
 from dibs.ledger.job_info import Note
-from dibs.ledger.ledger import Ledger
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.keys import Declared
 from dibs.model.message import Delivery, Message
@@ -47,6 +46,7 @@ if TYPE_CHECKING:
     from dibs.brokers.reconciling import Reconciler
     from dibs.brokers.schedules import Scheduler, ScheduleStore
     from dibs.ledger.audit import AuditRecord
+    from dibs.ledger.ledger import Ledger
     from dibs.model.diagnostics import Diagnostics
     from dibs.model.pauses import PausedTask
     from dibs.model.start_marks import MarkAnswer
