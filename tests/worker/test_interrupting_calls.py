@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.core]
 
 JOBS = """
 from dibs.brokers.sql.broker import SqlBroker
-from dibs.worker.executor.runs import watch
+from dibs.worker.executor.runs import run_wrapper
 
 send = SqlBroker.send
 
@@ -27,7 +27,7 @@ def slow_call(is_endless):
         time.sleep(0.1)
         send(broker, messages)
 
-    watch._LONGEST_MASK = 0.01 if is_endless else 60
+    run_wrapper._LONGEST_MASK = 0.01 if is_endless else 60
     SqlBroker.send = send_slowly
     try:
         item.using(id="item").enqueue()
