@@ -5,7 +5,7 @@
 Each file is parsed, and its lines, functions and classes are counted: first here, one file after the other, then by
 a worker with one executor, then by one with two. All three results must be equal.
 
-Each job sends its counts as a plain message to the queue `census.figures`, which this program reads. The broker is
+Each job sends its counts as a raw message to the queue `census.figures`, which this program reads. The broker is
 DIBS_URL, or else a temporary SQLite file.
 """
 

@@ -1,4 +1,4 @@
-"""Take plain messages from `task_queue` with pika alone, one at a time. Each dot takes a second."""
+"""Take raw messages from `task_queue` with pika alone, one at a time. Each dot takes a second."""
 
 import argparse
 import contextlib

@@ -4,7 +4,7 @@
 #     ./enqueue_job.sh default tasks.resize '["a.png", 200]'
 #
 # The arguments are the queue, the task's name and the list of the task's arguments as JSON. The queue is there
-# once a dibs worker or producer has used it. (amqp-publish can send plain messages only: it can't set `type`.)
+# once a dibs worker or producer has used it. (amqp-publish can send raw messages only: it can't set `type`.)
 set -eu
 api=${RABBITMQ_API:-http://guest:guest@localhost:15672/api}
 id=$(cat /proc/sys/kernel/random/uuid)

@@ -1,4 +1,4 @@
-"""Publish one plain message to `task_queue` with pika alone, and wait until the server has stored it."""
+"""Publish one raw message to `task_queue` with pika alone, and wait until the server has stored it."""
 
 import argparse
 import os

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Send a plain message with amqp-publish (Debian: apt-get install amqp-tools). Knows nothing of dibs.
+# Send a raw message with amqp-publish (Debian: apt-get install amqp-tools). Knows nothing of dibs.
 #
 #     ./send.sh Pune........
 #

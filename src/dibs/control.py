@@ -95,7 +95,7 @@ class Control:
 
         Args:
             names: more queues to look for. RabbitMQ cannot list queues, so dibs counts those of the app and of the
-                workers. The ledger supplies the members of families, and all names if the app has none.
+                workers. The ledger supplies the queues of families, and all names if the app has none.
             workers: the result of `workers()`, if you have it. This saves asking the workers again.
         """
         if self._is_empty():

@@ -1,4 +1,4 @@
-// Take plain messages from task_queue with amqp091-go alone, one at a time. Each dot takes a second.
+// Take raw messages from task_queue with amqp091-go alone, one at a time. Each dot takes a second.
 //
 //	./consume [--quorum]
 package main

@@ -1,4 +1,4 @@
-// Publish one plain message to task_queue with amqp091-go alone.
+// Publish one raw message to task_queue with amqp091-go alone.
 //
 //	./send [--quorum] Pune........
 package main

@@ -39,7 +39,7 @@ func withSession(program func(session) error) error {
 	return program(session{channel})
 }
 
-// declare creates the durable queue of plain messages, unless it exists.
+// declare creates the durable queue of raw messages, unless it exists.
 func (s session) declare(isQuorum bool) error {
 	form := amqp091.Table{}
 	if isQuorum {

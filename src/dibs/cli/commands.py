@@ -8,7 +8,7 @@ sets `run`. A command imports no other command, except that `resume` shares the 
 GROUPS = {
     "Run and enqueue": {
         "worker": "run a worker",
-        "send": "publish plain messages",
+        "send": "publish raw messages",
         "enqueue": "enqueue a job",
     },
     "Monitor": {

@@ -70,7 +70,7 @@ reasons:
   unknown-task   no worker had the task for an hour
   bad-arguments  the arguments do not match the task's parameters
   unreadable     the body is not a valid job
-  no-consumer    a plain message arrived in a queue without @app.consumer
+  no-consumer    a raw message arrived in a queue without @app.consumer
   expired        the job expired before it started
 """
 _LIST = """\
@@ -93,7 +93,7 @@ JSON output (an array):
 """
 _SHOW_EPILOG = """\
 JSON output:
-  id, queue, task         "task" is null for a plain message
+  id, queue, task         "task" is null for a raw message
   reason                  empty if another program dead-lettered the message
   died, enqueued          times in UTC, or null
   worker                  host:pid of the last worker, or null

@@ -46,7 +46,7 @@ JSON output (times are in UTC):
   other_letters  dead letters whose groups have no failure in the range
 
 fields of a group:
-  id, task, reason      "task" is null for plain messages
+  id, task, reason      "task" is null for raw messages
   exception             its class, or null
   file, function, line  the innermost frame of your code, or null
   message, job          a recent example; "message" is null for a private job

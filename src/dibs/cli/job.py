@@ -40,7 +40,7 @@ A job of a flow also shows the jobs that it waits for, and the jobs that need
 it. If it is dead because of another job, that job is named.
 
 A run is "lost" if its worker died; RabbitMQ records this only for runs that
-lasted a second or two. A run is "interrupted" if it was handed over at a
+lasted a second or two. A run is "interrupted" if it was stopped at a
 checkpoint, outlasted --grace, or was killed because of another job. An
 interrupted run costs no attempt.
 """

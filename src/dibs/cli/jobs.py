@@ -69,7 +69,7 @@ JSON output (with --follow, one job per line instead):
   to      with --from or --to, its end
 
 fields of a job (times are in UTC, or null):
-  id, queue, task         "task" is null for a plain message
+  id, queue, task         "task" is null for a raw message
   status                  one of the values of --state
   tags                    an object of names and texts
   priority, private       the job's options

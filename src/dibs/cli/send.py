@@ -22,7 +22,7 @@ _BATCH = 500
 _LONGEST_LINE = 128 * 1024 * 1024
 
 _DESCRIPTION = """\
-Publish plain messages, one per TEXT, and print their ids. Without --app, a
+Publish raw messages, one per TEXT, and print their ids. Without --app, a
 missing queue is created.
 
 --stdin sends lines as they arrive, without their line ends, and skips blank
