@@ -15,7 +15,7 @@ from dibs.cli.output.printing import print_json, print_table
 from dibs.ledger.audit import KEEP, AuditRecord, describe_action, describe_source, describe_user
 from dibs.text.commands import command
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 List who paused, resumed, purged, cancelled, replayed, dropped, retried or moved
 jobs, and who changed a limit or a schedule, newest first. Records are kept for
 30 days; on RabbitMQ, only as long as the ledger.
@@ -24,7 +24,7 @@ jobs, and who changed a limit or a schedule, newest first. Records are kept for
 other jobs of their flows were cancelled or revived. A user is "unverified"
 unless a login of the dashboard proved the name.
 """
-_EPILOG = """\
+EPILOG = """\
 examples:
   dibs audit
   dibs audit --from 02:00 --to 03:00
@@ -44,16 +44,13 @@ JSON output:
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     add_range(parser, "30d")
     parser.add_argument(
         "--limit", type=at_least_one, metavar="N", default=50, help="list at most N actions (default: 50)"
     )
     add_broker(parser)
     add_json(parser)
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

@@ -51,7 +51,7 @@ _FLAGS = {
     "since": "--since",
 }
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Cancel jobs. A waiting job will not run. A running job is stopped by its
 worker: a coroutine is cancelled, and a function is interrupted. If the job
 does not stop, its executor is killed, and the other jobs of that executor are
@@ -71,7 +71,7 @@ If an id is unknown, or the arguments of a job could not be checked, the other
 jobs are still cancelled and the exit code is 2.
 On RabbitMQ the answer is always "requested", even for an unknown id.
 """
-_EPILOG = """\
+EPILOG = """\
 examples:
   dibs cancel export-8
   dibs cancel tenant=acme --task sync --state delayed
@@ -85,14 +85,11 @@ answers:
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     add_ids_or_terms(parser)
     add_filters(parser, [status for status in STATUSES if status not in ENDED])
     add_broker(parser)
     add_yes(parser)
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

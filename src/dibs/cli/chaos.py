@@ -8,14 +8,14 @@ import random
 from dibs.cli.input.amounts import read_seconds
 from dibs.tools.chaos import require_linux
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Start producers and workers, kill them with SIGKILL at random moments, and
 account for every job that was enqueued successfully. The exit code is 4 if a
 job was lost or another guarantee was broken.
 
 The test uses its own queues, named dibs-chaos.*, and leaves them empty.
 """
-_EPILOG = """\
+EPILOG = """\
 faults:
   Three producers and four workers run. About once per second, an executor, a
   supervisor, a whole worker, a producer or all of them get SIGKILL, or a
@@ -90,9 +90,7 @@ requirements:
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     parser.add_argument("--url", help="broker URL (default: a temporary SQLite file)")
     parser.add_argument("--jobs", type=int, default=1500, metavar="N", help="jobs to enqueue (default: 1500)")
     parser.add_argument(
@@ -122,7 +120,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--json", action="store_true", help="print the report as JSON, and progress on standard error"
     )
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

@@ -1,7 +1,8 @@
 """The table of commands. `dibs --help` prints it, and imports none of them.
 
-Each command is the module of its name in this package. Its `configure(parser)` adds the help and the options, and
-sets `run`. A command imports no other command, except that `resume` shares the code of `pause`.
+Each command is the module of its name in this package. Its help is `DESCRIPTION` and an optional `EPILOG`, and
+`configure(parser)` adds its options. `run(options)` runs it, unless `configure` sets another `run`, as for a verb.
+A command imports no other command, except that `resume` shares the code of `pause`.
 """
 
 #: The summary of each command, by purpose, in the order of the help.

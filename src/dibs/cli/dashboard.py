@@ -23,7 +23,7 @@ _BIND = "127.0.0.1:5555"
 #: A longer file is not a secret, so its path is a mistake.
 _LONGEST_SECRET = 1_000_000
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Serve the web dashboard, and Prometheus metrics at /metrics. This needs the
 "dashboard" extra.
 
@@ -35,7 +35,7 @@ With --user-header, the audit records the name in that header. It counts only
 in a request with "Authorization: Bearer TOKEN", never with a login cookie. The
 proxy must check the login, add the token, and overwrite the header.
 """
-_EPILOG = """\
+EPILOG = """\
 environment:
   DIBS_DASHBOARD_TOKEN     the token itself, instead of --token
   DIBS_DASHBOARD_PASSWORD  the password itself, instead of --password
@@ -43,9 +43,7 @@ environment:
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     parser.add_argument("--bind", default=_BIND, metavar="HOST:PORT", help=f"address to listen on (default: {_BIND})")
     parser.add_argument(
         "--token",
@@ -64,7 +62,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--hide-arguments", action="store_true", help="hide the arguments, tags, headers and results of jobs"
     )
     add_broker(parser)
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

@@ -52,7 +52,7 @@ _TABLE_REST, _LEAST_ERROR = 25, 20
 
 T = TypeVar("T")
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 List, replay or drop dead letters: jobs and messages that will not be retried.
 The default command is list, as in: dibs dead order_id=4711
 
@@ -60,7 +60,7 @@ On RabbitMQ, only one command at a time can read the dead letters of a queue,
 and they are not counted meanwhile. Queue names come from the command line or
 the app, or else from the ledger.
 """
-_EPILOG = """\
+EPILOG = """\
 reasons:
   failed         the job used up its retries, raised an exception that is not
                  in retry_on, or expired before its retry
@@ -121,8 +121,6 @@ letter has exactly that id. Private jobs cannot be selected by their tags.
 
 def configure(parser: Parser) -> None:
     """Add the command's help, options and verbs."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
     parser.default_command = "list"
     verbs = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 

@@ -6,7 +6,7 @@ import argparse
 
 from dibs.tools.demo.scenario import run_demo
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Run jobs on three workers, and kill one worker in the middle of a job. Another
 worker continues that job from its checkpoint. On RabbitMQ it starts over,
 because it has run for less than five seconds.
@@ -22,10 +22,8 @@ moves only after 15 seconds, which the demo reports as too late.
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
+    """Add the command's options."""
     parser.add_argument("--url", help="broker URL (default: a temporary SQLite file)")
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

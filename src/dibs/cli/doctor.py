@@ -35,14 +35,14 @@ _SICK = 9
 #: Seconds that the broker may take to answer.
 _TIMEOUT = 5.0
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Check the broker, queues, workers and jobs. Each finding says what is wrong,
 why it matters and how to fix it. The command changes nothing.
 
 The exit code is 9 if there is a problem, and 0 if there are only warnings and
 notes.
 """
-_EPILOG = """\
+EPILOG = """\
 severities:
   problem             jobs are lost, stuck or refused, or soon will be
   warning             jobs are at risk
@@ -165,9 +165,7 @@ JSON output:
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     parser.add_argument(
         "names", nargs="*", type=read_queue, metavar="QUEUE", help="more queues to check (RabbitMQ cannot list them)"
     )
@@ -182,7 +180,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     add_broker(parser)
     add_json(parser)
-    parser.set_defaults(run=run)
 
 
 def _read_management(text: str) -> str:

@@ -24,13 +24,13 @@ from dibs.worker.other_apps import advise_unknown, find_other_apps
 #: An error repeats at most so many characters of an argument.
 _SHOWN = 200
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Enqueue one job and print its id.
 
 Arguments are JSON, so a string needs its own quotes. A number for a Decimal
 keeps the digits that you typed.
 """
-_EPILOG = """\
+EPILOG = """\
 examples:
   dibs enqueue tasks:app.resize '"a.png"' 200
   dibs enqueue tasks:app.resize '"a.png"' --kw width=200 --delay 60
@@ -38,9 +38,7 @@ examples:
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     parser.add_argument("task", metavar="module:app.task", help="the app, and the task's short or full name")
     parser.add_argument("args", nargs="*", metavar="JSON", help="positional arguments of the task")
     parser.add_argument(
@@ -50,7 +48,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--queue", help="the queue (default: the task's queue)")
     parser.add_argument("--id", help="the job id (default: a new one)")
     parser.add_argument("--url", help="broker URL (default: the app's URL)")
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

@@ -25,14 +25,14 @@ _DAY = 86400
 _PER_SECOND = 20
 _TIMES = ("first", "last", "began", "released")
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Show dead jobs and failed runs in groups, the largest first. A group is a task,
 an exception class and the innermost line of your code. Failures without a
 traceback, and those of private jobs, are grouped by task and reason.
 
 Pass a group's id as --error to dibs jobs, dibs retry and dibs dead.
 """
-_EPILOG = """\
+EPILOG = """\
 examples:
   dibs errors
   dibs errors --from 02:00 --to 03:00 --task send_invoice
@@ -61,9 +61,7 @@ fields of a group:
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     add_range(parser, "24 hours before the end")
     parser.add_argument("--task", metavar="TASK", help="only this task, by its full or short name")
     add_error(parser)
@@ -72,7 +70,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     add_broker(parser)
     add_json(parser)
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

@@ -29,7 +29,7 @@ from dibs.tools.harness.screen import Screen
 
 _LIMIT = 50
 _ASCII = str.maketrans("├└│─", "+`|-")
-_DESCRIPTION = """\
+DESCRIPTION = """\
 List flows: the stalled ones, the other unfinished ones, and those that have
 finished. A flow is stalled if one of its jobs cannot start until a dead letter
 is replayed. A finished flow is shown while its last job is kept or one of its
@@ -41,7 +41,7 @@ first jobs to its last. Jobs of one task at the same depth are one line, and a
 long chain is folded. "ran" is the time in which at least one job of the line
 ran. "waited" is the time in which none ran, although one had its inputs.
 """
-_EPILOG = """\
+EPILOG = """\
 examples:
   dibs flows
   dibs flows --state stalled
@@ -66,9 +66,7 @@ and for an ID:
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     parser.add_argument("id", metavar="ID", nargs="?", help="the id of a flow, or of one of its jobs")
     parser.add_argument("--state", "--status", choices=FLOW_STATUSES, help="list only flows in this state")
     parser.add_argument(
@@ -76,7 +74,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     add_broker(parser)
     add_json(parser)
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

@@ -22,7 +22,7 @@ from dibs.operations.limits import find_fanned_out, read_blockers
 from dibs.operations.reports.waits import describe_remedy
 from dibs.text.commands import command
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Show one job: its tags, headers, runs, last error, progress, checkpoints, log,
 result and arguments. Times are in your time zone. The tags, headers,
 checkpoints, arguments, progress note, log, result and errors of a private job
@@ -44,7 +44,7 @@ lasted a second or two. A run is "interrupted" if it was stopped at a
 checkpoint, outlasted --grace, or was killed because of another job. An
 interrupted run costs no attempt.
 """
-_EPILOG = """\
+EPILOG = """\
 JSON output (in addition to the fields of dibs jobs):
   runs               finished runs, oldest first: attempt, started, ended,
                      worker, outcome and error of each
@@ -72,13 +72,10 @@ JSON output (in addition to the fields of dibs jobs):
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     parser.add_argument("id", metavar="ID", help="the job id")
     add_broker(parser)
     add_json(parser)
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

@@ -36,7 +36,7 @@ _INTERVAL, _OVERLAP = 1.0, 5.0
 #: The most jobs and seconds per check with `--follow`.
 _FOLLOW_LIMIT, _FOLLOW_TIMEOUT = 2000, 0.25
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 List the jobs that match all filters, newest first. If there are more, the
 command for the next page is printed.
 
@@ -52,7 +52,7 @@ range.
 current or last run. "details" is its progress or its last error. On RabbitMQ, a
 cancelled job waits until a worker receives it, marked "cancel requested".
 """
-_EPILOG = """\
+EPILOG = """\
 examples:
   dibs jobs order_id=4711
   dibs jobs 'order_id=47*' tenant=acme
@@ -83,9 +83,7 @@ fields of a job (times are in UTC, or null):
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     add_terms(parser)
     add_filters(parser, STATUSES)
     parser.add_argument(
@@ -95,7 +93,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-f", "--follow", action="store_true", help="keep printing changes, checked once per second")
     add_broker(parser)
     add_json(parser)
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

@@ -36,7 +36,7 @@ _HOLDERS = 2
 #: The columns that are only shown if they have a value.
 _OPTIONAL = ("rate", "ordered", "paused until", "next start", "first in order")
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 List the limits and the unique tasks that have jobs, and then the 20 busiest
 keys of each. "allowed" is the number of jobs that may run at a time per key.
 "running" includes jobs that have fanned out, if the key covers their children.
@@ -47,7 +47,7 @@ pause after Retry(pause_limit=True). Columns without a value are left out.
 Warnings name workers and producers that are too old for limits. On RabbitMQ,
 jobs are only counted while a worker runs.
 """
-_EPILOG = """\
+EPILOG = """\
 JSON output:
   limits                       an array:
     kind, name                 "limit" and its name, or "unique" and the task
@@ -85,8 +85,6 @@ dibs retry
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the command's help, options and verbs."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
     add_broker(parser)
     add_json(parser)
     parser.set_defaults(run=list_limits)

@@ -165,7 +165,11 @@ def _parser(names: Iterable[str] = COMMANDS) -> argparse.ArgumentParser:
         required=True,
     )
     for name in names:
-        import_module(f"dibs.cli.{name}").configure(commands.add_parser(name, help=COMMANDS[name]))
+        module = import_module(f"dibs.cli.{name}")
+        epilog = getattr(module, "EPILOG", None)
+        command = commands.add_parser(name, help=COMMANDS[name], description=module.DESCRIPTION, epilog=epilog)
+        command.set_defaults(run=getattr(module, "run", None))
+        module.configure(command)
     return parser
 
 

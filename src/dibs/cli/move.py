@@ -37,7 +37,7 @@ _TIMEOUT = 30.0
 _EVERY, _WIDTH = 0.1, 24
 _FLOWS_STAY = "Unfinished flows stay in {}. Keep a worker there until they have finished."
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Move ready, delayed and dead jobs to another broker. Producers and workers can
 keep running on both. Running jobs stay with their workers, and finished jobs
 stay in the source.
@@ -49,7 +49,7 @@ as "possibly twice".
 The exit code is 1 if the target refused a job, but not if a flow stays. After
 an interrupt it is 130, or 0 with --follow.
 """
-_EPILOG = """\
+EPILOG = """\
 moved:
   A job keeps its id, body, headers, options, attempts, due time and last
   error. Cancel requests and the pauses of queues and tasks are copied too; the
@@ -95,9 +95,7 @@ dead jobs that would move, and those that stay as running and in_flows.
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     parser.add_argument("source", metavar="FROM_URL", help="the source broker")
     parser.add_argument("target", metavar="TO_URL", help="the target broker")
     parser.add_argument(
@@ -120,7 +118,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     add_json(parser)
     add_yes(parser)
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

@@ -24,7 +24,7 @@ from dibs.text.commands import command
 from dibs.text.escaping import visible
 from dibs.text.spelling import describe_unknown, full_task_name
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Stop all workers from starting the jobs of these queues, or of one task. Running
 jobs continue, and producers can still enqueue. The pause survives restarts of
 workers and the broker, until you run dibs resume
@@ -35,8 +35,7 @@ the other tasks of their queue run.
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
+    """Add the command's options."""
     add_options(parser, is_pause=True)
 
 

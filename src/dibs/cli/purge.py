@@ -25,7 +25,7 @@ from dibs.text.escaping import visible
 
 _STAY_LISTED = "On RabbitMQ, a cancelled job can stay listed until a worker discards it after its delay."
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Delete the queued jobs of a queue, and say which are left. Jobs that wait for a
 key or a limit count as ready, and the pending jobs of flows as delayed.
 --state all deletes both kinds. Running jobs and dead letters always stay.
@@ -39,15 +39,13 @@ many those are.
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
+    """Add the command's options."""
     parser.add_argument("queue", type=read_queue, metavar="QUEUE", help="the queue to purge")
     parser.add_argument(
         "--state", choices=["ready", "delayed", "all"], default="ready", help="the jobs to delete (default: ready)"
     )
     add_broker(parser)
     add_yes(parser)
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

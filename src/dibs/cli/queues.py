@@ -26,7 +26,7 @@ from dibs.text.spelling import did_you_mean
 #: The default seconds between two polls.
 _INTERVAL = 2.0
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 List the queues with their numbers of ready, running, delayed and dead jobs,
 and of consumers. "-" means that the broker cannot count it. The column
 "pending" appears while jobs wait for other jobs of their flow. On SQLite and
@@ -38,7 +38,7 @@ it grows, if its current rates continue. It needs about a minute of data.
 SQLite and PostgreSQL list all queues. RabbitMQ cannot list them, so the names
 come from the command line and the app, or else from the ledger.
 """
-_EPILOG = """\
+EPILOG = """\
 JSON output (an array; with --watch, one array per line):
   name, is_paused                the queue
   ready, running, delayed, dead  numbers of jobs, or null
@@ -52,9 +52,7 @@ JSON output (an array; with --watch, one array per line):
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     parser.add_argument(
         "names", nargs="*", type=read_queue, metavar="QUEUE", help="more queues to show (RabbitMQ cannot list them)"
     )
@@ -64,7 +62,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )  # fmt: skip
     add_broker(parser)
     add_json(parser)
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

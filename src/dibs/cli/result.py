@@ -18,11 +18,11 @@ from dibs.job import Job
 from dibs.process.deadlines import within
 from dibs.text.escaping import ascii_json, visible
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Print the return value of a job as JSON. If there is none, the exit code gives
 the reason.
 """
-_EPILOG = """\
+EPILOG = """\
 exit codes:
   2  no job has this id
   5  the job is dead; its traceback is on standard error
@@ -33,16 +33,13 @@ exit codes:
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     parser.add_argument("id", metavar="ID", help="the job id")
     parser.add_argument(
         "--wait", nargs="?", type=_seconds, const=math.inf, default=0.0, metavar="SECONDS",
         help="wait for the job to finish, at most SECONDS if given",
     )  # fmt: skip
     add_broker(parser)
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

@@ -4,13 +4,12 @@ import argparse
 
 from dibs.cli.pause import add_options
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Let workers start the jobs of these queues, or of one task, again. On RabbitMQ,
 the jobs of a task can take 30 seconds to start.
 """
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
+    """Add the command's options."""
     add_options(parser, is_pause=False)

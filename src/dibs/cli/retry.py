@@ -32,7 +32,7 @@ from dibs.operations.reports.waits import describe_remedy, find_pauses
 from dibs.text.commands import command
 from dibs.text.escaping import visible
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Start delayed jobs now, as after an outage has ended. Each keeps its attempt
 number. A job that you name by id may wait for a retry, a delay or a debounce.
 Filters and --all select only retries. --error refers to a job's last error.
@@ -44,7 +44,7 @@ letters, use dibs dead replay
 On RabbitMQ, only a job with keys or in a flow can start early. For any other
 job, or an unknown id, the exit code is 2, after the rest has been retried.
 """
-_EPILOG = """\
+EPILOG = """\
 JSON output:
   retried  the number of jobs whose delay has ended, and that no pause holds
   paused   the number of selected jobs that stay behind a pause
@@ -52,9 +52,7 @@ JSON output:
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     add_ids_or_terms(parser)
     parser.add_argument("-q", "--queue", metavar="QUEUE", help="only this queue")
     parser.add_argument("--task", metavar="TASK", help="only this task, by its full or short name")
@@ -62,7 +60,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--all", action="store_true", help="every job that waits for a retry")
     add_broker(parser)
     add_json(parser)
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

@@ -29,12 +29,12 @@ _ERROR_WIDTH = 80
 #: The most streaks of ticks with the same outcome in the list.
 _STREAKS = 4
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 List the schedules with their rule, next time and last ticks, newest first.
 Times are in each rule's zone. With --app, the list also has declared schedules
 that no worker has stored yet, and reports arguments that no longer fit.
 """
-_EPILOG = """\
+EPILOG = """\
 statuses:
   overdue  a tick was not enqueued within ten seconds
   failing  it keeps skipping, its last job failed or cannot run, a clock was set
@@ -81,8 +81,6 @@ only deletes one that is asleep.
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the command's help, options and verbs."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
     parser.add_argument("--status", choices=STATUSES, metavar="STATUS", help="only schedules with this status")
     add_broker(parser)
     add_json(parser)

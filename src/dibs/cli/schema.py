@@ -9,7 +9,7 @@ from dibs.brokers.url import read
 from dibs.cli.input.arguments import add_broker, open_app
 from dibs.errors import UsageError
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Print the SQL that creates dibs' schema in PostgreSQL and lets a role use it.
 You need it only if that role may not create anything. It creates only what is
 missing, so run it again after each upgrade. This command does not connect.
@@ -17,11 +17,9 @@ missing, so run it again after each upgrade. This command does not connect.
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
+    """Add the command's options."""
     parser.add_argument("--role", help="the role that gets the rights (default: the URL's user)")
     add_broker(parser)
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

@@ -21,7 +21,7 @@ _BATCH = 500
 #: Input without line ends must not fill the memory.
 _LONGEST_LINE = 128 * 1024 * 1024
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Publish raw messages, one per TEXT, and print their ids. Without --app, a
 missing queue is created.
 
@@ -30,7 +30,7 @@ lines. The input must be UTF-8, or UTF-16 or UTF-32 with a byte order mark.
 After an error, dibs reports the last line that it sent. A TEXT of "-" is an
 ordinary message.
 """
-_EPILOG = """\
+EPILOG = """\
 examples:
   dibs send task_queue "First message" "Second message"
   dibs send task_queue --stdin < lines.txt
@@ -38,9 +38,7 @@ examples:
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     parser.add_argument("queue", type=read_queue, metavar="QUEUE", help="the queue to publish to")
     parser.add_argument("texts", nargs="*", default=[], metavar="TEXT", help="message bodies")
     parser.add_argument("--stdin", action="store_true", help="send one message per line of standard input")
@@ -48,7 +46,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--delay", type=read_seconds, metavar="SECONDS", help="delay before the messages are delivered"
     )
     add_broker(parser)
-    parser.set_defaults(run=run, refuse=parser.error)
+    parser.set_defaults(refuse=parser.error)
 
 
 def run(options: argparse.Namespace) -> int:

@@ -16,14 +16,14 @@ from dibs.ledger.stack import JobStack, format_stack
 from dibs.text.commands import command
 from dibs.text.escaping import visible
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Show the Python stack of a running job, with the innermost call last. The
 request goes through the broker, so it works from any machine. The job keeps
 running. Variables are never shown, and a private job shows no stack.
 
 The exit code is 1 if there is no stack. The message says why.
 """
-_EPILOG = """\
+EPILOG = """\
 JSON output (times are in UTC):
   id, task, worker  the job, and host:pid of its worker
   started, at       when the run began, and when the stack was taken
@@ -33,13 +33,10 @@ JSON output (times are in UTC):
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     parser.add_argument("id", metavar="ID", help="the job id")
     add_broker(parser)
     add_json(parser)
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

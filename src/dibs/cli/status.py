@@ -30,7 +30,7 @@ UNATTENDED = 9
 #: Seconds to wait for each response. It is short, because a probe's caller has its own deadline.
 _TIMEOUT = 1.0
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Print "ok" or "not ok", the numbers of workers and jobs, the paused queues and
 tasks, and the queues without a consumer. A pause is ok. A broker that cannot
 store jobs is not, nor is a worker whose storage errors have lasted 15 seconds.
@@ -46,7 +46,7 @@ queues with unfinished jobs. On RabbitMQ you must name the queues or the app.
 It waits at most one second for each response of the broker (3.5 on Windows),
 and then exits with 1.
 """
-_EPILOG = """\
+EPILOG = """\
 JSON output (null means that the broker cannot count it):
   broker, ok                     the location and the result
   workers, queues                their numbers
@@ -60,9 +60,7 @@ executor.
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     parser.add_argument("names", nargs="*", type=read_queue, metavar="QUEUE", help="only these queues")
     parser.add_argument(
         "--check", action="store_true",
@@ -70,7 +68,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )  # fmt: skip
     add_broker(parser)
     add_json(parser)
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

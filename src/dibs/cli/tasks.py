@@ -19,13 +19,13 @@ from dibs.model.parsing.ranges import Range
 from dibs.text.commands import command
 from dibs.text.escaping import visible
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Show the runs of each task in a range of time, the largest run time first.
 "change" compares a task's run time with the period of the same length before.
 The range is rounded outwards: to minutes for the last two days, and to hours
 for the last thirty. A run is counted a few seconds after it has ended.
 """
-_EPILOG = """\
+EPILOG = """\
 examples:
   dibs tasks
   dibs tasks --from 02:00 --to 03:00
@@ -46,14 +46,11 @@ _MOST_TASKS, _MOST_RELEASES = 30, 10
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     add_range(parser, "an hour before the end")
     parser.add_argument("--all", action="store_true", help=f"list every task, not only the first {_MOST_TASKS}")
     add_broker(parser)
     add_json(parser)
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

@@ -17,7 +17,7 @@ from dibs.tools.top.drawing import draw_once
 #: The default seconds between two polls.
 _INTERVAL = 1.0
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Watch queues, workers, running jobs and the latest failures live. You can pause
 a queue, cancel a job and replay a dead letter. Press ? for the keys and q to
 quit. The command needs Linux or macOS.
@@ -27,7 +27,7 @@ During a search by tag, the 50 newest matching jobs replace the failures.
 In a pipe, or if TERM is "dumb" or not set, the command measures for 1.5
 seconds, prints one snapshot and exits. NO_COLOR turns colours off.
 """
-_EPILOG = """\
+EPILOG = """\
 keys:
   Tab, 1 2 3     switch between queues, workers and failures
   Up, Down, j k  select a row; also PgUp, PgDn, Home and End
@@ -51,16 +51,13 @@ failures:
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     add_terms(parser)
     parser.add_argument(
         "--interval", type=read_interval, default=_INTERVAL, metavar="SECONDS",
         help=f"refresh interval (default: {_INTERVAL:g})",
     )  # fmt: skip
     add_broker(parser)
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

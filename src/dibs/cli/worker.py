@@ -16,7 +16,7 @@ from dibs.worker.supervisor.reload import run_reloading
 from dibs.worker.supervisor.signals import unstoppable
 from dibs.worker.supervisor.supervisor import Supervisor
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 Run a worker: one supervisor process, and executor processes that run the jobs.
 
 On SIGTERM or Ctrl-C, the worker takes no new jobs and gives running jobs
@@ -27,7 +27,7 @@ The exit code is 2 if the app cannot be imported, has no tasks or lacks a queue
 named with -q, or if the last executor cannot be replaced. With --reload, a
 worker that cannot load the app waits for a file to change.
 """
-_EPILOG = """\
+EPILOG = """\
 JSON log (one object per line):
   time, level, logger, message  in every line
   job, task, queue, attempt     in events about a job
@@ -53,9 +53,7 @@ _FOREIGN_OPTIONS = {
 
 
 def configure(parser: Parser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     parser.foreign_options = _FOREIGN_OPTIONS
     parser.advice = USE_MANAGE * lacks_manage()
     default = os.environ.get("DIBS_APP")
@@ -118,7 +116,6 @@ def configure(parser: Parser) -> None:
     parser.add_argument(
         "-v", "--verbose", action="store_true", help="log every successful job (the default at a terminal)"
     )
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:

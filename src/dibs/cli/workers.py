@@ -16,12 +16,12 @@ from dibs.ledger.slots import busy
 from dibs.ledger.snapshot import WorkerInfo, total_memory
 from dibs.text.escaping import visible
 
-_DESCRIPTION = """\
+DESCRIPTION = """\
 List the running workers with their queues, slots, memory and version. "done"
 and "failed" count runs since the worker started. The figures are up to a
 second old. "memory" is that of the supervisor and its executors together.
 """
-_EPILOG = """\
+EPILOG = """\
 JSON output (an array; times are milliseconds since 1970):
   worker, host, pid     "worker" is host:pid
   version, app          the version of dibs, and module:app
@@ -40,12 +40,9 @@ JSON output (an array; times are milliseconds since 1970):
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add the command's help and options."""
-    parser.description = _DESCRIPTION
-    parser.epilog = _EPILOG
+    """Add the command's options."""
     add_broker(parser)
     add_json(parser)
-    parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:
