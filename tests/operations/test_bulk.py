@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs
-from dibs.brokers.sql.admin import purging
+from dibs.brokers.sql.admin import admin
 from dibs.brokers.tables.ledger.reports import TableLedger
 from dibs.model.message import now_ms
 from dibs.operations.actions import audit, cancelling
@@ -188,7 +188,7 @@ def test_a_retry_takes_no_job_that_fails_later(mill, monkeypatch):
 def test_a_purge_of_all_takes_the_jobs_that_fail_meanwhile_and_no_later_job(mill, monkeypatch):
     later = []
     mill.send(5)
-    monkeypatch.setattr(purging, "BATCH", 2)
+    monkeypatch.setattr(admin, "BATCH", 2)
 
     def work():
         began = now_ms()
@@ -196,7 +196,7 @@ def test_a_purge_of_all_takes_the_jobs_that_fail_meanwhile_and_no_later_job(mill
         mill.fail()
         later.extend(mill.send(1) + mill.send(1, delay=3600))
 
-    after_first(monkeypatch, purging, "write_batch", work)
+    after_first(monkeypatch, admin, "write_batch", work)
 
     assert mill.app.broker.purge("default", state="all") == 5
     assert sorted(job.id for job in mill.app.jobs().jobs) == sorted(later)

@@ -7,26 +7,22 @@ import json
 from bisect import insort
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from typing import Literal
 
 from msgspec.structs import replace
 
-from dibs.brokers.contract import (
-    CancelAnswer,
-    PurgeState,
-    QueueInfo,
-)
+from dibs.brokers.contract import CancelAnswer, PurgeState, QueueInfo
 from dibs.brokers.sql import cancel_requests, queue_list, workers
-from dibs.brokers.sql.admin.dead_letters import BATCH, DeadLetters, write_batch
+from dibs.brokers.sql.admin.dead_letters import BATCH, LAST_SEQ, DeadLetters, write_batch
 from dibs.brokers.sql.admin.moving import SqlSink, SqlSource
-from dibs.brokers.sql.admin.purging import purge
 from dibs.brokers.sql.app_scope import AppScope
 from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.sql.failover import at_most_once, repeatable
 from dibs.brokers.sql.flows.canceller import complete_cancels
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.gate.report import SqlGate
-from dibs.brokers.sql.job_table import WAITING
+from dibs.brokers.sql.job_table import WAITING, Cutoff
 from dibs.brokers.sql.pauses import pause_table
 from dibs.brokers.sql.pauses.paused_jobs import set_pause
 from dibs.brokers.sql.reconciling import passes
@@ -38,6 +34,7 @@ from dibs.brokers.tables.states import DEAD, DELAYED, PENDING, RUNNING
 from dibs.errors import BrokerError, UnknownQueue
 from dibs.ledger.audit import AuditRecord
 from dibs.model.diagnostics import Diagnostics
+from dibs.model.message import now_ms
 from dibs.model.pauses import PausedTask
 from dibs.text.commands import command
 from dibs.text.spelling import nearest
@@ -92,8 +89,37 @@ class SqlAdmin:
         return DeadLetters(self._engine, queue, prefix=self._prefix)
 
     def purge(self, queue: str, *, state: PurgeState | Literal["all"], before: int | None = None) -> int:
-        """Delete the messages of `queue` in that state, in batches. See `Broker.purge`."""
-        return purge(self._engine, self._check(queue), state, before=before, prefix=self._prefix)
+        """Delete the messages of `queue` in that state, in batches, so that other writers are not blocked."""
+        stored = self._check(queue)
+        cutoff = self._read_cutoff() if before is None else Cutoff(before - now_ms() + self._engine.now(), 0)
+        backlogs: set[str] = set()
+
+        def delete_batch(state: PurgeState, session: Session, most: int) -> tuple[int, int]:
+            with transaction(session, self._prefix, size=most * 512) as changing:
+                purged = changing.purge(stored, state, most, cutoff)
+            backlogs.update(changing.changes.cancel_backlogs)
+            return purged, most
+
+        def delete(state: PurgeState) -> int:
+            count, deleted, most = 0, BATCH, BATCH
+            while deleted == most:
+                deleted, most = write_batch(self._engine, partial(delete_batch, state), min(2 * most, BATCH))
+                count += deleted
+            return count
+
+        if state == "all":
+            total = 0
+            # Pending jobs count as delayed. They go first, or the purge of their inputs would cancel or release them.
+            # A ready job that fails meanwhile is delayed in the next round.
+            while count := delete("delayed") + delete("ready"):
+                total += count
+        else:
+            total = delete(state)
+        if total:
+            with self._engine.session() as session:
+                session.erase_deleted()
+        complete_cancels(self._engine, backlogs)
+        return total
 
     @repeatable
     def pause(self, queue: str) -> None:
@@ -186,6 +212,12 @@ class SqlAdmin:
     def sink(self) -> SqlSink:
         """Return this broker as the target of a move."""
         return SqlSink(self._engine, prefix=self._prefix)
+
+    @repeatable
+    def _read_cutoff(self) -> Cutoff:
+        with self._engine.session() as session, session.read():
+            (seq,) = session.connection.execute(LAST_SEQ).fetchone()
+        return Cutoff(self._engine.now(), seq)
 
     @repeatable
     def _complete_queues(self) -> None:
