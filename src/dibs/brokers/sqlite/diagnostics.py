@@ -24,7 +24,7 @@ from dibs.brokers.sqlite.storage import migration
 from dibs.brokers.sqlite.storage.errors import is_corrupt, translate
 from dibs.brokers.sqlite.storage.filesystem import check_mount, check_synced, explain_read_only, is_shared
 from dibs.brokers.sqlite.storage.locks import readers, writers
-from dibs.brokers.sqlite.storage.path_checks import check_place, check_reachable
+from dibs.brokers.sqlite.storage.store import TABLES, check_place, check_reachable
 from dibs.brokers.tables.schema import SCHEMA_VERSION, read_version, statements
 from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, READY, RUNNING
 from dibs.errors import BrokerError, StoreUnusable
@@ -42,7 +42,6 @@ _MOST_DAMAGE = 10
 #: Up to this size, the whole file is always checked. That takes less than a second.
 _SMALL_BYTES = 32 * 1024 * 1024
 
-_TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite^_%' ESCAPE '^'"
 # Counts the jobs in an unknown state. A covering index serves each subquery.
 _STRANGE = f"""
 SELECT (SELECT count(*) FROM dibs_jobs)
@@ -182,7 +181,7 @@ def _lock(connection: sqlite3.Connection, path: Path) -> dict[str, object]:
 
 def _is_quick_to_check(connection: sqlite3.Connection, path: Path) -> bool:
     """An application's tables may need its own functions and collations, without which the check fails."""
-    tables = connection.execute(_TABLES).fetchall()
+    tables = connection.execute(TABLES).fetchall()
     return path.stat().st_size <= _SMALL_BYTES and all(name.startswith("dibs_") for (name,) in tables)
 
 
@@ -198,7 +197,7 @@ def _damage(connection: sqlite3.Connection) -> list[str]:
 
 
 def _content(connection: sqlite3.Connection, directory: Path) -> dict[str, object]:
-    tables = {name for (name,) in connection.execute(_TABLES)}
+    tables = {name for (name,) in connection.execute(TABLES)}
     found: dict[str, object] = {"other_tables": sorted(name for name in tables if not name.startswith("dibs_"))}
     if tables.isdisjoint(("dibs_meta", "dibs_jobs")):
         return found

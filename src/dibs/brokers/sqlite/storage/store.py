@@ -26,10 +26,8 @@ from dibs.brokers.sqlite.storage.fair_lock import FairLock
 from dibs.brokers.sqlite.storage.files import Files, has_removed_index
 from dibs.brokers.sqlite.storage.filesystem import check_filesystem
 from dibs.brokers.sqlite.storage.locks import writers
-from dibs.brokers.sqlite.storage.path_checks import check_place
-from dibs.brokers.sqlite.storage.permissions import make_directory
-from dibs.brokers.sqlite.storage.space import Space
-from dibs.brokers.sqlite.storage.space_rules import Room
+from dibs.brokers.sqlite.storage.permissions import make_directory, make_file
+from dibs.brokers.sqlite.storage.space import Room, Space
 from dibs.brokers.sqlite.storage.transactions import begin, roll_back
 from dibs.brokers.sqlite.storage.wal_checkpoints import WAL_BYTES, Checkpoints, wal_bytes
 from dibs.brokers.tables import schema
@@ -41,7 +39,9 @@ from dibs.system.blocking import is_held
 from dibs.system.files import HAS_WEAK_FSYNC, file_uri
 from dibs.text.commands import url_setting
 
-_TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite^_%' ESCAPE '^'"
+#: STRICT tables need this version. RETURNING needs 3.35.
+_OLDEST_SQLITE = (3, 37, 0)
+TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite^_%' ESCAPE '^'"
 
 
 class Store:
@@ -421,6 +421,39 @@ def check_path(path: Path, *, may_create: bool, is_checked: bool) -> None:
         raise torn(path, f"{path}-shm")
 
 
+def check_place(path: Path, *, may_create: bool) -> None:
+    """Raise if `path` cannot hold a database. If the file is missing and `may_create` is set, create it empty.
+
+    Raises:
+        StoreUnusable: says what is wrong with the path.
+    """
+    if sqlite3.sqlite_version_info < _OLDEST_SQLITE:
+        raise StoreUnusable(
+            f"This Python has SQLite {sqlite3.sqlite_version}; dibs needs 3.37 or newer. Use a newer Python build."
+        )
+    check_reachable(path)
+    if path.is_dir():
+        raise StoreUnusable(
+            f"{path} is a directory. Name a file in {url_setting()}, such as sqlite:///{path}/dibs.db."
+        )
+    if not path.parent.is_dir():
+        raise StoreUnusable(f"The directory {path.parent} does not exist. Create it, or correct {url_setting()}.")
+    if path.exists():
+        return
+    if not may_create:
+        raise StoreUnusable(
+            f"There is no database {path}. Start a worker to create it, or set {url_setting()} to an existing file."
+        )
+    with translated(path):
+        make_file(Path(os.path.realpath(path)))
+
+
+def check_reachable(path: Path) -> None:
+    """Raise `OSError` if `path` cannot be examined. From Python 3.14 on, `Path.exists` hides that."""
+    with suppress(FileNotFoundError, NotADirectoryError):
+        path.stat()
+
+
 def open_connection(path: Path, *, timeout: float, synchronous: Literal["FULL", "NORMAL"]) -> sqlite3.Connection:
     """Open an existing database with the settings that all of dibs' connections have."""
     connection = sqlite3.connect(
@@ -463,7 +496,7 @@ def check_known(connection: sqlite3.Connection | sqlite3.Cursor, path: Path) -> 
 
 def check_owner(connection: sqlite3.Connection | sqlite3.Cursor, path: Path, *, may_share: bool) -> None:
     """Raise for another program's database, unless dibs may share it."""
-    tables = sorted(name for (name,) in connection.execute(_TABLES))
+    tables = sorted(name for (name,) in connection.execute(TABLES))
     if tables and not may_share and not has_tables(connection):
         raise StoreUnusable(
             f"{path} is another program's SQLite database: it has the tables {', '.join(tables[:5])}. Name "
@@ -493,7 +526,7 @@ def busy_text(path: Path, timeout: float) -> str:
 
 def has_tables(connection: sqlite3.Connection | sqlite3.Cursor) -> bool:
     """Tell whether the database has dibs' tables."""
-    return ("dibs_meta",) in connection.execute(_TABLES).fetchall()
+    return ("dibs_meta",) in connection.execute(TABLES).fetchall()
 
 
 def _spare(connections: Iterable[sqlite3.Connection], files: Files) -> None:
