@@ -36,11 +36,7 @@ class Declarations:
         if not self._registry.are_standings_outdated:
             return False
         self._registry.are_standings_outdated = False
-        registrations = {
-            peer: peer.code.registration
-            for peer in self._registry.peers.values()
-            if peer.code.registration is not None
-        }
+        registrations = self._registry.registrations()
         self._precedence = precedence = Precedence(registrations.values())
         for peer, registration in registrations.items():
             standing = precedence.standing(registration, self._waiting)

@@ -51,11 +51,7 @@ class PlainBacklog:
         """Ask the workers, and return whether a round has ended. `may_repeat` allows one after a round with jobs."""
         if not self.pairs:
             return False
-        registrations = {
-            peer: peer.code.registration
-            for peer in self._registry.peers.values()
-            if peer.code.registration is not None
-        }
+        registrations = self._registry.registrations()
         served = {
             queue for peer in registrations if peer.report.offer.reconciles for queue in peer.report.offer.queues
         }

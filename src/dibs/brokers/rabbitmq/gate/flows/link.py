@@ -67,7 +67,6 @@ class FlowLink:
         recorder: LeaderRecorder | None,
         term: Term,
     ) -> None:
-        self._context = context
         self._names = context.names
         self._connection = connection
         self._state = state

@@ -143,6 +143,10 @@ class WorkerRegistry:
             if peer.report.seen[0] == self.term and peer.silence < _QUIET and not peer.is_gone
         ]
 
+    def registrations(self) -> dict[Peer, Registration]:
+        """Return the registration of each peer that has one."""
+        return {peer: peer.code.registration for peer in self.peers.values() if peer.code.registration is not None}
+
     def find_running(self, unique: str) -> str | None:
         """Return the token of the job that runs with this unique key."""
         if (token := self._unique.get(unique)) is None:
