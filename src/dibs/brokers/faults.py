@@ -11,14 +11,12 @@ import threading
 import time
 from collections import deque
 from collections.abc import Hashable, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, DibsError, StoreUnusable
-
-if TYPE_CHECKING:
-    from dibs.model.deaths import DeathHandler
-    from dibs.model.message import Delivery
-    from dibs.outcome import Dead
+from dibs.model.deaths import DeathHandler
+from dibs.model.message import Delivery
+from dibs.outcome import Dead
 
 #: Seconds for which a step must keep failing. A restart of a server usually takes less.
 LASTS_AFTER = 15.0

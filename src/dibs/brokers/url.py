@@ -12,6 +12,7 @@ from dibs.errors import BadURL
 from dibs.model.url import SECRETS, Address
 from dibs.text.commands import install_command
 from dibs.text.escaping import trimmed
+from dibs.text.spelling import did_you_mean
 
 #: In characters. It also bounds the number of hosts, and each part and option.
 _LONGEST_URL = 65_536
@@ -175,8 +176,6 @@ def _check_options(address: Address, scheme: Scheme) -> None:
 
 
 def _describe_unknown(address: Address, unknown: set[str], known: frozenset[str]) -> str:
-    from dibs.text.spelling import did_you_mean  # noqa: PLC0415 -- keeps `import dibs` light
-
     names = list(address.options)
     first = min(unknown, key=names.index)
     if any(name in SECRETS for name in names[: names.index(first)]):  # the name may be the rest of the secret

@@ -34,7 +34,6 @@ from dibs.brokers.sql.gate.table import unindex
 from dibs.brokers.sql.job_table import Cutoff, JobTable, Place, Removed, Rescheduling
 from dibs.brokers.sql.ledger import runs
 from dibs.brokers.sql.pauses import pause_table
-from dibs.brokers.sql.pauses import pause_table as pauses
 from dibs.brokers.sql.retries_and_ends import Settlement
 from dibs.brokers.sql.split_batch import Settled, SplitBatch, split
 from dibs.brokers.sql.workers import Receipt
@@ -469,14 +468,14 @@ class Transaction:
         """Store a task's pause, or end it with None. A concurrent `apply_pauses` commits before this, or sees it."""
         self._jobs.lock_flows(self._connection, None)
         if pause is None:
-            pauses.remove(self._connection, self._prefix, task)
+            pause_table.remove(self._connection, self._prefix, task)
         else:
-            pauses.store(self._connection, self._prefix, self._jobs.skew, pause)
+            pause_table.store(self._connection, self._prefix, self._jobs.skew, pause)
 
     def apply_pauses(self, jobs: Mapping[str, Sequence[str]]) -> None:
         """Delay waiting jobs if their task is paused, or else make them ready. `jobs` has ids by task."""
         self._jobs.lock_flows(self._connection, None)
-        paused = pauses.read(self._connection, self._prefix, self._jobs.skew)
+        paused = pause_table.read(self._connection, self._prefix, self._jobs.skew)
         for task, ids in jobs.items():
             if (pause := paused.get(task)) is None:
                 self._reschedule("resume", ids, now_ms())

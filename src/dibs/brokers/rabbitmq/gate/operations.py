@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from dibs.brokers.flows import records
 from dibs.brokers.gate import Blocker, GateReport, KeyChoice, LimitInfo, make_report
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.gate.context import GateContext
@@ -273,8 +274,6 @@ class RabbitGate:
 
     def _cancel_members(self, messages: Sequence[Message]) -> None:
         if messages:
-            from dibs.brokers.flows import records  # noqa: PLC0415 -- most apps never need it
-
             body = records.encode([records.ended(message, "cancelled", now_ms()) for message in messages])
             batch = log_batch([(messages[0].id, body)], self.context.names)
             self.context.producer().publish(batch, self.context.timeout)

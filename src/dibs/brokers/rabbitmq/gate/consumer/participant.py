@@ -23,6 +23,7 @@ from dibs.brokers.rabbitmq.gate.consumer.reporter import Reporter
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.leader.leader import GateLeader
 from dibs.brokers.rabbitmq.gate.protocol import TICK, Assignment, Offer, WorkOrder
+from dibs.brokers.rabbitmq.queues.consumer.flow_outcomes import join_ends
 from dibs.brokers.rabbitmq.queues.consumer.held import GatedReceipt, HeldMessage, Replacement, key_of
 from dibs.brokers.rabbitmq.queues.consumer.mailbox import DeliveryMailbox
 from dibs.brokers.rabbitmq.queues.consumer.outcomes import OutcomeBatcher
@@ -310,8 +311,6 @@ class Participant:
             self._log_ends(ends)
 
     def _log_ends(self, receipts: Sequence[HeldMessage]) -> None:
-        from dibs.brokers.rabbitmq.queues.consumer.flow_outcomes import join_ends  # noqa: PLC0415 -- most apps never need it
-
         for write, joined in join_ends(receipts):
             stand_in = HeldMessage(None)
             stand_in.replacement, self._joined[stand_in] = write, joined
