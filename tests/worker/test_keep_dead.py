@@ -11,10 +11,9 @@ from dibs import Dibs
 from dibs.brokers import connect
 from dibs.brokers.rabbitmq.admin.browser import Browser
 from dibs.errors import BrokerUnavailable
-from dibs.operations.actions.dead_retention import DropStopped, drop_older
 from dibs.testing import Sandbox
 from dibs.worker.supervisor.features import dead_pruner
-from dibs.worker.supervisor.features.dead_pruner import DeadPruner
+from dibs.worker.supervisor.features.dead_pruner import DeadPruner, DropStopped, drop_older
 from tests.support.letters import DAY, count_dead, dead_ids, lay
 from tests.support.waiting import TIMEOUT, until
 from tests.support.workers import Worker

@@ -32,6 +32,7 @@ from dibs.model.message import now_ms
 from dibs.model.parsing.ranges import Range
 from dibs.model.pauses import PausedTask
 from dibs.operations.actions import audit, impact
+from dibs.operations.actions.impact import describe_namespaces
 from dibs.operations.actions.purging import purge
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.finding import Found, JobSearch
@@ -44,7 +45,6 @@ from dibs.operations.search import DeadFilters, JobFilters, search_jobs, select_
 from dibs.operations.tag_hints import explain_no_match
 from dibs.operations.tag_search import parse_search
 from dibs.process.cache import Cached, CachedByKey
-from dibs.text.namespaces import describe_namespaces
 
 if TYPE_CHECKING:
     from dibs.app import Dibs

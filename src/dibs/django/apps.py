@@ -11,9 +11,8 @@ from django.db.models.signals import post_migrate
 
 from dibs import DibsError
 from dibs.django.checkpoints import supply_checkpoints
-from dibs.django.checks import check_annotations, check_project, check_schedules
+from dibs.django.checks import check_annotations, check_databases, check_project, check_schedules
 from dibs.django.config import HAS_BACKPORT, entries, is_dibs, read_config
-from dibs.django.database_checks import check_databases
 from dibs.django.discovery import discover
 from dibs.django.redaction import protect_error_reports
 from dibs.django.registry import all_apps, app_for

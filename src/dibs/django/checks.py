@@ -1,11 +1,12 @@
-"""The system checks. They never connect to a broker."""
+"""The system checks. Only `check_databases` connects, for `check --database` and `migrate`. It creates nothing."""
 
 from __future__ import annotations
 
 import datetime as dt
 import sys
 import traceback
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from contextlib import closing
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -13,13 +14,20 @@ from django.apps import apps
 from django.conf import settings
 from django.core import checks
 
-from dibs import Dibs
+from dibs import Dibs, DibsError
+from dibs.brokers import connect
 from dibs.brokers.url import scheme_of
+from dibs.client.state import state_of
 from dibs.django.config import HAS_BACKPORT, HAS_TASKS, Config, entries, is_dibs, is_test_run, read_config
 from dibs.django.discovery import failures, import_views, tasks_modules
 from dibs.django.redaction import redact
-from dibs.django.registry import all_apps
+from dibs.django.registry import all_apps, app_for
 from dibs.django.sources import crons_without_zone, unseen_schedules
+from dibs.model.url import Address
+from dibs.text.commands import command
+
+#: The most seconds to wait for the server. Django has usually just connected to it.
+_TIMEOUT = 5.0
 
 
 def check_project(**_: object) -> Iterator[checks.CheckMessage]:
@@ -182,3 +190,31 @@ def _share_queue(one: Config, other: Config) -> bool:
         and one.arguments["namespace"] == other.arguments["namespace"]
         and bool(not one.queues or not other.queues or one.queues & other.queues)
     )
+
+
+def check_databases(databases: Sequence[str] | None = None, **_: object) -> Iterator[checks.CheckMessage]:
+    """Warn if dibs cannot log in to one of these PostgreSQL databases, or cannot create or use its tables there."""
+    for alias in filter(is_dibs, entries()) if databases else ():
+        config = read_config(alias)
+        if config.is_shared and config.database in (databases or ()):
+            app = app_for(alias)
+            address = state_of(app).connection.locate(config.url)
+            if address.default_port:
+                yield from _check_server(alias, address, app.import_path)
+
+
+def _check_server(alias: str, address: Address, app: str) -> Iterator[checks.CheckMessage]:
+    try:
+        with closing(connect(address, handover_timeout=_TIMEOUT, may_create=False)) as broker:
+            server = broker.examine(is_deep=False).postgres
+    except DibsError as error:
+        yield checks.Warning(f"TASKS[{alias!r}] cannot connect to its database. {error}", id="dibs.W010")
+        return
+    if server is not None and (server.denials or (server.missing and not server.may_install)):
+        lacks = server.denials[0] if server.denials else "the right to create dibs' tables"
+        yield checks.Warning(
+            f"TASKS[{alias!r}] cannot use the schema {server.schema_name!r}: the role {server.role!r} lacks {lacks}.",
+            hint=f"Name a schema that the role owns in TASKS[{alias!r}]['OPTIONS']['schema'], or let an "
+            f"administrator run the SQL from: {command('schema', role=server.role, app=app)}",
+            id="dibs.W011",
+        )

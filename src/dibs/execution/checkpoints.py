@@ -12,10 +12,11 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.checkpoint import Checkpoint
-from dibs.errors import MessageTooLarge, UsageError
-from dibs.functions.dropped_fields import find_dropped
+from dibs.errors import BadArguments, MessageTooLarge, UsageError
 from dibs.model.checkpoints import CHECKPOINT_BYTES, SURVIVAL, read_saved, with_checkpoint
 from dibs.model.message import Message, now_ms
+from dibs.model.serialization import codec
+from dibs.model.serialization.value_paths import Path, format_path
 from dibs.outcome import JobInterrupted
 from dibs.system.forks import PID
 from dibs.text import notices
@@ -23,6 +24,8 @@ from dibs.text import notices
 if TYPE_CHECKING:
     from dibs.current import Watch
     from dibs.functions.signature import Signature
+#: The most fields that a warning names.
+_NAMED = 5
 
 
 class Saver:
@@ -61,7 +64,7 @@ class Saver:
         message, dropped = self._message, []
         for name, data in self._restored.values.items():
             if name in self.arguments:
-                dropped += find_dropped(name, bytes(data), self.arguments[name].value, hides_keys=message.is_private)
+                dropped += _find_dropped(name, bytes(data), self.arguments[name].value, hides_keys=message.is_private)
             else:
                 dropped.append(name)
         if dropped:
@@ -131,3 +134,24 @@ class _RunCheckpoint(Checkpoint[Any]):
         has_changed = self._saver.store(self._name, value)
         self._value = value
         self._saver.report(has_changed=has_changed)
+
+
+def _find_dropped(name: str, stored: bytes, restored: Any, *, hides_keys: bool) -> list[str]:
+    """Return the first paths in `stored` that the value's present type lacks. Decoding skips them in silence."""
+    try:
+        kept = codec.encode(restored)
+    except BadArguments:  # its next `save` says why
+        return []
+    if kept == stored:
+        return []
+    found: dict[Path, None] = {}
+    pending: list[tuple[Path, Any, Any]] = [((), codec.decode(stored), codec.decode(kept))]
+    for path, old, new in pending:
+        if isinstance(old, dict) and isinstance(new, dict):
+            steps = {key: (*path, ("key" if hides_keys else "field", key)) for key in old}
+            # A number or a time is the key of a dict, and may be written in another form.
+            found |= {steps[key]: None for key in old if key not in new and key[:1].isidentifier()}
+            pending += [(steps[key], old[key], new[key]) for key in old if key in new]
+        elif isinstance(old, list) and isinstance(new, list):
+            pending += [((*path, ("index", index)), *pair) for index, pair in enumerate(zip(old, new, strict=False))]
+    return [format_path(name, path, hides_keys=hides_keys) for path in list(found)[:_NAMED]]

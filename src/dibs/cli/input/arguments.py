@@ -227,7 +227,7 @@ def confirm(options: argparse.Namespace, question: str) -> bool:
 
 def confirm_removal(options: argparse.Namespace, question: str, broker: Broker, queues: Iterable[str]) -> bool:
     """Call `confirm` for a change to these queues. Without an app, first name the namespaces that it reaches."""
-    from dibs.text.namespaces import describe_namespaces  # noqa: PLC0415 -- keeps `dibs enqueue` fast
+    from dibs.operations.actions.impact import describe_namespaces  # noqa: PLC0415 -- keeps `dibs enqueue` fast
 
     if not options.app and broker.capabilities.lists_queues and (warning := describe_namespaces(queues)):
         print(f"dibs: {visible(warning)}", file=sys.stderr)

@@ -1,11 +1,11 @@
-"""Counts the other jobs of their flows that an action on some jobs would change, and puts that number in words.
+"""Counts the other jobs of their flows that an action on some jobs would change, and describes what it reaches.
 
 Count before the action. The number is None if the broker cannot tell, which never prevents the action.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from typing import TYPE_CHECKING
 
 from dibs.errors import BrokerError, UsageError
@@ -55,6 +55,20 @@ def as_sentence(action: str, others: int | None) -> str:
     if others is None:
         return f"This {as_clause(action, others)} in flows; they could not be counted."
     return f"This also {as_clause(action, others)} in {'a flow' if others == 1 else 'flows'}." if others else ""
+
+
+def describe_namespaces(queues: Iterable[str]) -> str:
+    """Return a warning that names the namespaces of these stored queue names, or "" if none has a dot.
+
+    A command without an app reaches every app that shares an SQLite file.
+    """
+    names = sorted({queue.partition(".")[0] for queue in queues if "." in queue})
+    if not names:
+        return ""
+    return (
+        f"No app is named, so this includes jobs of the namespace{'s' * (len(names) > 1)} {', '.join(names)}. "
+        "To reach only one app's jobs, pass --app."
+    )
 
 
 def _ask(count: Callable[[], int | None]) -> int | None:
