@@ -10,10 +10,11 @@ import pytest
 from dibs.tools.demo.history import DemoHistory, DemoRun, Kill, Sent, collect
 from dibs.tools.demo.scenario import _is_time_to_kill
 from dibs.tools.demo.tasks import VICTIM
-from dibs.tools.demo.timeline import ASCII, TextTimeline, text_of
+from dibs.tools.demo.timeline import ASCII, TextTimeline
 from dibs.tools.demo.verdict import FinalState, judge
 from dibs.tools.harness.event_log import Event
 from dibs.tools.harness.screen import Figure, table
+from dibs.tools.top.cells import unstyled
 
 SENT = (Sent("A", 1.0, 9.0), Sent("B", 2.0, 9.0), Sent("C", 3.0, 9.0), Sent("D", 1.0, 12.5))
 #: Worker 2 is killed in the middle of C, while worker 1 has nothing to do and worker 3 is busy.
@@ -38,7 +39,7 @@ IN_ORDER = FinalState(left=0, is_tree_gone=True, is_orderly=True)
 
 
 def draw(history: DemoHistory, *, width: int = 62) -> list[str]:
-    return [text_of(line) for line in TextTimeline(history, width=width).lines()]
+    return [unstyled(line) for line in TextTimeline(history, width=width).lines()]
 
 
 def verdict(history: DemoHistory, ending: FinalState = IN_ORDER) -> dict[str, Figure]:
@@ -72,7 +73,7 @@ def test_the_arrow_leads_from_the_killed_worker_to_its_neighbour_wherever_that_i
 
 
 def test_the_picture_can_do_without_box_drawing() -> None:
-    lines = [text_of(line) for line in TextTimeline(HISTORY, width=62, glyphs=ASCII).lines()]
+    lines = [unstyled(line) for line in TextTimeline(HISTORY, width=62, glyphs=ASCII).lines()]
 
     assert "\n".join(lines).isascii()
     assert lines[1] == " worker 1  A=========|.....C===============================|"
@@ -83,12 +84,12 @@ def test_no_line_is_wider_than_the_terminal(width: int) -> None:
     worst = FinalState(left=3, is_tree_gone=False, is_orderly=False)
 
     assert all(len(line) <= width for line in draw(HISTORY, width=width))
-    assert all(len(text_of(row)) <= 80 for row in table(judge(HISTORY, IN_ORDER, restart_limit=0.5)))
-    assert "messages" in text_of(table(judge(HISTORY, worst, restart_limit=0.5))[-1])
+    assert all(len(unstyled(row)) <= 80 for row in table(judge(HISTORY, IN_ORDER, restart_limit=0.5)))
+    assert "messages" in unstyled(table(judge(HISTORY, worst, restart_limit=0.5))[-1])
 
 
 def test_the_table_says_what_happened() -> None:
-    assert [text_of(row) for row in table(judge(HISTORY, IN_ORDER, restart_limit=0.5))] == [
+    assert [unstyled(row) for row in table(judge(HISTORY, IN_ORDER, restart_limit=0.5))] == [
         " enqueued             4    3 before the workers started, 1 after the kill",
         " done                 4 ✓",
         " lost                 0 ✓",

@@ -11,7 +11,6 @@ from dibs.cli.input.arguments import DECLINED, add_broker, add_yes, confirm_remo
 from dibs.cli.input.filters import (
     add_filters,
     add_ids_or_terms,
-    print_note,
     raise_if_unknown,
     read_filters,
     read_times,
@@ -22,6 +21,7 @@ from dibs.cli.output.catching_up import catching_up
 from dibs.cli.output.formatting import count
 from dibs.cli.output.job_format import print_others
 from dibs.cli.output.location import print_broker
+from dibs.cli.output.printing import print_note
 from dibs.errors import UsageError
 from dibs.header import name_of
 from dibs.ledger.job_info import ENDED, STATUSES, JobInfo, JobSelection

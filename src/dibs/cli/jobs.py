@@ -11,12 +11,12 @@ from typing import Any
 
 from dibs.app import Dibs
 from dibs.cli.input.arguments import add_broker, add_json, add_terms, at_least_one, open_app
-from dibs.cli.input.filters import add_filters, print_note, read_filters, read_times, warn_of_tags
+from dibs.cli.input.filters import add_filters, read_filters, read_times, warn_of_tags
 from dibs.cli.output import job_format
 from dibs.cli.output.catching_up import catching_up
 from dibs.cli.output.formatting import cut, iso, room_for
 from dibs.cli.output.location import print_broker
-from dibs.cli.output.printing import print_json, print_table
+from dibs.cli.output.printing import print_json, print_note, print_table
 from dibs.errors import UsageError
 from dibs.ledger.job_info import STATUSES, JobInfo, Page
 from dibs.model.parsing.ranges import Range

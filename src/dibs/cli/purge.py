@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import functools
-import sys
 
 from dibs.app import Dibs
 from dibs.cli.input.arguments import DECLINED, add_broker, add_yes, confirm, open_app, read_queue
@@ -13,6 +12,7 @@ from dibs.cli.output.catching_up import catching_up
 from dibs.cli.output.formatting import count
 from dibs.cli.output.job_format import print_others
 from dibs.cli.output.location import describe_broker, print_broker
+from dibs.cli.output.printing import print_note
 from dibs.errors import BrokerError, LedgerUnavailable, UsageError
 from dibs.ledger.job_info import JobSelection, Matches, SelectedJob, Status
 from dibs.model.message import now_ms
@@ -21,7 +21,6 @@ from dibs.operations.actions.cancelling import BulkCancel
 from dibs.operations.actions.purging import purge
 from dibs.operations.batches import in_batches, read_batches
 from dibs.text.commands import command
-from dibs.text.escaping import visible
 
 _STAY_LISTED = "On RabbitMQ, a cancelled job can stay listed until a worker discards it after its delay."
 
@@ -70,14 +69,14 @@ def run(options: argparse.Namespace) -> int:
         print(f"purged {purged}", flush=True)
         print_others("purge", audit.others("purge"))
         if cancelled:
-            _explain(f"Cancelled {count(cancelled, 'delayed job', 'delayed jobs')}. {_STAY_LISTED}")
+            print_note(f"Cancelled {count(cancelled, 'delayed job', 'delayed jobs')}. {_STAY_LISTED}")
             print_others("cancel", audit.others("cancel"))
         elif not purged:
             print_broker(app, options)
         try:
             _tell_of_rest(app, options)
         except (BrokerError, LedgerUnavailable) as error:  # the purge has succeeded
-            _explain(f"Other jobs, such as delayed ones, may be left. They could not be counted: {error}")
+            print_note(f"Other jobs, such as delayed ones, may be left. They could not be counted: {error}")
     return 0
 
 
@@ -124,7 +123,7 @@ def _tell_of_rest(app: Dibs, options: argparse.Namespace) -> None:
         _tell_left(f"To delete them: {suggest('dead drop', all=True, q=queue)}", dead=info.dead)
     if options.state == "ready" and (pauses := app.control.paused_tasks()):
         tasks = ", ".join(pause.task for pause in pauses)
-        _explain(f"The jobs of paused tasks ({tasks}) count as delayed, and were not purged.")
+        print_note(f"The jobs of paused tasks ({tasks}) count as delayed, and were not purged.")
 
 
 def _count_listed(app: Dibs, queue: str, status: Status) -> int:
@@ -135,8 +134,4 @@ def _count_listed(app: Dibs, queue: str, status: Status) -> int:
 def _tell_left(advice: str, **counts: int) -> None:
     left = ", ".join(f"{number:,} {state}" for state, number in counts.items() if number > 0)
     if left:
-        _explain(f"Jobs left in the queue: {left}. {advice}")
-
-
-def _explain(text: str) -> None:
-    print(f"dibs: {visible(text)}", file=sys.stderr)
+        print_note(f"Jobs left in the queue: {left}. {advice}")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import functools
-import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -23,14 +22,13 @@ from dibs.cli.input.filters import (
 from dibs.cli.output.catching_up import catching_up
 from dibs.cli.output.formatting import count
 from dibs.cli.output.location import print_broker
-from dibs.cli.output.printing import print_json
+from dibs.cli.output.printing import print_json, print_note
 from dibs.errors import UsageError
 from dibs.ledger.job_info import JobInfo, SelectedJob
 from dibs.operations.actions.retry_now import retry
 from dibs.operations.limits import read_blockers
 from dibs.operations.reports.waits import describe_remedy, find_pauses
 from dibs.text.commands import command
-from dibs.text.escaping import visible
 
 DESCRIPTION = """\
 Start delayed jobs now, as after an outage has ended. Each keeps its attempt
@@ -89,10 +87,10 @@ def run(options: argparse.Namespace) -> int:
         if not (changed or retries.delayed):
             warn_of_tags(app, tags)
         if ended := len(changed & paused):
-            _explain(f"Ended the delay of {count(ended, 'job', 'jobs')} that a pause still holds.")
+            print_note(f"Ended the delay of {count(ended, 'job', 'jobs')} that a pause still holds.")
         for pause, held in pauses.items():
             jobs = count(len(held), "job stays", "jobs stay")
-            _explain(f"{jobs} behind the pause of {pause.kind} {pause.name}. To end it: {pause.remedy(suggest)}")
+            print_note(f"{jobs} behind the pause of {pause.kind} {pause.name}. To end it: {pause.remedy(suggest)}")
         for job in named.values():
             if job.id not in paused:
                 _explain_job(app, job, suggest, is_changed=job.id in changed)
@@ -121,20 +119,14 @@ def _explain_job(app: Dibs, job: JobInfo, suggest: Callable[..., str], *, is_cha
     blockers = [blocker for blocker in read_blockers(app.broker, job) or () if blocker.reason != "turn"]
     for blocker in blockers:
         cause = f"limit {blocker.name}" if blocker.kind == "limit" else "its unique key"
-        _explain(f"Job {job.id} still waits for {cause}. {describe_remedy(blocker, suggest)}")
+        print_note(f"Job {job.id} still waits for {cause}. {describe_remedy(blocker, suggest)}")
     if is_changed or blockers:
         return
     if job.status == "pending" or job.reason == "dependency":
-        _explain(f"Job {job.id} waits for other jobs of its flow. To see them: {suggest('job', job.id)}")
+        print_note(f"Job {job.id} waits for other jobs of its flow. To see them: {suggest('job', job.id)}")
     elif job.status == "dead":
-        _explain(f"Job {job.id} is dead. To run it again: {suggest('dead replay', job.id, q=job.queue)}")
+        print_note(f"Job {job.id} is dead. To run it again: {suggest('dead replay', job.id, q=job.queue)}")
     elif job.status == "delayed":
-        _explain(f"Job {job.id} stays delayed.")
+        print_note(f"Job {job.id} stays delayed.")
     else:
-        _explain(f"Job {job.id} has no delay: it is {job.status}.")
-
-
-def _explain(text: str) -> None:
-    """Write to stderr, because scripts read the answer."""
-    sys.stdout.flush()
-    print(f"dibs: {visible(text)}", file=sys.stderr)
+        print_note(f"Job {job.id} has no delay: it is {job.status}.")

@@ -9,12 +9,12 @@ from typing import Any
 import msgspec
 
 from dibs.cli.input.arguments import add_broker, add_json, open_app
-from dibs.cli.output.formatting import age, megabytes
+from dibs.cli.output.formatting import age
 from dibs.cli.output.location import describe_broker
 from dibs.cli.output.printing import print_json, print_table
 from dibs.ledger.slots import busy
 from dibs.ledger.snapshot import WorkerInfo, total_memory
-from dibs.text.escaping import visible
+from dibs.text.escaping import megabytes, visible
 
 DESCRIPTION = """\
 List the running workers with their queues, slots, memory and version. "done"

@@ -231,20 +231,18 @@ class _Ledger:
         setattr(self._broker().ledger, name, value)
 
 
-class _Flows:
+class _Part:
     def __init__(self, broker: Callable[[], Broker], transaction: FrameworkTransaction) -> None:
         self._broker = broker
         self._transaction = transaction
 
+
+class _Flows(_Part):
     def __getattr__(self, name: str) -> Any:
         return _reading_in(self._transaction, getattr(self._broker().flows, name))
 
 
-class _Gate:
-    def __init__(self, broker: Callable[[], Broker], transaction: FrameworkTransaction) -> None:
-        self._broker = broker
-        self._transaction = transaction
-
+class _Gate(_Part):
     def __getattr__(self, name: str) -> Any:
         return _reading_in(self._transaction, getattr(self._broker().gate, name))
 
@@ -262,11 +260,7 @@ class _Gate:
         return sum(each.label == key for limit in limits for each in limit.busiest if each.paused_until)
 
 
-class _Schedules:
-    def __init__(self, broker: Callable[[], Broker], transaction: FrameworkTransaction) -> None:
-        self._broker = broker
-        self._transaction = transaction
-
+class _Schedules(_Part):
     def read(self, name: str | None = None) -> list[Record]:
         return list(self._table(name).values())
 

@@ -106,7 +106,9 @@ class Renderer:
             name, shown = self._read(view)
             context = self._context(view, shown)
             for template in map(self._environment.get_template, (_LAYOUT, name)):
-                regions |= {block: _render(template, block, context) for block in template.blocks if _is_live(block)}
+                regions |= {
+                    block: _render(template, block, context) for block in template.blocks if block.startswith(LIVE)
+                }
         return regions
 
     def message(self, name: str, root: str, **more: Any) -> str:
@@ -159,7 +161,3 @@ def _read_form(source: DataSource, query: Query, problem: str, *, is_refused: bo
 
 def _render(template: Template, block: str, context: dict[str, Any]) -> str:
     return "".join(template.blocks[block](template.new_context(context)))
-
-
-def _is_live(block: str) -> bool:
-    return block.startswith(LIVE)

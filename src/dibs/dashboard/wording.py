@@ -19,7 +19,7 @@ from dibs.operations.tag_search import format_tags
 from dibs.schedules.records import to_ms
 from dibs.schedules.status import format_rule, format_time
 from dibs.system.dates import LAST_MS
-from dibs.text.escaping import amount, visible
+from dibs.text.escaping import amount, megabytes, visible
 from dibs.text.rates import format_rate
 
 #: Longest text that a page shows of an error, an argument or a result, in characters.
@@ -137,11 +137,6 @@ def size(count: int) -> str:
             return f"{count:.0f} {unit}" if unit == "B" else f"{count:.3g} {unit}"
         count = count / 1000  # type: ignore[assignment]  # a float from here on
     return ""
-
-
-def megabytes(count: int) -> str:
-    """Return a process's memory in whole MB, as the commands do."""
-    return f"{count / 1e6:.0f} MB"
 
 
 def status(value: str) -> Markup:

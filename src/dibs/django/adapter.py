@@ -15,7 +15,7 @@ from django.tasks import Task, TaskResultStatus, task_backends
 from django.tasks.signals import task_finished
 
 from dibs import CurrentJob, DeadJob, DibsError, JobFailed
-from dibs.django.application import AnyTask, DjangoApp
+from dibs.django.application import DjangoApp
 from dibs.django.calls import (
     add_checkpoints,
     checkpoint_annotations,
@@ -35,6 +35,7 @@ from dibs.django.runs import CURRENT_RUN, IMPORT_NOTE, TaskRun, is_reported
 from dibs.functions.decorators import DECLARED, KEEPS_KEYWORDS
 from dibs.model.names import family_of
 from dibs.system.forks import PerProcess
+from dibs.task import AnyTask
 
 #: The options for which dibs must know the function's parameters.
 _NEED_SIGNATURE = {"tags", "unique", "limit", "fair"}

@@ -16,7 +16,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from msgspec.structs import force_setattr, replace
 
-from dibs import BrokerError, Dibs, Job, Prepared, Task
+from dibs import BrokerError, Dibs, Job, Prepared
 from dibs.app import hooks_of, set_framework
 from dibs.brokers.url import scheme_of
 from dibs.client.connection import refusing_on_error
@@ -39,10 +39,9 @@ from dibs.django.transactions import AtomicBlocks
 from dibs.job import check_calls
 from dibs.model.names import family_of
 from dibs.model.url import Address
+from dibs.task import AnyTask
 
 log = logging.getLogger("dibs.producer")
-
-AnyTask = Task[Any, Any, Any]
 
 
 class DjangoApp(Dibs):

@@ -18,7 +18,7 @@ from dibs.model.url import mask
 
 _DJANGO_APP = "dibs.django.worker:"
 #: From `manage.py dibs`, as JSON: its `program`, the `options` that select the project, and the URL's `setting`.
-_MANAGE_VARIABLE = "_DIBS_MANAGE"
+MANAGE_VARIABLE = "_DIBS_MANAGE"
 #: The extras, as in `pyproject.toml`. The package's metadata has them too, but a vendored copy has no metadata.
 REQUIREMENTS = {
     "dashboard": ("jinja2>=3.1", "starlette>=0.40", "uvicorn>=0.30"),
@@ -63,7 +63,7 @@ def url_setting() -> str:
 
 def is_under_manage() -> bool:
     """Tell whether `manage.py dibs` has started this process or one of its ancestors."""
-    return _MANAGE_VARIABLE in os.environ
+    return MANAGE_VARIABLE in os.environ
 
 
 def _django(app: object) -> Mapping[str, Any] | None:
@@ -75,7 +75,7 @@ def _django(app: object) -> Mapping[str, Any] | None:
         from urllib.parse import unquote  # noqa: PLC0415 -- keeps `import dibs` light
 
         alias = unquote(str(app).removeprefix(_DJANGO_APP).partition("@")[0])
-    if (given := os.environ.get(_MANAGE_VARIABLE)) and (not app or app == os.environ.get("DIBS_APP")):
+    if (given := os.environ.get(MANAGE_VARIABLE)) and (not app or app == os.environ.get("DIBS_APP")):
         return dict(codec.decode(given.encode()))
     if not app and "dibs.django.apps" not in sys.modules:
         return None

@@ -36,3 +36,8 @@ def ascii_json(text: str) -> str:
 def amount(number: float) -> str:
     """Format a number, with thousands separators and no exponent for an integer."""
     return f"{number:,.0f}" if number == round(number, 0) else f"{number:g}"
+
+
+def megabytes(count: int) -> str:
+    """Format a number of bytes as MB (millions of bytes)."""
+    return f"{count / 1e6:.0f} MB"

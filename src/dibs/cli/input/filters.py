@@ -18,6 +18,7 @@ from dibs.brokers.contract import Broker
 from dibs.cli.input.amounts import read_age
 from dibs.cli.input.arguments import add_range, find_workers, typed_range
 from dibs.cli.output.catching_up import catching_up
+from dibs.cli.output.printing import print_note
 from dibs.errors import LedgerUnavailable, UnknownJob, UnknownQueue, UsageError
 from dibs.ledger.task_sums import OTHER
 from dibs.model.parsing.ranges import Range
@@ -25,7 +26,6 @@ from dibs.operations.arguments import ArgumentNames
 from dibs.operations.search import JobFilters, search_jobs
 from dibs.operations.tag_hints import explain_no_match
 from dibs.operations.tag_search import is_term, parse_terms
-from dibs.text.escaping import visible
 from dibs.text.spelling import describe_unknown, did_you_mean, full_task_name
 
 _LATELY = dt.timedelta(days=7)
@@ -68,13 +68,6 @@ def warn_of_tags(app: Dibs, tags: Mapping[str, str], arguments: ArgumentNames | 
     """Write a hint to standard error if a search that found nothing has a slip in a tag."""
     with suppress(LedgerUnavailable):  # dead letters are searched without it
         print_note(explain_no_match(tags, app.jobs, arguments))
-
-
-def print_note(text: str) -> None:
-    """Write a remark about a search to standard error, unless it is empty."""
-    if text:
-        sys.stdout.flush()
-        print(f"dibs: {visible(text)}", file=sys.stderr)
 
 
 @contextmanager

@@ -56,11 +56,6 @@ def span(ms: int | None) -> str:
     return f"{hours}h {minutes % 60}m" if hours < 48 else f"{days}d {hours % 24}h"
 
 
-def megabytes(count: int) -> str:
-    """Format a number of bytes as MB (millions of bytes)."""
-    return f"{count / 1e6:.0f} MB"
-
-
 def count(number: int, one: str, many: str) -> str:
     """Return a number with its noun."""
     return f"{number} {one if number == 1 else many}"

@@ -17,6 +17,13 @@ def tell(text: str) -> None:
         print(text, flush=True)
 
 
+def print_note(text: str) -> None:
+    """Write a remark to standard error, because scripts read the answer. An empty one is left out."""
+    if text:
+        sys.stdout.flush()
+        print(f"dibs: {visible(text)}", file=sys.stderr)
+
+
 def print_json(value: Any) -> None:
     """Print a value as JSON. It is ASCII, so it is UTF-8 in every code page, and has no terminal codes."""
     print(_to_json(value, indent=2 if sys.stdout.isatty() else None))

@@ -162,7 +162,7 @@ class _Play:
         self._wait(lambda now: not now.lost, "some jobs did not finish")
         is_orderly = self._fleet.stop()
         self._say("all jobs done, workers stopped")
-        return FinalState(self._count_left(), self._is_tree_gone(), is_orderly)
+        return FinalState(self._count(lambda count: count == 0), self._is_tree_gone(), is_orderly)
 
     def _send_first(self) -> None:
         """Enqueue the first batch while only this process uses the broker. Then disconnect, and count the jobs."""
@@ -224,9 +224,6 @@ class _Play:
             return count
         finally:
             broker.close()
-
-    def _count_left(self) -> int:
-        return self._count(lambda count: count == 0)
 
     def _is_tree_gone(self) -> bool:
         pids = {event.pid for event in self._events if event.number == self._kill.worker}

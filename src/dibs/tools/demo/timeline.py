@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 import msgspec
 
 from dibs.tools.demo.history import DemoHistory, DemoRun
@@ -165,8 +163,3 @@ class Cells:
 
 def _label(text: str) -> Span:
     return (f" {text}".ljust(_LABEL), _BOLD)
-
-
-def text_of(line: Sequence[Span]) -> str:
-    """Return a line without its colours."""
-    return "".join(text for text, _ in line).rstrip()

@@ -14,7 +14,7 @@ from dibs.brokers.gate import GateReport
 from dibs.client.gating import Gating
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError
 from dibs.functions.annotations import BadAnnotation
-from dibs.ledger.job_info import Backlog, JobInfo, JobSelection, Status
+from dibs.ledger.job_info import ENDED, Backlog, JobInfo, JobSelection, Status
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import Minute
 from dibs.model.diagnostics import Diagnostics
@@ -45,7 +45,6 @@ _RECENT = 2 * 3600 * 1000
 
 _WAITING: frozenset[Status] = frozenset({"ready", "delayed"})
 _RUNNING: frozenset[Status] = frozenset({"running"})
-_OVER: frozenset[Status] = frozenset({"done", "dead", "cancelled"})
 
 
 class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
@@ -306,7 +305,7 @@ def _ask_jobs(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) ->
         backlog=broker.ledger.backlog(),
         dead=[job for job in dead if job.reason != "dependency"],
         minutes=broker.ledger.minutes(since),
-        started=_jobs(broker, JobSelection(statuses=_OVER, since=since)),
+        started=_jobs(broker, JobSelection(statuses=ENDED, since=since)),
     )
     if not snapshot.diagnostics.has_workers:
         return snapshot  # without the workers, waiting jobs cannot be told from running ones

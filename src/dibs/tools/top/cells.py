@@ -68,6 +68,6 @@ def fit(spans: Iterable[Span], room: int) -> StyledLine:
     return tuple(fitted)
 
 
-def unstyled(line: StyledLine) -> str:
+def unstyled(line: Iterable[Span]) -> str:
     """Return a line without its styles."""
     return "".join(text for text, _ in line).rstrip()

@@ -26,10 +26,9 @@ from dibs.django.registry import app_for
 from dibs.django.worker import LAUNCH_VARIABLE
 from dibs.system.children import replace_process
 from dibs.system.parent_watch import run_tethered
+from dibs.text.commands import MANAGE_VARIABLE
 
 _DIBS = (sys.executable, "-P", "-m", "dibs")
-#: Read by `dibs.text.commands`.
-_MANAGE_VARIABLE = "_DIBS_MANAGE"
 _WITH_VALUE = "--backend|--configuration|--settings|--pythonpath|--verbosity"
 _ONE_WORD = f"({_WITH_VALUE})=.*|-v[0-3]|--traceback|--no-color|--force-color|--skip-checks"
 
@@ -85,7 +84,7 @@ class Command(BaseCommand):
             _qualify_task(words, app)
         launch = {"path": [str(Path(entry).absolute()) for entry in sys.path], "queues": worker.queue}
         environment = os.environ | {"DIBS_APP": app.import_path, LAUNCH_VARIABLE: json.dumps(launch)}
-        environment[_MANAGE_VARIABLE] = json.dumps(self._describe(app, options))
+        environment[MANAGE_VARIABLE] = json.dumps(self._describe(app, options))
         if options["no_color"]:
             environment["NO_COLOR"] = "1"
         directory = project_directory() if worker.reload else None  # --reload watches the working directory
