@@ -100,7 +100,6 @@ class RabbitBroker:
 
     @property
     def location(self) -> str:
-        """The URL without its password, for messages."""
         return self._address.masked
 
     @property
@@ -113,7 +112,6 @@ class RabbitBroker:
         return self._capabilities
 
     def declare(self, queues: Sequence[Queue]) -> None:
-        """Declare these queues. See `Broker.declare`."""
         names = [queue.name for queue in queues if not is_family(queue.name)]
         self._types.update((queue.name, queue.type) for queue in queues)
         producer = self._producer()
@@ -159,7 +157,6 @@ class RabbitBroker:
         raise BadOption(f"enqueue_in needs an SQLite or PostgreSQL broker; this app's is {self.location}.")
 
     def consume(self, queues: Sequence[str], *, limit: int) -> GatedConsumer:
-        """Begin to receive from these queues. See `Broker.consume`."""
         from dibs.brokers.rabbitmq.gate.consumer.consumer import GatedConsumer  # noqa: PLC0415
         from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver  # noqa: PLC0415
         from dibs.brokers.rabbitmq.schedules.scheduler import RabbitScheduler  # noqa: PLC0415
@@ -207,23 +204,19 @@ class RabbitBroker:
     def dead(
         self, queue: str, selection: Selection = EVERY, *, limit: int, after: str | None = None
     ) -> list[DeadLetter]:
-        """Return one page of dead letters. See `Broker.dead`."""
         with closing(self.each_dead(queue, selection, after=after)) as letters:
             return list(islice(letters, limit))
 
     def each_dead(
         self, queue: str, selection: Selection = EVERY, *, after: str | None = None
     ) -> Generator[DeadLetter]:
-        """Yield dead letters of `queue`, oldest first. See `Broker.each_dead`."""
         yield from self._dead_letters(queue).each(self.gate.with_merged(selection), after=after)
 
     def dead_causes(self, queue: str, selection: Selection = EVERY) -> Generator[Cause]:
-        """Yield the cause of each dead letter. See `Broker.dead_causes`."""
         with closing(self.each_dead(queue, selection)) as letters:
             yield from map(cause_of, letters)
 
     def replay(self, queue: str, selection: Selection = EVERY, *, starts: Iterator[int] | None = None) -> int:
-        """Put dead letters back into their queue. See `Broker.replay`."""
         count = self._dead_letters(queue).replay(self.gate.with_merged(selection), starts)
         if selection.ids and not count and self._has_ledger and self._has_flows():
             for job_id, ending in self.ledger.endings(selection.ids).items():
@@ -232,7 +225,6 @@ class RabbitBroker:
         return count
 
     def drop(self, queue: str, selection: Selection, *, on_batch: Callable[[int], None] = ignore_batch) -> int:
-        """Delete these dead letters permanently."""
         # The letters in `LOST` belong to other queues, and the flow of a letter must learn that it is dropped.
         if selection == EVERY and queue != LOST and not self._has_flows():
             count = self._purge(queue, self._names.dead(queue))
@@ -274,11 +266,9 @@ class RabbitBroker:
         return count
 
     def pause(self, queue: str) -> None:
-        """Stop all workers from taking this queue's jobs. See `Broker.pause`."""
         self._order([QueuePause(queue, True, now_ms())], f"pausing {queue!r}")
 
     def resume(self, queue: str) -> None:
-        """End a pause. See `Broker.resume`."""
         self._order([QueuePause(queue, False, now_ms())], f"resuming {queue!r}")
 
     def pause_task(self, pause: PausedTask) -> None:
@@ -310,7 +300,6 @@ class RabbitBroker:
 
     @property
     def gate(self) -> RabbitGate:
-        """The operator's side of unique and limited jobs. See `Broker.gate`."""
         with self._own_lock():
             if self._open_gate is None:
                 from dibs.brokers.rabbitmq.gate.operations import RabbitGate  # noqa: PLC0415
@@ -333,7 +322,6 @@ class RabbitBroker:
 
     @property
     def ledger(self) -> RabbitLedger:
-        """The status and results of jobs. See `Broker.ledger`."""
         if not self._has_ledger:
             raise LedgerUnavailable(
                 f"{self.location} is used without a ledger (ledger=off): job status and results are not recorded."
@@ -353,7 +341,6 @@ class RabbitBroker:
 
     @property
     def schedules(self) -> RabbitSchedules:
-        """The stored schedules."""
         from dibs.brokers.rabbitmq.schedules.store import RabbitSchedules  # noqa: PLC0415
 
         with self._own_lock():
@@ -394,7 +381,6 @@ class RabbitBroker:
         return management.ask(self._address, url, self._names, [self._names.stored(queue) for queue in queues])
 
     def source(self) -> RabbitSource:
-        """Return this broker as the source of a move."""
         from dibs.brokers.rabbitmq.admin.move_source import RabbitSource  # noqa: PLC0415
 
         return RabbitSource(
@@ -411,7 +397,6 @@ class RabbitBroker:
         )
 
     def sink(self) -> RabbitSink:
-        """Return this broker as the target of a move."""
         from dibs.brokers.rabbitmq.admin.move_sink import RabbitSink  # noqa: PLC0415
 
         return RabbitSink(

@@ -47,7 +47,7 @@ _EXISTING = "SELECT name FROM dibs_queues WHERE name IN (SELECT value FROM json_
 
 
 class SqlBroker:
-    """Thread-safe. It opens nothing before its first use. Job ids are unique per database.
+    """See `Broker`. Thread-safe. It opens nothing before its first use. Job ids are unique per database.
 
     Args:
         engine: the database. The broker closes it.
@@ -73,7 +73,6 @@ class SqlBroker:
 
     @repeatable
     def declare(self, queues: Sequence[Queue]) -> None:
-        """Create the missing queues."""
         names = [queue.name for queue in queues]
         self._app_scope.add(names)
         names = [name for name in names if not is_family(name)]
@@ -99,7 +98,6 @@ class SqlBroker:
         self._unstored = self._unstored.difference(names)
 
     def send(self, messages: Sequence[Message]) -> Merged:
-        """Store all messages or none. See `Broker.send`."""
         if not messages:
             return None
         jobs = NewJobs(messages, self._prefix, self._body_bytes)
@@ -136,24 +134,20 @@ class SqlBroker:
     def dead(
         self, queue: str, selection: Selection = EVERY, *, limit: int, after: str | None = None
     ) -> list[DeadLetter]:
-        """Return one page of dead letters."""
         return list(islice(self.each_dead(queue, selection, after=after), limit))
 
     def each_dead(
         self, queue: str, selection: Selection = EVERY, *, after: str | None = None
     ) -> Generator[DeadLetter]:
-        """Yield dead letters of `queue`, oldest first."""
         yield from self._admin().dead_letters(queue).each(selection, after=after)
 
     def dead_causes(self, queue: str, selection: Selection = EVERY) -> Generator[Cause]:
         yield from self._admin().dead_letters(queue).causes(selection)
 
     def replay(self, queue: str, selection: Selection = EVERY, *, starts: Iterator[int] | None = None) -> int:
-        """Put dead letters back into `queue`, with the same id and attempt 1."""
         return self._admin().dead_letters(queue).replay(selection, starts)
 
     def drop(self, queue: str, selection: Selection, *, on_batch: Callable[[int], None] = ignore_batch) -> int:
-        """Delete dead letters."""
         return self._admin().dead_letters(queue).drop(selection, on_batch)
 
     def claim_dead_scan(self, queue: str, rest: float) -> bool:
@@ -185,7 +179,6 @@ class SqlBroker:
 
     @property
     def flows(self) -> SqlFlows:
-        """The links between the jobs of flows."""
         from dibs.brokers.sql.flows.report import SqlFlows  # noqa: PLC0415 -- most programs have no flows
 
         return SqlFlows(self._engine, self._prefix, has_app=self._app_scope.has_app)

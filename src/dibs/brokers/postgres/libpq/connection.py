@@ -48,7 +48,7 @@ _T = TypeVar("_T")
 
 
 class PostgresCursor:
-    """The result of a queued statement. Reading it sends the statement."""
+    """The `Cursor` of a queued statement. Reading it sends the statement."""
 
     __slots__ = ("_connection", "_rows", "results")
 
@@ -60,13 +60,11 @@ class PostgresCursor:
 
     @property
     def rowcount(self) -> int:
-        """The number of changed rows."""
         if not self.results:
             self._connection.flush()
         return sum(result.command_tuples or 0 for result in self.results)
 
     def fetchone(self) -> Any:
-        """Return the next row, or None."""
         return next(iter(self), None)
 
     def fetchmany(self, size: int, /) -> list[Any]:
@@ -74,7 +72,6 @@ class PostgresCursor:
         return list(islice(self, size))
 
     def fetchall(self) -> list[Any]:
-        """Return the remaining rows."""
         return list(self)
 
     def __iter__(self) -> Iterator[Any]:

@@ -145,7 +145,6 @@ class RabbitLedger(TableLedger):
         self._follower().refresh(self.on_progress)
 
     def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
-        """Return all that is known of a job. See `Ledger.job`."""
         self.refresh()
         follower = self._follower()
         found = follower.ask(lambda connection: queries.job(connection, merges.resolve(connection, [id]).get(id, id)))
@@ -158,7 +157,6 @@ class RabbitLedger(TableLedger):
         return found if running is None else _as_running(found, *running)
 
     def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
-        """Return the known jobs among these. See `Ledger.find`."""
         running, _ = _running(self._replies().ping(self._timeout))
         self.refresh()  # afterwards, so that a job that a worker no longer reports has most likely ended here
         found = self._follower().ask(lambda connection: _follow_merges(connection, ids, _find))
@@ -167,7 +165,6 @@ class RabbitLedger(TableLedger):
         }
 
     def timings(self, ids: Sequence[str]) -> dict[str, Timing]:
-        """Return the status and the times of the known jobs among these. See `Ledger.timings`."""
         running, _ = _running(self._replies().ping(self._timeout))
         found = super().timings(ids)
         for job_id, (run, _) in running.items():
@@ -221,7 +218,6 @@ class RabbitLedger(TableLedger):
         return msgspec.structs.replace(page, jobs=kept, no_workers=no_workers)
 
     def unfinished(self, selection: JobSelection) -> Matches:
-        """Return all selected jobs that have not ended. See `Ledger.unfinished`."""
         running, no_workers = _running(self._replies().ping(self._timeout))
         statuses = selection.statuses
         jobs = [
@@ -238,7 +234,6 @@ class RabbitLedger(TableLedger):
         return Matches(jobs, (no_workers or _describe_unreported(running)) if misses_running else "")
 
     def count(self, selection: JobSelection) -> JobCounts:
-        """Return the number of selected jobs in each status. See `Ledger.count`."""
         running, _ = _running(self._replies().ping(self._timeout))
         return self._read(lambda connection: _count(connection, selection, running))
 
@@ -248,16 +243,13 @@ class RabbitLedger(TableLedger):
         return frozenset(self._follower().cancel_asked(waiting) if waiting else ())
 
     def calls(self, selection: JobSelection, before: int | None, skipped: Collection[str]) -> Iterator[Calls]:
-        """Yield the calls of the selected jobs. See `Ledger.calls`."""
         running = _running(self.workers)[0] if selection.statuses == _RUNNING else {}
         return super().calls(_for_index(selection, running), before, skipped)
 
     def ready_since(self, queues: Collection[str]) -> dict[str, int]:
-        """Return when the oldest ready job of each queue became ready. See `Ledger.ready_since`."""
         return {queue: since for queue, (_, since) in self._oldest(queues, with_parked=False).items()}
 
     def oldest_waiting(self, queues: Collection[str]) -> dict[str, tuple[str, int]]:
-        """Return the job of each queue that has been due longest. See `Ledger.oldest_waiting`."""
         return self._oldest(queues, with_parked=True)
 
     def _oldest(self, queues: Collection[str], *, with_parked: bool) -> dict[str, tuple[str, int]]:
@@ -272,7 +264,6 @@ class RabbitLedger(TableLedger):
         self._replies().ping(self._timeout, stack_of=id)()
 
     def watch(self, id: str, *, is_ours: bool) -> Future[Ending | None]:  # noqa: A002
-        """Return a future of how the job ends. See `Ledger.watch`."""
         future: Future[Ending | None] = Future()
         if is_ours and made_at(id) is not None:
             self._replies().watch(id, future)
@@ -289,11 +280,9 @@ class RabbitLedger(TableLedger):
         return future
 
     def workers(self) -> list[WorkerInfo]:
-        """Return the latest status of each worker. See `Ledger.workers`."""
         return list(map(conceal_worker, self._replies().ping(self._timeout)()))
 
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
-        """Return the endings of the jobs among these that have ended. See `Ledger.endings`."""
         self.refresh()
         return self._follower().ask(lambda connection: _follow_merges(connection, ids, queries.endings))
 
@@ -303,7 +292,6 @@ class RabbitLedger(TableLedger):
         return 0 if found is None else int(found[0])
 
     def releases(self) -> list[Release]:
-        """Return the changes of the release. See `Ledger.releases`."""
         return self._read(_releases)
 
     def close(self) -> None:

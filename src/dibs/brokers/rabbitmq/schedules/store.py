@@ -54,7 +54,6 @@ class RabbitSchedules:
         self._opening = asyncio.Lock()
 
     def read(self, name: str | None = None) -> list[Record]:
-        """Return all schedules, or the one with this name."""
         return self._retry(partial(self._read, name))
 
     def members(self) -> list[Registration]:

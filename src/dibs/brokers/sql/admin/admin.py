@@ -185,12 +185,10 @@ class SqlAdmin:
 
     @property
     def gate(self) -> SqlGate:
-        """The unique and limited jobs."""
         return SqlGate(self._engine, self._app_scope)
 
     @property
     def schedules(self) -> SqlSchedules:
-        """The stored schedules."""
         return SqlSchedules(self._engine, prefix=self._prefix)
 
     def examine(self, *, is_deep: bool) -> Diagnostics:
@@ -206,11 +204,9 @@ class SqlAdmin:
             )
 
     def source(self) -> SqlSource:
-        """Return this broker as the source of a move."""
         return SqlSource(self._engine, self.queues, prefix=self._prefix)
 
     def sink(self) -> SqlSink:
-        """Return this broker as the target of a move."""
         return SqlSink(self._engine, prefix=self._prefix)
 
     @repeatable

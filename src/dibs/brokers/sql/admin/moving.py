@@ -118,7 +118,6 @@ class SqlSource:
             return self._engine.identify()
 
     def begin(self) -> None:
-        """Keep other movers out."""
         self._opened.enter_context(self._engine.lock_moves())
 
     def queues(self, names: Collection[str]) -> dict[str, dict[MoveState, int | None]]:
@@ -151,7 +150,6 @@ class SqlSource:
         return found
 
     def running(self, queues: Collection[str]) -> dict[str, int | None]:
-        """Return how many jobs the workers hold."""
         counted = dict(self._select(_COUNT_RUNNING))
         return {queue: counted.get(self._prefix + queue, 0) for queue in queues}
 

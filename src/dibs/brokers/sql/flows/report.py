@@ -52,7 +52,6 @@ class SqlFlows:
 
     @repeatable
     def awaited(self, job_id: str) -> list[tuple[str, str]]:
-        """Return the queues and tasks on which a pending job depends now."""
         with self._engine.snapshot() as connection:
             return FlowTable(connection).awaited(job_id) if self._own(connection, [job_id]) else []
 
@@ -65,7 +64,6 @@ class SqlFlows:
 
     @repeatable
     def reach_of_purge(self, queue: str, states: Collection[PurgeState]) -> int:
-        """Count the other jobs that a purge would cancel."""
         with self._engine.snapshot() as connection:
             if connection.execute(ANY_OPEN_FLOW).fetchone() is None:
                 return 0
@@ -75,7 +73,6 @@ class SqlFlows:
 
     @repeatable
     def summary(self, *, is_thorough: bool = False) -> FlowSummary:
-        """Count the flows that have not finished."""
         with self._engine.snapshot() as connection:
             return FlowTable(connection, self._prefix).summary(is_thorough=is_thorough)
 
@@ -89,7 +86,6 @@ class SqlFlows:
 
     @repeatable
     def whole(self, job_id: str, most: int) -> tuple[FlowInfo, list[Member]] | None:
-        """Return a job's flow and its members."""
         with self._engine.snapshot() as connection:
             job_id = merges.resolve(connection, [job_id])[job_id]
             kept = PictureList(connection, self._listed)

@@ -77,7 +77,6 @@ class SqlGate:
 
     @repeatable
     def report(self) -> GateReport:
-        """Return what runs and what waits."""
         with queue_list.snapshot(self._engine) as connection:
             limits, now = limit_terms.read(connection, self._prefix), self._engine.now()
             waiting = self._groups(connection, WAITING, apart="[]")
@@ -110,7 +109,6 @@ class SqlGate:
 
     @repeatable
     def blockers(self, job_id: str) -> list[Blocker]:
-        """Return why a waiting job cannot start."""
         with queue_list.snapshot(self._engine) as connection:
             if not (found := self._groups(connection, ONE, id=job_id)):
                 return []
@@ -128,26 +126,22 @@ class SqlGate:
 
     @repeatable
     def overrides(self) -> dict[str, int]:
-        """Return the numbers that were set by hand."""
         with self._engine.snapshot() as connection:
             return limit_terms.read(connection, self._prefix).overrides
 
     @repeatable
     def override(self, name: str, running: int | None) -> None:
-        """Set a limit's number for all workers; None resets it."""
         with self._engine.session() as session, transaction(session) as changing:
             limit_terms.override(session.connection, self._prefix, name, running)
             changing.wake_blocked()
 
     @repeatable
     def rate_overrides(self) -> dict[str, float]:
-        """Return the rates that were set by hand."""
         with self._engine.snapshot() as connection:
             return {name: rate.starts for name, rate in limit_terms.read(connection, self._prefix).rates.items()}
 
     @repeatable
     def rate_periods(self) -> dict[str, int]:
-        """Return the periods of the rates that were set by hand."""
         with self._engine.snapshot() as connection:
             return {
                 name: rate.per for name, rate in limit_terms.read(connection, self._prefix).rates.items() if rate.per
@@ -155,13 +149,11 @@ class SqlGate:
 
     @repeatable
     def override_rate(self, name: str, rate: float | None, per: int | None = None) -> None:
-        """Set a limit's rate for all workers; None resets it."""
         with self._engine.session() as session, transaction(session) as changing:
             limit_terms.override_rate(session.connection, self._prefix, name, rate, per)
             changing.apply_terms()
 
     def resume(self, name: str, key: str | None = None) -> int:
-        """End the pauses of a limit's keys, and return their number."""
         keys = self._find_paused(KeyChoice(self._prefix.removesuffix("."), name, key))
         return sum(self._resume(keys[at : at + _RESUMED_AT_ONCE]) for at in range(0, len(keys), _RESUMED_AT_ONCE))
 

@@ -42,7 +42,7 @@ SELECT min(asked) FROM dibs_cancels WHERE (SELECT flow FROM dibs_steps AS step W
 
 
 class SqlLedger(TableLedger):
-    """The record of one app's jobs. Thread-safe."""
+    """The record of one app's jobs. See `Ledger`. Thread-safe."""
 
     def __init__(self, engine: Engine, app_scope: AppScope) -> None:
         self._engine = engine
@@ -60,7 +60,6 @@ class SqlLedger(TableLedger):
 
     @repeatable
     def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
-        """Return a job with all its details. See `Ledger.job`."""
         with self._engine.snapshot() as connection:
             read = partial(queries.job, connection, prefix=self._prefix, now=self._engine.now())
             found = read(id) or read(merges.resolve(connection, [id])[id])
@@ -74,7 +73,6 @@ class SqlLedger(TableLedger):
 
     @repeatable
     def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
-        """Return the known jobs among these. See `Ledger.find`."""
         with self._engine.snapshot() as connection:
             jobs = self._resolve(connection, ids)
             infos = queries.find(connection, set(jobs.values()), prefix=self._prefix, now=self._engine.now())
@@ -84,7 +82,6 @@ class SqlLedger(TableLedger):
 
     @repeatable
     def jobs(self, selection: JobSelection, *, limit: int, after: str | None = None) -> Page:
-        """Return a page of the selected jobs, newest first. See `Ledger.jobs`."""
         with queue_list.snapshot(self._engine) as connection:
             hidden = self._app_scope.foreign_queues(connection) if selection.queue is None else ()
             page = queries.jobs(
@@ -100,7 +97,6 @@ class SqlLedger(TableLedger):
 
     @repeatable
     def ready_since(self, queues: Collection[str]) -> dict[str, int]:
-        """Return when the oldest ready job of each queue became ready. See `Ledger.ready_since`."""
         with self._engine.snapshot() as connection:
             return {
                 queue: min(times.values())
@@ -110,7 +106,6 @@ class SqlLedger(TableLedger):
 
     @repeatable
     def oldest_waiting(self, queues: Collection[str]) -> dict[str, tuple[str, int]]:
-        """Return the job of each queue that has been due longest. See `Ledger.oldest_waiting`."""
         with self._engine.snapshot() as connection:
             now = self._engine.now()
             found = {
@@ -144,7 +139,6 @@ class SqlLedger(TableLedger):
 
     @repeatable
     def workers(self) -> list[WorkerInfo]:
-        """Return the latest status of each live worker. See `Ledger.workers`."""
         found = []
         with self._engine.session() as session, session.read():
             hidden = self._app_scope.foreign_queues(session.connection)
@@ -157,7 +151,6 @@ class SqlLedger(TableLedger):
 
     @repeatable
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
-        """Return the endings of the jobs among these that have ended."""
         with self._engine.snapshot() as connection:
             jobs = self._resolve(connection, ids)
             found = queries.endings(connection, set(jobs.values()), prefix=self._prefix)

@@ -25,7 +25,6 @@ class SqlSchedules:
 
     @repeatable
     def read(self, name: str | None = None) -> list[Record]:
-        """Return all schedules, or the one with this name."""
         with self._engine.snapshot() as connection:
             table = ScheduleTable(connection, self._prefix)
             return table.all() if name is None else list(filter(None, [table.get(name)]))

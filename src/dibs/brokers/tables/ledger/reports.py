@@ -70,7 +70,6 @@ class TableLedger(ABC):
         return self._prefix
 
     def unfinished(self, selection: JobSelection) -> Matches:
-        """Return all selected jobs that have not ended."""
         from dibs.brokers.tables.ledger.unfinished import read  # noqa: PLC0415
 
         return self._read(
@@ -79,7 +78,6 @@ class TableLedger(ABC):
         )
 
     def count(self, selection: JobSelection) -> JobCounts:
-        """Return the number of selected jobs in each status."""
         from dibs.brokers.tables.ledger.job_counts import count  # noqa: PLC0415
 
         return self._read(
@@ -92,7 +90,6 @@ class TableLedger(ABC):
         return frozenset()
 
     def calls(self, selection: JobSelection, before: int | None, skipped: Collection[str]) -> Iterator[Calls]:
-        """Yield the calls of the selected jobs, newest first."""
         from dibs.brokers.tables.ledger.bulk_reads import calls  # noqa: PLC0415
 
         def start(connection: Connection) -> tuple[dict[str, Any], list[int] | None, Calls]:
@@ -107,25 +104,21 @@ class TableLedger(ABC):
             yield batch
 
     def bodies(self, ids: Collection[str]) -> dict[str, bytes]:
-        """Return the bodies of the jobs in a list."""
         from dibs.brokers.tables.ledger.bulk_reads import bodies  # noqa: PLC0415
 
         return self._read_more(partial(bodies, ids=ids))
 
     def queues(self) -> frozenset[str]:
-        """Return the names of the known queues."""
         return self._read(
             lambda connection: queries.queues(connection, **self._scope(connection)), needs_queue_list=True
         )
 
     def tasks(self) -> frozenset[str]:
-        """Return the names of the tasks that have recorded jobs."""
         return self._read(
             lambda connection: queries.tasks(connection, **self._scope(connection)), needs_queue_list=True
         )
 
     def backlog(self) -> Backlog:
-        """Return how many jobs are ready or delayed, by queue and task."""
         return self._read(
             lambda connection: queries.backlog(connection, **self._scope(connection)), needs_queue_list=True
         )
@@ -135,27 +128,22 @@ class TableLedger(ABC):
         return 0
 
     def arrivals(self, since: int) -> RecentArrivals:
-        """Return the numbers of jobs that were enqueued since then."""
         from dibs.brokers.tables.ledger.arrivals import count  # noqa: PLC0415
 
         return self._read(lambda connection: count(connection, since, now=self._now(), **self._scope(connection)))
 
     def minutes(self, since: int) -> list[Minute]:
-        """Return the statistics by minute and queue."""
         return self._read(lambda connection: queue_stats.minutes(connection, since, **self._scope(connection)))
 
     def queue_sums(self, window: Window, step: int) -> list[Minute]:
-        """Return the statistics by column and queue."""
         return self._read(
             lambda connection: queue_stats.queue_sums(connection, window, step, **self._scope(connection))
         )
 
     def task_sums(self, window: Window, step: int | None = None) -> SumsByStart:
-        """Return the sums of each task by column."""
         return self._read(lambda connection: task_sums.read(connection, window, step, **self._scope(connection)))
 
     def runs(self, since: int, *, limit: int) -> PastRuns:
-        """Return the runs that ended since then, the latest end first."""
         return self._read(
             lambda connection: queue_stats.runs(
                 connection, since, now=self._now(), limit=limit, **self._scope(connection)
@@ -163,7 +151,6 @@ class TableLedger(ABC):
         )
 
     def timings(self, ids: Sequence[str]) -> dict[str, Timing]:
-        """Return the status and the times of the known jobs among these."""
         from dibs.brokers.tables.ledger.bulk_reads import timings  # noqa: PLC0415
 
         found: dict[str, Timing] = {}
@@ -172,11 +159,9 @@ class TableLedger(ABC):
         return found
 
     def failures(self, *, limit: int) -> list[Failure]:
-        """Return the latest failures of dead and unfinished jobs."""
         return self._read(lambda connection: queue_stats.failures(connection, limit=limit, **self._scope(connection)))
 
     def errors(self, window: Window, *, task: str | None, error: str | None, limit: int) -> ErrorReport:
-        """Return the largest groups of errors in the window."""
         from dibs.brokers.tables.ledger.errors import report  # noqa: PLC0415
 
         return self._read(
@@ -186,17 +171,14 @@ class TableLedger(ABC):
         )
 
     def letter_groups(self, queue: str, selection: Selection) -> list[LetterGroup]:
-        """Return the groups of a queue's selected dead letters."""
         from dibs.brokers.tables.ledger.letter_groups import summarize  # noqa: PLC0415
 
         return self._read(lambda connection: summarize(connection, self._prefix + queue, selection))
 
     def releases(self) -> list[Release]:
-        """Return the changes of the release."""
         return self._read(lambda connection: releases.read(connection, **self._scope(connection)))
 
     def audit(self, since: int, until: int | None, *, limit: int) -> list[AuditRecord]:
-        """Return the actions of operators, newest first."""
         from dibs.brokers.tables.ledger.audit import read  # noqa: PLC0415
 
         return self._read(lambda connection: read(connection, since, until, limit=limit, prefix=self._audit_prefix()))

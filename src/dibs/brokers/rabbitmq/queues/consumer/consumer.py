@@ -98,11 +98,9 @@ class RabbitConsumer:
         return True
 
     def schedule(self, member: Registration) -> Scheduler:
-        """Take part in running the schedules. See `Consumer.schedule`."""
         return self._start_scheduler(member)
 
     def fileno(self) -> int:
-        """A descriptor that is readable when the worker must call `receive`."""
         return self._mailbox.read_end
 
     def timeout(self) -> float | None:
@@ -110,7 +108,6 @@ class RabbitConsumer:
         return None
 
     def receive(self, limit: int) -> list[Delivery]:
-        """Return at most `limit` deliveries, at once. See `Consumer.receive`."""
         self._check_process()
         checkpoints = self._checkpoints
         received = self._take(max(0, limit - len(checkpoints.loading)))
@@ -146,7 +143,6 @@ class RabbitConsumer:
             self.settle([(delivery, Released()) for delivery in deliveries])
 
     def mark_start(self, delivery: Delivery) -> concurrent.futures.Future[MarkAnswer]:
-        """Store a start mark. See `Consumer.mark_start`."""
         self._check_process()
         return self._marks.mark(delivery)
 
@@ -243,7 +239,6 @@ class RabbitConsumer:
         return self._without_loading(self._mailbox.lost())
 
     def cancelled(self) -> Sequence[Delivery]:
-        """Return the worker's deliveries that have a cancel request. See `Consumer.cancelled`."""
         return self._without_loading(self._mailbox.cancelled())
 
     def _without_loading(self, deliveries: Sequence[Delivery]) -> Sequence[Delivery]:
@@ -251,7 +246,6 @@ class RabbitConsumer:
         return [each for each in deliveries if each.receipt not in loading] if loading else deliveries
 
     def take_stack_requests(self) -> Sequence[str]:
-        """Return the ids of the jobs whose stacks are requested. See `Consumer.take_stack_requests`."""
         presence = self._receiver.presence
         return () if presence is None else presence.take_stack_requests()
 
@@ -274,7 +268,6 @@ class RabbitConsumer:
         return self._checkpoints.save(delivery)
 
     def show(self, snapshot: WorkerInfo) -> None:
-        """Publish the worker's state. See `Consumer.show`."""
         self._receiver.show(snapshot)
 
     def keep_open(self) -> Sequence[int]:
