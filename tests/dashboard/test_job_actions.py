@@ -96,7 +96,7 @@ def test_a_slow_scan_is_reused_but_its_jobs_are_current(scene, monkeypatch):
 
     with client_of(scene.app) as client:
         client.get("/jobs?tags=customer_id=7&from=1h")
-        monkeypatch.delattr("dibs.brokers.tables.ledger.bulk_reads.read")
+        monkeypatch.delattr("dibs.brokers.tables.ledger.bulk_reads.calls")
         scene.app.job(job_id).cancel()
 
         assert "status cancelled" in client.get("/jobs?tags=customer_id=7&from=1h").text

@@ -62,7 +62,7 @@ def count_depths(broker, session):
     if isinstance(session.connection, sqlite3.Connection):
         assert sorted(SqliteDepths(None)._neglected(session.connection, begun).values()) == [1]
     else:
-        assert list(depths.SqliteDepths(session)._count(begun)) == []
+        assert list(depths.PostgresDepths(session)._count(begun)) == []
 
 
 def use_the_gate(_, session):
