@@ -32,6 +32,7 @@ from dibs.header import Header
 from dibs.job import Job, Prepared, check_calls
 from dibs.ledger.job_info import Page
 from dibs.limit import Limit, Unique
+from dibs.model import codec
 from dibs.model.amounts import ABOVE_ZERO, FINITE, check_seconds
 from dibs.model.backoff import Backoff
 from dibs.model.deaths import DeadJob, DeathHandler
@@ -39,7 +40,6 @@ from dibs.model.lazy_types import lazy_type
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
 from dibs.model.names import check_id, check_queue_name
 from dibs.model.options import Options, Policy, TaskOptions, split_options
-from dibs.model.serialization import codec
 from dibs.outcome import FannedOut, Outcome
 from dibs.process.deadlines import within
 from dibs.process.threads import in_timed_thread

@@ -38,9 +38,9 @@ from dibs.errors import (
 from dibs.ledger.job_info import Ending, JobInfo, Status
 from dibs.model.amounts import check_seconds
 from dibs.model.backoff import Backoff
+from dibs.model.codec import CallMark
 from dibs.model.message import Message
 from dibs.model.options import Options
-from dibs.model.serialization.codec import CallMark
 from dibs.model.sizes import check_batch
 from dibs.model.values import Value
 from dibs.process.deadlines import within

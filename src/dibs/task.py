@@ -13,13 +13,13 @@ from msgspec.structs import replace
 from dibs.errors import BadArguments, BadOption
 from dibs.header import Header, name_of
 from dibs.job import Ended, Job, Prepared
+from dibs.model import codec
 from dibs.model.checkpoints import UNSAVED
 from dibs.model.headers import CHECKPOINT, KEYWORDS, MAX_TAGS, NO_DEBOUNCE, OWN_TAGS, RETRIES, TAGS, TAGS_OFF, TIMEOUT
 from dibs.model.lazy_types import lazy_type
 from dibs.model.message import Message
 from dibs.model.names import check_task_name
 from dibs.model.options import Options, Policy, replace_checked
-from dibs.model.serialization import codec
 from dibs.model.tags import check_tag_name, make_tags
 from dibs.process.threads import in_thread
 from dibs.text import migration_hints, notices

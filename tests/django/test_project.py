@@ -19,7 +19,7 @@ def test_the_package_uses_only_the_public_api_with_named_exceptions():
     for_flows = {
         "dibs.flows.graph",
         "dibs.job",
-        "dibs.model.serialization.codec",
+        "dibs.model.codec",
     }  # a flow's members, and placeholders
     for_flows.add("dibs.model.headers")  # those that children do not inherit
     for_flows.add("dibs.model.body")  # the arguments of a result, unless they have placeholders

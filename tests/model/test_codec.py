@@ -23,8 +23,8 @@ from pydantic import BaseModel, ConfigDict, Field, SecretStr
 from dibs.errors import BadArguments, BadTask
 from dibs.functions.decorated import make_signature
 from dibs.functions.signature import Signature
+from dibs.model import codec
 from dibs.model.body import Unreadable
-from dibs.model.serialization import codec
 from tests.support.ids import stable
 
 pytestmark = pytest.mark.core

@@ -20,12 +20,11 @@ from dibs.client.guard import guarded
 from dibs.client.state import App
 from dibs.current import IMPORT_WARNING, RUNNING, message_of
 from dibs.functions.module import advise_renaming, find_app
-from dibs.model import sizes
+from dibs.model import codec, sizes
 from dibs.model.keys import DRAFT, read_keys
 from dibs.model.merging import Merges, mark_follow_up, start_debounce
 from dibs.model.message import Message
 from dibs.model.options import Options
-from dibs.model.serialization import codec
 from dibs.text import notices
 from dibs.text.commands import command
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import Any, NoReturn, Protocol
 
 from dibs.errors import UsageError
+from dibs.model.codec import Unwritten
 from dibs.model.message import Message
-from dibs.model.serialization.codec import Unwritten
 
 _OPERATORS = "add sub mul matmul truediv floordiv mod divmod pow lshift rshift and xor or"
 _OTHER_USES = (

@@ -26,8 +26,8 @@ from django.utils.json import normalize_json
 
 from dibs import BadTask, Checkpoint, Ended, Prepared
 from dibs.functions.decorators import read_parameters
+from dibs.model.codec import PREPARED_CALL, Unwritten
 from dibs.model.headers import OF_DJANGO_CALL
-from dibs.model.serialization.codec import PREPARED_CALL, Unwritten
 from dibs.model.serialization.conversions import advise_on_value
 
 _PRIORITY, _RUN_AFTER, _KEYWORDS = OF_DJANGO_CALL

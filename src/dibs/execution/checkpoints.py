@@ -13,9 +13,9 @@ from msgspec.structs import replace
 
 from dibs.checkpoint import Checkpoint
 from dibs.errors import BadArguments, MessageTooLarge, UsageError
+from dibs.model import codec
 from dibs.model.checkpoints import CHECKPOINT_BYTES, SURVIVAL, read_saved, with_checkpoint
 from dibs.model.message import Message, now_ms
-from dibs.model.serialization import codec
 from dibs.model.serialization.value_paths import Path, format_path
 from dibs.outcome import JobInterrupted
 from dibs.system.forks import PID

@@ -12,11 +12,11 @@ from dibs.brokers.contract import Merged
 from dibs.client.enqueuer import Send
 from dibs.current import CurrentJob, arguments_of
 from dibs.errors import BadArguments
+from dibs.model import codec
 from dibs.model.deaths import DeathHandler
 from dibs.model.headers import user_headers
 from dibs.model.lazy_types import lazy_type
 from dibs.model.message import Message
-from dibs.model.serialization import codec
 from dibs.text import notices
 
 if TYPE_CHECKING:

@@ -18,9 +18,9 @@ from dibs.execution.hooks import Hooks
 from dibs.execution.retries import judge_failure
 from dibs.execution.unfinished_work import DecoratedBody, is_unevaluated
 from dibs.job import Prepared
+from dibs.model import codec
 from dibs.model.message import Message, now_ms
 from dibs.model.options import Policy
-from dibs.model.serialization import codec
 from dibs.model.serialization.conversions import is_job, refuse_value
 from dibs.model.serialization.value_paths import find_unwritable, format_path
 from dibs.outcome import (

@@ -17,7 +17,7 @@ from threading import Thread
 from types import CellType, FunctionType
 from typing import Any
 
-from dibs.model.serialization.codec import SCALARS
+from dibs.model.codec import SCALARS
 
 #: Most decorators that are followed, and most generators of a run that are observed.
 _MOST = 100

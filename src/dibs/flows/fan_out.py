@@ -15,12 +15,11 @@ from dibs.flows.graph import Step, collect_children, join
 from dibs.flows.inputs import Inputs
 from dibs.functions.keys import KeyRule
 from dibs.job import Prepared
-from dibs.model import covering
+from dibs.model import codec, covering
 from dibs.model.flows import FIRST_VERSION, Membership, membership_of, with_membership
 from dibs.model.headers import OF_DJANGO_CALL
 from dibs.model.keys import MAX_RUNNING, Keys, read_keys
 from dibs.model.message import Message
-from dibs.model.serialization import codec
 from dibs.outcome import Bury, FannedOut
 from dibs.text.logformat import one_line
 

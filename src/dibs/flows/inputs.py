@@ -9,9 +9,8 @@ from typing import Any
 from dibs.client.placeholder import Placeholder, input_of
 from dibs.errors import BadOption
 from dibs.job import Job, Prepared
-from dibs.model import flows
+from dibs.model import codec, flows
 from dibs.model.flows import Stencil, check_count
-from dibs.model.serialization import codec
 
 #: The calls of `using(after=...)`, each with whether it must succeed.
 After = tuple[tuple[Prepared[Any], bool], ...]

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from dibs.model.serialization.codec import SCALARS, one_line
+from dibs.model.codec import SCALARS, one_line
 from dibs.model.serialization.decoders import make_decoder
 from dibs.model.serialization.pydantic_values import is_from_pydantic, make_adapter
 

@@ -14,10 +14,10 @@ from dibs.functions.normalizer import Normalizer
 from dibs.functions.signature import Selector, Signature
 from dibs.header import Header, name_of
 from dibs.limit import Limit, Sources, Unique, check_names
+from dibs.model import codec
 from dibs.model.key_names import KeyNames, may_name
 from dibs.model.keys import MAX_KEY_BYTES, Keys, Terms, with_keys
 from dibs.model.message import Message
-from dibs.model.serialization import codec
 
 _Arguments = tuple[Sequence[Any], Mapping[str, Any]]
 #: Stands for a default that has no JSON form, such as a sentinel.

@@ -9,7 +9,7 @@ from typing import Any, cast
 import msgspec
 
 from dibs.errors import BadArguments
-from dibs.model.serialization import codec
+from dibs.model import codec
 
 
 class Normalizer:

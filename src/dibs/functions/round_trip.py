@@ -18,7 +18,7 @@ import msgspec
 from msgspec import inspect as shapes
 
 from dibs.functions.samples import MOST_COLUMNS, has_zone_rules, pick_samples
-from dibs.model.serialization.codec import SCALARS
+from dibs.model.codec import SCALARS
 from dibs.model.serialization.conversions import advise_on_change, advise_on_form, is_lazy_text
 from dibs.model.serialization.decoders import is_decoded_as_list
 from dibs.model.serialization.numpy_scalars import from_numpy, is_numpy_scalar

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from dibs.model.serialization.codec import SCALARS
+from dibs.model.codec import SCALARS
 from dibs.model.serialization.value_paths import field_names
 
 #: A shorter list is compared item by item.

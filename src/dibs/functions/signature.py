@@ -32,10 +32,10 @@ from dibs.functions.annotations import (
 )
 from dibs.functions.decorators import OuterParameters
 from dibs.functions.module import MAIN, name_program
+from dibs.model import codec
 from dibs.model.body import Arguments, Unreadable, as_body, as_written, read_runnable
+from dibs.model.codec import ENCODER, SCALARS, HasPlaceholder, contains_nan, one_line
 from dibs.model.headers import KEYWORDS
-from dibs.model.serialization import codec
-from dibs.model.serialization.codec import ENCODER, SCALARS, HasPlaceholder, contains_nan, one_line
 from dibs.model.serialization.conversions import advise_on_form, is_job, refuse_value
 from dibs.model.serialization.decoders import from_json, make_decoder
 from dibs.model.serialization.value_paths import find_unwritable, format_path

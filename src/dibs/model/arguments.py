@@ -7,8 +7,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dibs.errors import BadArguments
+from dibs.model import codec
 from dibs.model.flows import known_arguments
-from dibs.model.serialization import codec
 
 if TYPE_CHECKING:
     import inspect

@@ -11,8 +11,8 @@ from typing import Any, cast
 
 import msgspec
 
+from dibs.model.codec import ENCODER, one_line
 from dibs.model.headers import KEYWORDS
-from dibs.model.serialization.codec import ENCODER, one_line
 
 _ERRORS = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 

@@ -13,9 +13,9 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.model.body import as_body
+from dibs.model.codec import ENCODER
 from dibs.model.headers import ON_DEAD, user_headers
 from dibs.model.message import Message, enqueue_time, new_id, now_ms, to_datetime
-from dibs.model.serialization.codec import ENCODER
 from dibs.model.tracebacks import error_class
 from dibs.model.values import Value
 from dibs.outcome import Dead

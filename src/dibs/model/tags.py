@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 
 from dibs.errors import BadArguments, BadOption
+from dibs.model import codec
 from dibs.model.headers import MAX_TAG_NAME, MAX_TAG_TEXT, MAX_TAGS, is_tag_name
-from dibs.model.serialization import codec
 
 
 def tag_text(value: Any) -> str | None:

@@ -15,10 +15,10 @@ from dibs.client.guard import guarded_methods
 from dibs.client.state import App, state_of, view_of
 from dibs.errors import BadName, BadOption, BadTask, MessageTooLarge, UnknownSchedule
 from dibs.job import Job, Prepared
+from dibs.model import codec
 from dibs.model.message import new_id, now_ms
 from dibs.model.names import check_name
 from dibs.model.options import Options
-from dibs.model.serialization import codec
 from dibs.operations.schedule_catalog import make_catalog, selection_of
 from dibs.schedules import changes
 from dibs.schedules.changes import Change, Put, Ran, Remove, Restore, SetPaused, TickEnded, amend

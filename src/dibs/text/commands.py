@@ -13,7 +13,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any
 
-from dibs.model.serialization import codec
+from dibs.model import codec
 from dibs.model.url import mask
 
 _DJANGO_APP = "dibs.django.worker:"

@@ -18,9 +18,9 @@ from dibs.brokers.tables.schema import BODY, LAST_MS, read_time, select_list
 from dibs.brokers.tables.states import DEAD, DELAYED, PENDING, READY, STALLED
 from dibs.errors import JobExists, MessageTooLarge
 from dibs.ledger.job_info import BODY_BYTES
+from dibs.model.codec import ENCODER
 from dibs.model.headers import FLOW
 from dibs.model.message import Message, now_ms
-from dibs.model.serialization.codec import ENCODER
 from dibs.model.sizes import HEADER_DEPTH
 from dibs.outcome import DeadLetter
 

@@ -1,1 +1,1 @@
-"""Arguments and results as JSON, and back."""
+"""The parts of `model/codec.py`, which turns arguments and results into JSON and back."""

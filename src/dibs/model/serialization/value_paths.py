@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from dibs.errors import BadArguments
-from dibs.model.serialization import codec
+from dibs.model import codec
 from dibs.model.serialization.conversions import is_job
 
 #: The steps from a value to one of its parts: ("field", name), ("index", number) or ("key", key).

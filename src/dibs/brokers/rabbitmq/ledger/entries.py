@@ -17,11 +17,11 @@ import msgspec
 
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE, body_note
 from dibs.model.checkpoints import count_snoozes, read_saved
+from dibs.model.codec import ENCODER
 from dibs.model.headers import CHECKPOINT, FLOW, KEYWORDS, SNOOZE_REASON, SNOOZES, TAGS, user_headers
 from dibs.model.keys import read_keys
 from dibs.model.message import Message, now_ms
 from dibs.model.selection import visible_tags
-from dibs.model.serialization.codec import ENCODER
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, Reason, RetryIn, Run
 
 #: In the headers of an entry, this marks a job that waits in the gate. Its keys could reveal private arguments.
