@@ -24,6 +24,7 @@ def _modules_after(code: str) -> set[str]:
     "enqueue",
     [
         "task.enqueue()",
+        "task.using(delay=5, tags={'shop': 1}, timeout=9).enqueue()",
         "app.enqueue_many([task.prepare(), task.prepare()])",
         "app.enqueue_in(sqlite3.connect(path), [task.prepare()])",
     ],
@@ -34,7 +35,44 @@ def test_a_producer_of_plain_jobs_loads_nothing_of_workers_or_operators(tmp_path
 
     ours = [name for name in modules if name.startswith("dibs.")]
     assert [name for name in ours if NOT_FOR_PRODUCERS.intersection(name.split("."))] == []
-    assert len(ours) <= 165
+    assert len(ours) <= 140
+
+
+AT_SHUTDOWN = """
+import dibs, os
+app = dibs.Dibs({url!r})
+plain = app.task(name="plain")(lambda: None)
+task = app.task(name="other", {options})(lambda: None)
+plain.using(id="first").enqueue()
+
+class Session:
+    def __del__(self, task=task, write=os.write, taken=dibs.JobExists):
+        try:
+            task.using({call}).enqueue()
+            write(1, b"stored")
+        except taken:
+            write(1, b"taken")
+
+import sys
+sys.session = Session()
+"""
+
+
+@pytest.mark.parametrize(
+    ("options", "call", "expected"),
+    [
+        ("", "delay=5, tags={'shop': 1}", "stored"),
+        ("", "id='first'", "taken"),
+        ("unique=True", "", "stored"),
+        ("limit=dibs.Limit('api', 1)", "", "stored"),
+    ],
+)
+def test_a_finalizer_enqueues_any_job_when_python_can_no_longer_import(tmp_path, options, call, expected):
+    program = AT_SHUTDOWN.format(url=f"sqlite:///{tmp_path}/jobs.db", options=options, call=call)
+
+    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+
+    assert (ran.stdout, ran.stderr) == (expected, "")
 
 
 @pytest.mark.parametrize("url", ["sqlite:///jobs.db", "amqp://guest:guest@localhost/%2F?heartbeat=5", "memory://"])

@@ -6,6 +6,7 @@ compares a scheme's name. A broker and its driver are imported only by the row's
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Collection, Mapping
 
 import msgspec
@@ -45,6 +46,9 @@ class Scheme(msgspec.Struct, frozen=True, kw_only=True):
     driver: Driver | None = None
     #: Returns the SQL that creates dibs' tables and lets a role use them. None: no administrator is ever needed.
     write_schema: Callable[[Address, str | None], str] | None = None
+    #: Imports the code that stores a job with keys, if `connect` does not. An app with such tasks calls it whenever
+    #: it uses its broker, because a later enqueue from a finalizer or a signal handler may be unable to import.
+    load_gate: Callable[[], None] = lambda: None
 
     #: The names of the URL's options. None: the options are ignored.
     options: frozenset[str] | None = None
@@ -82,6 +86,12 @@ def _connect_sqlite(address: Address, settings: BrokerSettings) -> Broker:
 
     engine = SqliteEngine(address, handover_timeout=settings.handover_timeout, may_create=settings.may_create)
     return SqlBroker(engine, namespace=settings.namespace, own_queues=settings.own_queues)
+
+
+@functools.cache
+def _load_sqlite_gate() -> None:
+    import dibs.brokers.sql.transitions  # noqa: PLC0415
+    import dibs.brokers.sqlite.tables.job_table  # noqa: PLC0415, F401
 
 
 def _connect_postgres(address: Address, settings: BrokerSettings) -> Broker:
@@ -154,6 +164,7 @@ _AMQP = Scheme(
 SCHEMES: Mapping[str, Scheme] = {
     "sqlite": Scheme(
         connect=_connect_sqlite,
+        load_gate=_load_sqlite_gate,
         examples=("sqlite:///file.db", "sqlite:////absolute/file.db"),
         options=frozenset({"unsafe_fs", "share"}),
         is_file=True,

@@ -120,6 +120,8 @@ class Enqueuer:
         if (warn_of_import := IMPORT_WARNING.get()) is not None:
             warn_of_import()
         self.check(messages)
+        if self._state.gating.is_used:
+            self._state.connection.scheme.load_gate()
         return self._write(messages, send)
 
     def capture(self, messages: Sequence[Message]) -> Sequence[Message]:

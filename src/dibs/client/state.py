@@ -109,6 +109,8 @@ class AppState:
     def declared_broker(self, namespace: str) -> Broker:
         """Return the broker, after declaring the queues that are new."""
         broker = self.connection.broker
+        if self.gating.is_used:
+            self.connection.scheme.load_gate()
         if not self.queues.is_declared:
             self.queues.declare(broker)  # in each thread: waiting for another one could exceed the timeout
             for queue in self.queues.names:

@@ -18,6 +18,7 @@ from dibs.brokers.sql.admin import admin, dead_letters
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sql.consumer import claim as claiming
 from dibs.brokers.sql.ledger import ledger, runs
+from dibs.brokers.sqlite import fast_path as producers_fast_path
 from dibs.brokers.sqlite.consumer import depths, fast_path
 from dibs.brokers.sqlite.tables import job_table
 from dibs.brokers.sqlite.tables.job_table import _FINISH_RANGE, _FINISH_TOGETHER, _READY, JOBS
@@ -117,7 +118,7 @@ _NAMED = defaultdict(lambda: 1)
         (pruning._FORGET_RUNS, ("[]",), "INDEX dibs_runs_of (job=?)"),
         (pruning._FORGET_NOTES, ("[]",), "dibs_notes USING PRIMARY KEY (job=?)"),
         (pruning._FORGET_BODIES, ("[]",), "dibs_bodies USING INDEX sqlite_autoindex_dibs_bodies_1 (job=?)"),
-        (job_table._TAKEN, ("[]",), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
+        (producers_fast_path._TAKEN, ("[]",), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (depths._NEXT_PRIORITY, _NAMED, "COVERING INDEX dibs_ready (state=? AND queue=? AND priority<?)"),
         (depths._COUNT_SLICE, _NAMED, "COVERING INDEX dibs_ready (state=? AND queue=? AND priority=? AND rowid>?)"),
         (depths._COUNT_DUE, _NAMED, "COVERING INDEX dibs_delayed (state=? AND queue=? AND due<?)"),

@@ -16,7 +16,7 @@ from msgspec.structs import astuple, replace
 
 from dibs.brokers.tables.schema import BODY, LAST_MS, read_time, select_list
 from dibs.brokers.tables.states import DEAD, DELAYED, PENDING, READY, STALLED
-from dibs.errors import JobExists, MessageTooLarge
+from dibs.errors import DibsError, JobExists, MessageTooLarge, UsageError
 from dibs.ledger.job_info import BODY_BYTES
 from dibs.model.codec import ENCODER
 from dibs.model.headers import FLOW
@@ -152,6 +152,16 @@ class NewJobs:
     def ids(self) -> list[str]:
         """The jobs' ids, in order."""
         return [message.id for message in self.messages]
+
+    def explain(self, fault: Exception, taken: Collection[str] | None, location: str) -> DibsError:
+        """Return the error for the driver's `fault`. `taken` is None unless an id was a duplicate."""
+        error: DibsError
+        if taken is None:
+            error = UsageError(f"A message has a field of a wrong type or size: {fault}. Nothing was stored.")
+        else:
+            error = self.refuse_ids(taken, location)
+        error.__cause__ = fault
+        return error
 
     def refuse_ids(self, taken: Collection[str], location: str) -> JobExists:
         """Return the error for the ids that other jobs have, and for those that these jobs repeat."""

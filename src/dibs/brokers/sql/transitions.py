@@ -39,14 +39,13 @@ from dibs.brokers.sql.split_batch import Settled, SplitBatch, split
 from dibs.brokers.sql.workers import Receipt
 from dibs.brokers.tables import pruning, tags
 from dibs.brokers.tables.connection import Connection
-from dibs.errors import DibsError, UsageError
+from dibs.errors import DibsError
 from dibs.ledger.job_info import Note
 from dibs.model.headers import FLOW
 from dibs.model.keys import KEYS, read_keys
 from dibs.model.merging import Merges, is_debounced
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.pauses import PausedTask, next_check
-from dibs.model.selection import visible_tags
 from dibs.model.start_marks import with_start_mark
 from dibs.outcome import DeadLetter, Done, FannedOut, Released, RetryIn
 
@@ -133,27 +132,21 @@ class Transaction:
     def enqueue_or_refuse(self, send: rows.NewJobs, location: str) -> DibsError | None:
         """Insert all jobs of a send, or none and return the error. The transaction can continue either way."""
         error = None
-        self._connection.execute("SAVEPOINT handover")
+        self._connection.execute("SAVEPOINT send")
         try:
             self.enqueue([send])
         except self._jobs.faults as fault:
-            self._connection.execute("ROLLBACK TO handover")
+            self._connection.execute("ROLLBACK TO send")
             error = self.explain(fault, send, location)
-        self._connection.execute("RELEASE handover")
+        self._connection.execute("RELEASE send")
         return error
 
     def explain(self, fault: Exception, send: rows.NewJobs, location: str) -> DibsError:
         """Return the error for a send that the database refused. Its inserts must be rolled back."""
-        error: DibsError
-        if self._jobs.is_duplicate(fault):
-            taken = self._jobs.find_taken(self._connection, send.ids)
-            if send.members:
-                taken.update(self.flows().table.steps([member.id for member in send.members]))
-            error = send.refuse_ids(taken, location)
-        else:
-            error = UsageError(f"A message has a field of a wrong type or size: {fault}. Nothing was stored.")
-        error.__cause__ = fault
-        return error
+        taken = self._jobs.find_taken(self._connection, send.ids) if self._jobs.is_duplicate(fault) else None
+        if taken is not None and send.members:
+            taken.update(self.flows().table.steps([member.id for member in send.members]))
+        return send.explain(fault, taken, location)
 
     def promote(self, queue: str, limit: int) -> None:
         """Make at most `limit` due jobs ready. Each worker has its own timer for them, so none is woken."""
@@ -249,9 +242,7 @@ class Transaction:
     def _store_parts(self, messages: Iterable[Message], *, tagged: Iterable[Message]) -> None:
         """Store the large bodies of `messages`, and index the tags of `tagged`."""
         self._jobs.store_bodies(self._connection, messages)
-        tags.store(
-            self._connection, {each.id: own for each in tagged if each.headers and (own := visible_tags(each))}
-        )
+        tags.store_visible(self._connection, tagged)
 
     def park_and_wake(
         self,

@@ -15,7 +15,7 @@ from typing import Any, NoReturn
 
 from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.rows import NewJobs
-from dibs.brokers.sqlite.enqueueing import choose_insert, insert_each, outcome_of
+from dibs.brokers.sqlite.enqueueing import choose_inserter, insert_each, outcome_of
 from dibs.brokers.sqlite.storage.deadlocks import file_of
 from dibs.brokers.sqlite.storage.errors import Busy, translated
 from dibs.brokers.sqlite.storage.store import busy_text, check_known, check_owner, open_connection
@@ -106,7 +106,7 @@ def store_in(connection: sqlite3.Connection, jobs: NewJobs, path: Path, *, may_s
     """Insert jobs in the connection's transaction. See `SqliteEngine.send_in`."""
     cursor = connection.cursor()
     cursor.row_factory = None  # the caller's may make anything of a row
-    insert = choose_insert(cursor, [jobs])
+    inserter = choose_inserter(cursor, [jobs])
     with translated(path):
         _check_file(connection, path)
         if sqlite3.sqlite_version_info < _SAFE_CHECKPOINTS:
@@ -122,7 +122,7 @@ def store_in(connection: sqlite3.Connection, jobs: NewJobs, path: Path, *, may_s
                 schema.extend(cursor)
             with _all_or_nothing(cursor):  # the commit is the caller's, so no worker is woken
                 queue_list.add(cursor, jobs.queues)
-                (error,) = insert_each(cursor, insert, [jobs], path)
+                (error,) = insert_each(cursor, inserter, [jobs], path)
             if error is not None:
                 raise error
         except (DibsError, sqlite3.Error):

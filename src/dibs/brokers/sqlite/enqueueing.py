@@ -1,55 +1,56 @@
-"""Inserts the jobs of sends in an open write transaction: plain jobs by the fast path, and others by `Transaction`.
+"""Inserts the jobs of sends in an open write transaction: by the fast path, or by `Transaction` for keys and flows.
 
-A process loads the transitions only when it first needs them.
+A signal handler or finalizer may enqueue, and may be unable to import. So only keys and flows need an import here,
+and an app with keys has made it before: see `Scheme.load_gate`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from itertools import chain
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from dibs.brokers.sql.rows import NewJobs
-from dibs.brokers.sqlite.fast_path import FAULTS, insert_fast
+from dibs.brokers.sqlite.fast_path import FAULTS, FastEnqueue
 from dibs.brokers.sqlite.session import job_table
 from dibs.brokers.sqlite.storage.errors import is_uncertain
 from dibs.brokers.tables.connection import Connection
 from dibs.errors import BrokerError, DibsError, HandoverUncertain
-
-if TYPE_CHECKING:
-    from dibs.brokers.sql.transitions import Transaction
-
-#: Does as `Transaction.enqueue`.
-Insert = Callable[[Sequence[NewJobs]], None]
+from dibs.model.keys import KEYS
 
 
-def choose_insert(connection: Connection, sends: Sequence[NewJobs]) -> Insert:
-    """Return the function that inserts these sends. It may have to be imported, so do not hold the write lock yet."""
-    if any(send.rows for send in sends):
-        return transitions(connection).enqueue
-    return lambda group: insert_fast(connection, chain.from_iterable(send.fast_rows for send in group))
+class Inserter(Protocol):
+    """The methods of `Transaction` that store new jobs."""
+
+    def enqueue(self, sends: Sequence[NewJobs]) -> None: ...
+    def explain(self, fault: Exception, send: NewJobs, location: str) -> DibsError: ...
 
 
-def insert_each(
-    connection: Connection, insert: Insert, sends: Sequence[NewJobs], path: Path
-) -> list[DibsError | None]:
-    """Insert each send whole or not at all, and return its error. The transaction can continue either way."""
-    connection.execute("SAVEPOINT sends")
-    try:
-        insert(sends)
-    except FAULTS:
-        connection.execute("ROLLBACK TO sends")  # one send is at fault, so store each separately
-        return [transitions(connection).enqueue_or_refuse(send, str(path)) for send in sends]
-    connection.execute("RELEASE sends")
-    return [None] * len(sends)
-
-
-def transitions(connection: Connection) -> Transaction:
-    """Return the transitions on this connection. They wake no worker."""
+def choose_inserter(connection: Connection, sends: Sequence[NewJobs]) -> Inserter:
+    """Return the inserter for these sends. It may have to be imported, so do not hold the write lock yet."""
+    if not any(send.rows and (send.members or any(KEYS in each.headers for each in send.messages)) for send in sends):
+        return FastEnqueue(connection)
     from dibs.brokers.sql.transitions import Transaction  # noqa: PLC0415 -- plain jobs do not need it
 
     return Transaction(connection, job_table())
+
+
+def insert_each(
+    connection: Connection, inserter: Inserter, sends: Sequence[NewJobs], path: Path
+) -> list[DibsError | None]:
+    """Insert each send whole or not at all, and return its error. The transaction can continue either way."""
+    errors: list[DibsError | None] = [None] * len(sends)
+    connection.execute("SAVEPOINT sends")
+    try:
+        inserter.enqueue(sends)
+    except FAULTS as fault:
+        connection.execute("ROLLBACK TO sends")
+        if len(sends) == 1:
+            errors = [inserter.explain(fault, sends[0], str(path))]
+        else:  # one send is at fault, so store each separately
+            errors = [insert_each(connection, inserter, [send], path)[0] for send in sends]
+    connection.execute("RELEASE sends")
+    return errors
 
 
 def outcome_of(jobs: NewJobs, path: Path, error: DibsError) -> DibsError:

@@ -19,10 +19,9 @@ from itertools import pairwise
 
 from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.rows import NewJobs
-from dibs.brokers.sqlite.enqueueing import Insert, choose_insert, insert_each, outcome_of, transitions, uncertain
-from dibs.brokers.sqlite.fast_path import FAULTS, INSERT_ONE
+from dibs.brokers.sqlite.enqueueing import Inserter, choose_inserter, insert_each, outcome_of, uncertain
+from dibs.brokers.sqlite.fast_path import FAULTS, INSERT_ONE, INSERTS, FastEnqueue
 from dibs.brokers.sqlite.notifier import IdleWorkers
-from dibs.brokers.sqlite.session import job_table
 from dibs.brokers.sqlite.storage import deadlocks
 from dibs.brokers.sqlite.storage.store import Store
 from dibs.errors import BrokerBusy, BrokerError, DibsError, HandoverUncertain
@@ -161,7 +160,7 @@ class GroupCommit:
                 return False
             self._finish([pending])
         except FAULTS as error:
-            raise transitions(self._connection).explain(error, pending.jobs, str(self._store.path)) from error
+            raise FastEnqueue(self._connection).explain(error, pending.jobs, str(self._store.path)) from error
         except DibsError as error:
             pending.error = outcome_of(pending.jobs, self._store.path, error)
         finally:
@@ -174,10 +173,10 @@ class GroupCommit:
         try:
             queues = set().union(*(pending.jobs.queues for pending in batch)) - self._known_queues
             size = sum(pending.jobs.size for pending in batch)
-            insert = choose_insert(self._connection, [pending.jobs for pending in batch])
+            inserter = choose_inserter(self._connection, [pending.jobs for pending in batch])
             with self._store.write(self._connection, size=size, is_enqueue=True):
                 queue_list.add(self._connection, queues)
-                self._insert(insert, [each for each in batch if not isinstance(each.error, deadlocks.Deadlock)])
+                self._insert(inserter, [each for each in batch if not isinstance(each.error, deadlocks.Deadlock)])
                 for pending in batch:
                     pending.is_inserted = pending.error is None
             if len(self._known_queues) > REMEMBERED_QUEUES:
@@ -211,7 +210,7 @@ class GroupCommit:
         # A merge can be repeated.
         stored = [job_id for job_id in pending.jobs.ids if job_id not in pending.jobs.merged]
         with self._store.read():
-            return bool(job_table().find_taken(self._connection, stored[:1]))
+            return bool(INSERTS.find_taken(self._connection, stored[:1]))
 
     def _gather(self, mine: PendingWrite) -> list[PendingWrite]:
         """Take the waiting sends. Wait briefly for the threads of the last commit, which are about to return."""
@@ -228,15 +227,15 @@ class GroupCommit:
                     batch.append(pending)
         return batch
 
-    def _insert(self, insert: Insert, batch: Sequence[PendingWrite]) -> None:
+    def _insert(self, inserter: Inserter, batch: Sequence[PendingWrite]) -> None:
         sends, path = [pending.jobs for pending in batch], self._store.path
         if len(sends) == 1 and len(sends[0].messages) == 1:  # one job needs no savepoint
             try:
-                insert(sends)
+                inserter.enqueue(sends)
             except FAULTS as error:
-                raise transitions(self._connection).explain(error, sends[0], str(path)) from error
+                raise inserter.explain(error, sends[0], str(path)) from error
             return
-        for pending, refusal in zip(batch, insert_each(self._connection, insert, sends, path), strict=True):
+        for pending, refusal in zip(batch, insert_each(self._connection, inserter, sends, path), strict=True):
             if refusal is not None:
                 pending.error = refusal
         if len(batch) == 1 and batch[0].error is not None:

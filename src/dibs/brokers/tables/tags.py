@@ -7,14 +7,15 @@ tags and may use the id again; `find_orphans` finds what it left.
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
 
 from dibs.brokers.tables.connection import Connection
 from dibs.model.headers import read_tags
-from dibs.model.selection import TagFilter, match_all
+from dibs.model.message import Message
+from dibs.model.selection import TagFilter, match_all, visible_tags
 
 #: A search by prefix reads this many of the newest rows first. A prefix that most jobs have then needs no sorting.
 _NEWEST = 10_000
@@ -71,6 +72,11 @@ def read_headers(stored: str | None) -> dict[str, Any]:
 def match(filters: Collection[TagFilter], stored: str | None) -> bool:
     """Tell whether the tags in the column `headers` meet every condition."""
     return not filters or match_all(filters, read_tags(read_headers(stored)))
+
+
+def store_visible(connection: Connection, messages: Iterable[Message]) -> None:
+    """Index the tags of these jobs that a search may find."""
+    store(connection, {each.id: own for each in messages if each.headers and (own := visible_tags(each))})
 
 
 def store(connection: Connection, tags: Mapping[str, Mapping[str, str]]) -> None:

@@ -38,20 +38,14 @@ from dibs.brokers.sqlite.tables.gate_table import SqliteGateTable
 from dibs.brokers.tables import pruning
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ledger import queue_stats
-from dibs.brokers.tables.schema import BODY, insert_into, select_list
+from dibs.brokers.tables.schema import BODY, select_list
 from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, PENDING, READY, RUNNING, STALLED
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE
 from dibs.ledger.tally import MinuteSums
-from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
+from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, now_ms
 
 _REMOVED = ", ".join(Removed._fields)
 
-# The database chooses `seq`: one more than the largest.
-_INSERT = insert_into("dibs_jobs", rows.JobRow.__struct_fields__)
-# An existing body belongs to the same job, which is being retried.
-_INSERT_BODY = "INSERT OR REPLACE INTO dibs_bodies (job, body) VALUES (?, ?)"
-# Served by the index of the ids. The plus sign hides the column's type from the converters of a caller's connection.
-_TAKEN = "SELECT +id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"
 
 # Served by dibs_ready, dibs_delayed and the primary key of the queues, with one lookup in each per queue.
 HEADS = f"""
@@ -203,7 +197,7 @@ _FINISH_RANGE = f"{_SET_RESULTS} AND seq BETWEEN ? AND ?"
 _TOGETHER = 4
 
 
-class SqliteJobTable(JobTable):
+class SqliteJobTable(fast_path.Inserts, JobTable):
     faults = fast_path.FAULTS
     gate = SqliteGateTable()
     rescheduling = _RESCHEDULE
@@ -227,26 +221,6 @@ class SqliteJobTable(JobTable):
 
     def try_lock_flow(self, connection: Connection, flow: str) -> bool:  # noqa: ARG002
         return True
-
-    def is_duplicate(self, fault: Exception) -> bool:
-        code = getattr(fault, "sqlite_errorcode", None)
-        return code in (sqlite3.SQLITE_CONSTRAINT_UNIQUE, sqlite3.SQLITE_CONSTRAINT_PRIMARYKEY)
-
-    def find_taken(self, connection: Connection, ids: Sequence[str]) -> set[str]:
-        return {job_id for (job_id,) in connection.execute(_TAKEN, (json.dumps(ids),))}
-
-    def insert(self, connection: Connection, jobs: Iterable[rows.JobRow]) -> None:
-        connection.executemany(_INSERT, map(astuple, jobs))
-
-    def insert_fast(self, connection: Connection, fast_rows: Iterable[rows.Alike]) -> None:
-        fast_path.insert_fast(connection, fast_rows)
-
-    def store_bodies(self, connection: Connection, messages: Iterable[Message]) -> None:
-        # The length comes first, which saves a call for each small job.
-        if large := [
-            (each.id, each.body) for each in messages if len(each.body) > BODY_BYTES and rows.is_apart(each)
-        ]:
-            connection.executemany(_INSERT_BODY, large)
 
     def peek(self, connection: Connection, queues_json: str) -> list[QueueHead]:
         return [QueueHead(*row) for row in connection.execute(PEEK, (queues_json,))]
