@@ -38,23 +38,18 @@ def test_a_producer_of_plain_jobs_loads_nothing_of_workers_or_operators(tmp_path
     assert len(ours) <= 140
 
 
-AT_SHUTDOWN = """
-import dibs, os
+WITHOUT_IMPORTS = """
+import dibs, sys
 app = dibs.Dibs({url!r})
 plain = app.task(name="plain")(lambda: None)
 task = app.task(name="other", {options})(lambda: None)
 plain.using(id="first").enqueue()
-
-class Session:
-    def __del__(self, task=task, write=os.write, taken=dibs.JobExists):
-        try:
-            task.using({call}).enqueue()
-            write(1, b"stored")
-        except taken:
-            write(1, b"taken")
-
-import sys
-sys.session = Session()
+sys.meta_path.clear()  # as for a finalizer while Python shuts down
+try:
+    task.using({call}).enqueue()
+    print("stored", end="")
+except dibs.JobExists:
+    print("taken", end="")
 """
 
 
@@ -64,11 +59,11 @@ sys.session = Session()
         ("", "delay=5, tags={'shop': 1}", "stored"),
         ("", "id='first'", "taken"),
         ("unique=True", "", "stored"),
-        ("limit=dibs.Limit('api', 1)", "", "stored"),
+        ("limit=dibs.Limit('api', running=1)", "", "stored"),
     ],
 )
-def test_a_finalizer_enqueues_any_job_when_python_can_no_longer_import(tmp_path, options, call, expected):
-    program = AT_SHUTDOWN.format(url=f"sqlite:///{tmp_path}/jobs.db", options=options, call=call)
+def test_after_one_enqueue_no_other_kind_needs_an_import(tmp_path, options, call, expected):
+    program = WITHOUT_IMPORTS.format(url=f"sqlite:///{tmp_path}/jobs.db", options=options, call=call)
 
     ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
 
@@ -93,3 +88,28 @@ def test_a_supervisor_that_serves_no_metrics_has_no_http_server() -> None:
     assert "dibs.worker.supervisor.broker_client" in modules
     assert modules & (LARGE | {"pika"}) == set()
     assert not any(name.startswith("dibs.metrics") for name in modules)
+
+
+FORK_DURING_IMPORT = """
+import dibs, os, signal, sys, threading
+dibs.Dibs("memory://")
+is_importing, is_forking = threading.Event(), threading.Event()
+os.register_at_fork(before=is_forking.set)
+
+def pause(event, arguments):
+    if event == "exec" and getattr(arguments[0], "co_filename", "").endswith("dibs/control.py"):
+        is_importing.set()
+        is_forking.wait()
+
+sys.addaudithook(pause)
+threading.Thread(target=lambda: dibs.Control).start()
+is_importing.wait()
+if not os.fork():
+    signal.alarm(30)
+    os._exit(dibs.Control.__name__ != "Control")
+sys.exit(os.wait()[1])
+"""
+
+
+def test_a_fork_waits_for_the_import_of_a_public_name():
+    assert subprocess.run([sys.executable, "-c", FORK_DURING_IMPORT], check=False).returncode == 0

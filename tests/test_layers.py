@@ -62,7 +62,13 @@ LAYERS = {
 #: These count as one package with `model/`. They are built from its values, and its checks use them.
 VALUES = {"dibs.errors", "dibs.outcome", "dibs.text"}
 #: Packages whose folders sort files by subject or by system, not by layer. Their modules still form no cycle.
-INTERLEAVED = {"dibs.system", "dibs.brokers.sql", "dibs.brokers.rabbitmq.gate", "dibs.worker.supervisor"}
+INTERLEAVED = {
+    "dibs.system",
+    "dibs.model",
+    "dibs.brokers.sql",
+    "dibs.brokers.rabbitmq.gate",
+    "dibs.worker.supervisor",
+}
 #: The layers of the RabbitMQ broker, lowest first.
 RABBITMQ_LAYERS = ("url_options", "amqp", "ledger", "queues", "gate", "schedules", "admin", "broker")
 #: Who may import what comes from outside. What is not named here nobody imports.

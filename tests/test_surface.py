@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import pickle
 import re
 import subprocess
 import sys
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -161,4 +163,23 @@ def test_a_pickle_of_a_prepared_call_names_only_modules_that_0_4_0_has():
 
     named = re.findall(rb"c(dibs[\w.]*)\n", pickle.dumps(task.prepare(), protocol=0))
 
-    assert set(named) <= {b"dibs.job", b"dibs.model.codec", b"dibs.model.message"}
+    assert set(named) <= {b"dibs.job", b"dibs.model.codec", b"dibs.model.message", b"dibs.model.options"}
+
+
+def test_an_async_twin_calls_its_method_with_all_arguments_and_is_mocked_as_async():
+    control = dibs.Dibs("memory://").control
+
+    with mock.patch.object(dibs.Control, "purge") as purge:
+        asyncio.run(control.apurge(queue="mail"))
+
+    purge.assert_called_once_with("mail", "ready")
+    assert inspect.iscoroutinefunction(inspect.unwrap(dibs.Control.apurge))
+    assert inspect.signature(dibs.Control.apurge) == inspect.signature(dibs.Control.purge)
+
+
+def test_the_class_of_a_broker_can_be_mocked():
+    broker = mock.create_autospec(type(dibs.Dibs("memory://").broker), instance=True)
+
+    broker.send([])
+
+    broker.send.assert_called_once_with([])

@@ -67,6 +67,7 @@ from dibs.outcome import (
     Run,
     Snooze,
 )
+from dibs.schedules.rules import Cron, Every
 from dibs.task import Task
 from dibs.version import VERSION as _VERSION
 
@@ -74,10 +75,8 @@ from dibs.version import VERSION as _VERSION
 _LAZY = {
     "AuditRecord": "ledger.audit",
     "Control": "control",
-    "Cron": "schedules.rules",
     "ErrorGroup": "ledger.error_report",
     "ErrorReport": "ledger.error_report",
-    "Every": "schedules.rules",
     "FlowBox": "ledger.flow_info",
     "FlowInfo": "ledger.flow_info",
     "Forecast": "ledger.forecast",
@@ -92,7 +91,7 @@ _LAZY = {
     "TickInfo": "schedules.info",
 }
 #: Submodules that a program can use after a bare `import dibs`. `control` and `operations.schedules` load them all.
-_LAZY_MODULES = ("control", "operations", "schedules")
+_LAZY_MODULES = ("control", "operations")
 
 if typing.TYPE_CHECKING:
     from dibs.control import Control
@@ -106,7 +105,6 @@ if typing.TYPE_CHECKING:
     from dibs.model.pauses import PausedTask
     from dibs.operations.schedules import Schedules
     from dibs.schedules.info import ScheduleInfo, TickInfo
-    from dibs.schedules.rules import Cron, Every
 else:  # a type checker that saw `__getattr__` would accept every misspelled name
 
     def __getattr__(name: str) -> object:

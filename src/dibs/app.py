@@ -43,6 +43,7 @@ from dibs.model.options import Options, Policy, TaskOptions, split_options
 from dibs.outcome import FannedOut, Outcome
 from dibs.process.deadlines import within
 from dibs.process.threads import in_timed_thread
+from dibs.schedules.rules import Cron, Every
 from dibs.task import AnyTask, Task, TaskDecorator, make_task
 from dibs.text import migration_hints, notices
 
@@ -55,11 +56,8 @@ if TYPE_CHECKING:
     from dibs.functions.keys import KeyRule
     from dibs.operations.schedules import Schedules
     from dibs.operations.search import JobFilters
-    from dibs.schedules.rules import Cron, Every
 else:
     Control = lazy_type("dibs.control", "Control")
-    Cron = lazy_type("dibs.schedules.rules", "Cron")
-    Every = lazy_type("dibs.schedules.rules", "Every")
     JobFilters = lazy_type("dibs.operations.search", "JobFilters")
     Schedules = lazy_type("dibs.operations.schedules", "Schedules")
     EmbeddedWorker = lazy_type("dibs.embedded.worker", "EmbeddedWorker")
@@ -100,7 +98,7 @@ class Dibs:
     """
 
     #: See `set_framework`.
-    _framework: Framework | None = None
+    _app_framework: Framework | None = None
 
     @migration_hints.explain_options
     def __init__(
@@ -129,13 +127,13 @@ class Dibs:
             namespace=self.namespace,
             handover_timeout=handover_timeout,
             may_declare=declare,
-            locator=make_locator(url, password) if self._framework is None else self._framework.locator,
+            locator=make_locator(url, password) if self._app_framework is None else self._app_framework.locator,
         )
         # `dibs.django` calls this method again if `settings.py` used the app before the settings were complete.
         if is_new := not hasattr(self, "_hooks"):
             self._hooks = Hooks()
         self._app_state = AppState(
-            connection, self._hooks, framework=self._framework, find_task=find_task, keep_dead=keep_dead
+            connection, self._hooks, framework=self._app_framework, find_task=find_task, keep_dead=keep_dead
         )
         self._app_state.origins.record()
         self._covering_warnings: dict[str | None, list[str]] = {}
@@ -775,7 +773,7 @@ APPS = Registry()
 
 def set_framework(app: Dibs, framework: Framework) -> None:
     """Make an app follow a framework's transactions and login. Call this before `Dibs.__init__`."""
-    app._framework = framework  # noqa: SLF001
+    app._app_framework = framework  # noqa: SLF001
 
 
 def hooks_of(app: Dibs) -> Hooks:

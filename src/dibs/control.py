@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 import functools
+import inspect
 import sys
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from contextlib import suppress
@@ -68,13 +69,19 @@ def _async_twin(
 ) -> Callable[Concatenate[Control, P], Coroutine[Any, Any, T]]:
     """Return the async form of a method. A method that `writes` must see the caller's transaction."""
 
+    signature = inspect.signature(method)
+
     @functools.wraps(method)
     async def twin(self: Control, /, *args: Any, **kwargs: Any) -> T:
+        bound = signature.bind(self, *args, **kwargs)
+        bound.apply_defaults()
         call: Callable[..., T] = getattr(self, method.__name__)  # a subclass or a test may have replaced it
-        return await (self._in_thread if writes else in_thread)(call, *args, **kwargs)
+        return await (self._in_thread if writes else in_thread)(call, *bound.args[1:], **bound.kwargs)
 
     twin.__name__, twin.__qualname__ = f"a{method.__name__}", f"Control.a{method.__name__}"
     twin.__doc__ = f"Call `{method.__name__}` without blocking the event loop."
+    del vars(twin)["__wrapped__"]  # `unittest.mock` would follow it, and take the twin for a sync method
+    vars(twin)["__signature__"] = signature
     return twin
 
 

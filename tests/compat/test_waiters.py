@@ -15,7 +15,7 @@ WAITER = """
 import sys
 from dibs.brokers import connect
 broker = connect(sys.argv[1])
-broker.queues()
+broker.ledger.watch("unknown", is_ours=False)  # loads the module
 often = {"_POLL_OFTEN", "_LOOK_OFTEN"}  # the second is its name in the releases
 (module,) = [each for name, each in sys.modules.items() if "dibs." in name and often & vars(each).keys()]
 module._POLL_EVERY = module._POLL_OFTEN = 3600.0  # so only a wake-up ends the wait

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 T = TypeVar("T")
 
@@ -19,5 +19,7 @@ class LazyProperty(Generic[T]):
 
     def __get__(self, instance: object, owner: type | None = None) -> T:
         """Compute the value, and store it in the instance, where later reads find it."""
+        if instance is None:  # as by `inspect.getmembers` of the class
+            return cast("T", self)
         value: T = vars(instance).setdefault(self._compute.__name__, self._compute(instance))
         return value

@@ -63,7 +63,7 @@ def _must_wait() -> bool:
 
 def _is_importing(top: FrameType) -> bool:
     return any(
-        frame.f_code.co_name in _IMPORTS and caller.f_globals.get("__name__", "").startswith("dibs.")
+        frame.f_code.co_name in _IMPORTS and caller.f_globals.get("__name__", "").partition(".")[0] == "dibs"
         for caller, frame in pairwise(calls(top))
     )
 

@@ -59,9 +59,13 @@ class SandboxBroker(SqlBroker):
         self._history = History(on_insert)
         self.engine = MemoryEngine(self._history.database, self._history.record)
         super().__init__(self.engine)
-        self._ledger = _Ledger(self, self._app_scope, observer)
+        self._observed_ledger = _Ledger(self, self._app_scope, observer)
         self._observer = observer
         self._awaited: RecordedJob | None = None
+
+    @property
+    def ledger(self) -> SqlLedger:
+        return self._observed_ledger
 
     @property
     def interrupts(self) -> bool:
