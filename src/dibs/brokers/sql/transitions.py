@@ -9,7 +9,7 @@ A retry is a `settle` that inserts the job again. The consequences follow, each 
 job ends. The features come last. `flows/transitions.py` has the consequences for the other jobs of a flow, and
 `reconciling/revisions.py` those of new keys.
 
-Only an engine's fast path bypasses this module, for jobs that have no consequences but wake-ups and statistics.
+Only an engine's fast path bypasses this module, for jobs that have no consequences but tags, wake-ups and statistics.
 """
 
 from __future__ import annotations
