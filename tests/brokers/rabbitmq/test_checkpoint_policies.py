@@ -1,8 +1,9 @@
 """Checkpoint queues and start marks under the server's policies."""
 
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
+from pika.exceptions import ChannelClosedByBroker
 
 from dibs.brokers.rabbitmq.queues.consumer import checkpoint_queues, checkpoints, start_marks
 from dibs.brokers.rabbitmq.queues.consumer.checkpoint_queues import queue_of
@@ -122,7 +123,12 @@ def test_a_value_whose_queue_has_expired_is_stored_again_without_a_save(world, c
     with policy(world, {"expires": 1}):
         until(lambda: DELETED in caplog.text)
 
-    until(lambda: queues(world) and count(world, queue_of_job(world, published)))
+    def is_stored():
+        with suppress(ChannelClosedByBroker):  # the queue is missing, or the policy has just expired it again
+            return count(world, queue_of_job(world, published))
+        return 0
+
+    until(is_stored)
     kill(consumer)
     assert values(take(broker)[1].message) == {"last": 1}
 
