@@ -1,15 +1,17 @@
-"""Describes an app's tasks for the stored schedules and the waiting jobs that follow their options."""
+"""Describes an app's tasks for the stored schedules, waiting jobs and SQL calls that follow their options."""
 
 from __future__ import annotations
 
 import zlib
 from collections.abc import Iterable
+from contextlib import suppress
 
 from msgspec.structs import astuple, replace
 
+from dibs.header import Header, name_of
 from dibs.limit import Limit, Unique, check_names
 from dibs.model.key_names import KeyNames
-from dibs.schedules.task_catalog import NO_DECLARATION, Catalog, DerivedOptions, TaskEntry
+from dibs.schedules.task_catalog import NO_DECLARATION, Catalog, DerivedOptions, TaskEntry, UniquePart
 from dibs.task import AnyTask
 
 
@@ -44,17 +46,39 @@ def _describe(task: AnyTask) -> TaskEntry:
     )
     if entry.selection == DerivedOptions():
         return replace(entry, declaration=NO_DECLARATION)
+    if (unique := _unique_of(task)) is not None:
+        selected = unique._parameters  # noqa: SLF001
+        parts = [_describe_part(task, each) for each in dict.fromkeys(selected or entry.key_names.unique or ())]
+        entry = replace(entry, unique_parts=tuple(parts), is_unique_by_all=selected is None)
     derived = (astuple(entry.selection), entry.skips, entry.debounce, entry.max_wait, entry.is_ordered)
     return replace(entry, declaration=_checksum(derived))
 
 
+def _describe_part(task: AnyTask, source: str | Header) -> UniquePart:
+    from dibs.functions import key_patterns  # noqa: PLC0415 -- `msgspec.inspect` is slow to import
+
+    if isinstance(source, Header):
+        return UniquePart(name_of(source), key_patterns.UNTYPED, is_header=True)
+    signature = task.signature
+    with suppress(Exception):  # the task's own calls report an annotation that cannot be used
+        if source in signature._keywords:  # noqa: SLF001
+            return UniquePart(source, key_patterns.pattern_of(signature._decoders[source].type))  # noqa: SLF001
+    return UniquePart(source, "")
+
+
+def _unique_of(task: AnyTask) -> Unique | None:
+    _, unique, _, _ = task._selections  # noqa: SLF001
+    if unique is None or unique is False:
+        return None
+    return unique if isinstance(unique, Unique) else Unique(unique)  # type: ignore[arg-type]
+
+
 def selection_of(task: AnyTask) -> DerivedOptions:
     """Return what the task derives from a call's arguments."""
-    tags, unique, limit, fair = task._selections  # noqa: SLF001
+    tags, _, limit, fair = task._selections  # noqa: SLF001
     by_unique = by_limit = ""
-    if unique is not None and unique is not False:
-        option = unique if isinstance(unique, Unique) else Unique(unique)  # type: ignore[arg-type]
-        by_unique = _digest(task, "", option._parameters)  # noqa: SLF001
+    if (unique := _unique_of(task)) is not None:
+        by_unique = _digest(task, "", unique._parameters)  # noqa: SLF001
     if isinstance(limit, Limit):
         by_limit = _digest(task, limit.name, limit._parameters)  # noqa: SLF001
     by_fair = "" if fair is None else _digest(task, "", check_names("fair=", fair))

@@ -36,6 +36,15 @@ class DerivedOptions(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     fair: str = ""
 
 
+class UniquePart(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """A parameter or a header of a unique key, for the SQL function `dibs_enqueue`."""
+
+    name: str
+    #: See `dibs.functions.key_patterns`.
+    pattern: str
+    is_header: bool = False
+
+
 class TaskEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """The options that a producer gives to the jobs of a task. The executor applies the others itself."""
 
@@ -56,6 +65,10 @@ class TaskEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, g
     #: See `dibs.brokers.reconciling`. None for a worker of dibs 0.3, which does not reconcile.
     declaration: str | None = None
     key_names: KeyNames = KeyNames()
+    #: None if the task is not unique.
+    unique_parts: tuple[UniquePart, ...] | None = None
+    #: The unique key consists of all arguments.
+    is_unique_by_all: bool = False
 
     def fits(self, keys: Keys | None) -> bool:
         """Tell whether a job's keys look as if this task gave them. Only an executor can be sure."""

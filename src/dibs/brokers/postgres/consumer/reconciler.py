@@ -69,13 +69,15 @@ class PostgresReconciler:
         """Return the seconds until the next `run`."""
         return math.inf if self._shared is None or self._is_lent else self._shared.timeout()
 
-    def run(self, consumer: SqlConsumer) -> bool:
+    def run(self, consumer: SqlConsumer, store_tasks: Callable[[Registration], None]) -> bool:
         """Do one step with the consumer of the present connection. Tell whether the caller has news."""
         member = self._registration
         if member is None:
             if self._shared is not None:
                 self._shared.close()
             return False
+        if member is not self._applied or consumer is not self._consumer:
+            store_tasks(member)
         if self._shared is None or consumer is not self._consumer:
             self._shared, self._consumer = consumer.reconcile(member), consumer
         elif member is not self._applied:

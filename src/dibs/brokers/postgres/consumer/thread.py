@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from operator import attrgetter
 
 from dibs.brokers.faults import Rejected
-from dibs.brokers.postgres.consumer import lease
+from dibs.brokers.postgres.consumer import lease, task_rows
 from dibs.brokers.postgres.consumer.fast_path import PipeliningConsumer
 from dibs.brokers.postgres.consumer.mailbox import Mailbox, Requests
 from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
@@ -32,6 +32,7 @@ from dibs.model.backoff import Backoff
 from dibs.model.headers import FLOW
 from dibs.model.keys import KEYS, Declared
 from dibs.outcome import Dead, Done, RetryIn
+from dibs.schedules.registrations import Registration
 from dibs.system.polling import poll_for
 
 _LOG = logging.getLogger("dibs.postgres")
@@ -169,7 +170,7 @@ class ConsumerThread:
         if (limits := mailbox.limits) is not self._limits and limits is not None:
             self._consumer.declare_limits(limits)
             self._limits = limits
-        if mailbox.reconciler is not None and mailbox.reconciler.run(self._consumer):
+        if mailbox.reconciler is not None and mailbox.reconciler.run(self._consumer, self._store_tasks):
             mailbox.wake_caller()
             polling.hurry()
         if self._requests.starts:
@@ -197,6 +198,9 @@ class ConsumerThread:
             self.faults.succeed(self)
         # A caller in the background wakes this thread when it has room again. Any other must be told when to ask.
         self._wait(polls=bool(mailbox.room) or not (may_have_work or mailbox.is_in_background))
+
+    def _store_tasks(self, registration: Registration) -> None:
+        task_rows.write(self._session, self._prefix, registration)
 
     def _mark_starts(self) -> None:
         """Store the start marks. If the connection is lost, the unanswered ones stay in the requests."""

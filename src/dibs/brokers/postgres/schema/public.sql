@@ -1,0 +1,264 @@
+-- The functions for triggers and for programs in other languages, at the end of this file. They store and read what
+-- Python does, and run with the caller's rights. tests/brokers/postgres/test_sql_enqueue.py compares both.
+
+-- The options of each task, from the worker that started last. consumer/task_rows.py writes them.
+CREATE TABLE dibs_tasks (
+    started   bigint NOT NULL,            -- when that worker started
+    namespace text COLLATE "C" NOT NULL,  -- with its dot
+    name      text COLLATE "C" NOT NULL,
+    entry     jsonb NOT NULL,             -- a `TaskEntry`, which omits its defaults
+    PRIMARY KEY (namespace, name)
+) WITH (vacuum_truncate = off);
+
+CREATE FUNCTION dibs_refuse_1(cause text) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE invalid_parameter_value USING MESSAGE = 'dibs_enqueue: ' || cause;
+END $$;
+
+-- Only the first warning of a transaction is sent, because a trigger would repeat it for every row.
+CREATE FUNCTION dibs_warn_1(warning text) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF current_setting('dibs.has_warned', true) IS DISTINCT FROM 'on' THEN
+        PERFORM set_config('dibs.has_warned', 'on', true);
+        RAISE WARNING 'dibs_enqueue: %', warning;
+    END IF;
+END $$;
+
+-- The rules of model/names.py. Unlike Python, the server cannot tell which characters are unassigned.
+CREATE FUNCTION dibs_check_name_1(what text, given text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    is_queue boolean := what IN ('queue', 'namespace');
+    most integer := CASE WHEN is_queue THEN 180 ELSE 200 END;
+    shown text := format('the %s %s', what, to_json(left(given, 40)));
+BEGIN
+    IF octet_length(given) NOT BETWEEN 1 AND most THEN
+        PERFORM dibs_refuse_1(format('%s has %s bytes; it must have 1 to %s.', shown, octet_length(given), most));
+    ELSIF given COLLATE "C" ~ (E'[\\u0001-\\u001f\\u007f-\\u00a0\\u00ad\\u1680\\u2000-\\u200f\\u2028-\\u202f'
+                               || E'\\u205f-\\u206f\\u3000\\ue000-\\uf8ff\\ufeff]') THEN
+        PERFORM dibs_refuse_1(format('the %s contains a control or other unprintable character.', what));
+    ELSIF is_queue AND given COLLATE "C" ~ '[*#]|(^|[.])([.]|$)' THEN
+        PERFORM dibs_refuse_1(shown || ' must not have *, #, a dot at either end, or two dots in a row.');
+    ELSIF is_queue AND given COLLATE "C" ~ '^dibs([.]|$)|[.]dead$' THEN
+        PERFORM dibs_refuse_1(shown || ' is reserved: dibs, dibs.* and *.dead belong to dibs.');
+    END IF;
+END $$;
+
+-- The rules of model/sizes.py, except that the size is that of the JSON.
+CREATE FUNCTION dibs_check_headers_1(headers jsonb) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF octet_length(headers::text) > 65536 THEN
+        PERFORM dibs_refuse_1('the headers have over 65536 bytes. Put large values into the arguments.');
+    ELSIF headers @? 'strict $.keyvalue().key ? (@ == "" || @ starts with "dibs-")' THEN
+        PERFORM dibs_refuse_1('the name of a header must not be empty, or begin with "dibs-".');
+    ELSIF headers @? 'strict $.**{65} ? (@.type() == "object" || @.type() == "array")' THEN
+        PERFORM dibs_refuse_1('a header is nested more than 64 levels deep. Put its value into the arguments.');
+    ELSIF headers @? 'strict $.** ? (@ > 9223372036854775807 || @ < -9223372036854775808)' THEN
+        PERFORM dibs_refuse_1('a header has a number of over 64 bits. Pass it as text.');
+    ELSIF EXISTS (
+        SELECT FROM jsonb_path_query(headers, 'strict $.** ? (@.type() == "object").keyvalue().key') AS key
+        WHERE octet_length(key #>> '{}') > 255
+    ) THEN
+        PERFORM dibs_refuse_1('a header has a name or a key of over 255 bytes.');
+    END IF;
+END $$;
+
+-- An option with the value null counts as missing.
+CREATE FUNCTION dibs_check_options_1(options jsonb) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    types jsonb := '{"id": "string", "queue": "string", "priority": "number", "delay": "number", '
+                   '"headers": "object", "namespace": "string", "notify": "boolean"}';
+    option text;
+    given jsonb;
+BEGIN
+    IF jsonb_typeof(options) <> 'object' THEN
+        PERFORM dibs_refuse_1(format('the options must be a JSON object, not a JSON %s.', jsonb_typeof(options)));
+    END IF;
+    FOR option, given IN SELECT * FROM jsonb_each(options) LOOP
+        IF NOT types ? option THEN
+            PERFORM dibs_refuse_1(format(
+                'unknown option %s. The options are id, queue, priority, delay, headers, namespace and notify.',
+                to_json(left(option, 40))));
+        ELSIF given = 'null' OR (option = 'namespace' AND given = '""') THEN
+            CONTINUE;
+        ELSIF jsonb_typeof(given) <> types->>option THEN
+            PERFORM dibs_refuse_1(format(
+                'the option %s must be a JSON %s, not a JSON %s.', option, types->>option, jsonb_typeof(given)));
+        ELSIF option IN ('id', 'queue', 'namespace') THEN
+            PERFORM dibs_check_name_1(option, given #>> '{}');
+        ELSIF option = 'priority' AND NOT '[0, 1, 2, 3, 4, 5, 6, 7, 8, 9]' @> given THEN
+            PERFORM dibs_refuse_1('the priority must be an integer from 0 (last) to 9 (first).');
+        ELSIF option = 'delay' AND given NOT BETWEEN '0' AND '34560000' THEN
+            PERFORM dibs_refuse_1('the delay must be from 0 to 34560000 seconds, which are 400 days.');
+        ELSIF option = 'headers' THEN
+            PERFORM dibs_check_headers_1(given);
+        END IF;
+    END LOOP;
+END $$;
+
+-- Returns the header dibs-keys of a unique call as functions/key_parts.py makes it. NULL: only Python can compute it.
+CREATE FUNCTION dibs_unique_key_1(namespace text, task text, entry jsonb, arguments jsonb, headers jsonb)
+RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    parts jsonb := entry->'unique_parts';
+    part jsonb;
+    given text;
+    others jsonb := arguments;
+    texts text[] := ARRAY[to_json(namespace)::text, to_json(task)::text];
+    labels text[] := '{}';
+    label text;
+BEGIN
+    FOR place IN 0 .. jsonb_array_length(parts) - 1 LOOP
+        part := parts->place;
+        given := CASE WHEN part ? 'is_header' THEN coalesce(headers->(part->>'name'), 'null')
+                      ELSE arguments->(part->>'name') END;
+        IF given IS NULL OR given COLLATE "C" !~ format('^(?:%s)$', part->>'pattern') THEN
+            RETURN NULL;
+        END IF;
+        texts := texts || given;
+        labels := labels || format('%s=%s', part->>'name', left(given, 120));
+        others := others - (part->>'name');
+    END LOOP;
+    IF entry ? 'is_unique_by_all' AND others <> '{}' THEN
+        RETURN NULL;
+    END IF;
+    label := CASE WHEN entry ? 'is_private' THEN 'private' ELSE array_to_string(labels, ', ') END;
+    RETURN jsonb_strip_nulls(jsonb_build_object(
+        'unique', left(encode(sha256(convert_to('[' || array_to_string(texts, ',') || ']', 'UTF8')), 'hex'), 32),
+        'unique_label', CASE WHEN length(label) > 120 THEN left(label, 119) || chr(8230) ELSE label END,
+        'is_derived', nullif(entry ? 'is_private' OR parts->0->>'name' = 'key', false),
+        'skips', entry->'skips', 'debounce', entry->'debounce', 'max_wait', entry->'max_wait'));
+END $$;
+
+-- At a stricter level than READ COMMITTED, ON CONFLICT raises an error for an id that is newer than the snapshot.
+CREATE FUNCTION dibs_is_taken_1(job_id text) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO dibs_calls (id, body) VALUES (job_id, '');
+    RAISE raise_exception;  -- rolls the insert back
+EXCEPTION
+    WHEN unique_violation THEN RETURN true;
+    WHEN raise_exception THEN RETURN false;
+END $$;
+
+-- It inserts the rows itself. dibs_enqueue_2 would nearly double the cost of a trigger, and at a stricter level than
+-- READ COMMITTED it would take a subtransaction for each row.
+CREATE FUNCTION dibs_enqueue_call_1(task text, arguments jsonb, options jsonb) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    now_ms bigint := floor(date_part('epoch', clock_timestamp()) * 1000);
+    stamp text := lpad(to_hex(now_ms), 12, '0');
+    job_id text := coalesce(  -- a UUID of version 7
+        options->>'id', left(stamp, 8) || '-' || right(stamp, 4) || '-7' || substr(gen_random_uuid()::text, 16));
+    prefix text := coalesce(nullif(options->>'namespace', '') || '.', '');
+    headers jsonb := coalesce(nullif(options->'headers', 'null'), '{}');
+    body bytea := convert_to('{"args":[],"kwargs":' || arguments::text || '}', 'UTF8');
+    entry jsonb;
+    keys jsonb;
+    queue text;
+    priority integer;
+    due bigint;
+    is_apart boolean;
+    made bigint;
+BEGIN
+    IF task IS NULL THEN
+        PERFORM dibs_refuse_1('the task is NULL. Pass its name.');
+    ELSIF jsonb_typeof(arguments) IS DISTINCT FROM 'object' THEN
+        PERFORM dibs_refuse_1(format(
+            'the arguments must be a JSON object with the names of the parameters, not %s.',
+            coalesce('a JSON ' || jsonb_typeof(arguments), 'NULL')));
+    ELSIF length(body) > 134217728 THEN
+        PERFORM dibs_refuse_1('the arguments have over 128 MiB. Store large data elsewhere and pass a reference.');
+    ELSIF options NOT IN ('{}', 'null') THEN
+        PERFORM dibs_check_options_1(options);
+    END IF;
+
+    SELECT known.entry INTO entry FROM dibs_tasks AS known WHERE known.namespace = prefix AND known.name = task;
+    IF NOT FOUND THEN
+        entry := '{}';
+        PERFORM dibs_check_name_1('task', task), dibs_warn_1(format(
+            'no worker has registered the task %s, so its job gets the default options. Check the name and the '
+            'namespace, or start a worker.', to_json(task)));
+    END IF;
+    queue := prefix || coalesce(options->>'queue', entry->>'queue', 'default');
+    priority := coalesce(options->>'priority', entry->>'priority', '4')::numeric;
+    due := now_ms + round((options->>'delay')::numeric * 1000);
+
+    IF entry ? 'unique_parts' THEN
+        keys := dibs_unique_key_1(left(prefix, -1), task, entry, arguments, headers);
+        IF keys IS NULL THEN
+            PERFORM dibs_warn_1(format(
+                'this call of the unique task %s is not merged, because SQL cannot compute its key. Pass each of %s '
+                'as text, an integer, a UUID, a date, a boolean or null, as its annotation says.',
+                to_json(task), entry->'key_names'->'unique'));
+        ELSIF keys ? 'debounce' THEN  -- as `start_debounce` in model/merging.py
+            keys := keys || jsonb_build_object('called', now_ms, 'first_call', coalesce(due, now_ms));
+            due := least(coalesce(due, now_ms) + (keys->'debounce')::bigint, now_ms + 34560000000);
+        END IF;
+    END IF;
+    IF keys IS NOT NULL THEN  -- it is parked until a worker merges it
+        headers := headers || jsonb_build_object('dibs-keys', keys);
+        due := 32503680000000 + coalesce(due, 0);
+    END IF;
+
+    IF options->>'id' IS NOT NULL AND current_setting('transaction_isolation') <> 'read committed' THEN
+        IF dibs_is_taken_1(job_id) THEN
+            RETURN NULL;
+        END IF;
+    END IF;
+    is_apart := length(body) > 16384 AND NOT entry ? 'is_private';
+    INSERT INTO dibs_calls (id, enqueued, expires, private, task, content_type, headers, body)
+    VALUES (
+        job_id, now_ms, now_ms + (entry->'expires')::bigint, (entry ? 'is_private')::integer, task, 'application/json',
+        nullif(headers, '{}'), CASE WHEN is_apart THEN '' ELSE body END)
+    ON CONFLICT (id) DO NOTHING RETURNING seq INTO made;
+    IF made IS NULL THEN
+        RETURN NULL;
+    END IF;
+    INSERT INTO dibs_states (seq, queue, priority, lane, keep, state, due)
+    VALUES (
+        made, queue, priority, dibs_lane_1(priority), coalesce(entry->>'keep', '86400')::numeric * 1000,
+        CASE WHEN due > now_ms THEN 1 ELSE 0 END, due);
+    IF is_apart THEN
+        INSERT INTO dibs_bodies (job, body) VALUES (job_id, body);
+    END IF;
+    IF keys IS NOT NULL THEN
+        PERFORM dibs_arrive_1(ARRAY[made], ARRAY[queue]);
+    END IF;
+    IF options->'notify' IS DISTINCT FROM 'false' THEN
+        PERFORM dibs_wake_2(queue);
+    END IF;
+    RETURN job_id;
+END $$;
+
+-- As `ENDINGS` in tables/queries.py. The number is the `due` of a stalled job. Served by the indexes of the ids.
+CREATE FUNCTION dibs_read_job_1(job_id text) RETURNS TABLE (status text, result json, reason text, error text)
+LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    known record;
+BEGIN
+    SELECT job.state, job.due, job.private = 1 AS is_private, job.result, job.note, job.reason,
+           coalesce(job.death_error, job.error) AS error
+    INTO known FROM dibs_jobs AS job WHERE job.seq = coalesce(
+        (SELECT seq FROM dibs_calls WHERE id = job_id),
+        (SELECT seq FROM dibs_calls WHERE id = (SELECT merged.job FROM dibs_merges AS merged WHERE call = job_id)));
+    IF NOT FOUND THEN
+        RETURN;
+    ELSIF known.state = 3 OR (known.state = 1 AND known.due = 65007359999998) THEN
+        status := 'dead';
+        reason := known.reason;
+        error := CASE WHEN NOT known.is_private OR known.reason = 'dependency' THEN known.error END;
+    ELSIF known.state = 4 THEN
+        status := 'done';
+        result := CASE WHEN NOT known.is_private THEN convert_from(known.result, 'UTF8') END;
+        reason := CASE WHEN result IS NULL THEN known.note END;
+    ELSE
+        status := CASE known.state WHEN 5 THEN 'cancelled' ELSE 'unfinished' END;
+    END IF;
+    RETURN NEXT;
+END $$;
+
+-- These two signatures never change: a second one would make calls ambiguous. A new option goes into `options`.
+-- A release that changes the behaviour adds a numbered function, and redirects the public one as meta.sql does.
+CREATE FUNCTION dibs_enqueue(task text, arguments jsonb DEFAULT '{}', options jsonb DEFAULT '{}') RETURNS text
+LANGUAGE sql RETURN dibs_enqueue_call_1(task, arguments, options);
+
+CREATE FUNCTION dibs_job(id text) RETURNS TABLE (status text, result json, reason text, error text)
+LANGUAGE sql STABLE AS $$ SELECT * FROM dibs_read_job_1(id) $$;

@@ -1,0 +1,36 @@
+"""Tells which JSON values go into a unique key unchanged, so that a producer without Python can compute the key.
+
+A pattern is a regular expression for a value's JSON. It has only syntax that Python and PostgreSQL share.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec import inspect as shapes
+
+_TEXT, _INTEGER, _BOOLEAN, _NULL = '".*"', "-?[0-9]+", "true|false", "null"
+#: For a header, and for a parameter without an annotation.
+UNTYPED = f"{_TEXT}|{_INTEGER}|{_BOOLEAN}|{_NULL}"
+_BY_SHAPE: dict[type[shapes.Type], str] = {
+    shapes.StrType: _TEXT,
+    shapes.IntType: _INTEGER,
+    shapes.BoolType: _BOOLEAN,
+    shapes.NoneType: _NULL,
+    shapes.UUIDType: '"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"',
+    shapes.DateType: '"[0-9]{4}-[0-9]{2}-[0-9]{2}"',
+    **dict.fromkeys((shapes.AnyType, shapes.LiteralType, shapes.EnumType), UNTYPED),
+}
+
+
+def pattern_of(hint: Any) -> str:
+    """Return the pattern for an annotation, or "" if no value is sure to stay unchanged. It may raise anything."""
+    return _pattern(shapes.type_info(hint))
+
+
+def _pattern(shape: shapes.Type) -> str:
+    if isinstance(shape, shapes.Metadata):
+        return _pattern(shape.type)
+    if isinstance(shape, shapes.UnionType):
+        return "|".join(filter(None, map(_pattern, shape.types)))
+    return _BY_SHAPE.get(type(shape), "")
