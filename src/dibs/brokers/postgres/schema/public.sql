@@ -249,8 +249,11 @@ BEGIN
         status := 'done';
         result := CASE WHEN NOT known.is_private THEN convert_from(known.result, 'UTF8') END;
         reason := CASE WHEN result IS NULL THEN known.note END;
+    ELSIF known.state = 5 THEN
+        status := 'cancelled';
     ELSE
-        status := CASE known.state WHEN 5 THEN 'cancelled' ELSE 'unfinished' END;
+        status := 'unfinished';
+        error := CASE WHEN NOT known.is_private THEN known.error END;
     END IF;
     RETURN NEXT;
 END $$;
