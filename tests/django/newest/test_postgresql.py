@@ -6,6 +6,8 @@ import pytest
 from shop import tasks
 
 from dibs import Dibs, JobFailed
+from tests.django.conftest import use_postgres
+from tests.support.sql_calls import enqueue
 from tests.support.waiting import TIMEOUT, until
 
 PID = "SELECT pg_backend_pid()"
@@ -71,3 +73,27 @@ def test_a_broken_or_interrupted_query_fails_only_its_own_job(server, project, r
 
 def test_a_test_case_keeps_its_connection(project, run):
     assert "Ran 3 tests" in project.manage("test", "shop")
+
+
+def test_calls_from_sql_run_a_django_task_with_its_options(project, postgres_world):
+    use_postgres(project, postgres_world, postgres_world.node.port)
+    project.append(
+        "shop/tasks.py",
+        """
+        from django.tasks import task
+        from dibs.django import task_options
+
+        @task(priority=100, takes_context=True)
+        @task_options(unique="page")
+        def index(context, page: int):
+            return [page, context.attempt]
+        """,
+    )
+    project.shell("app.drain()")
+    with postgres_world.connect() as connection:
+        ids = [enqueue(connection, "shop.tasks.index", {"page": 7}) for _ in range(2)]
+
+    shown = project.shell(f"print(len(app.drain()), [index.get_result(id).return_value for id in {ids}])")
+
+    assert shown == "1 [[7, 1], [7, 1]]"
+    assert postgres_world.sql("SELECT priority FROM dibs.dibs_jobs") == [(9,)]
