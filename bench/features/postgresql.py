@@ -1,10 +1,11 @@
-"""PostgreSQL under strain: `python -m bench.features.postgresql snapshot | million | steady`.
+"""PostgreSQL under strain: `python -m bench.features.postgresql snapshot | million | steady | trigger`.
 
 Each scenario has a database of its own and one worker of eight slots. Each job keeps a result of its own.
 """
 
 import argparse
 import os
+import statistics
 import time
 import timeit
 from collections.abc import Callable
@@ -14,10 +15,11 @@ from pathlib import Path
 from typing import Any
 
 import psycopg
+from psycopg import sql
 
 from bench.features.workers import dibs_worker
 from bench.servers import PostgreSQL
-from dibs import Dibs, Job, Limit, Task
+from dibs import Dibs, Job, Limit, Task, Unique
 
 _BATCH, _PATIENCE = 5000, 900
 #: The jobs of one reading: in a backlog, and one after the other.
@@ -26,6 +28,16 @@ _BACKLOG, _SINGLES = 10_000, 300
 _READINGS, _CALLS = 30, 10
 _STORED = """
 SELECT (SELECT count(*) FROM dibs.dibs_jobs), sum(pg_total_relation_size(relid))::bigint FROM pg_stat_user_tables
+"""
+_TRIGGER = """
+CREATE TABLE documents AS SELECT id, 0 AS version FROM generate_series(1, {rows}) AS id;
+CREATE FUNCTION changed() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM dibs.dibs_enqueue({task}, jsonb_build_object('number', NEW.id, 'key', 0));
+    RETURN NULL;
+END $$;
+CREATE TRIGGER changed AFTER UPDATE ON documents FOR EACH ROW EXECUTE FUNCTION changed();
 """
 
 app = Dibs()
@@ -38,6 +50,7 @@ def work(number: int, key: int) -> tuple[int, float]:  # noqa: ARG001
 Work = Task[..., Any, Any]
 plain = app.task(name="plain")(work)
 limited = app.task(name="limited", limit=Limit("pair", running=2).by("key"))(work)
+debounced = app.task(name="debounced", unique=Unique(by="number", debounce=5))(work)
 
 
 def snapshot(database: Callable[[], str], scale: float) -> None:
@@ -97,17 +110,27 @@ def steady(database: Callable[[], str], scale: float, *, rate: int, keep: float,
             )
 
 
+def trigger(database: Callable[[], str], scale: float) -> None:
+    """Print the time per row of one UPDATE whose trigger enqueues a job for each, with the commit. No worker runs."""
+    print("The median of three rounds, in ms per row. Target: at most 0.35, and no more for the larger UPDATE.")
+    for task in (plain, debounced):
+        sizes = int(10_000 * scale), int(100_000 * scale)
+        rounds = [[_update_seconds(database(), task, rows) / rows for rows in sizes] for _ in range(3)]
+        for rows, seconds in zip(sizes, zip(*rounds, strict=True), strict=True):
+            print(f"{task.name:10} {rows:7,} rows: {1000 * statistics.median(seconds):.3f}", flush=True)
+
+
 def main() -> None:
     """Run one scenario on a private server."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("scenario", choices=("snapshot", "million", "steady"))
+    parser.add_argument("scenario", choices=("snapshot", "million", "steady", "trigger"))
     parser.add_argument("--quick", action="store_true", help="a tenth of the jobs and of the time")
     parser.add_argument("--rate", type=int, default=500, help="steady: jobs per second (%(default)s)")
     parser.add_argument("--keep", type=float, default=120, help="steady: seconds that a job is kept (%(default)s)")
     parser.add_argument("--minutes", type=float, default=30, help="steady: its duration (%(default)s)")
     options = parser.parse_args()
     at_rate = partial(steady, rate=options.rate, keep=options.keep, minutes=options.minutes)
-    scenarios = {"snapshot": snapshot, "million": million, "steady": at_rate}
+    scenarios = {"snapshot": snapshot, "million": million, "steady": at_rate, "trigger": trigger}
     with closing(PostgreSQL()) as server, closing(app):
 
         def database() -> str:
@@ -139,6 +162,17 @@ def _drain_seconds(ends: list[Job[tuple[int, float]]]) -> float:
     with _worker():
         (_, last), (_, first) = (job.result(_PATIENCE) for job in reversed(ends))
     return last - first
+
+
+def _update_seconds(url: str, task: Work, rows: int) -> float:
+    app.drain()  # stores the tasks' options
+    with psycopg.connect(url, autocommit=True) as connection:
+        connection.execute(sql.SQL(_TRIGGER).format(rows=rows, task=task.name))
+        seconds = timeit.timeit(lambda: connection.execute("UPDATE documents SET version = 1"), number=1)
+        ((stored, _),) = connection.execute(_STORED).fetchall()
+    if stored != rows:
+        raise RuntimeError(f"{rows} rows have left {stored} jobs.")
+    return seconds
 
 
 def _costs(task: Work, delay: float, scale: float) -> tuple[float, float]:
