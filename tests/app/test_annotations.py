@@ -208,3 +208,17 @@ def test_the_worker_and_the_doctor_name_the_parameters(tmp_path):
     assert (worker.count("'feed_key' of task shop.refill"), worker.count("'source_id' of task shop.load")) == (1, 1)
     assert ("loaded 2" in worker, "loaded 3" in worker) == (True, True)
     assert ("'feed_key' of task shop.refill" in doctor, "[bad-annotation]" in doctor) == (True, True)
+
+
+def test_a_drain_does_not_settle_the_annotation_of_a_unique_task_before_its_name_exists():
+    names = {}
+    exec("def weekday(day: 'Day'): return day.weekday()", names)
+    with closing(Dibs("memory://")) as app:
+        task = app.task(name="weekday", unique=True, annotations="warn")(names["weekday"])
+        app.drain()
+        names["Day"] = dt.date
+
+        job = task.enqueue(dt.date(2027, 1, 1))
+        app.drain()
+
+        assert job.result(0) == 4

@@ -2,12 +2,16 @@
 
 A pattern is a regular expression for a value's JSON. It has only syntax that Python and PostgreSQL share.
 """
+# ruff: noqa: SLF001 -- a name without an underscore on `Signature` would be public
 
 from __future__ import annotations
 
-from typing import Any
+from contextlib import suppress
+from copy import copy
 
 from msgspec import inspect as shapes
+
+from dibs.functions.signature import Signature
 
 _TEXT, _INTEGER, _BOOLEAN, _NULL = '".*"', "-?[0-9]+", "true|false", "null"
 #: For a header, and for a parameter without an annotation.
@@ -23,9 +27,14 @@ _BY_SHAPE: dict[type[shapes.Type], str] = {
 }
 
 
-def pattern_of(hint: Any) -> str:
-    """Return the pattern for an annotation, or "" if no value is sure to stay unchanged. It may raise anything."""
-    return _pattern(shapes.type_info(hint))
+def pattern_of(signature: Signature, parameter: str) -> str:
+    """Return the pattern of a parameter, or "" if no value is sure to stay unchanged."""
+    scratch = copy(signature)  # a signature resolves its annotations once, and their names may not exist yet
+    with suppress(Exception):  # the task's own calls report an annotation that cannot be used
+        hint = scratch._hint_of(parameter)
+        if parameter in scratch._keywords and parameter not in scratch._unresolved:
+            return _pattern(shapes.type_info(scratch._decoder(parameter, hint).type))
+    return ""
 
 
 def _pattern(shape: shapes.Type) -> str:

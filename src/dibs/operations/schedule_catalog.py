@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterable
-from contextlib import suppress
 
 from msgspec.structs import astuple, replace
 
@@ -20,9 +19,14 @@ def make_catalog(tasks: Iterable[AnyTask], queues: frozenset[str], *, is_complet
     return Catalog(tasks={task.name: _describe(task) for task in tasks}, queues=queues, is_complete=is_complete)
 
 
+def with_unique_parts(catalog: Catalog, tasks: Iterable[AnyTask]) -> Catalog:
+    """Complete a worker's catalog of these tasks. This evaluates annotations, which a producer has no need for."""
+    return replace(catalog, tasks={task.name: _add_unique_parts(catalog.tasks[task.name], task) for task in tasks})
+
+
 def describe_late(task: AnyTask) -> TaskEntry:
     """Describe a task that was loaded after the worker's start. Only its jobs have the terms of its limit."""
-    entry, rule = _describe(task), task._key_rule  # noqa: SLF001
+    entry, rule = _add_unique_parts(_describe(task), task), task._key_rule  # noqa: SLF001
     if rule is None or rule.terms is None:
         return entry
     return replace(entry, declaration=_checksum((entry.declaration, astuple(rule.terms))))
@@ -46,24 +50,23 @@ def _describe(task: AnyTask) -> TaskEntry:
     )
     if entry.selection == DerivedOptions():
         return replace(entry, declaration=NO_DECLARATION)
-    if (unique := _unique_of(task)) is not None:
-        selected = unique._parameters  # noqa: SLF001
-        parts = [_describe_part(task, each) for each in dict.fromkeys(selected or entry.key_names.unique or ())]
-        entry = replace(entry, unique_parts=tuple(parts), is_unique_by_all=selected is None)
     derived = (astuple(entry.selection), entry.skips, entry.debounce, entry.max_wait, entry.is_ordered)
     return replace(entry, declaration=_checksum(derived))
 
 
-def _describe_part(task: AnyTask, source: str | Header) -> UniquePart:
+def _add_unique_parts(entry: TaskEntry, task: AnyTask) -> TaskEntry:
+    if (unique := _unique_of(task)) is None:
+        return entry
     from dibs.functions import key_patterns  # noqa: PLC0415 -- `msgspec.inspect` is slow to import
 
-    if isinstance(source, Header):
-        return UniquePart(name_of(source), key_patterns.UNTYPED, is_header=True)
-    signature = task.signature
-    with suppress(Exception):  # the task's own calls report an annotation that cannot be used
-        if source in signature._keywords:  # noqa: SLF001
-            return UniquePart(source, key_patterns.pattern_of(signature._decoders[source].type))  # noqa: SLF001
-    return UniquePart(source, "")
+    selected = unique._parameters  # noqa: SLF001
+    parts = [
+        UniquePart(name_of(source), key_patterns.UNTYPED, is_header=True)
+        if isinstance(source, Header)
+        else UniquePart(source, key_patterns.pattern_of(task.signature, source))
+        for source in dict.fromkeys(selected or entry.key_names.unique or ())
+    ]
+    return replace(entry, unique_parts=tuple(parts), is_unique_by_all=selected is None)
 
 
 def _unique_of(task: AnyTask) -> Unique | None:

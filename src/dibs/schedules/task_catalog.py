@@ -65,7 +65,7 @@ class TaskEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, g
     #: See `dibs.brokers.reconciling`. None for a worker of dibs 0.3, which does not reconcile.
     declaration: str | None = None
     key_names: KeyNames = KeyNames()
-    #: None if the task is not unique.
+    #: None if the task is not unique. Only a worker fills in these two.
     unique_parts: tuple[UniquePart, ...] | None = None
     #: The unique key consists of all arguments.
     is_unique_by_all: bool = False
