@@ -6,6 +6,7 @@ from importlib import resources
 from urllib.parse import quote
 
 import pytest
+import sqlalchemy
 
 from dibs.brokers.postgres import database, installer
 from dibs.cli.main import main
@@ -26,6 +27,12 @@ def run_one_job(broker):
     (delivery,) = receive(consumer, 1)
     consumer.settle([(delivery, Done())])
     return delivery.message.id == message.id
+
+
+def test_sqlalchemy_finds_no_parameter_in_the_script(capsys):
+    assert main(["schema", "--url", "postgresql://shop@127.0.0.1/shop"]) == 0
+
+    assert sqlalchemy.text(capsys.readouterr().out).compile().params == {}
 
 
 def test_processes_that_start_together_install_once(postgres_world):

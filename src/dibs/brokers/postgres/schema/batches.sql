@@ -86,7 +86,7 @@ BEGIN
             RETURN QUERY
             WITH taken AS (
                 UPDATE dibs_states SET state = 2, receipt = new_receipt, started = now_ms
-                WHERE ctid = ANY (places[:fitting]) RETURNING seq, priority, due, keep, returns)
+                WHERE ctid = ANY (places[1:fitting]) RETURNING seq, priority, due, keep, returns)
             SELECT priority, attempt, crashes, suspect, unknown_since, keep, private, content_type, properties, error,
                    returns, seqs, ids, tasks, times, bodies, dues, expiries, own_headers,
                    NULL::bigint, NULL::text, NULL::integer
