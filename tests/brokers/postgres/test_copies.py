@@ -42,6 +42,18 @@ def test_a_publication_of_all_tables_lets_dibs_change_each_table(postgres_world)
     assert postgres_world.sql("SELECT count(*) FROM dibs.dibs_meta") == [(0,)]
 
 
+def test_an_upgrade_warns_if_subscribers_need_its_tables(postgres_world, caplog):
+    postgres_world.open().queues()
+    postgres_world.sql("CREATE PUBLICATION everything FOR ALL TABLES; DROP FUNCTION dibs.dibs_job")
+    postgres_world.open().queues()
+    assert "publication" not in caplog.text
+    postgres_world.sql("DROP TABLE dibs.dibs_tasks")
+
+    postgres_world.open().queues()
+
+    assert "publication 'everything'" in caplog.text
+
+
 @pytest.mark.long
 def test_a_dump_without_data_gives_an_empty_broker(postgres_world):
     postgres_world.open().send([job("a")])

@@ -10,12 +10,13 @@ from __future__ import annotations
 import functools
 import re
 import time
+from contextlib import suppress
 from importlib import resources
 
 from dibs.brokers.postgres import rights, url_options
 from dibs.brokers.postgres.libpq.binding import dollar_quote, literal, qualify, quote
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
-from dibs.errors import BrokerBusy, StoreGone
+from dibs.errors import AccessRefused, BrokerBusy, StoreGone
 from dibs.model.url import Address
 from dibs.text import notices
 from dibs.text.commands import command
@@ -68,6 +69,9 @@ PERFORM set_config('lock_timeout', own_lock_timeout, true), set_config('check_fu
 END
 """
 _META = "SELECT coalesce(max(version), 1), dibs_installation_1() FROM dibs_meta"
+_PUBLICATION = """
+SELECT min(pubname::text) FROM pg_publication_tables WHERE schemaname = ? AND tablename = ANY (CAST(? AS name[]))
+"""
 
 
 @functools.cache
@@ -110,7 +114,7 @@ def read_meta(connection: PostgresConnection) -> tuple[int, str]:
 def install(connection: PostgresConnection, schema: str, *, timeout: float) -> None:
     """Create what is missing. Raise `BrokerBusy` if a table that must change stays in use for `timeout`."""
     deadline = time.monotonic() + timeout
-    adds_public_tables = schema == "public" and not tables().keys().isdisjoint(missing(connection, schema))
+    new_tables = sorted(tables().keys() & missing(connection, schema))
     while True:
         try:
             connection.execute_verbatim(_script(schema))
@@ -121,12 +125,24 @@ def install(connection: PostgresConnection, schema: str, *, timeout: float) -> N
             time.sleep(_PAUSE)
         else:
             break
-    if adds_public_tables:
+    if new_tables:
+        _warn_of_tables(connection, schema, new_tables)
+
+
+def _warn_of_tables(connection: PostgresConnection, schema: str, new_tables: list[str]) -> None:
+    if schema == "public":
         notices.log(
             "dibs has created tables in the schema public. A migration tool that compares this schema with your "
             "models, such as Alembic or Prisma, will propose to drop them, with all jobs. Exclude the tables dibs_* "
             "in that tool. On a new installation, remove schema=public from dibs' URL instead."
         )
+    with suppress(AccessRefused):
+        if publication := connection.execute(_PUBLICATION, (schema, new_tables)).fetchone()[0]:
+            notices.log(
+                f"dibs has created tables that are part of the publication {publication!r}. A subscriber of logical "
+                "replication stops until it has them too. On each subscriber, run ALTER SUBSCRIPTION with REFRESH "
+                f"PUBLICATION after the SQL from: {command('schema')}"
+            )
 
 
 def script_for_administrator(address: Address, role: str | None) -> str:
