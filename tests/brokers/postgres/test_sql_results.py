@@ -106,7 +106,7 @@ def test_an_id_that_is_used_again_no_longer_leads_to_the_job_that_took_its_call(
     app.drain()
     assert read_job(connection, "merged")[1] == 1
 
-    enqueue(connection, "echo", {"value": 2}, id="merged")
+    app.tasks["echo"].using(id="merged").enqueue(2)
     app.drain()
 
     assert [read_job(connection, job_id)[1] for job_id in ("first", "merged")] == [1, 2]

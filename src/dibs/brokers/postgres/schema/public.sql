@@ -129,11 +129,13 @@ BEGIN
         'skips', entry->'skips', 'debounce', entry->'debounce', 'max_wait', entry->'max_wait'));
 END $$;
 
--- At a stricter level than READ COMMITTED, ON CONFLICT raises an error for an id that is newer than the snapshot.
+-- Tells whether a job or a merged call has this id. Unlike a query, an insert also meets rows that are newer than the
+-- snapshot, and waits for a worker that is merging the call.
 CREATE FUNCTION dibs_is_taken_1(job_id text) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO dibs_calls (id, body) VALUES (job_id, '');
-    RAISE raise_exception;  -- rolls the insert back
+    INSERT INTO dibs_merges (call, job) VALUES (job_id, job_id);
+    RAISE raise_exception;  -- rolls both back
 EXCEPTION
     WHEN unique_violation THEN RETURN true;
     WHEN raise_exception THEN RETURN false;
@@ -198,10 +200,8 @@ BEGIN
         due := 32503680000000 + coalesce(due, 0);
     END IF;
 
-    IF options->>'id' IS NOT NULL AND current_setting('transaction_isolation') <> 'read committed' THEN
-        IF dibs_is_taken_1(job_id) THEN
-            RETURN NULL;
-        END IF;
+    IF options->>'id' IS NOT NULL AND dibs_is_taken_1(job_id) THEN
+        RETURN NULL;
     END IF;
     is_apart := length(body) > 16384 AND NOT entry ? 'is_private';
     INSERT INTO dibs_calls (id, enqueued, expires, private, task, content_type, headers, body)
