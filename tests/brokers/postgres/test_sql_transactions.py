@@ -1,13 +1,16 @@
 """`dibs_enqueue` in the caller's transaction and session, and the work of a bulk change."""
 
+import math
 from contextlib import closing
 
 import psycopg
 import pytest
 
 from dibs import Dibs, Unique
+from dibs.brokers.sql.gate import parked_claim, parking
 from tests.brokers.postgres.conftest import heard_before_a_last_word
 from tests.support.sql_calls import enqueue, read_job
+from tests.support.waiting import receive
 
 pytestmark = pytest.mark.everyday
 
@@ -91,6 +94,70 @@ def test_an_id_in_use_gives_null_even_if_it_is_newer_than_the_snapshot(app, begi
 
     assert ids == [None, "free", None]
     assert results(app) == [1, 2]
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_the_id_of_a_merged_call_stays_in_use(app, begin, level):
+    first, second = begin(), begin(level)
+    for job_id in ("job", "merged"):
+        enqueue(first, "unique", {"number": 1}, id=job_id)
+    first.commit()
+    assert results(app) == [1]
+
+    assert enqueue(second, "unique", {"number": 2}, id="merged") is None
+
+    second.commit()
+    assert results(app) == []
+
+
+@pytest.mark.parametrize("is_strict", [False, True])
+@pytest.mark.parametrize("calls", [30, 35])
+def test_a_backlog_of_calls_is_merged_before_its_jobs_start(app, begin, monkeypatch, calls, is_strict):
+    monkeypatch.setattr(parking, "MERGED_AT_ONCE", 10)
+    monkeypatch.setattr(parked_claim, "_HOLD_MS", math.inf)
+    connection = begin()
+    for number in range(calls):
+        enqueue(connection, "unique", {"number": number % 2})
+    enqueue(connection, "unique", {"number": 2}, queue="other")
+    connection.commit()
+    consumer = app.broker.consume(["other", "default"], limit=10)
+    if is_strict:
+        consumer.use_strict_order()
+
+    assert [each.message.queue for each in consumer.receive(10)] == ["other"]
+    assert len(receive(consumer, 2, limit=10)) == 2
+
+    assert connection.execute("SELECT count(*) FROM dibs.dibs_jobs").fetchone() == (3,)
+
+
+@pytest.mark.parametrize(("hold_ms", "keys"), [(0, 2), (math.inf, 30)], ids=["too long", "no duplicates"])
+def test_other_backlogs_hold_no_job_back(app, begin, monkeypatch, hold_ms, keys):
+    monkeypatch.setattr(parking, "MERGED_AT_ONCE", 10)
+    monkeypatch.setattr(parked_claim, "_HOLD_MS", hold_ms)
+    connection = begin()
+    for number in range(30):
+        enqueue(connection, "unique", {"number": number % keys})
+    connection.commit()
+
+    assert len(app.broker.consume(["default"], limit=1).receive(1)) == 1
+
+
+def test_a_worker_holds_back_while_another_merges_the_backlog(app, begin, monkeypatch):
+    monkeypatch.setattr(parking, "MERGED_AT_ONCE", 10)
+    monkeypatch.setattr(parked_claim, "_HOLD_MS", math.inf)
+    app.tasks["unique"].enqueue(1)
+    producer, merging = begin(), begin()
+    for _ in range(11):
+        enqueue(producer, "unique", {"number": 1})
+    producer.commit()
+    merging.execute("SELECT dibs.dibs_find_unmerged_1('default', 0, 10)")
+    consumer = app.broker.consume(["default"], limit=1)
+
+    assert consumer.receive(1) == []
+
+    merging.rollback()
+    assert len(receive(consumer, 1)) == 1
+    assert producer.execute("SELECT count(*) FROM dibs.dibs_jobs").fetchone() == (1,)
 
 
 def test_serializable_transactions_with_one_key_neither_wait_nor_conflict(app, begin):

@@ -34,6 +34,17 @@ _SNOOZED = f'"{SNOOZES}":'.encode()
 
 _FIND = "SELECT * FROM dibs_find_gated_1(?)"
 _FIND_UNMERGED = "SELECT * FROM dibs_find_unmerged_1(?, ?, ?)"
+# Served by dibs_waiting_line and the primary key. A short list reads no call.
+_FIND_BACKLOG = f"""
+WITH first AS MATERIALIZED (
+    SELECT place FROM dibs_waiting
+    WHERE of_queue = ?1 AND line = '{_UNMERGED}' AND rank = 0 AND coalesce(turn, 0) = 0 AND place + 0 >= ?2
+    ORDER BY place + 0 LIMIT ?3 + 1)
+SELECT CAST(?1 AS text) FROM (
+    SELECT (SELECT split_part(split_part(headers, '"unique":', 2), '"', 2) FROM dibs_calls WHERE seq = place) AS key
+    FROM first WHERE (SELECT count(*) FROM first) > ?3 OFFSET 0) AS calls
+WHERE key <> '' HAVING count(*) > count(DISTINCT key)
+"""  # noqa: S608 -- of constants
 _WAITING = "SELECT * FROM dibs_find_waiting_1(?)"
 _RUNNING = "SELECT * FROM dibs_find_running_1(?)"
 _DROP_CALLS = "SELECT dibs_drop_calls_1(?)"
@@ -85,13 +96,22 @@ class PostgresGateTable(GateTable):
         return _to_jobs(connection.execute(_FIND, (list(ids),)))
 
     def find_unmerged(self, connection: Connection, queues: Collection[str], most: int) -> list[GatedJob]:
-        found = [
-            connection.execute(_FIND_UNMERGED, (queue, page[0][1], most))
+        found = [connection.execute(_FIND_UNMERGED, (*first, most)) for first in self._unmerged(connection, queues)]
+        return sorted((job for each in found for job in _to_jobs(each)), key=lambda job: job.seq)
+
+    def find_backlogs(self, connection: Connection, queues: Collection[str], size: int) -> Iterable[str]:
+        """See `GateTable.find_backlogs`. It waits only when the result is read."""
+        found = [connection.execute(_FIND_BACKLOG, (*first, size)) for first in self._unmerged(connection, queues)]
+        return (queue for each in found for (queue,) in each)
+
+    def _unmerged(self, connection: Connection, queues: Collection[str]) -> list[tuple[str, int]]:
+        """Return each queue that has unmerged calls, with the place of the first."""
+        return [
+            (queue, page[0][1])
             for queue in queues
             for line, _, page in self.snapshots.read(connection).queues[queue].parts
             if line == _UNMERGED and page
         ]
-        return sorted((job for each in found for job in _to_jobs(each)), key=lambda job: job.seq)
 
     def find_waiting(self, connection: Connection, unique: Collection[str]) -> Iterable[GatedJob]:
         return _to_jobs(connection.execute(_WAITING, (list(unique),)))

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from dibs.brokers.batches import join
 from dibs.brokers.gate import Turns
-from dibs.brokers.sql.gate import choosing
+from dibs.brokers.sql.gate import choosing, parking
 from dibs.brokers.sql.gate.key_use import Candidate
 from dibs.brokers.sql.gate.ordering import OrderCheck
 from dibs.brokers.sql.gate.turns import Served
@@ -25,6 +25,8 @@ from dibs.model.message import Delivery
 _YIELD_MS = 50
 #: When to try again for keys that another claim had locked. The end of that claim wakes no worker.
 _BUSY_MS = 10
+#: While a backlog of calls is merged, its queue's parked jobs still start this often. The backlog may never end.
+_HOLD_MS = 5000
 #: The most parked jobs of one claim. They are chosen before their sizes are known, so this bounds its memory.
 MOST_PARKED = 256
 
@@ -42,6 +44,8 @@ class ParkedClaimer:
         #: The last claim stopped before it had seen all jobs that could start.
         self._is_cut = False
         self._header_warnings = HeaderWarnings()
+        #: The queues with a backlog of duplicate calls, and since when no claim has taken their parked jobs.
+        self._backlogs: dict[str, int] = {}
         #: The queues with parked jobs, if a write transaction is worthwhile.
         self.queues: list[str] = []
         #: The last claim got all the parked jobs that it wanted.
@@ -94,14 +98,14 @@ class ParkedClaimer:
             self._turns.is_gated_next = True
             return self._without_orphans(changing, claim_ungated(limit))
         self._last_limit = limit
-        self._header_warnings.log(changing.admit_unmerged(self.queues).dropped)
+        open_queues = self._merge_calls(changing)
         changing.wake(self._order_check.release())
         if claim_ungated is None:
-            got = self._claim_parked(changing, limit, receipt)
+            got = self._claim_parked(changing, open_queues, limit, receipt)
         else:
             got = self._turns.take(
                 limit,
-                lambda room: self._claim_parked(changing, room, receipt),
+                lambda room: self._claim_parked(changing, open_queues, room, receipt),
                 lambda room: list(self._without_orphans(changing, claim_ungated(room))),
             )
         self._jobs.gate.make_durable(self._connection)  # last, because an ungated claim asks for the opposite
@@ -133,18 +137,33 @@ class ParkedClaimer:
             self._jobs.gate.make_durable(self._connection)
         return got
 
+    def _merge_calls(self, changing: Transaction) -> list[str]:
+        """Merge a batch of the calls from callers' transactions, and return the queues whose parked jobs may start.
+
+        A bulk update can leave many batches for one key. A job that started between them would run again for each.
+        """
+        found = self._jobs.gate.find_backlogs(self._connection, self.queues, parking.MERGED_AT_ONCE)
+        self._header_warnings.log(changing.admit_unmerged(self.queues).dropped)
+        backlogs, now = set(found), self._jobs.now()
+        for queue in self.queues:
+            since = self._backlogs.pop(queue, now)
+            if queue in backlogs and 0 <= now - since < _HOLD_MS:
+                self._backlogs[queue] = since
+                self.has_more = self._is_cut = True
+        return [queue for queue in self.queues if queue not in self._backlogs]
+
     def _without_orphans(self, changing: Transaction, taken: Sequence[Delivery]) -> Sequence[Delivery]:
         ungated = changing.park_orphans(taken)
         if len(ungated) < len(taken) or changing.is_full:
             self.has_more = self._is_cut = True
         return ungated
 
-    def _claim_parked(self, changing: Transaction, limit: int, receipt: int) -> list[Delivery]:
+    def _claim_parked(self, changing: Transaction, queues: list[str], limit: int, receipt: int) -> list[Delivery]:
         now, room, limit = self._jobs.now(), limit, min(limit, MOST_PARKED)
         choice = choosing.choose(
             self._connection,
             self._jobs.gate,
-            self.queues,
+            queues,
             self._prefix,
             rivals=self._rivals,
             avoided=self._busy,

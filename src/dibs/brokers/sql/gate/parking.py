@@ -37,7 +37,7 @@ Origin = Literal["run", "death"] | None
 #: If this many jobs of one key are parked together, they go straight to its line, and no claim has to move them.
 _LONG_LINE = 1000
 #: The most calls that one claim merges.
-_MERGED_AT_ONCE = 1000
+MERGED_AT_ONCE = 1000
 
 # Served by the primary key.
 _ENQUEUED = "SELECT seq, enqueued FROM dibs_jobs WHERE seq IN (SELECT value FROM json_each(?))"
@@ -65,7 +65,7 @@ def admit(connection: Connection, jobs: JobTable, calls: Sequence[Message]) -> M
 
 def admit_unmerged(connection: Connection, jobs: JobTable, queues: Collection[str], prefix: str) -> Merges:
     """Do as `admit` for some calls that were stored unmerged in a caller's transaction."""
-    if not (found := jobs.gate.find_unmerged(connection, queues, _MERGED_AT_ONCE)):
+    if not (found := jobs.gate.find_unmerged(connection, queues, MERGED_AT_ONCE)):
         return Merges()
     merger = _Merger(connection, jobs, [job.keys for job in found])
     for job in found:

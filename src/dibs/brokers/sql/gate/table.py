@@ -116,6 +116,10 @@ class GateTable(Protocol):
         """Return at most `most` calls that were stored without merging. No other transaction gets the same ones."""
 
     @abstractmethod
+    def find_backlogs(self, connection: Connection, queues: Collection[str], size: int) -> Iterable[str]:
+        """Return the queues with more than `size` unmerged calls, if a unique key repeats among the first ones."""
+
+    @abstractmethod
     def find_waiting(self, connection: Connection, unique: Collection[str]) -> Iterable[GatedJob]:
         """Return at least the parked jobs with these keys. Other merges of these keys wait for the commit."""
 

@@ -136,6 +136,9 @@ class SqliteGateTable(GateTable):
     def find_unmerged(self, connection: Connection, queues: Collection[str], most: int) -> list[GatedJob]:  # noqa: ARG002
         return []
 
+    def find_backlogs(self, connection: Connection, queues: Collection[str], size: int) -> Iterable[str]:  # noqa: ARG002
+        return ()
+
     def find_waiting(self, connection: Connection, unique: Collection[str]) -> Iterable[GatedJob]:
         return to_jobs(connection.execute(_WAITING, (json.dumps(list(unique)),)).fetchall())
 
