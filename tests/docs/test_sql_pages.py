@@ -1,6 +1,7 @@
 """The pages on enqueueing from SQL, followed with a real worker."""
 
 import sqlite3
+import subprocess
 from contextlib import closing
 
 import psycopg
@@ -9,9 +10,11 @@ from psycopg.errors import InsufficientPrivilege
 
 from tests.django.conftest import Project, use_postgres
 from tests.docs.reader import DOCS, blocks
+from tests.support.postgres_node import programs
 from tests.support.sql_calls import read_job, warnings_of
 from tests.support.waiting import until
 from tests.support.workers import Worker
+from tests.support.worlds_postgres import PostgresWorld
 
 RECIPE = blocks((DOCS / "recipes" / "search-index.md").read_text())
 UNFINISHED = "SELECT count(*) FROM dibs.dibs_states"
@@ -105,6 +108,22 @@ def test_the_functions_lend_no_right_to_a_role_that_may_use_the_schema(postgres_
         for statement in ("SELECT dibs.dibs_enqueue('any')", "SELECT dibs.dibs_job('any')"):
             with pytest.raises(InsufficientPrivilege):
                 connection.execute(statement)
+
+
+def test_a_copy_without_jobs_keeps_the_trigger_working(postgres_world):
+    world = postgres_world
+    world.open().queues()
+    with world.node.role() as writer, closing(PostgresWorld(world.node)) as staging:
+        create_trigger(world, writer)
+        world.sql("INSERT INTO documents VALUES (1)")
+        dump = [programs() / "pg_dump", "--exclude-table-data=dibs.*", world.url]
+        script = subprocess.run(dump, check=True, capture_output=True).stdout
+        subprocess.run([programs() / "psql", "-X", staging.url], input=script, check=True, capture_output=True)
+
+        with psycopg.connect(staging.url_for(user=writer)) as connection:
+            connection.execute("UPDATE documents SET body = 'copied'")
+
+        assert staging.sql("SELECT count(*) FROM dibs.dibs_jobs") == [(1,)]
 
 
 MODEL = """

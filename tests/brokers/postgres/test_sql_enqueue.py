@@ -4,6 +4,7 @@ import datetime as dt
 import enum
 import json
 from contextlib import closing
+from decimal import Decimal
 from typing import Annotated, Literal
 from uuid import UUID
 
@@ -254,6 +255,29 @@ def test_a_generated_id_has_the_time_of_its_job(app, connection):
 
     assert UUID(job_id).version == 7
     assert is_its_own(job_id, connection.execute("SELECT enqueued FROM dibs.dibs_calls").fetchone()[0])
+
+
+def test_the_values_of_the_reference_arrive_as_annotated(app, connection):
+    seen = []
+
+    @app.task(name="typed")
+    def typed(price: Decimal, moment: dt.datetime, ids: list[UUID], data: bytes, seconds: float):
+        seen.extend([price, moment, ids, data, seconds])
+
+    app.drain()
+    values = [Decimal("12345678901234567890.10"), dt.datetime.now(dt.UTC), [UUID(int=7)], bytes(range(256))]
+
+    connection.execute(
+        """
+        SELECT dibs.dibs_enqueue('typed', jsonb_build_object(
+            'price', %s, 'moment', %s, 'ids', %s, 'data', replace(encode(%s, 'base64'), chr(10), ''),
+            'seconds', extract(epoch FROM interval '90 min')))
+        """,
+        values,
+    )
+    app.drain()
+
+    assert seen == [*values, 5400.0]
 
 
 def nested(levels):
