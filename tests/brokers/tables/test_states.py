@@ -22,4 +22,4 @@ def test_the_functions_of_postgresql_use_the_same_marks():
 
     numbers = {int(number) for text in texts for number in re.findall(r"\b\d{14}\b", text)}
 
-    assert numbers == {states.PARKED - 1, states.PARKED, states.PENDING}
+    assert numbers == {states.PARKED - 1, states.PARKED, states.STALLED, states.PENDING}
