@@ -42,7 +42,7 @@ providers._get_local_constants = lambda: providers._local_constants
 
 def pytest_configure() -> None:
     """Give the programs that tests start the plain environment of a user, whatever the test run itself has."""
-    for name in ("PYTHONUNBUFFERED", "PYTHONDONTWRITEBYTECODE", "DIBS_URL", "DIBS_APP"):
+    for name in ("PYTHONUNBUFFERED", "PYTHONDONTWRITEBYTECODE", "DIBS_URL", "DIBS_APP", "DIBS_SECRET_KEYS"):
         os.environ.pop(name, None)
     # A run that was started in the background ignores Ctrl-C, and its children inherit that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

@@ -32,6 +32,7 @@ from dibs.errors import (
     ResultError,
     ResultNotKept,
     ResultPending,
+    SecretError,
     StoreGone,
     StoreUnusable,
     UnknownJob,
@@ -85,6 +86,7 @@ _LAZY = {
     "Release": "ledger.releases",
     "ScheduleInfo": "schedules.info",
     "Schedules": "operations.schedules",
+    "Secret": "secret",
     "StackFrame": "ledger.stack",
     "TaskReport": "ledger.task_sums",
     "TaskStats": "ledger.task_sums",
@@ -105,6 +107,7 @@ if typing.TYPE_CHECKING:
     from dibs.model.pauses import PausedTask
     from dibs.operations.schedules import Schedules
     from dibs.schedules.info import ScheduleInfo, TickInfo
+    from dibs.secret import Secret
 else:  # a type checker that saw `__getattr__` would accept every misspelled name
 
     def __getattr__(name: str) -> object:
@@ -190,6 +193,8 @@ __all__ = [
     "RunInfo",
     "ScheduleInfo",
     "Schedules",
+    "Secret",
+    "SecretError",
     "Snooze",
     "StackFrame",
     "StoreGone",

@@ -11,6 +11,7 @@
     │   ├── UnknownQueue        a queue that is neither a task's nor declared
     │   ├── UnknownSchedule     no schedule has that name
     │   └── AppNotFound         `module:app` cannot be imported or is not a Dibs
+    ├── SecretError             a secret has no key, or cannot be read
     ├── ResultError             a job has no result to return
     │   ├── JobFailed           it is dead: it failed, crashed, expired, was buried …
     │   ├── ResultCancelled     it was cancelled
@@ -94,6 +95,13 @@ class UnknownSchedule(UsageError):
 
 class AppNotFound(UsageError):
     """`module:app` cannot be imported, or is not a `Dibs`."""
+
+
+class SecretError(DibsError):
+    """A `Secret` cannot be made or read: a key is missing or invalid, or its token is damaged or has another type.
+
+    The message names a key by its id. In a task, this is an ordinary failure, so the job is retried.
+    """
 
 
 class ResultError(DibsError):

@@ -16,6 +16,7 @@ from dibs.job import Ended, Job, Prepared
 from dibs.model import codec
 from dibs.model.checkpoints import UNSAVED
 from dibs.model.headers import CHECKPOINT, KEYWORDS, MAX_TAGS, NO_DEBOUNCE, OWN_TAGS, RETRIES, TAGS, TAGS_OFF, TIMEOUT
+from dibs.model.keyring import KEYRING
 from dibs.model.lazy_types import lazy_type
 from dibs.model.message import Message
 from dibs.model.names import check_task_name
@@ -401,11 +402,13 @@ def make_task(
     Raises:
         BadTask: a worker could not run the function.
         BadName, BadOption: the name, a tag, `unique`, `limit` or `fair` is invalid.
+        SecretError: `DIBS_SECRET_KEYS` has an invalid key.
     """
     from dibs.functions.decorated import make_signature  # noqa: PLC0415 -- slow import
     from dibs.functions.signature import check_function, is_async, task_name  # noqa: PLC0415
 
     check_function(function)
+    KEYRING.ids()  # an invalid key stops a program at its start, not at its first secret
     chosen = check_task_name(task_name(function) if name is None else name)
     kind: type[AnyTask] = CoroutineTask if is_async(function) else Task
     signature = make_signature(function, chosen, is_private=options.private, is_lenient=policy.annotations == "warn")
@@ -417,6 +420,8 @@ def make_task(
     names: list[Any] = list(tags) if isinstance(tags, list | tuple | set | frozenset) else [tags] if tags else []
     select_tags = signature.select("tags", [tag for tag in names if not isinstance(tag, Header)]) if names else None
     _check_tags(chosen, names)
+    if names:
+        signature._forbid_secrets("tags", [tag for tag in names if isinstance(tag, str)])  # noqa: SLF001
     task = kind(
         function,
         name=chosen,

@@ -5,7 +5,7 @@
   Warnings are errors.
 - `<!-- not run: why -->` above a `python` block only checks its syntax.
 - `<!-- run -->` above a `console` block runs its commands; `<!-- run: exit 9 -->` expects that exit code.
-  A `dibs worker` without `--burst` keeps running until the end of the page.
+  A `dibs worker` without `--burst` keeps running until the end of the page, and an `export` lasts as long.
 - Each line that is shown below a command must be in its output. `…` matches anything, and so does a word with a digit
   or a slash (a time, an id, a path).
 """
@@ -90,6 +90,8 @@ class Reader:
                     for command, shown in block.commands:
                         if command.startswith("dibs worker ") and "--burst" not in command:
                             logs[workers.enter_context(self._start(command)).wait_ready()] = shown
+                        elif named := re.match(r"export (\w+)=", command):
+                            self.environment[named[1]] = self.run("bash", "-c", f'{command}; echo -n "${named[1]}"')
                         else:
                             wrong += missing(shown, self.run("bash", "-c", command, code=code))
             until(lambda: not any(missing(shown, worker.log) for worker, shown in logs.items()))

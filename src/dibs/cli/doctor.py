@@ -18,9 +18,11 @@ from dibs.cli.input.padding import remove_padding
 from dibs.cli.output.printing import print_json
 from dibs.client.private_view import private_view
 from dibs.client.state import state_of
-from dibs.errors import BrokerError
+from dibs.errors import BadTask, BrokerError
+from dibs.model.keyring import KEYRING
 from dibs.model.names import check_queue_name
 from dibs.system.shell import user_shell
+from dibs.task import AnyTask
 from dibs.text.commands import url_setting
 from dibs.text.escaping import visible
 from dibs.tools.doctor.diagnosis import diagnose
@@ -159,6 +161,7 @@ is never sent to an http:// address.
 JSON output:
   location, server  the broker and its version
   not_asked         the checks that could not run, with the reason
+  secret_keys       the ids of the keys for Secret; the first one encrypts
   findings          name (stable), severity (problem, warning or note), what,
                     why and mend (the fix) of each
 """
@@ -236,10 +239,17 @@ def _examine(options: argparse.Namespace) -> DoctorSnapshot:
         )
         found = [each for task in app.tasks.values() for each in task.signature.find_bad_annotations()]
         others = list(find_other_apps(app)) if options.app else []
-        snapshot = msgspec.structs.replace(snapshot, bad_annotations=found, other_apps=others)
+        keys = KEYRING.ids() or ([] if any(map(_has_secrets, app.tasks.values())) else None)
+        snapshot = msgspec.structs.replace(snapshot, bad_annotations=found, other_apps=others, secret_keys=keys)
         return add_management(snapshot, broker, options.management)
     finally:
         broker.close()
+
+
+def _has_secrets(task: AnyTask) -> bool:
+    with suppress(BadTask):  # a finding names it
+        return bool(task.signature._with_secrets)  # noqa: SLF001 -- not part of the public interface
+    return False
 
 
 def _queues(app: Dibs, names: list[str]) -> list[Any]:
@@ -252,12 +262,15 @@ def _as_json(snapshot: DoctorSnapshot, findings: list[Finding]) -> dict[str, Any
         "location": snapshot.diagnostics.location,
         "server": snapshot.diagnostics.server,
         "not_asked": snapshot.diagnostics.not_asked,
+        "secret_keys": snapshot.secret_keys or [],
         "findings": msgspec.to_builtins(findings),
     }
 
 
 def _show(snapshot: DoctorSnapshot, findings: list[Finding]) -> None:
     print(f"{snapshot.diagnostics.location}  {snapshot.diagnostics.server}")
+    if (keys := snapshot.secret_keys) is not None:
+        print("secret keys:", ", ".join([f"{keys[0]} (encrypts)", *keys[1:]]) if keys else "none in this process")
     for left_out in snapshot.diagnostics.not_asked:
         print(f"not checked: {visible(left_out)}")
     for finding in findings:

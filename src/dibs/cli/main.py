@@ -62,6 +62,7 @@ environment:
   DIBS_URL                 the broker, unless --url or the app names one
   DIBS_APP                 the app as module:app, unless the command names one
   DIBS_RELEASE             your application's version, which a worker reports
+  DIBS_SECRET_KEYS         the keys of Secret, for dibs worker and dibs enqueue
   DIBS_DASHBOARD_TOKEN     the token for dibs dashboard
   DIBS_DASHBOARD_PASSWORD  the password for dibs dashboard
 """

@@ -13,6 +13,7 @@ from dibs.dashboard.zones import local
 from dibs.ledger.audit import describe_action, describe_source, describe_user
 from dibs.model.message import now_ms
 from dibs.model.selection import exact_pattern
+from dibs.model.serialization.encrypted import with_labels
 from dibs.model.tracebacks import gist
 from dibs.operations.flows.place import shown_status
 from dibs.operations.tag_search import format_tags
@@ -164,7 +165,7 @@ def pretty(data: bytes) -> str:
     if len(data) > 4 * LONGEST:  # indenting it all would be slow, and most of it is not shown
         return clip(data[:LONGEST].decode("utf-8", "replace") + data[-LONGEST:].decode("utf-8", "replace"))
     try:
-        text = json.dumps(json.loads(data), ensure_ascii=False, indent=2)
+        text = with_labels(json.dumps(json.loads(data), ensure_ascii=False, indent=2))
     except (ValueError, RecursionError):
         try:
             text = data.decode()

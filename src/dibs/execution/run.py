@@ -185,7 +185,10 @@ class Call(msgspec.Struct, frozen=True):
         run = Run(started, now_ms(), watch.lines())
         if watch.is_interrupted_at_save:  # otherwise half a job could count as done
             return Released()
-        if self.body is None and (result is None or (type(result) is int and result.bit_length() < 64)):
+        is_count = type(result) is int and result.bit_length() < 64
+        if is_count and self.signature is not None and "return" in self.signature._with_secrets:  # noqa: SLF001
+            is_count = False
+        if self.body is None and (result is None or is_count):
             return Done(codec.ENCODER.encode(result), None, run)  # most jobs return nothing, or a count or an id
         if type(result) not in _NEVER_AWAITABLE and inspect.isawaitable(result):
             return self._never_ran(

@@ -13,7 +13,7 @@ import re
 import sys
 import types
 import typing
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from types import SimpleNamespace, UnionType
 from typing import Any, NamedTuple
@@ -22,6 +22,7 @@ import msgspec
 
 from dibs.model.codec import SCALARS, one_line
 from dibs.model.serialization.decoders import make_decoder
+from dibs.model.serialization.encrypted import is_secret
 from dibs.model.serialization.pydantic_values import is_from_pydantic, make_adapter
 
 #: The levels, and the items per level, from which the type of a value is described.
@@ -187,18 +188,31 @@ def _delegate(hint: Any) -> _Delegated:
     return _Delegated(name, (), members)
 
 
-def _names_pydantic(root: Any) -> bool:
+def _names_pydantic(hint: Any) -> bool:
+    return any(map(is_from_pydantic, _parts_of(hint, _is_record)))
+
+
+def names_secret(hint: Any) -> bool:
+    """Tell whether an annotation has a `Secret`, also in the field of a class."""
+    return hint not in _PLAIN_JSON and any(map(is_secret, _parts_of(hint, _has_fields)))
+
+
+def _parts_of(root: Any, has_fields: Callable[[Any], bool]) -> Iterator[Any]:
+    """Yield an annotation and all that it names."""
     hints, seen = [root], set()
     for hint in hints:
-        if is_from_pydantic(hint):
-            return True
+        yield hint
         if id(hint) not in seen:  # a type may contain itself
             seen.add(id(hint))
             hints += [*typing.get_args(hint), typing.get_origin(hint)]
             with suppress(Exception):  # an annotation is an expression, and may raise anything
-                hints += typing.get_type_hints(hint, include_extras=True).values() if _is_record(hint) else ()
+                hints += typing.get_type_hints(hint, include_extras=True).values() if has_fields(hint) else ()
                 hints += [getattr(hint, name) for name in ("__value__", "__supertype__") if hasattr(hint, name)]
-    return False
+
+
+def _has_fields(hint: Any) -> bool:
+    """Tell whether msgspec restores the fields of a class by their annotations."""
+    return _is_record(hint) or hasattr(hint, "__struct_fields__") or hasattr(hint, "__attrs_attrs__")
 
 
 def _is_record(hint: Any) -> bool:

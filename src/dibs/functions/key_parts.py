@@ -14,10 +14,13 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from dibs.errors import BadArguments
 from dibs.functions.normalizer import Normalizer
 from dibs.model.headers import TAGS
+from dibs.model.keyring import KEYRING
 from dibs.model.keys import DRAFT, MAX_LABEL, PRIVATE, Keys, read_keys, with_keys
 from dibs.model.message import Message
+from dibs.model.serialization.encrypted import FERNET_START, has_secret
 from dibs.model.tags import make_tags
 
 #: The name and the JSON of each part. The JSON is None for a header, which is read from the message.
@@ -39,6 +42,17 @@ class KeyParts(msgspec.Struct, frozen=True):
         """Whether a key depends on a header."""
         return any(text is None for parts in (self.unique, self.by, self.fair) for _, text in parts or ())
 
+    def refuse_secrets(self, headers: dict[str, Any]) -> None:
+        """Raise `BadArguments` if a part has a secret, or the text of its `token`."""
+        for parts in (self.unique, self.by, self.fair):
+            for name, value in parts or ():
+                text = value or str(headers.get(name))
+                if FERNET_START in text and (has_secret(text.encode()) or _has_own_token(text)):
+                    raise BadArguments(
+                        f"Task {self.task}: {name!r} has a secret, so it cannot be part of a key, because equal "
+                        "values have different tokens. Make the key from other values, such as an id."
+                    )
+
     def fill(self, keys: Keys, headers: dict[str, Any]) -> Keys:
         """Return the keys with their digests and labels. `keys` must name the limit."""
         if self.unique is not None:
@@ -57,6 +71,11 @@ class KeyParts(msgspec.Struct, frozen=True):
         label = PRIVATE if self.is_private else ", ".join(f"{name}={text}" for name, text in texts)
         shown = label if len(label) <= MAX_LABEL else label[: MAX_LABEL - 1] + "…"
         return _digest(self.namespace, scope, (text for _, text in texts)), shown
+
+
+def _has_own_token(text: str) -> bool:
+    """Only the id of a key tells a token from another program's text."""
+    return any(key_id + FERNET_START in text for key_id in KEYRING.ids())
 
 
 class _Draft(msgspec.Struct, frozen=True):
@@ -100,7 +119,7 @@ def finish_draft(message: Message) -> Message:
     """Return a call without its draft, and with the keys and tags that its present headers give.
 
     Raises:
-        BadArguments: a tag is over a limit.
+        BadArguments: a tag is over a limit, or a key has a secret.
     """
     headers = dict(message.headers)
     draft = msgspec.convert(headers.pop(DRAFT), _Draft)
@@ -108,5 +127,6 @@ def finish_draft(message: Message) -> Message:
         headers[TAGS] = make_tags(message.tags | {name: headers.get(name) for name in draft.tags})
     message = replace(message, headers=headers)
     if draft.keys is not None and (keys := read_keys(headers)) is not None:
+        draft.keys.refuse_secrets(headers)
         return with_keys(message, draft.keys.fill(keys, headers))
     return message

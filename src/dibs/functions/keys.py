@@ -57,6 +57,8 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             rule = replace(rule, debounce=option._debounce, max_wait=option._max_wait)  # noqa: SLF001
             rule = replace(rule, unique_covers=option._covers_children)  # noqa: SLF001
             sources = self.signature._signature.parameters if names is None else names  # noqa: SLF001
+            if names is None:
+                self.signature._forbid_secrets("unique", self.signature._signature.parameters)  # noqa: SLF001
             rule = replace(rule, names=KeyNames(tuple(map(name_of, sources))))
         if isinstance(limit, Limit):
             by, covers = limit._parameters, limit._covers_children  # noqa: SLF001
@@ -152,13 +154,15 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
 
     def _select(self, option: str, sources: Sources) -> Selector:
         """Return a selector in whose result each header stands for itself."""
+        names = [each for each in sources if isinstance(each, str)]
         try:
-            select = self.signature.select(option, [each for each in sources if isinstance(each, str)])
+            select = self.signature.select(option, names)
         except BadOption as error:
             by_hand = " For a key of your own, such as a field of an argument, call using(key=...)."
             raise BadOption(
                 f'{error} Header("name") names a header.{by_hand if option == "unique" else ""}'
             ) from None
+        self.signature._forbid_secrets(option, names)  # noqa: SLF001 -- not part of the public interface
         if all(isinstance(each, str) for each in sources):
             return select
 
@@ -179,6 +183,7 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
         return KeyParts(self.namespace, self.task, self.is_private or message.is_private, unique, by, fair)
 
     def _add_new(self, message: Message, parts: KeyParts) -> Message:
+        parts.refuse_secrets(message.headers)
         keys = self._fill(Keys(), parts, message)
         if keys.is_gated:
             message = with_keys(message, keys)

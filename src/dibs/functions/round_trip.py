@@ -21,6 +21,7 @@ from dibs.functions.samples import MOST_COLUMNS, has_zone_rules, pick_samples
 from dibs.model.codec import SCALARS
 from dibs.model.serialization.conversions import advise_on_change, advise_on_form, is_lazy_text
 from dibs.model.serialization.decoders import is_decoded_as_list
+from dibs.model.serialization.encrypted import is_secret
 from dibs.model.serialization.numpy_scalars import from_numpy, is_numpy_scalar
 from dibs.model.serialization.text_types import OneOf, is_textual
 from dibs.model.serialization.value_paths import Path, field_names, format_path
@@ -286,7 +287,7 @@ def find_unknown_class(hint: Any) -> str | None:
         if isinstance(shape, shapes.CustomType):
             kind: Any = shape.cls
             is_known = kind is object or hasattr(kind, "model_validate_json") or is_decoded_as_list(kind)
-            if not (is_known or is_textual(kind) or is_numpy_scalar(kind)):
+            if not (is_known or is_textual(kind) or is_numpy_scalar(kind) or is_secret(kind)):
                 return str(getattr(kind, "__qualname__", kind))
         elif shape is not None and id(shape) not in seen:  # a type may contain itself
             seen.add(id(shape))

@@ -10,8 +10,9 @@ import operator
 import os
 import sys
 import typing
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from copy import deepcopy
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -25,6 +26,7 @@ from dibs.functions.annotations import (
     describe_misfit,
     find_problem,
     is_plain_json,
+    names_secret,
     resolve_all,
     signature_of,
     with_pydantic,
@@ -38,6 +40,7 @@ from dibs.model.codec import ENCODER, SCALARS, HasPlaceholder, contains_nan, one
 from dibs.model.headers import KEYWORDS
 from dibs.model.serialization.conversions import advise_on_form, is_job, refuse_value
 from dibs.model.serialization.decoders import from_json, make_decoder
+from dibs.model.serialization.encrypted import ANNOTATE, MARK, NotEncrypted, has_secret
 from dibs.model.serialization.value_paths import find_unwritable, format_path
 from dibs.process.lazy_property import LazyProperty
 from dibs.text import migration_hints, notices
@@ -59,8 +62,6 @@ if TYPE_CHECKING:
 _Kind = inspect.Parameter
 #: Takes the positional and keyword arguments of a call, and returns some of them by name.
 Selector = Callable[[Sequence[Any], Mapping[str, Any]], dict[str, Any]]
-#: An enqueue issues a warning, which tests show. A worker logs it, because `-W error` must not fail its job.
-_Warn = Callable[[str], None]
 #: The most shapes of calls that a task remembers. The keywords of `**kwargs` can be data.
 _MOST_SHAPES = 64
 
@@ -96,6 +97,8 @@ class Signature:
         #: The errors of the annotations that `_hints` lacks.
         self._unresolved: dict[str, Exception] = {}
         self._is_result_checked = False
+        #: The parameters that are part of a key or a tag, each with its option.
+        self._keyed: dict[str, str] = {}
         self._outer = outer
         self._signature = outer.signature
         self.needs_positions = outer.needs_positions
@@ -123,6 +126,7 @@ class Signature:
         Raises:
             BadArguments: the call does not fit the signature, or a value has no JSON form or not that of its
                 annotation. Names the parameter.
+            SecretError: a secret cannot be decrypted for that check.
             HasPlaceholder: the call needs `encode_with`.
         """
         shape = self._shape_of(args, kwargs) if kwargs or len(args) not in self._fitting else None
@@ -149,7 +153,7 @@ class Signature:
             if not (is_flat and self._is_untyped):
                 values, named = self._read_at_once(body) or self._read_own(body, args, kwargs)
                 if not is_flat or self._takes_bytes:
-                    self._warn_of_changes(args, kwargs, [*values, *named.values()])
+                    self._compare_all(body, args, kwargs, [*values, *named.values()])
         if not self._is_result_checked:
             self._check_result_annotation()
         return body
@@ -187,7 +191,9 @@ class Signature:
                     "Ended. Annotate it, as in Ended[int] or list[Ended[Any]], or pass .output for the result itself."
                 )
             return data, value
-        received = self._decode_one(name, decoder, data, notices.warn)
+        received = self._decode_one(name, decoder, data, is_new=True)
+        if has_secret(bytes(data)):
+            self._check_secrets(name, value, received)
         if type(value) not in SCALARS or self._takes_bytes:
             self._warn_of_change(name, value, received)
         return data, received
@@ -195,11 +201,14 @@ class Signature:
     def encode_value(self, name: str, value: Any) -> bytes:
         """Return the JSON of one parameter's value, or of the result for "return". See `codec.encode`."""
         try:
-            return codec.encode(value)
+            data = codec.encode(value)
         except BadArguments:
             if (written := self._to_writable(name, value)) is value:
                 raise
-        return codec.encode(written)
+            data = codec.encode(written)
+        if name == "return" and name in self._with_secrets:  # a plain value must not be stored in its place
+            self._decode_result(data, is_new=True)
+        return data
 
     def _to_writable(self, name: str, value: Any) -> Any:
         """Return a value that has no JSON form of its own as its annotation writes it. Others are unchanged."""
@@ -232,6 +241,21 @@ class Signature:
             for name, position, default in places
         }
 
+    def _forbid_secrets(self, option: str, names: Iterable[str]) -> None:
+        """Raise `BadOption` if one of these parameters has a `Secret`, now if that is known, or else in `resolve`."""
+        self._keyed |= dict.fromkeys(names, option)
+        if "dibs.secret" in sys.modules:  # other programs' annotations are not evaluated before their first use
+            hints = resolve_all(self._function)[0]
+            self._refuse_keyed({name for name in self._keyed if names_secret(hints.get(name))})
+
+    def _refuse_keyed(self, with_secrets: Container[str]) -> None:
+        for name, option in self._keyed.items():
+            if name in with_secrets:
+                raise BadOption(
+                    f"Task {self._name}: {option}= cannot use parameter {name!r}, which has a Secret, because equal "
+                    f"values have different tokens. Name other parameters in {option}=, such as an id."
+                )
+
     def select_all(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Return the arguments of all parameters in a valid call, defaults included."""
         bound = self._signature.bind(*args, **kwargs)
@@ -263,7 +287,7 @@ class Signature:
     ) -> tuple[list[Any], dict[str, Any]]:
         """Return the arguments that a worker will decode from a body that was just encoded."""
         try:
-            return self._decode_values(body, notices.warn)
+            return self._decode_values(body, is_new=True)
         except BadArguments:
             self._blame_json_form(args, kwargs)
             raise
@@ -275,7 +299,7 @@ class Signature:
         for name, value in zip(self._names_in(args, kwargs), (*args, *kwargs.values()), strict=True):
             data = ENCODER.encode(value)
             try:
-                self._decode_one(name, self._decoders[name], msgspec.Raw(data))
+                self._decode_one(name, self._decoders[name], msgspec.Raw(data), is_new=True)
             except BadArguments as error:
                 is_validated = hasattr(self._decoders[name].type, "model_validate_json")  # pydantic has said why
                 if data.startswith(b'"') and not (isinstance(value, str) or is_validated):
@@ -285,10 +309,17 @@ class Signature:
                     raise BadArguments(f"{error} {advice}") from error.__cause__
                 return
 
-    def _warn_of_changes(self, args: Sequence[Any], kwargs: Mapping[str, Any], received: Sequence[Any]) -> None:
-        names = self._names_in(args, kwargs)
+    def _compare_all(self, body: bytes, args: Sequence[Any], kwargs: Mapping[str, Any], received: list[Any]) -> None:
+        names, has_secrets = self._names_in(args, kwargs), body.find(MARK) >= 0 and has_secret(body)
         for name, sent, arriving in zip(names, (*args, *kwargs.values()), received, strict=False):
+            if has_secrets:
+                self._check_secrets(name, sent, arriving)
             self._warn_of_change(name, sent, arriving)
+
+    def _check_secrets(self, name: str, sent: Any, arriving: Any) -> None:
+        from dibs.functions.secret_arguments import check_secrets  # noqa: PLC0415 -- only secrets need it
+
+        check_secrets(f"Parameter {name!r} of task {self._name}", sent, arriving)
 
     def _warn_of_change(self, name: str, sent: Any, arriving: Any) -> None:
         if text := self._changes.describe_new(name, sent, arriving):
@@ -418,7 +449,9 @@ class Signature:
         except (BadArguments, HasPlaceholder) as error:
             cause = error if isinstance(error, BadArguments) else "The output of a prepared call cannot be saved."
             raise BadArguments(f"Parameter {name!r} of task {self._name}: {cause}") from None
-        restored = self.decode_checkpoint(name, data)
+        restored = self._decode_one(name, self._decoders[name], msgspec.Raw(data), is_new=True)
+        if type(value) not in SCALARS and has_secret(data):
+            self._check_secrets(name, value, restored)
         if may_warn and (type(value) not in SCALARS or self._takes_bytes):
             self._warn_of_change(name, value, restored)
         return data
@@ -434,32 +467,35 @@ class Signature:
             BadArguments: it does not fit the annotation.
             BadTask: the annotation can't be resolved or has no JSON form.
         """
+        return self._decode_result(result, is_new=False)
+
+    def _decode_result(self, result: bytes, *, is_new: bool) -> Any:
         decoder = self._result_decoder
         try:
-            return decoder.decode(result)
+            return self._decode("return", decoder, result, is_new=is_new)
         except Exception as error:  # a type's own validation runs here, and may raise anything
-            if self._is_lenient:
+            if not self._enforces("return"):
                 return codec.decode(result)
             raise BadArguments(f"The result of task {self._name}: {one_line(error)}.") from error
 
-    def _decode_values(self, body: bytes, warn: _Warn = notices.log) -> tuple[list[Any], dict[str, Any]]:
+    def _decode_values(self, body: bytes, *, is_new: bool = False) -> tuple[list[Any], dict[str, Any]]:
         """Decode each value by its parameter's annotation, without checking that they form a valid call."""
         raw = read_runnable(body)
-        return self._decode_each(raw.args, raw.kwargs, warn)
+        return self._decode_each(raw.args, raw.kwargs, is_new=is_new)
 
     def decode_each(
         self, args: Sequence[msgspec.Raw | None], kwargs: Mapping[str, msgspec.Raw | None]
     ) -> tuple[list[Any], dict[str, Any]]:
         """Decode the JSON of each argument. None, for one that is not known yet, becomes `...`."""
-        return self._decode_each(args, kwargs, notices.log)
+        return self._decode_each(args, kwargs, is_new=False)
 
     def _decode_each(
-        self, args: Sequence[msgspec.Raw | None], kwargs: Mapping[str, msgspec.Raw | None], warn: _Warn
+        self, args: Sequence[msgspec.Raw | None], kwargs: Mapping[str, msgspec.Raw | None], *, is_new: bool
     ) -> tuple[list[Any], dict[str, Any]]:
-        decoders, names = self._decoders, self._names(len(args))
+        decoders, names, decode = self._decoders, self._names(len(args)), partial(self._decode_one, is_new=is_new)
         return (
-            [self._decode_one(name, decoders[name], value, warn) for name, value in zip(names, args, strict=True)],
-            {key: self._decode_one(key, decoders[self._keyword(key)], value, warn) for key, value in kwargs.items()},
+            [decode(name, decoders[name], value) for name, value in zip(names, args, strict=True)],
+            {key: decode(key, decoders[self._keyword(key)], value) for key, value in kwargs.items()},
         )
 
     def resolve(self) -> None:
@@ -467,8 +503,10 @@ class Signature:
 
         Raises:
             BadTask: an annotation can't be resolved or has no JSON form.
+            BadOption: a key or a tag uses a parameter that has a `Secret`.
         """
         _ = self._decoder_at_once
+        self._refuse_keyed(self._with_secrets)
 
     def find_bad_annotations(self) -> Sequence[BadAnnotation]:
         """Return the parameters whose annotation cannot be resolved or has no JSON form."""
@@ -537,15 +575,20 @@ class Signature:
             if name in hints and find_problem(hints[name]) is not None:
                 del hints[name]
         for name, error in self._unresolved.items():
-            if self._enforces(name):
+            if not self._is_lenient or name in self.checkpoints:
                 raise BadTask(
                     f"The annotations of task {self._name} can't be resolved: {error} (in {name!r}). Import what "
                     "they name at run time, not under TYPE_CHECKING."
                 ) from error
         return hints
 
+    @LazyProperty
+    def _with_secrets(self) -> frozenset[str]:
+        """The parameters whose annotation has a `Secret`, and "return" if that of the result has one."""
+        return frozenset(name for name, hint in self._hints.items() if names_secret(hint))
+
     def _enforces(self, name: str) -> bool:
-        return not self._is_lenient or name in self.checkpoints
+        return not self._is_lenient or name in self.checkpoints or name in self._with_secrets
 
     @LazyProperty
     def _sure_types(self) -> tuple[Any, ...] | None:
@@ -602,26 +645,47 @@ class Signature:
         return self._others
 
     def _decode_one(
-        self, name: str, decoder: msgspec.json.Decoder[Any], value: msgspec.Raw | None, warn: _Warn = notices.log
+        self, name: str, decoder: msgspec.json.Decoder[Any], value: msgspec.Raw | None, *, is_new: bool = False
     ) -> Any:
+        """`is_new`: the value is not stored yet. Only then is a warning issued, as `-W error` must not fail a job."""
         if value is None:
             return ...
         try:
-            return decoder.decode(value)
+            return self._decode(name, decoder, value, is_new=is_new)
         except Exception as error:  # a type's own validation runs here, and may raise anything
-            if self._enforces(name):
-                text = f"Parameter {name!r} of task {self._name}: {one_line(error)}.{self._outer.advice}"
-                raise BadArguments(text) from error
+            if self._enforces(name) or names_secret(decoder.type):  # the name may be a keyword of `**kwargs`
+                has_misplaced = "got `object`" in str(error) and has_secret(bytes(value))
+                advice = f" {ANNOTATE}" if has_misplaced else self._outer.advice
+                raise BadArguments(f"Parameter {name!r} of task {self._name}: {one_line(error)}.{advice}") from error
             cause = error
         untyped = codec.decode(bytes(value))
         if decoder not in self._misfits:
             misfit = describe_misfit(decoder.type, untyped, cause, is_private=self._is_private)
-            warn(
+            (notices.warn if is_new else notices.log)(
                 f"Parameter {name!r} of task {self._name} is annotated {inspect.formatannotation(decoder.type)}, but "
                 f"{misfit}. It is passed as plain JSON. Correct the annotation or the value."
             )
             self._misfits.add(decoder)  # only now, so that `-W error` refuses every such call
         return untyped
+
+    def _decode(self, name: str, decoder: msgspec.json.Decoder[Any], data: Any, *, is_new: bool) -> Any:
+        """Decode one value. A stored one may be older than the `Secret` in its annotation."""
+        try:
+            return decoder.decode(data)
+        except msgspec.ValidationError as error:
+            if is_new or not isinstance(error.__cause__, NotEncrypted):
+                raise
+        from dibs.functions.secret_arguments import decode_encrypting  # noqa: PLC0415 -- only secrets need it
+
+        value = decode_encrypting(decoder.type, data)
+        if decoder not in self._misfits:
+            self._misfits.add(decoder)
+            what = "The result" if name == "return" else f"Parameter {name!r}"
+            notices.log(
+                f"{what} of task {self._name} is annotated with Secret, but a job has a plain value for it. It is "
+                "passed as a Secret, but stays unencrypted in the broker."
+            )
+        return value
 
     def _blame(self, bound: inspect.BoundArguments) -> None:
         """Raise for the first parameter whose value has no JSON form."""

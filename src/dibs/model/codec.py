@@ -10,6 +10,7 @@ import math
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, MappingView
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -18,6 +19,7 @@ from dibs.errors import BadArguments, BadOption, MessageTooLarge
 from dibs.model.headers import PREFIX
 from dibs.model.names import CALL_THREAD
 from dibs.model.serialization.conversions import is_lazy_text, refuse_value
+from dibs.model.serialization.encrypted import SEND_AS_TEXT, Encrypted, has_secret, write_secret
 from dibs.model.serialization.numpy_scalars import from_numpy
 from dibs.model.serialization.pydantic_values import is_from_pydantic, write_model, write_value
 from dibs.model.serialization.text_types import is_textual
@@ -93,6 +95,22 @@ def encode_with(value: Any, write: Callable[[Unwritten], str]) -> bytes:
     return data
 
 
+def find_secrets(value: Any) -> list[Encrypted]:
+    """Return the secrets in a value. A part that has no JSON form is skipped."""
+    found: list[Encrypted] = []
+
+    def convert(part: Any) -> Any:
+        if Encrypted in type(part).__mro__:
+            found.append(part)
+        else:
+            with suppress(Exception):  # see `encode`
+                return _to_json(part)
+        return None
+
+    msgspec.json.encode(value, enc_hook=convert)
+    return found
+
+
 def _unwritable(error: Exception) -> BadArguments:
     return BadArguments(f"The value can't be written as JSON: {one_line(error)}.")
 
@@ -143,9 +161,11 @@ def check_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
         if not isinstance(name, str) or not name or name.startswith(PREFIX):
             raise BadArguments(f"Header {name!r}: the name must be a non-empty str that does not begin with 'dibs-'.")
         try:
-            size += len(name) + len(encode(value))
+            size += len(name) + len(data := encode(value))
         except BadArguments as error:
             raise BadArguments(f"Header {name!r}: {error}") from None
+        if has_secret(data) and find_secrets(value):
+            raise BadArguments(f"Header {name!r}: a header cannot have a Secret. {SEND_AS_TEXT}.")
         if size > _HOPELESS_HEADER_BYTES:
             raise MessageTooLarge(
                 f"The headers have over {_HOPELESS_HEADER_BYTES} bytes; at most {HEADER_BYTES} fit. Put large values "
@@ -261,7 +281,7 @@ def _leaves(value: Any) -> Iterator[Any]:
                 yield leaf
 
 
-#: Types that libraries such as pendulum subclass, and collections that msgspec lacks, each with its conversion.
+#: Types that libraries such as pendulum subclass, and others that msgspec lacks, each with its conversion.
 _TO_BUILTIN: tuple[tuple[type, Callable[[Any], Any]], ...] = (
     (str, str.__str__),
     (int, int.__int__),
@@ -272,6 +292,7 @@ _TO_BUILTIN: tuple[tuple[type, Callable[[Any], Any]], ...] = (
     (dt.timedelta, dt.timedelta.__pos__),
     (MappingView, list),
     (deque, list),
+    (Encrypted, write_secret),
 )
 ENCODER = msgspec.json.Encoder(enc_hook=_to_json)
 _BASIC_ENCODER = msgspec.json.Encoder(enc_hook=lambda value: _to_json(value, is_basic=True))

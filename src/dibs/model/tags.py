@@ -10,17 +10,20 @@ import msgspec
 from dibs.errors import BadArguments, BadOption
 from dibs.model import codec
 from dibs.model.headers import MAX_TAG_NAME, MAX_TAG_TEXT, MAX_TAGS, is_tag_name
+from dibs.model.serialization.encrypted import has_secret
 
 
 def tag_text(value: Any) -> str | None:
     """Return a value's JSON without quotes, so 7 and "7" give the same text. None gives no tag.
 
     Raises:
-        BadArguments: the value has no JSON form.
+        BadArguments: the value has no JSON form, or has a secret.
     """
     data = codec.encode(value)
     if data[0] == ord('"'):
         return value if type(value) is str else msgspec.json.decode(data, type=str)
+    if has_secret(data):
+        raise BadArguments("A Secret cannot be a tag, because no search could find it. Tag the job with an id.")
     return None if data == b"null" else data.decode()
 
 

@@ -15,6 +15,7 @@ from dibs.ledger.ledger import Ledger
 from dibs.model.body import as_written, read_body
 from dibs.model.flows import readable_body
 from dibs.model.message import Message
+from dibs.model.serialization.encrypted import has_secret, with_labels
 from dibs.text.escaping import visible
 
 if TYPE_CHECKING:
@@ -63,7 +64,7 @@ class ArgumentNames:
         if not 0 < len(body) <= BODY_BYTES:
             return f"({TOO_LARGE})"
         values = {
-            name: _compact(value)
+            name: with_labels(_compact(value))
             for name, value in (self.name(task, body) or {}).items()
             if name not in tags or tags[name] != as_tag(value)
         }
@@ -109,10 +110,12 @@ class ArgumentNames:
 
 
 def as_tag(value: msgspec.Raw) -> str | None:
-    """Return the text that `tag_text` gives for the value with this JSON."""
+    """Return the text that `tag_text` gives for the value with this JSON. A secret has none."""
     data = bytes(value)
     if data.isalnum():
         return None if data == b"null" else data.decode()
+    if has_secret(data):
+        return None
     try:
         return msgspec.json.decode(data, type=str) if data.startswith(b'"') else _compact(value)
     except ValueError:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from dibs.brokers.contract import Broker
 from dibs.brokers.schedules import ending_of
-from dibs.errors import BadArguments, BadOption, BadTask, BrokerError
+from dibs.errors import BadArguments, BadOption, BadTask, BrokerError, SecretError
 from dibs.ledger.job_info import JobInfo
 from dibs.model.body import Unreadable, as_written
 from dibs.model.message import Message, now_ms
@@ -116,5 +116,7 @@ def _find_mismatch(template: Message, tasks: Mapping[str, AnyTask]) -> str | Non
         if task := tasks.get(template.task or ""):
             task.signature.decode_job(template)
     except (BadArguments, BadTask, Unreadable) as error:
+        if isinstance(error.__cause__, SecretError):  # a plain value for a `Secret` fits, and a tool needs no key
+            return None
         return summarize_error("bad-arguments", None if template.is_private else str(error))
     return None

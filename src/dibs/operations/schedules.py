@@ -19,6 +19,7 @@ from dibs.model import codec
 from dibs.model.message import new_id, now_ms
 from dibs.model.names import check_name
 from dibs.model.options import Options
+from dibs.model.serialization.encrypted import has_secret
 from dibs.operations.schedule_catalog import make_catalog, selection_of, with_unique_parts
 from dibs.schedules import changes
 from dibs.schedules.changes import Change, Put, Ran, Remove, Restore, SetPaused, TickEnded, amend
@@ -263,6 +264,11 @@ def _define(name: str, rule: Cron | Every, call: object, *, is_declared: bool) -
         raise BadOption(
             f"The call of schedule {name!r} waits for other calls, which could run only once. Schedule a task that "
             "prepares the calls and returns the last one's .output."
+        )
+    if is_declared and has_secret(call.message.body):
+        raise BadOption(
+            f"Schedule {name!r} cannot be declared with a Secret, because each worker would declare another token. "
+            "Let the task look the value up, or store the schedule with app.schedules.put."
         )
     _check_options(name, call.options)
     return Definition(

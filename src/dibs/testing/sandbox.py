@@ -14,7 +14,9 @@ from dibs.client.connection import CommitCallback, LazyBroker
 from dibs.client.state import state_of
 from dibs.errors import BadOption, UnknownTask, UsageError
 from dibs.model import message
+from dibs.model.keyring import KEYRING
 from dibs.model.message import Message
+from dibs.model.serialization.encrypted import Encrypted
 from dibs.outcome import Outcome
 from dibs.task import AnyTask
 from dibs.testing.clock import Clock, to_ms
@@ -32,7 +34,8 @@ class Sandbox:
     """A context manager that gives each app of this process its own empty in-memory broker.
 
     It covers all threads, and apps that are created inside it. `app.worker()` starts nothing, and `app.use()` takes
-    effect only afterwards. Sandboxes can be nested. Jobs do not see the context variables of the test.
+    effect only afterwards. Sandboxes can be nested. Jobs do not see the context variables of the test. If no key
+    for secrets is set, it has a temporary one.
 
     Args:
         eager: the initial value of `eager`.
@@ -59,6 +62,7 @@ class Sandbox:
             raise UsageError("This sandbox is already open. Create another Sandbox() to nest them.")
         self._worker, self._clock, self._exits = self._new_worker(), Clock(), ExitStack()
         self._exits.enter_context(_isolated(self._worker, self._clock))
+        self._exits.enter_context(KEYRING.with_temporary_key())
         self._exits.callback(self._worker.transactions.close)
         self._exits.enter_context(self._worker.transactions.django.watching())
         return self
@@ -175,6 +179,8 @@ class Sandbox:
             lines[_LISTED:] = [f"and {len(lines) - _LISTED} more"]
         found = "\n  ".join(["Found:", *lines]) if lines else "There are no jobs."
         advice = self._worker.transactions.advice()
+        if any(isinstance(value, Encrypted) for value in (*args, *kwargs.values())):
+            advice += " Equal secrets have different tokens, so leave the secret out, and compare its .value."
         raise AssertionError(f"{format_call(name, args, kwargs)} was not enqueued.{advice} {found}")
 
     def drain(self) -> list[Outcome]:

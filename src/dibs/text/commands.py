@@ -25,6 +25,7 @@ REQUIREMENTS = {
     "otel": ("opentelemetry-api>=1.25",),
     "postgres": ("psycopg[binary]>=3.2",),
     "rabbitmq": ("pika>=1.5.2,<1.6",),
+    "secrets": ("cryptography>=42",),
     "sentry": ("sentry-sdk>=2",),
 }
 

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 import msgspec
 
 from dibs.model.pauses import PausedTask
+from dibs.model.serialization.encrypted import with_labels
 from dibs.text.escaping import visible
 
 
@@ -83,7 +84,7 @@ def text_of(body: bytes) -> str | None:
 def pretty(body: bytes) -> str:
     """Return a body as text, indented if it is JSON."""
     try:
-        return msgspec.json.format(body, indent=2).decode()  # preserves names, numbers and order
+        return with_labels(msgspec.json.format(body, indent=2).decode())  # preserves names, numbers and order
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
         return body.decode("utf-8", "backslashreplace")
 

@@ -17,6 +17,7 @@ from dibs.brokers.flows.contract import Neighbours
 from dibs.brokers.gate import Blocker
 from dibs.cli.output.formatting import age, clock, count, cut, header_lines, iso, pretty, span, text_of
 from dibs.ledger.job_info import JobInfo, Progress, RunInfo
+from dibs.model.serialization.encrypted import with_labels
 from dibs.model.tracebacks import gist
 from dibs.operations.actions import impact
 from dibs.operations.arguments import ArgumentNames
@@ -194,7 +195,7 @@ def _status(info: JobInfo) -> str:
 
 
 def _checkpoint(name: str, value: object) -> str:
-    return "  " + cut(f"{name}: {json.dumps(value, ensure_ascii=False)}", _MOST_DETAILS)
+    return "  " + cut(f"{name}: {with_labels(json.dumps(value, ensure_ascii=False))}", _MOST_DETAILS)
 
 
 def _cancel(info: JobInfo, now: float) -> str | None:

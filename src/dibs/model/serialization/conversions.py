@@ -10,6 +10,7 @@ import sys
 from collections.abc import Iterator
 from typing import Any
 
+from dibs.model.serialization.encrypted import SEND_AS_TEXT, Encrypted
 from dibs.model.serialization.numpy_scalars import is_numpy_scalar
 from dibs.model.values import Value
 
@@ -30,7 +31,7 @@ _BY_ATTRIBUTES = (
     ({"values_list"}, _USE_LIST),
     (
         {"get_secret_value"},
-        "If the queue may store it, pass its get_secret_value(). Otherwise look it up in the task",
+        "If the queue may store it, pass its get_secret_value(). Otherwise wrap that in dibs.Secret",
     ),
     ({"refresh", "return_value"}, "For the result of a Django task, pass its id"),
     ({"model_dump"}, 'Convert it with .model_dump(mode="json")'),
@@ -79,6 +80,8 @@ def advise_on_value(value: Any) -> str:
     """Return the conversion for a value that has no JSON form."""
     if is_job(value):
         return "Use its .id. For that job's result, write task.prepare(...).output in place of task.enqueue(...)"
+    if Encrypted in type(value).__mro__:  # only Django refuses it
+        return SEND_AS_TEXT
     if _is_lazy(value):
         return "Convert a lazy value to what it stands for, as with str() or list()"
     if value.__class__ is not type(value) and value.__class__.__module__ == "builtins":  # Django's `SimpleLazyObject`

@@ -11,6 +11,7 @@ import msgspec
 
 from dibs.model.serialization import text_types
 from dibs.model.serialization.conversions import refuse_class
+from dibs.model.serialization.encrypted import is_secret, read_secret
 from dibs.model.serialization.numpy_scalars import is_numpy_scalar, to_numpy
 from dibs.model.serialization.pydantic_values import describe_invalid, is_from_pydantic
 
@@ -50,6 +51,8 @@ def from_json(kind: type, value: Any) -> Any:
             raise ValueError(describe_invalid(error, kind)) from error
     if text_types.is_textual(kind):
         return text_types.parse(kind, value)
+    if is_secret(kind):
+        return read_secret(kind, value)
     if is_numpy_scalar(kind):
         return to_numpy(kind, value)
     if is_decoded_as_list(kind):  # the field of a class, which `_simplify` does not reach

@@ -27,6 +27,7 @@ _REVEAL_FIELD = (
     "If the queue may store it, pass a dict in place of the model, with the text from get_secret_value(). Otherwise "
     "look it up in the task"
 )
+_WRAP_MODEL = "A model cannot have a Secret. Give the field the plain value, and pass Secret(model)"
 #: The most errors of a validation that a message names.
 _NAMED_ERRORS = 5
 
@@ -103,7 +104,8 @@ def _dump(model: Any, **options: bool) -> Any:
                 model.model_dump(mode="json", include={name}, **options)
             except ValueError as error:
                 text = f"the field {type(model).__name__}.{name} has no JSON form: {error}"
-                raise TypeError(f"{text}. Convert that value, for example with str()") from None
+                advice = _WRAP_MODEL if "dibs.secret.Secret" in text else "Convert that value, for example with str()"
+                raise TypeError(f"{text}. {advice}") from None
         raise
 
 

@@ -62,6 +62,8 @@ class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     tasks: frozenset[str] | None = None
     #: The parameters of those tasks whose annotation does not work.
     bad_annotations: Sequence[BadAnnotation] = ()
+    #: The ids of this process's keys for secrets. None if it has none, and the app needs none.
+    secret_keys: Sequence[str] | None = None
     #: The other apps that importing the app has created.
     other_apps: Sequence[OtherApp] = ()
     #: The queues and families that the app or the user names.

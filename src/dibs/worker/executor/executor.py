@@ -15,12 +15,14 @@ from typing import Any, NoReturn
 
 from dibs.app import Dibs, hooks_of, make_runner
 from dibs.client.state import state_of
+from dibs.errors import SecretError
 from dibs.execution.hooks import name_of
 from dibs.execution.lifespan import Lifespan
 from dibs.execution.outcome_log import has_handlers
 from dibs.execution.retries import judge_timeout
 from dibs.execution.run import Call
 from dibs.functions.decorators import name_decorator
+from dibs.model.keyring import KEYRING
 from dibs.model.options import Policy
 from dibs.model.url import mask
 from dibs.operations.schedule_catalog import describe_late
@@ -60,6 +62,16 @@ _GREEN_THREADS = (
     "Start the worker with -c 1, or use gevent."
 )
 _ABOVE = "jobs skip a decorator that stands above @app.task; move it below decorator=%s task=%s"
+
+
+def _check_secret_keys(app: Dibs) -> str:
+    """Return why the app's secrets cannot work, or ""."""
+    task = next((task for task in app.tasks.values() if task.signature._with_secrets), None)  # noqa: SLF001
+    try:
+        _ = KEYRING.ids() if task is None else KEYRING.first()
+    except SecretError as error:
+        return str(error) if task is None else f"Task {task.name} has a Secret. {error}"
+    return ""
 
 
 def _find_wrapper_above(task: AnyTask) -> object:
@@ -128,6 +140,9 @@ class Executor:
             self.link.send(StartFailed(clip_error(f"An on_start hook failed.\n{mask(traceback.format_exc())}")))
             sys.exit(1)
         after_hooks()
+        if problem := _check_secret_keys(app):  # after the hooks, which may fetch the keys
+            self.link.send(StartFailed(problem))
+            sys.exit(1)
         if has_green_threads():
             self.gevent = find_gevent()
             if self.gevent is None and self.slots > 1 and self.find_async() is None:

@@ -1,0 +1,65 @@
+"""Gives the decrypted JSON of a secret its type. No text from here shows the value."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Iterable
+from contextlib import suppress
+from types import GenericAlias, NoneType
+from typing import Any
+
+import msgspec
+
+from dibs.errors import BadArguments
+from dibs.functions.annotations import describe_misfit, with_pydantic
+from dibs.model import codec
+from dibs.model.serialization.decoders import make_decoder
+
+
+def restore(data: bytes, hint: Any) -> tuple[Any, str]:
+    """Return decrypted JSON as the annotation says and "", or else None and why it does not fit, without its data."""
+    try:
+        return _decoder_of(hint).decode(data), ""
+    except Exception as error:  # noqa: BLE001 -- a type's own validation runs here, and may raise anything
+        try:
+            misfit = describe_misfit(hint, codec.decode(data), error, is_private=True)
+        except (ValueError, BadArguments):
+            return None, "is not JSON. A program in another language must encrypt the JSON of the value"
+        return None, f"is annotated Secret[{inspect.formatannotation(hint)}], but {misfit}"
+
+
+def _decoder_of(hint: Any) -> msgspec.json.Decoder[Any]:
+    try:
+        return _make_decoder(hint)
+    except TypeError:  # an annotation need not be hashable
+        return _make_decoder.__wrapped__(hint)
+
+
+@functools.lru_cache(256)
+def _make_decoder(hint: Any) -> msgspec.json.Decoder[Any]:
+    return make_decoder(with_pydantic(hint))
+
+
+def type_of(value: Any, data: bytes) -> Any:
+    """Return the annotation that restores a value from its JSON, or `Any`. A new secret has no other."""
+    with suppress(RecursionError):
+        if not restore(data, hint := _annotate(value))[1]:
+            return hint
+    return Any
+
+
+def _annotate(value: Any) -> Any:
+    kind = type(value)
+    if kind is dict:
+        return GenericAlias(dict, (_annotate_items(value), _annotate_items(value.values())))
+    if kind is tuple:
+        return GenericAlias(tuple, tuple(map(_annotate, value)))
+    return GenericAlias(kind, _annotate_items(value)) if kind in (list, set, frozenset) else kind
+
+
+def _annotate_items(items: Iterable[Any]) -> Any:
+    hints = set(map(_annotate, items))
+    if len(others := hints - {NoneType}) != 1:
+        return Any
+    return others.pop() | None if NoneType in hints else others.pop()

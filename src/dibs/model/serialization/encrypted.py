@@ -1,0 +1,78 @@
+"""The JSON of an encrypted value, `{"dibs-secret": "ID:TOKEN"}`, as code without a key sees it.
+
+`dibs.secret` has the public class, and `dibs.model.keyring` the keys.
+"""
+
+from __future__ import annotations
+
+import re
+import typing
+from typing import Any, Self
+
+FIELD = "dibs-secret"
+#: JSON without these bytes has no secret.
+MARK = b'"dibs-secret"'
+#: The id of a key, and a token of Fernet.
+PATTERN = r"([0-9a-f]{8}):[A-Za-z0-9_-]+={0,2}"
+#: What follows the id: the version of Fernet, and the high bits of a time.
+FERNET_START = ":gAAAAA"
+ANNOTATE = "A Secret needs an annotation such as Secret[str] in its place."
+SEND_AS_TEXT = "Pass its .token, and read that with Secret.from_token(text).value"
+
+_JSON = rf'\{{\s*"{FIELD}"\s*:\s*"{PATTERN}"\s*\}}'
+
+
+class NotEncrypted(TypeError):
+    """A plain value stands where the annotation is `Secret`."""
+
+
+class Encrypted:
+    """The base of `Secret`, which the codec cannot import."""
+
+    __slots__ = ("_hint", "_token")
+
+    #: The type to which the decrypted JSON is restored.
+    _hint: Any
+    _token: str
+
+    @classmethod
+    def _of(cls, token: str, hint: Any) -> Self:
+        secret = object.__new__(cls)
+        secret._token, secret._hint = token, hint
+        return secret
+
+
+def is_secret(hint: Any) -> bool:
+    """Tell whether an annotation is `Secret` or `Secret[T]`."""
+    kind = typing.get_origin(hint) or hint
+    return isinstance(kind, type) and Encrypted in kind.__mro__
+
+
+def write_secret(secret: Encrypted) -> dict[str, str]:
+    """Return a secret as plain JSON."""
+    return {FIELD: secret._token}  # noqa: SLF001 -- of this module
+
+
+def read_secret(hint: Any, value: Any) -> Encrypted:
+    """Return the secret in plain JSON, without decrypting it, or raise `NotEncrypted` or `ValueError`."""
+    if not (isinstance(value, dict) and FIELD in value):
+        raise NotEncrypted("Expected a Secret, but got a plain value. Wrap it, as in Secret(value)")
+    if len(value) > 1 or not (isinstance(token := value[FIELD], str) and re.fullmatch(PATTERN, token)):
+        raise ValueError(f'Expected {{"{FIELD}": "ID:TOKEN"}}, where ID is the id of a key')
+    kind: type[Encrypted] = typing.get_origin(hint) or hint
+    return kind._of(token, next(iter(typing.get_args(hint)), Any))  # noqa: SLF001 -- of this module
+
+
+def has_secret(json: bytes) -> bool:
+    """Tell whether JSON has a secret."""
+    return json.find(MARK) >= 0 and re.search(_JSON.encode(), json) is not None
+
+
+def label_of(key_id: str) -> str:
+    """Return the text that people see in place of a secret."""
+    return f"<secret, key {key_id}>"
+
+
+def with_labels(json: str) -> str:
+    """Return JSON for people, with a label in place of each secret."""
+    return re.sub(_JSON, label_of(r"\1"), json) if FIELD in json else json
