@@ -113,3 +113,11 @@ sys.exit(os.wait()[1])
 
 def test_a_fork_waits_for_the_import_of_a_public_name():
     assert subprocess.run([sys.executable, "-c", FORK_DURING_IMPORT], check=False).returncode == 0
+
+
+def test_a_program_without_secrets_does_not_import_their_library():
+    made = "app = dibs.Dibs('memory://'); task = app.task(name='t', unique=True, tags='a')(lambda a: [a])"
+    run = "with dibs.testing.Sandbox() as sandbox: task.enqueue({'a': 1}); sandbox.drain()"
+    modules = _modules_after(f"import dibs, dibs.testing, dibs.worker.main\n{made}\n{run}")
+
+    assert modules & {"cryptography", "dibs.secret", "dibs.functions.secret_arguments"} == set()

@@ -37,6 +37,7 @@ class Secret(Encrypted, Generic[T_co]):
     __slots__ = ()
 
     def __init__(self, value: T_co) -> None:
+        self._token = ""  # an error report calls `repr`
         encrypted = _encrypt(value)
         del value
         if isinstance(encrypted, Exception):

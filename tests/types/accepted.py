@@ -28,6 +28,7 @@ from dibs import (
     Released,
     Retry,
     RetryIn,
+    Secret,
     Snooze,
     TaskOptions,
     Unique,
@@ -228,3 +229,14 @@ async def read_pages(*, page: Checkpoint[str | None] = Checkpoint(None)) -> None
 assert_type(reindex.enqueue(7), Job[int])
 assert_type(reindex(7, last=Checkpoint(500)), int)
 assert_type(read_pages.enqueue(), Job[None])
+
+
+@app.task
+def refresh(password: Secret[str], *, saved: Checkpoint[Secret[str] | None] = Checkpoint(None)) -> Secret[int]:
+    assert_type(password.value, str)
+    saved.save(password)
+    return Secret(len(password.value))
+
+
+assert_type(refresh.enqueue(Secret("a")).result().value, int)
+refresh.enqueue(Secret.from_token(Secret("a").token))

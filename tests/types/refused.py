@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dibs import Checkpoint, Dibs, Ended, Header
+from dibs import Checkpoint, Dibs, Ended, Header, Secret
 
 app = Dibs("memory://")
 
@@ -105,3 +105,13 @@ def start_with_text(*, last: Checkpoint[int] = Checkpoint("")) -> None: ...  # r
 
 reindex.enqueue(7, 500)  # refused
 reindex(7, last=500)  # refused
+
+
+@app.task
+def refresh(password: Secret[str]) -> Secret[str]:
+    password.value.bit_length()  # refused
+    return password.value  # refused
+
+
+refresh.enqueue("a")  # refused
+refresh.enqueue(Secret(7))  # refused
