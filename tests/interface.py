@@ -25,6 +25,9 @@ except ImportError:  # the released versions have other names for these internal
         from dibs.metrics.tally import Tally as OutcomeCounters
         from dibs.worker import health, probes
 
+#: `import *` leaves `Secret` out.
+PUBLIC_NAMES = [*dibs.__all__, *["Secret"] * hasattr(dibs, "Secret")]
+
 
 def interface():
     return sorted({*_names(), *_flags("dibs", _parser()), *_routes(), *_metrics()})
@@ -46,7 +49,7 @@ def _names():
         for name in dibs.TaskOptions.__optional_keys__:
             default = getattr(task.policy if hasattr(task.policy, name) else task.options, name)
             yield f"parameter dibs.Dibs.task {name}={default!r}"
-    for name in dibs.__all__:
+    for name in PUBLIC_NAMES:
         value = getattr(dibs, name)
         yield f"name dibs.{name}"
         if inspect.isclass(value):

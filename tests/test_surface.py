@@ -16,7 +16,7 @@ import pytest
 import dibs
 from dibs import errors
 from dibs.model.message import Delivery
-from tests.interface import interface
+from tests.interface import PUBLIC_NAMES, interface
 
 DOCS = Path(__file__).parent.parent / "docs" / "reference"
 #: What a program that only imports dibs must not pay for.
@@ -46,7 +46,7 @@ def documented() -> set[str]:
 
 
 def test_the_reference_lists_exactly_the_public_names() -> None:
-    assert documented() == set(dibs.__all__)
+    assert documented() == set(PUBLIC_NAMES)
 
 
 def test_the_interface_is_the_listed_one() -> None:
@@ -64,11 +64,11 @@ def test_all_lists_exactly_what_is_there_in_order() -> None:
     modules = {name for name, value in vars(dibs).items() if inspect.ismodule(value)}
     there = {name for name in dir(dibs) if not name.startswith("_")} - modules
 
-    assert there == set(dibs.__all__)
+    assert there == set(PUBLIC_NAMES)
     assert dibs.__all__ == sorted(dibs.__all__)
 
 
-@pytest.mark.parametrize("name", [name for name in dibs.__all__ if name != "Outcome"])  # a union of four that have
+@pytest.mark.parametrize("name", [name for name in PUBLIC_NAMES if name != "Outcome"])  # a union of four that have
 def test_a_public_name_has_a_docstring_of_its_own(name: str) -> None:
     text = getattr(dibs, name).__doc__
 
@@ -76,7 +76,7 @@ def test_a_public_name_has_a_docstring_of_its_own(name: str) -> None:
     assert text.strip()
 
 
-@pytest.mark.parametrize("name", [name for name in dibs.__all__ if inspect.isclass(getattr(dibs, name))])
+@pytest.mark.parametrize("name", [name for name in PUBLIC_NAMES if inspect.isclass(getattr(dibs, name))])
 def test_public_methods_have_docstrings(name: str) -> None:
     kind = getattr(dibs, name)
     bare = [
@@ -96,7 +96,7 @@ def test_a_misspelled_name_is_not_an_attribute() -> None:
 
 def test_the_reports_of_operators_are_imported_at_first_use() -> None:
     code = "import sys, dibs; print(*(module in sys.modules for module in sys.argv[1:]))"
-    modules = {getattr(dibs, name).__module__ for name in set(dibs.__all__) - set(vars(dibs))}
+    modules = {getattr(dibs, name).__module__ for name in set(PUBLIC_NAMES) - set(vars(dibs))}
 
     ran = subprocess.run([sys.executable, "-c", code, *modules], capture_output=True, text=True, check=True)
 
@@ -117,7 +117,7 @@ def test_every_error_stands_in_the_tree_of_the_errors_module() -> None:
     drawn = set(re.findall(r"[├└]── (\w+)", errors.__doc__ or "")) | {"DibsError"}
 
     assert classes == drawn
-    assert classes <= set(dibs.__all__)
+    assert classes <= set(PUBLIC_NAMES)
     assert all(issubclass(getattr(errors, name), dibs.DibsError) for name in classes)
 
 

@@ -107,7 +107,7 @@ if typing.TYPE_CHECKING:
     from dibs.model.pauses import PausedTask
     from dibs.operations.schedules import Schedules
     from dibs.schedules.info import ScheduleInfo, TickInfo
-    from dibs.secret import Secret
+    from dibs.secret import Secret as Secret
 else:  # a type checker that saw `__getattr__` would accept every misspelled name
 
     def __getattr__(name: str) -> object:
@@ -125,6 +125,7 @@ else:  # a type checker that saw `__getattr__` would accept every misspelled nam
 
 __version__ = _VERSION
 
+# `Secret` is public too, but `import *` must not replace that of pydantic or Starlette.
 __all__ = [
     "AccessRefused",
     "AppNotFound",
@@ -193,7 +194,6 @@ __all__ = [
     "RunInfo",
     "ScheduleInfo",
     "Schedules",
-    "Secret",
     "SecretError",
     "Snooze",
     "StackFrame",

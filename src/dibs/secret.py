@@ -13,7 +13,7 @@ from dibs.errors import BadArguments, SecretError
 from dibs.functions.secret_types import restore, type_of
 from dibs.model import codec
 from dibs.model.keyring import KEYRING, parse_keys
-from dibs.model.serialization.encrypted import PATTERN, Encrypted, label_of
+from dibs.model.serialization.encrypted import PATTERN, Encrypted, label_of, read_secret
 from dibs.model.serialization.value_paths import find_unwritable, format_path
 
 T_co = TypeVar("T_co", covariant=True)
@@ -42,7 +42,7 @@ class Secret(Encrypted, Generic[T_co]):
         del value
         if isinstance(encrypted, Exception):
             raise encrypted
-        self._token, self._hint = encrypted
+        self._token, self._hint, self._changes = encrypted
 
     def __repr__(self) -> str:
         """Name only the key."""
@@ -55,6 +55,15 @@ class Secret(Encrypted, Generic[T_co]):
     def __hash__(self) -> int:
         """Hash the token."""
         return hash(self._token)
+
+    @classmethod
+    def __get_pydantic_core_schema__(cls, hint: Any, _handler: object) -> dict[str, Any]:
+        """Let pydantic restore a secret in a dataclass that also has one of its own types."""
+
+        def validate(value: object) -> object:
+            return value if isinstance(value, cls) else read_secret(hint, value)
+
+        return {"type": "function-plain", "function": {"type": "no-info", "function": validate}}
 
     @property
     def value(self) -> T_co:
@@ -103,8 +112,8 @@ class Secret(Encrypted, Generic[T_co]):
         KEYRING.use(parsed)
 
 
-def _encrypt(value: Any) -> tuple[str, Any] | Exception:
-    """Return the token and the type of a value, or an error that has no traceback."""
+def _encrypt(value: Any) -> tuple[str, Any, str | None] | Exception:
+    """Return the token of a value with the result of `type_of`, or an error that has no traceback."""
     try:
         key, data = KEYRING.first(), codec.encode(value)
     except SecretError as error:
@@ -114,10 +123,12 @@ def _encrypt(value: Any) -> tuple[str, Any] | Exception:
             "Secret(...) cannot encrypt the output of a prepared call, which is not known yet. Let that task return "
             "a Secret, and pass its .output."
         )
-    except BadArguments:  # its text may be from the value's own code
+    except BadArguments as error:  # its text may be from the value's own code, so only a model's field is taken
         path, part = next(find_unwritable(value), ((), value))
+        field = re.search(rf"the field {re.escape(type(part).__name__)}(\.[\w.]+)", str(error))
         return BadArguments(
             f"Secret(...): the {type(part).__name__} at {format_path('value', path, hides_keys=True)} has no JSON "
-            "form. A secret takes the same values as an argument, so it takes neither NaN nor pydantic's SecretStr."
+            f"form{f' that restores its field {field[1][1:]}' if field else ''}. A secret takes the same values as "
+            "an argument, so not NaN, pydantic's SecretStr, or a model that its own JSON does not restore."
         )
-    return key.encrypt(data), type_of(value, data)
+    return key.encrypt(data), *type_of(value, data)

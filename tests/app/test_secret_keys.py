@@ -89,7 +89,7 @@ def test_an_invalid_key_is_refused_without_showing_any(set_keys, invalid, way):
     assert not [text for text in (NEW[:20], invalid[:20], "swordfish") if text in report_of(raised.value)]
 
 
-@pytest.mark.parametrize("keys", [[], [""], [None]])
+@pytest.mark.parametrize("keys", [[], [""], [None], 7])
 def test_a_vault_that_returns_nothing_leaves_the_earlier_keys(set_keys, keys):
     Secret.use_keys([OLD])
 

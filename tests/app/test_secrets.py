@@ -78,6 +78,30 @@ class Card(pydantic.BaseModel):
     note: Any = None
 
 
+class Masked(pydantic.BaseModel):
+    password: str = pydantic.Field(default="", exclude=True)
+
+
+class Hidden(pydantic.BaseModel):
+    password: pydantic.SecretStr
+
+
+class WithField(pydantic.BaseModel):
+    password: Secret[str]
+
+
+class Dated(TypedDict):
+    name: str
+    data: bytes
+    day: dt.date
+
+
+@dataclass
+class Mailbox:
+    address: pydantic.EmailStr
+    password: Secret[str]
+
+
 @pytest.fixture
 def app(monkeypatch):
     monkeypatch.setenv("DIBS_SECRET_KEYS", OLD)
@@ -139,6 +163,7 @@ def test_a_secret_holds_any_value_of_an_argument(app, hint, value):
         (AccountStruct, AccountStruct),
         (AccountDict, lambda secret: {"password": secret}),
         (AccountTuple, AccountTuple),
+        (Mailbox, lambda secret: Mailbox("ada@example.com", secret)),
     ],
 )
 @pytest.mark.parametrize("annotations", ["enforce", "warn"])
@@ -155,6 +180,51 @@ def test_wherever_a_secret_can_stand_a_plain_value_and_a_key_are_refused(app, hi
     assert WORD not in str(raised.value)
     with pytest.raises(BadOption, match="cannot use parameter 'login', which has a Secret"):
         declare(app, hint, "other", unique=True, annotations=annotations)
+
+
+class First(msgspec.Struct, tag=True, array_like=True):
+    host: str
+    password: Secret[str]
+
+
+class Second(msgspec.Struct, tag=True, array_like=True):
+    host: str
+    user: str
+
+
+@pytest.mark.parametrize(
+    ("hint", "wrap"),
+    [
+        (Account, Account),
+        (Annotated[Account | None, "a"], Account),
+        (tuple[int, Secret[str]], lambda output, secret: (output, secret)),
+        (list[Secret[str] | None], lambda output, secret: [output, None, secret]),
+        (dict[str, Secret[str]], lambda output, secret: {"a": output, "b": secret}),
+        (list[First | Second], lambda output, secret: [Second(output, "ada"), First(output, secret)]),
+    ],
+)
+def test_a_plain_value_is_refused_beside_a_placeholder(app, hint, wrap):
+    task, first = declare(app, hint), declare(app, int, "first")
+
+    def parent():
+        return wrap(first.prepare(1).output, WORD)
+
+    parent.__annotations__ = {"return": hint}
+    app.task(name="parent")(parent).enqueue()
+    (dead,) = app.drain()
+
+    assert "got a plain value" in dead.error
+    with pytest.raises(BadArguments, match=r"Parameter 'login'.*got a plain value"):
+        task.prepare(wrap(first.prepare(1).output, WORD))
+    task.prepare(wrap(first.prepare(1).output, Secret(WORD)))
+
+
+def test_a_lenient_task_refuses_a_plain_value_among_its_other_keywords(app):
+    @app.task(name="task", annotations="warn")
+    def task(**passwords: Secret[str]): ...
+
+    with pytest.raises(BadArguments, match="got a plain value"):
+        task.enqueue(mail=WORD)
 
 
 def test_a_secret_shows_only_its_key_and_can_be_copied(app):
@@ -300,9 +370,35 @@ def test_a_value_that_does_not_fit_is_never_quoted(app, hint, value):
     assert refused.value.__context__ is failed.value.__context__ is None
 
 
-def test_a_value_that_would_change_gives_a_warning_without_its_keys(app):
-    with pytest.warns(UserWarning, match=r"in its secret, at value\[…\], a value of type date will arrive as str"):
-        declare(app, Secret[dict]).enqueue(Secret({WORD: DAY}))
+@pytest.mark.parametrize(
+    ("hint", "value", "change"),
+    [
+        (dict, {WORD: DAY}, r"value\[…\], a value of type date will arrive as str"),
+        (dict[str, Any], {"a": WORD, WORD: DAY}, r"value\[…\], a value of type date will arrive as str"),
+        (bytes, WORD + "abc", "value, a value of type str will be decoded as base64"),
+        (Masked, Masked(password=WORD), r"value\.password, the value will be different"),
+    ],
+)
+def test_a_value_that_would_change_gives_a_warning_without_its_data(app, hint, value, change):
+    with pytest.warns(UserWarning, match=f"in its secret, at {change}") as warned:
+        declare(app, Secret[hint]).enqueue(Secret(value))
+
+    assert WORD not in str(warned[0].message)
+
+
+def test_an_exact_annotation_restores_mixed_values_without_a_warning(app):
+    task, value = declare(app, Secret[Dated]), {"name": WORD, "data": b"a", "day": DAY}
+
+    task.enqueue(Secret(value))
+    app.drain()
+
+    assert task.received[0].value == value
+
+
+@pytest.mark.parametrize(("hint", "field"), [(Login, "user"), (Card, "number")])
+def test_a_missing_field_is_named(app, hint, field):
+    with pytest.raises(BadArguments, match=f"The field '{field}' is missing"):
+        declare(app, Secret[hint]).enqueue(Secret({"password": WORD}))
 
 
 def test_a_placeholder_and_a_field_of_a_model_cannot_be_secrets(app):
@@ -312,6 +408,10 @@ def test_a_placeholder_and_a_field_of_a_model_cannot_be_secrets(app):
         Secret([task.prepare(Card(number=1)).output])
     with pytest.raises(BadArguments, match=r"Card\.note.*pass Secret\(model\)"):
         task.enqueue(Card(number=1, note=Secret(WORD)))
+    with pytest.raises(BadArguments, match=r"WithField\.password.*pass Secret\(model\)"):
+        declare(app, WithField, "other").enqueue(WithField(password=Secret(WORD)))
+    with pytest.raises(BadArguments, match="no JSON form that restores its field password"):
+        Secret(Hidden(password=WORD))
 
 
 def test_a_schedule_with_a_secret_can_be_put_but_not_declared(app):
@@ -336,10 +436,12 @@ def test_a_text_parameter_refuses_the_secret_output_of_a_flow(app):
     assert "A Secret needs an annotation" in dead.error
 
 
-@pytest.mark.parametrize("value", [WORD, 1234])
-def test_a_plain_result_for_a_secret_is_not_stored(app, value):
+@pytest.mark.parametrize(
+    ("hint", "value"), [(Secret[str], WORD), (Secret[int], 1234), (Mailbox, Mailbox("ada@example.com", WORD))]
+)
+def test_a_plain_result_for_a_secret_is_not_stored(app, hint, value):
     @app.task(name="task")
-    def task() -> Secret[Any]:
+    def task() -> hint:
         return value
 
     job = task.enqueue()

@@ -212,6 +212,17 @@ def test_a_worker_needs_a_valid_key_after_its_start_hooks(shell, deploy, options
     assert job.result(0).value == WORD
 
 
+def test_a_broken_task_that_a_start_hook_registers_does_not_stop_the_worker(shell, deploy):
+    job = deploy(f"sqlite:///{shell.directory}/queue.db").tasks["echo"].enqueue(Secret(WORD))
+    late = "def late(row: 'Undefined'): ...\napp.on_start(lambda: app.task(late) and None)\n"
+    code = "from dibs import Dibs, Secret\napp = Dibs()\napp.task(name='echo')(lambda password: 1)\n"
+    (shell.directory / "vault.py").write_text(code + late)
+
+    shell.ok("worker", "vault", "--burst", "-p", "1")
+
+    assert job.status() == "done"
+
+
 def test_a_command_enqueues_a_token_and_no_search_matches_it(shell, deploy):
     deploy(f"sqlite:///{shell.directory}/queue.db")
     token = Secret(WORD).token

@@ -18,11 +18,10 @@ from dibs.cli.input.padding import remove_padding
 from dibs.cli.output.printing import print_json
 from dibs.client.private_view import private_view
 from dibs.client.state import state_of
-from dibs.errors import BadTask, BrokerError
+from dibs.errors import BrokerError
 from dibs.model.keyring import KEYRING
 from dibs.model.names import check_queue_name
 from dibs.system.shell import user_shell
-from dibs.task import AnyTask
 from dibs.text.commands import url_setting
 from dibs.text.escaping import visible
 from dibs.tools.doctor.diagnosis import diagnose
@@ -239,17 +238,12 @@ def _examine(options: argparse.Namespace) -> DoctorSnapshot:
         )
         found = [each for task in app.tasks.values() for each in task.signature.find_bad_annotations()]
         others = list(find_other_apps(app)) if options.app else []
-        keys = KEYRING.ids() or ([] if any(map(_has_secrets, app.tasks.values())) else None)
+        needs_key = any(task.signature._needs_key for task in app.tasks.values())  # noqa: SLF001
+        keys = KEYRING.ids() or ([] if needs_key else None)
         snapshot = msgspec.structs.replace(snapshot, bad_annotations=found, other_apps=others, secret_keys=keys)
         return add_management(snapshot, broker, options.management)
     finally:
         broker.close()
-
-
-def _has_secrets(task: AnyTask) -> bool:
-    with suppress(BadTask):  # a finding names it
-        return bool(task.signature._with_secrets)  # noqa: SLF001 -- not part of the public interface
-    return False
 
 
 def _queues(app: Dibs, names: list[str]) -> list[Any]:

@@ -24,6 +24,7 @@ from dibs.django.calls import (
     ended_annotations,
     missing_task,
     project_time,
+    refuse_secrets,
     restore_task,
     unannotated_signature,
 )
@@ -80,6 +81,7 @@ class TasksApp(DjangoApp):
         return self.tasks[name]
 
     def _add(self, task: Task) -> None:
+        refuse_secrets(task)
         options = options_of(task.func)
         function = _stand_in(task)
         ended = ended_annotations(task)

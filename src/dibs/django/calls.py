@@ -25,6 +25,7 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 
 from dibs import BadTask, Checkpoint, Ended, Prepared
+from dibs.functions.annotations import names_secret
 from dibs.functions.decorators import read_parameters
 from dibs.model.codec import PREPARED_CALL, Unwritten
 from dibs.model.headers import OF_DJANGO_CALL
@@ -168,6 +169,21 @@ def ended_annotations(task: Task) -> dict[str, Any]:
                 if any((typing.get_origin(hint) or hint) is Ended for hint in hints):
                     found[parameter.name] = hints[0]
     return found
+
+
+def refuse_secrets(task: Task) -> None:
+    """Raise `BadTask` for a parameter that is annotated as a `Secret`. It would accept and store a plain value."""
+    for parameter in _parameters(task):
+        hint = None
+        if re.search(r"\bSecret\b", str(parameter.annotation)) and not isinstance(parameter.default, Checkpoint):
+            with suppress(Exception):  # see `ended_annotations`
+                hint = _resolve(parameter, task)
+        if names_secret(hint):
+            raise BadTask(
+                f"Parameter {parameter.name!r} of task {task.module_path} is annotated with Secret, but Django's "
+                "@task takes only JSON. Use @app.task. Or annotate it as str, pass secret.token, and read that with "
+                "Secret.from_token(text).value."
+            )
 
 
 def _resolve(parameter: inspect.Parameter, task: Task, *, include_extras: bool = False) -> Any:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import logging
 import os
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -22,6 +23,7 @@ from dibs.model import codec
 from dibs.model.message import Message, now_ms
 from dibs.model.options import Policy
 from dibs.model.serialization.conversions import is_job, refuse_value
+from dibs.model.serialization.encrypted import SECRET_MODULE
 from dibs.model.serialization.value_paths import find_unwritable, format_path
 from dibs.outcome import (
     LOG_LINES,
@@ -185,10 +187,9 @@ class Call(msgspec.Struct, frozen=True):
         run = Run(started, now_ms(), watch.lines())
         if watch.is_interrupted_at_save:  # otherwise half a job could count as done
             return Released()
-        is_count = type(result) is int and result.bit_length() < 64
-        if is_count and self.signature is not None and "return" in self.signature._with_secrets:  # noqa: SLF001
-            is_count = False
-        if self.body is None and (result is None or is_count):
+        if self.body is None and (  # where `Secret` is used, a number may be one that must not be stored
+            result is None or (type(result) is int and result.bit_length() < 64 and SECRET_MODULE not in sys.modules)
+        ):
             return Done(codec.ENCODER.encode(result), None, run)  # most jobs return nothing, or a count or an id
         if type(result) not in _NEVER_AWAITABLE and inspect.isawaitable(result):
             return self._never_ran(
@@ -252,6 +253,8 @@ class Call(msgspec.Struct, frozen=True):
         __tracebackhide__ = True
         if self.fan_out is None:
             raise BadTask("A consumer cannot return the output of a prepared call. Enqueue the call instead.")
+        if self.signature is not None:
+            self.signature._refuse_plain("return", result)  # noqa: SLF001 -- not part of the public interface
         return _FanOut(self.fan_out(self.message, result, self.key_rule))
 
     def _fan_out(self, watch: Watch, result: Any, run: Run) -> Outcome:

@@ -22,7 +22,7 @@ import msgspec
 
 from dibs.model.codec import SCALARS, one_line
 from dibs.model.serialization.decoders import make_decoder
-from dibs.model.serialization.encrypted import is_secret
+from dibs.model.serialization.encrypted import SECRET_MODULE, is_secret
 from dibs.model.serialization.pydantic_values import is_from_pydantic, make_adapter
 
 #: The levels, and the items per level, from which the type of a value is described.
@@ -30,6 +30,8 @@ _LEVELS, _ITEMS = 2, 100
 #: How msgspec ends an error about a part of a value. It shows fields and indexes, but no keys.
 _PLACE = re.compile(r" - at (`key` in )?`\$[^`]*`$")
 _PLAIN_JSON = (Any, object, list, tuple, dict, Sequence, Mapping, typing.Union, UnionType, ..., *SCALARS)
+#: The attribute with the annotation for which one of these stands.
+_WRAPPERS = {"TypeAliasType": "__value__", "NewType": "__supertype__"}
 _NOT_CONTAINERS = (None, typing.Annotated, typing.Literal, typing.Union, types.UnionType)
 
 
@@ -54,6 +56,9 @@ def signature_of(function: Callable[..., Any]) -> inspect.Signature:
 def resolve_all(function: Callable[..., Any]) -> tuple[dict[str, Any], dict[str, Exception]]:
     """Return the annotations that can be resolved, and the errors of the others. The result's key is "return"."""
     function = _annotated(function)
+    # All modules share one `Optional["Item"]`, which remembers its last class. With `localns`, that is ignored.
+    with suppress(Exception):
+        return typing.get_type_hints(function, localns={}, include_extras=True), {}
     try:
         return typing.get_type_hints(function, include_extras=True), {}
     except Exception:  # noqa: BLE001 -- an annotation is an expression, and may raise anything
@@ -194,7 +199,7 @@ def _names_pydantic(hint: Any) -> bool:
 
 def names_secret(hint: Any) -> bool:
     """Tell whether an annotation has a `Secret`, also in the field of a class."""
-    return hint not in _PLAIN_JSON and any(map(is_secret, _parts_of(hint, _has_fields)))
+    return SECRET_MODULE in sys.modules and any(map(is_secret, _parts_of(hint, _has_fields)))
 
 
 def _parts_of(root: Any, has_fields: Callable[[Any], bool]) -> Iterator[Any]:
@@ -207,12 +212,13 @@ def _parts_of(root: Any, has_fields: Callable[[Any], bool]) -> Iterator[Any]:
             hints += [*typing.get_args(hint), typing.get_origin(hint)]
             with suppress(Exception):  # an annotation is an expression, and may raise anything
                 hints += typing.get_type_hints(hint, include_extras=True).values() if has_fields(hint) else ()
-                hints += [getattr(hint, name) for name in ("__value__", "__supertype__") if hasattr(hint, name)]
+                hints += [getattr(hint, name)] if (name := _WRAPPERS.get(type(hint).__name__)) else ()
 
 
 def _has_fields(hint: Any) -> bool:
     """Tell whether msgspec restores the fields of a class by their annotations."""
-    return _is_record(hint) or hasattr(hint, "__struct_fields__") or hasattr(hint, "__attrs_attrs__")
+    is_class = isinstance(hint, type)
+    return _is_record(hint) or (is_class and (issubclass(hint, msgspec.Struct) or hasattr(hint, "__attrs_attrs__")))
 
 
 def _is_record(hint: Any) -> bool:

@@ -8,12 +8,11 @@ from typing import Any
 import msgspec
 
 from dibs.errors import BadArguments
-from dibs.functions.round_trip import ChangeReporter
-from dibs.functions.secret_types import restore
+from dibs.functions.secret_types import describe_changes, restore
 from dibs.model.codec import find_secrets
 from dibs.model.keyring import KEYRING
 from dibs.model.serialization.decoders import from_json
-from dibs.model.serialization.encrypted import ANNOTATE, FIELD, NotEncrypted, is_secret, read_secret
+from dibs.model.serialization.encrypted import ANNOTATE, FIELD, Encrypted, NotEncrypted, is_secret, read_secret
 from dibs.text import notices
 
 
@@ -24,25 +23,27 @@ def check_secrets(parameter: str, sent: Any, received: Any) -> None:
         BadArguments: it does not.
         SecretError: a secret cannot be decrypted.
     """
-    own_hints = {secret._token: secret._hint for secret in find_secrets(sent)}
+    given = {secret._token: secret for secret in find_secrets(sent)}
     arriving = find_secrets(received)
-    if own_hints.keys() - {secret._token for secret in arriving}:
+    if given.keys() - {secret._token for secret in arriving}:
         raise BadArguments(f"{parameter}: {ANNOTATE}")
     for secret in arriving:
-        misfit, change = _compare(KEYRING.decrypt(secret._token), own_hints.get(secret._token, Any), secret._hint)
+        misfit, change = _compare(KEYRING.decrypt(secret._token), given.get(secret._token, secret), secret._hint)
         if misfit:
             raise BadArguments(f"{parameter}: its secret {misfit}.")
         if change:
             notices.warn(f"{parameter}: in its secret, {change}")
 
 
-def _compare(data: bytes, own_hint: Any, hint: Any) -> tuple[str, str | None]:
+def _compare(data: bytes, given: Encrypted, hint: Any) -> tuple[str, str | None]:
     """Return why a value does not fit, and how it changes. The caller's frame must not have the plain text."""
     received, misfit = restore(data, hint)
-    if misfit or own_hint in (Any, hint):
-        return misfit, None
-    reporter = ChangeReporter({"value": hint}, hides_keys=True)
-    return "", reporter.describe_new("value", restore(data, own_hint)[0], received)
+    if misfit or given._hint == hint:
+        return misfit, given._changes
+    own = restore(data, given._hint)[0]
+    if given._changes:  # a more exact annotation may prevent them
+        return "", given._changes if own == received else None
+    return "", None if given._hint is Any else describe_changes(own, received, hint)
 
 
 def decode_encrypting(hint: Any, data: bytes | msgspec.Raw) -> Any:

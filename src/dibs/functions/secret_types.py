@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import re
 from collections.abc import Iterable
 from contextlib import suppress
 from types import GenericAlias, NoneType
@@ -13,8 +14,10 @@ import msgspec
 
 from dibs.errors import BadArguments
 from dibs.functions.annotations import describe_misfit, with_pydantic
+from dibs.functions.round_trip import ChangeReporter
 from dibs.model import codec
 from dibs.model.serialization.decoders import make_decoder
+from dibs.model.serialization.pydantic_values import is_from_pydantic
 
 
 def restore(data: bytes, hint: Any) -> tuple[Any, str]:
@@ -26,7 +29,17 @@ def restore(data: bytes, hint: Any) -> tuple[Any, str]:
             misfit = describe_misfit(hint, codec.decode(data), error, is_private=True)
         except (ValueError, BadArguments):
             return None, "is not JSON. A program in another language must encrypt the JSON of the value"
-        return None, f"is annotated Secret[{inspect.formatannotation(hint)}], but {misfit}"
+        return None, f"is annotated Secret[{inspect.formatannotation(hint)}], but {misfit}{_name_missing(error)}"
+
+
+def _name_missing(error: Exception) -> str:
+    """Name a required field that the value lacks, as after a deployment. Its name is from the annotation."""
+    invalid: Any = error.__cause__ and error.__cause__.__cause__
+    if is_from_pydantic(type(invalid)) and hasattr(invalid, "errors"):
+        names = [each["loc"][-1] for each in invalid.errors() if each["type"] == "missing"]
+    else:
+        names = [] if error.__cause__ else re.findall(r"^Object missing required field `(\w+)`", str(error))
+    return f". The field {names[0]!r} is missing" if names else ""
 
 
 def _decoder_of(hint: Any) -> msgspec.json.Decoder[Any]:
@@ -41,12 +54,20 @@ def _make_decoder(hint: Any) -> msgspec.json.Decoder[Any]:
     return make_decoder(with_pydantic(hint))
 
 
-def type_of(value: Any, data: bytes) -> Any:
-    """Return the annotation that restores a value from its JSON, or `Any`. A new secret has no other."""
+def type_of(value: Any, data: bytes) -> tuple[Any, str | None]:
+    """Return the annotation by which a new secret restores its value, and how that changes the value."""
+    if type(value) in codec.SCALARS:
+        return type(value), None
     with suppress(RecursionError):
-        if not restore(data, hint := _annotate(value))[1]:
-            return hint
-    return Any
+        restored, misfit = restore(data, hint := _annotate(value))
+        if not misfit:
+            return hint, describe_changes(value, restored, hint)
+    return Any, describe_changes(value, restore(data, Any)[0], Any)
+
+
+def describe_changes(sent: Any, received: Any, hint: Any) -> str | None:
+    """Describe how a value has changed on its way through JSON."""
+    return ChangeReporter({"value": hint}, hides_keys=True).describe_new("value", sent, received)
 
 
 def _annotate(value: Any) -> Any:

@@ -11,6 +11,7 @@ import os
 import sys
 import typing
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -40,7 +41,7 @@ from dibs.model.codec import ENCODER, SCALARS, HasPlaceholder, contains_nan, one
 from dibs.model.headers import KEYWORDS
 from dibs.model.serialization.conversions import advise_on_form, is_job, refuse_value
 from dibs.model.serialization.decoders import from_json, make_decoder
-from dibs.model.serialization.encrypted import ANNOTATE, MARK, NotEncrypted, has_secret
+from dibs.model.serialization.encrypted import ANNOTATE, MARK, SECRET_MODULE, NotEncrypted, has_secret
 from dibs.model.serialization.value_paths import find_unwritable, format_path
 from dibs.process.lazy_property import LazyProperty
 from dibs.text import migration_hints, notices
@@ -182,6 +183,7 @@ class Signature:
                 data = msgspec.Raw(self.encode_value(name, value))
             except HasPlaceholder:
                 data, is_known = msgspec.Raw(inputs.encode(value)), False
+                self._refuse_plain(name, value)
         except BadArguments as error:
             raise BadArguments(f"Parameter {name!r} of task {self._name}: {error}") from None
         if not is_known:
@@ -206,9 +208,16 @@ class Signature:
             if (written := self._to_writable(name, value)) is value:
                 raise
             data = codec.encode(written)
-        if name == "return" and name in self._with_secrets:  # a plain value must not be stored in its place
-            self._decode_result(data, is_new=True)
+        if name == "return" and SECRET_MODULE in sys.modules:
+            self._refuse_plain(name, value)
         return data
+
+    def _refuse_plain(self, name: str, value: Any) -> None:
+        """Raise `BadArguments` if a value that is not decoded is plain where its annotation has a `Secret`."""
+        if name in self._with_secrets:
+            from dibs.functions.plain_values import refuse_plain  # noqa: PLC0415 -- only secrets need it
+
+            refuse_plain(self._hint_of(name), self._to_writable(name, value))
 
     def _to_writable(self, name: str, value: Any) -> Any:
         """Return a value that has no JSON form of its own as its annotation writes it. Others are unchanged."""
@@ -244,7 +253,7 @@ class Signature:
     def _forbid_secrets(self, option: str, names: Iterable[str]) -> None:
         """Raise `BadOption` if one of these parameters has a `Secret`, now if that is known, or else in `resolve`."""
         self._keyed |= dict.fromkeys(names, option)
-        if "dibs.secret" in sys.modules:  # other programs' annotations are not evaluated before their first use
+        if SECRET_MODULE in sys.modules:  # other programs' annotations are not evaluated before their first use
             hints = resolve_all(self._function)[0]
             self._refuse_keyed({name for name in self._keyed if names_secret(hints.get(name))})
 
@@ -467,12 +476,9 @@ class Signature:
             BadArguments: it does not fit the annotation.
             BadTask: the annotation can't be resolved or has no JSON form.
         """
-        return self._decode_result(result, is_new=False)
-
-    def _decode_result(self, result: bytes, *, is_new: bool) -> Any:
         decoder = self._result_decoder
         try:
-            return self._decode("return", decoder, result, is_new=is_new)
+            return self._decode("return", decoder, result, is_new=False)
         except Exception as error:  # a type's own validation runs here, and may raise anything
             if not self._enforces("return"):
                 return codec.decode(result)
@@ -582,10 +588,20 @@ class Signature:
                 ) from error
         return hints
 
-    @LazyProperty
-    def _with_secrets(self) -> frozenset[str]:
+    @property
+    def _with_secrets(self) -> Sequence[str]:
         """The parameters whose annotation has a `Secret`, and "return" if that of the result has one."""
-        return frozenset(name for name, hint in self._hints.items() if names_secret(hint))
+        return self._found_secrets if SECRET_MODULE in sys.modules else ()
+
+    @LazyProperty
+    def _found_secrets(self) -> Sequence[str]:
+        return [name for name, hint in self._hints.items() if names_secret(hint)]
+
+    @property
+    def _needs_key(self) -> bool:
+        with suppress(BadTask):  # the task's own calls report it
+            return bool(self._hints and self._with_secrets)
+        return False
 
     def _enforces(self, name: str) -> bool:
         return not self._is_lenient or name in self.checkpoints or name in self._with_secrets
@@ -653,7 +669,7 @@ class Signature:
         try:
             return self._decode(name, decoder, value, is_new=is_new)
         except Exception as error:  # a type's own validation runs here, and may raise anything
-            if self._enforces(name) or names_secret(decoder.type):  # the name may be a keyword of `**kwargs`
+            if self._enforces(name if name in self._decoders else self._others or name):
                 has_misplaced = "got `object`" in str(error) and has_secret(bytes(value))
                 advice = f" {ANNOTATE}" if has_misplaced else self._outer.advice
                 raise BadArguments(f"Parameter {name!r} of task {self._name}: {one_line(error)}.{advice}") from error

@@ -64,8 +64,9 @@ class Keyring:
 
     def __init__(self) -> None:
         self._given: Sequence[_Key] = ()
-        #: The material of the sandboxes' key, once a sandbox has been opened, and an item for each open one.
-        self._temporary: list[bytes] = []
+        #: The first is the key of all sandboxes, once one has needed it.
+        self._temporary: list[_Key] = []
+        #: An item for each open sandbox.
         self._sandboxes: list[None] = []
 
     def use(self, keys: Sequence[_Key | None] | None) -> None:
@@ -80,6 +81,8 @@ class Keyring:
 
     def first(self) -> _Key:
         """Return the key that encrypts, or raise `SecretError` if it or the cipher is missing."""
+        if self._sandboxes and not self._temporary:
+            self._temporary.append(_Key(os.urandom(32)))
         if not (keys := self._keys()):
             raise SecretError(
                 f"There is no key for secrets. Set {VARIABLE}, or call Secret.use_keys when the app is imported. "
@@ -91,7 +94,7 @@ class Keyring:
     def decrypt(self, token: str) -> bytes:
         """Return the data in `ID:TOKEN`, or raise `SecretError`."""
         key_id, _, rest = token.partition(":")
-        for key in (*self._keys(), *map(_Key, self._temporary[:1])):  # a test may read a result after its sandbox
+        for key in (*self._keys(), *self._temporary):  # a test may read a result after its sandbox
             if key.id == key_id:
                 return key.decrypt(rest)
         source = "the list of Secret.use_keys" if self._given else VARIABLE
@@ -103,8 +106,6 @@ class Keyring:
     @contextmanager
     def with_temporary_key(self) -> Iterator[None]:
         """Encrypt with a random key of this process while no other is set."""
-        if not self._temporary:
-            self._temporary.append(os.urandom(32))
         self._sandboxes.append(None)
         try:
             yield
@@ -113,13 +114,13 @@ class Keyring:
 
     def _keys(self) -> Sequence[_Key]:
         keys = self._given or _check(_parse_text(os.environ.get(VARIABLE, "")), VARIABLE)
-        return [_Key(self._temporary[0])] if self._sandboxes and not keys else keys
+        return self._temporary[:1] if self._sandboxes and not keys else keys
 
 
-def parse_keys(keys: Iterable[object]) -> list[_Key | None]:
+def parse_keys(keys: object) -> list[_Key | None]:
     """Return the keys in one text or in several, with None for each that is invalid."""
     parsed: list[_Key | None] = []
-    for each in [keys] if isinstance(keys, str | bytes) else keys:
+    for each in keys if isinstance(keys, Iterable) and not isinstance(keys, str | bytes) else [keys]:
         text = each.decode(errors="replace") if isinstance(each, bytes) else each
         parsed += (isinstance(text, str) and _parse_text(text)) or [None]
     return parsed
@@ -141,8 +142,8 @@ def _parse_key(word: str) -> _Key | None:
 def _check(keys: Sequence[_Key | None], source: str) -> Sequence[_Key]:
     if None in keys:
         raise SecretError(
-            f"Key {keys.index(None) + 1} of {source} is invalid. A key is 32 random bytes in base64, which are 44 "
-            f"characters. To make one: {_MAKE_KEY}"
+            f"Key {keys.index(None) + 1} of {source} is invalid. A key is a text of 44 characters: 32 random bytes "
+            f"in base64. To make one: {_MAKE_KEY}"
         )
     return [key for key in keys if key is not None]
 

@@ -2,6 +2,7 @@
 
 import pytest
 from django.tasks import task
+from django.tasks.exceptions import InvalidTask
 
 from dibs import Secret
 from dibs.django import task_options
@@ -14,6 +15,9 @@ def shout(token):
 
 @task_options(unique=True)
 def once(token): ...
+
+
+def annotated(password: Secret[str]): ...
 
 
 @pytest.fixture
@@ -37,3 +41,8 @@ def test_a_task_takes_and_returns_a_token(app):
 def test_a_token_cannot_be_part_of_a_unique_key(app):
     with pytest.raises(TypeError, match="cannot be part of a key"):
         task(once).enqueue(Secret("a").token)
+
+
+def test_the_annotation_is_refused_because_a_plain_value_would_be_stored(app):
+    with pytest.raises(InvalidTask, match="Django's @task takes only JSON"):
+        task(annotated)

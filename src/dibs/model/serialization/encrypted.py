@@ -12,10 +12,13 @@ from typing import Any, Self
 FIELD = "dibs-secret"
 #: JSON without these bytes has no secret.
 MARK = b'"dibs-secret"'
-#: The id of a key, and a token of Fernet.
-PATTERN = r"([0-9a-f]{8}):[A-Za-z0-9_-]+={0,2}"
+#: While this module is not loaded, no annotation has a `Secret`, so none is searched for one.
+SECRET_MODULE = "dibs.secret"  # noqa: S105 -- not a password
 #: What follows the id: the version of Fernet, and the high bits of a time.
 FERNET_START = ":gAAAAA"
+#: The id of a key, and a token of Fernet.
+PATTERN = rf"([0-9a-f]{{8}}){FERNET_START}[A-Za-z0-9_-]*={{0,2}}"
+WRAP = "Expected a Secret, but got a plain value. Wrap it, as in Secret(value)"
 ANNOTATE = "A Secret needs an annotation such as Secret[str] in its place."
 SEND_AS_TEXT = "Pass its .token, and read that with Secret.from_token(text).value"
 
@@ -29,23 +32,25 @@ class NotEncrypted(TypeError):
 class Encrypted:
     """The base of `Secret`, which the codec cannot import."""
 
-    __slots__ = ("_hint", "_token")
+    __slots__ = ("_changes", "_hint", "_token")
 
     #: The type to which the decrypted JSON is restored.
     _hint: Any
+    #: How that changes the value from which the secret was made. It shows no data.
+    _changes: str | None
     _token: str
 
     @classmethod
     def _of(cls, token: str, hint: Any) -> Self:
         secret = object.__new__(cls)
-        secret._token, secret._hint = token, hint
+        secret._token, secret._hint, secret._changes = token, hint, None
         return secret
 
 
 def is_secret(hint: Any) -> bool:
     """Tell whether an annotation is `Secret` or `Secret[T]`."""
     kind = typing.get_origin(hint) or hint
-    return isinstance(kind, type) and Encrypted in kind.__mro__
+    return type(kind) is type and issubclass(kind, Encrypted)
 
 
 def write_secret(secret: Encrypted) -> dict[str, str]:
@@ -56,7 +61,7 @@ def write_secret(secret: Encrypted) -> dict[str, str]:
 def read_secret(hint: Any, value: Any) -> Encrypted:
     """Return the secret in plain JSON, without decrypting it, or raise `NotEncrypted` or `ValueError`."""
     if not (isinstance(value, dict) and FIELD in value):
-        raise NotEncrypted("Expected a Secret, but got a plain value. Wrap it, as in Secret(value)")
+        raise NotEncrypted(WRAP)
     if len(value) > 1 or not (isinstance(token := value[FIELD], str) and re.fullmatch(PATTERN, token)):
         raise ValueError(f'Expected {{"{FIELD}": "ID:TOKEN"}}, where ID is the id of a key')
     kind: type[Encrypted] = typing.get_origin(hint) or hint

@@ -19,13 +19,14 @@ from typing import Any
 import msgspec
 
 from dibs.model.serialization.conversions import refuse_value
+from dibs.model.serialization.encrypted import is_secret
 from dibs.model.values import Value
 
 _CONTAINERS = (dict, list, tuple, set, frozenset, deque)
 _JSON_SCALARS = (str, int, float, bool)
 _REVEAL_FIELD = (
     "If the queue may store it, pass a dict in place of the model, with the text from get_secret_value(). Otherwise "
-    "look it up in the task"
+    "wrap that dict in dibs.Secret, or look it up in the task"
 )
 _WRAP_MODEL = "A model cannot have a Secret. Give the field the plain value, and pass Secret(model)"
 #: The most errors of a validation that a message names.
@@ -34,7 +35,9 @@ _NAMED_ERRORS = 5
 
 def is_from_pydantic(thing: Any) -> bool:
     """Tell whether a class, or a part of an annotation, is defined by pydantic or describes itself to pydantic."""
-    if "pydantic" not in sys.modules or Value in getattr(typing.get_origin(thing) or thing, "__mro__", ()):
+    if "pydantic" not in sys.modules or is_secret(thing):
+        return False
+    if Value in getattr(typing.get_origin(thing) or thing, "__mro__", ()):
         return False
     package = str(getattr(thing, "__module__", "")).partition(".")[0]
     return package in {"pydantic", "pydantic_core"} or hasattr(thing, "__get_pydantic_core_schema__")

@@ -66,7 +66,7 @@ _ABOVE = "jobs skip a decorator that stands above @app.task; move it below decor
 
 def _check_secret_keys(app: Dibs) -> str:
     """Return why the app's secrets cannot work, or ""."""
-    task = next((task for task in app.tasks.values() if task.signature._with_secrets), None)  # noqa: SLF001
+    task = next((task for task in app.tasks.values() if task.signature._needs_key), None)  # noqa: SLF001
     try:
         _ = KEYRING.ids() if task is None else KEYRING.first()
     except SecretError as error:
