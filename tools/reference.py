@@ -39,7 +39,6 @@ _MAIN = {
     "current_job": "get the running job inside a task",
     "CurrentJob": "read that job's id and attempt, and report its progress",
     "Checkpoint": "continue a long job where it stopped",
-    "Secret": "encrypt an argument, a result or a checkpoint",
     "Retry": "retry a job after a delay that the task chooses",
     "Snooze": "run a job again later, without a failure",
     "Bury": "fail a job without a retry",
@@ -56,6 +55,7 @@ _MAIN = {
 #: The other names, except errors.
 _TOPICS = {
     "Raised in a task": "JobTimeout JobCancelled JobInterrupted",
+    "Encrypted values": "Secret",
     "Hooks and consumers": "JobCall Header Message",
     "Records of jobs": "Page Progress RunInfo DeadLetter testing.EnqueuedJob",
     "Schedules": "Schedules ScheduleInfo TickInfo",
