@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from dibs.errors import BadOption
 from dibs.header import Header
-from dibs.model.amounts import check_integer, check_seconds
+from dibs.model.amounts import check_integer, check_number, check_seconds
 from dibs.model.keys import (
     LONGEST,
     MAX_BURST,
@@ -40,7 +40,7 @@ class Limit:
         name: identifies the limit in every process of the app, and in `dibs limits`.
         running: the most jobs that run at a time. `dibs limits set` overrides it.
         rate: the most starts in the period `per`, retries included. They are spaced evenly.
-            `dibs limits set --rate` overrides it.
+            `dibs limits set --rate` overrides it. With `cost`, it counts other units, as `burst` then does.
         per: seconds or a timedelta. Default: 1 second.
         burst: how many jobs may start at once after an idle time. Default: 1.
         ordered: a job starts only when all older ones have ended for good, so a retry keeps its place.
@@ -51,7 +51,7 @@ class Limit:
         BadOption: a value is invalid, or contradicts another.
     """
 
-    __slots__ = ("_covers_children", "_name", "_parameters", "_terms")
+    __slots__ = ("_cost", "_covers_children", "_name", "_parameters", "_terms")
 
     def __init__(
         self,
@@ -78,11 +78,13 @@ class Limit:
                 "to count those of the children, give their task the limit."
             )
         self._parameters: Sources = ()
+        self._cost: str | Header | int = 1
 
     def __repr__(self) -> str:
         """Return the expression that declares this limit."""
         by = f".by({', '.join(map(repr, self._parameters))})" if self._parameters else ""
-        return f"Limit({self._name!r}, {format_terms(self._terms)}{_format_covers(self._covers_children)}){by}"
+        cost = "" if self._cost == 1 else f".cost({self._cost!r})"
+        return f"Limit({self._name!r}, {format_terms(self._terms)}{_format_covers(self._covers_children)}){by}{cost}"
 
     @property
     def name(self) -> str:
@@ -102,6 +104,27 @@ class Limit:
         limit = copy.copy(self)
         names = [name for given in parameters or [()] for name in check_names(f"{self!r}.by()", given)]
         limit._parameters = (*self._parameters, *names)  # noqa: SLF001 -- of this class
+        return limit
+
+    def cost(self, amount: str | Header | float) -> Limit:
+        """Return this limit with a rate of which each start uses so many units instead of one.
+
+        Args:
+            amount: the name of a parameter, a `Header` or a number. Its value is rounded up, to at least 1. A call
+                whose value is not a number from 0 to the rate raises `BadArguments`.
+
+        Raises:
+            BadOption: the limit has no rate, or the amount is invalid.
+        """
+        if not self._terms.rate:
+            raise BadOption(f"Limit {self._name!r}: cost() needs rate=. A job always counts once for running=.")
+        most = math.ceil(self._terms.rate)
+        if isinstance(amount, str | Header):
+            cost: str | Header | int = amount if isinstance(amount, Header) else str(amount)
+        else:
+            cost = most = _check_fixed_cost(self._name, amount, most)
+        limit = copy.copy(self)
+        limit._cost, limit._terms = cost, replace(self._terms, max_cost=most)  # noqa: SLF001 -- of this class
         return limit
 
 
@@ -215,6 +238,16 @@ def _check_burst(option: str, burst: object) -> int:
     if isinstance(burst, bool):
         raise BadOption(f"{option}={burst}: must be {rule}, not bool.")
     return check_integer(option, burst, 1, MAX_BURST, rule)
+
+
+def _check_fixed_cost(name: str, amount: object, most: int) -> int:
+    if callable(amount) or isinstance(amount, bool | tuple | list | None):
+        raise BadOption(
+            f"Limit {name!r}: cost() takes the name of one parameter, a Header or a number, not "
+            f"{type(amount).__name__}. Compute the cost before the enqueue, and pass it as an argument."
+        )
+    number = check_number(f"Limit {name!r}: cost", amount, 0, most, f"a number from 0 to the rate of {most:,}")
+    return max(1, math.ceil(number))
 
 
 def _check_waits(debounce: object, max_wait: object) -> tuple[int, int]:

@@ -9,7 +9,7 @@ from dibs import Dibs, Limit
 from dibs.model.keys import Terms
 from dibs.tools.move.mover import Mover
 from tests.conformance.gated import Shop
-from tests.support.limited_jobs import HOURLY, hold_back
+from tests.support.limited_jobs import HOURLY, hold_back, wait_for_tokens
 
 
 @pytest.fixture
@@ -45,6 +45,22 @@ def test_the_list_shows_rates_pauses_and_order(shell, shop):
     assert (hourly["rate"], hourly["per"], hourly["burst"], books["is_ordered"]) == (2, 3600, 1, True)
     assert dt.datetime.fromisoformat(api["paused_until"]) > dt.datetime.now(dt.UTC)
     assert api["busiest"][0]["paused_until"] == api["paused_until"]
+
+
+@pytest.mark.parametrize(("private", "cost"), [(False, "; this job costs 1,200"), (True, "")])
+def test_a_rate_with_costs_is_shown_in_units_and_a_private_cost_is_not_shown(shell, shop, private, cost):
+    waiting = wait_for_tokens(shop, private=private)
+
+    (rate,) = shell.ok("job", waiting.id, "--json").json()["waits_for"]
+
+    assert f"limit tokens: rate of 5,000 units per day{cost}\n" in shell.ok("job", waiting.id).out
+    assert (rate["has_costs"], rate["cost"]) == (True, None if private else 1200)
+    assert " 5,000 units per day " in shell.ok("limits").out
+    assert shell.ok("limits", "--json").json()["limits"][0]["has_costs"]
+    assert (
+        shell.ok("limits", "set", "tokens", "--rate", "900 units per day").out
+        == "set tokens to a rate of 900 units per day\n"
+    )
 
 
 def test_a_raised_rate_starts_a_waiting_job_and_reset_undoes_both_terms(shell, shop):

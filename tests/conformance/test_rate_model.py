@@ -1,4 +1,4 @@
-"""Seeded random steps with order, rates, pauses and debouncing, against a plain list of jobs, on every broker.
+"""Seeded random steps with order, rates, costs, pauses and debouncing, against a plain list of jobs, on every broker.
 
 Waits last either a moment or for hours, so the model needs no clock. It allows any order of turns.
 """
@@ -18,10 +18,13 @@ from tests.support.waiting import until
 pytestmark = [pytest.mark.long, pytest.mark.rules]
 
 HOUR, BURST = 3600, 4
+#: The burst of the limit whose jobs cost their call's number.
+BUDGET = 40
 #: Each task has the name of its limit.
 OPTIONS = {
     "ordered": {"limit": Limit("ordered", ordered=True).by("key"), "fair": "note"},
     "rated": {"limit": Limit("rated", rate=1, per=HOUR, burst=BURST, running=2).by("key"), "fair": "key"},
+    "costly": {"limit": Limit("costly", rate=400, per=400 * HOUR, burst=BUDGET, running=2).by("key").cost("note")},
     "debounced": {"unique": Unique(by="key", debounce=0.001)},
 }
 
@@ -45,7 +48,7 @@ class Model:
         self.tasks = {name: shop.task(name, **options) for name, options in OPTIONS.items()}
         #: In the order of their enqueues and replays.
         self.jobs = []
-        self.starts = Counter()
+        self.starts, self.costs = Counter(), Counter()
         self.paused = set()
         self.calls = self.merges = 0
 
@@ -61,6 +64,8 @@ class Model:
             return False
         if job.key[0] == "ordered":
             return job is self.select("running", "ready", "delayed", key=job.key)[0]
+        if job.key[0] == "costly":
+            return running < 2 and self.costs[job.key] < BUDGET
         return running < 2 and self.starts[job.key] < BURST if job.key[0] == "rated" else not running
 
     def enqueue(self):
@@ -105,6 +110,7 @@ class Model:
             assert job.priority == max(other.priority for other in allowed.values())
             job.status = "running"
             self.starts[job.key] += 1
+            self.costs[job.key] += job.note
 
     def settle(self):
         if not (job := self.pick("running")):
@@ -113,7 +119,7 @@ class Model:
             case "done" | "dead" as status:
                 self.shop.end(job, Done() if status == "done" else Dead("failed", ""))
                 job.status = status
-            case "released" if job.key[0] != "rated":  # a broker may or may not count that start
+            case "released" if job.key[0] not in {"rated", "costly"}:  # a broker may or may not count that start
                 self.shop.end(job, Released())
                 job.status = "ready"
             case "later" | "pause" as end:
@@ -165,3 +171,4 @@ def test_the_broker_agrees_with_the_model(app):
 
     assert model.starts.total() > count / 10
     assert model.merges
+    assert any(task == "costly" and cost >= BUDGET for (task, _), cost in model.costs.items())

@@ -2,13 +2,14 @@
 
 from contextlib import closing
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.conformance.gated import Shop
 from tests.dashboard.looking import check, eye
 from tests.dashboard.serving import client_of, served
 from tests.support.dashboard_forms import token_of
-from tests.support.limited_jobs import hold_back
+from tests.support.limited_jobs import hold_back, wait_for_tokens
 
 
 def test_a_job_that_waits_for_a_rate_leads_to_its_limit_whose_rate_can_be_changed(browser, scene):
@@ -31,6 +32,19 @@ def test_a_job_that_waits_for_a_rate_leads_to_its_limit_whose_rate_can_be_change
 
         expect(page.locator("#did")).to_contain_text("Limit reset")
     assert scene.broker.gate.rate_overrides() == {}
+
+
+@pytest.mark.parametrize("is_hidden", [False, True])
+def test_a_rate_with_costs_is_shown_in_units_and_a_cost_counts_as_an_argument(scene, is_hidden):
+    with closing(Shop(scene.app)) as shop, client_of(scene.app, hide_arguments=is_hidden) as client:
+        job = client.get("/job", params={"id": wait_for_tokens(shop).id}).text
+        limits = client.get("/limits").text
+        question = client.post("/act", data={"token": token_of(limits), "do": "set-rate tokens"}).text
+
+    assert "5,000 units per day" in job
+    assert ("this job costs 1,200" in job) != is_hidden
+    assert "5,000 units per day" in limits
+    assert "Units per day, per key" in question
 
 
 def test_a_button_resumes_the_paused_keys_of_a_limit(scene):

@@ -42,6 +42,12 @@ def hold_back(shop):
     return waiting, first
 
 
+def wait_for_tokens(shop, **options):
+    """Return a job of cost 1,200 that waits for the cost of another one."""
+    task = shop.task("costly", limit=Limit("tokens", rate=5000, per=24 * HOUR).cost("note"), **options)
+    return block(shop, task, 0, 1200)[1]
+
+
 def stuck(app):
     return find_stuck(view_of(app), gather_app_status(app))
 

@@ -53,6 +53,24 @@ def waiting(project):
     return {info.name: info.waiting for info in project.app.broker.gate.report().limits if info.waiting}
 
 
+def test_a_worker_declares_the_costs_of_a_task_that_it_loads_late(project):
+    project.write("""
+        def load(name):
+            return app.task(name=name, limit=dibs.Limit("tokens", rate=500).cost("size"))(lambda size: size)
+
+        app = dibs.Dibs(find_task=load)
+        app.queue("default")
+    """)
+
+    with project.worker() as worker:
+        assert project.call("summarize", 5) == 5
+
+        until(
+            lambda: [each for each in project.app.broker.gate.report().limits if each.is_declared and each.has_costs]
+        )
+    assert "older than" not in worker.log
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("env", [{}, {"LATE": "1"}], ids=["registered", "find_task"])
 def test_a_burst_worker_frees_the_jobs_of_a_removed_rate(project, env):

@@ -454,7 +454,8 @@ class Consumer(Protocol):
     def declare_limits(self, limits: Mapping[str, Declared]) -> None:
         """Declare the app's limits for as long as this consumer lives. See `dibs.brokers.gate`.
 
-        A worker calls this before it receives, and only if its app has unique, limited or fair tasks.
+        A worker calls this before it receives, and only if its app has unique, limited or fair tasks. It calls
+        it again with more limits if it loads a task with a cost later.
         """
         ...
 

@@ -14,8 +14,9 @@
 - A limit's terms are those of the live consumer that declared it last, else the job's own. A number or a rate that
   is set by hand replaces that one term.
   A delivery says whether a live consumer declares its limit, so that the executor can replace an outdated one.
-- Each delivery of a job is a start for its key's rate. A key that must wait for its rate or for the end of a pause is
-  a full key with a timer: a waiting `receive` returns when it opens. `dibs.brokers.rates` has the formulas.
+- Each delivery of a job is a start for its key's rate, and pays the job's cost. A key that must wait for its rate or
+  for the end of a pause is a full key with a timer: a waiting `receive` returns when it opens. `dibs.brokers.rates`
+  has the formulas.
 - Of an ordered key, only the oldest unfinished job may start. It keeps its place through delays, retries, crashes and
   pauses, whatever the priorities. A replay goes to the end.
 - Within a queue and priority, the values of `fair` take turns. Gated jobs without `fair` share one value.
@@ -25,6 +26,7 @@
 from __future__ import annotations
 
 import heapq
+import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
 from types import MappingProxyType
@@ -104,6 +106,8 @@ class LimitInfo(msgspec.Struct, frozen=True, kw_only=True):
     paused_until: int | None = None
     #: False for a limit that no live worker declares. `declared` and `declared_rate` are then those of its jobs.
     is_declared: bool = True
+    #: The rate and the burst count the costs of jobs, not their starts.
+    has_costs: bool = False
 
 
 class GateReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -144,6 +148,9 @@ class Blocker(msgspec.Struct, frozen=True, kw_only=True):
     #: For "rate", the starts per `per` ms.
     rate: float | None = None
     per: int | None = None
+    #: As in `LimitInfo`. If it is set, the job's own cost, which is None where it must not be shown.
+    has_costs: bool = False
+    cost: int | None = None
 
 
 class Gate(Protocol):
@@ -320,6 +327,8 @@ def find_blockers(
         ids = sorted(other.id for other in others if key in {other.keys.unique, other.keys.limit_key})
         label = _label(kind, keys)
         use = Blocker(kind=kind, name=name, label=label, allowed=terms.running, running=len(ids), holders=ids[:SHOWN])
+        if terms.rate and terms.has_costs:
+            use = replace(use, has_costs=True, cost=keys.cost)
         if kind == "limit" and job.behind:
             blockers.append(replace(use, reason="order", behind=job.behind))
         elif len(ids) >= terms.running:
@@ -377,8 +386,8 @@ def _count_blocked(
             if used[key] >= terms.running or opens_at(state, terms, limits.now) > limits.now:
                 free = 0
             elif terms.rate:
-                free = min(free, terms.burst - startable[key])
-                startable[key] += free
+                free = min(free, max(0, math.ceil((terms.burst - startable[key]) / keys.cost)))
+                startable[key] += free * keys.cost
             if since and state is not None:  # until then, the job did not wait for a worker
                 since = max(since, min(state.idle_at, limits.now))
         if free < group.count:
@@ -435,6 +444,7 @@ def _sum_up(
         paused_keys=len(pauses),
         paused_until=max(pauses, default=None),
         is_declared=kind == "unique" or name in limits.declared,
+        has_costs=bool(terms.rate) and (terms.has_costs or any(group.keys.max_cost > 1 for group in groups)),
     )
 
 

@@ -5,6 +5,8 @@ starts. A clock that jumps, in either direction, costs a key one extra burst and
 
 Real starts are a few ms late. If that would cost a key more than `_LOSS` of its rate, the key *catches up*: it counts
 each interval from when the last start was due. Its intervals are then a little longer, so no period gains a start.
+
+A cost is paid after the start: a job of cost 500 starts like any other, and closes its key for 500 intervals.
 """
 
 from __future__ import annotations
@@ -47,12 +49,12 @@ class RateState(msgspec.Struct, frozen=True, gc=False):
         return max(_to_ms(self.free_at_us + (_MAX_LATENESS if self.is_catching_up else 0)), self.paused_until)
 
 
-def interval_us(terms: Terms, *, is_catching_up: bool = False) -> int:
-    """Return the µs between two starts, rounded up; 0 without a rate."""
+def interval_us(terms: Terms, cost: int = 1, *, is_catching_up: bool = False) -> int:
+    """Return the µs from a start of this cost to the next one, rounded up; 0 without a rate."""
     if not terms.rate:
         return 0
     period = terms.per * 1000 + (_tolerance_us(terms) if is_catching_up else 0)
-    return math.ceil(min(period / terms.rate, LONGEST * 1000))
+    return math.ceil(min(cost * period / terms.rate, LONGEST * 1000))
 
 
 def opens_at(state: RateState | None, terms: Terms, now: int) -> int:
@@ -67,7 +69,7 @@ def next_start(state: RateState | None, terms: Terms, now: int) -> int:
     """Return when the rate allows the next start, whether or not the key is paused. It is `now` or later."""
     if state is None or not terms.rate or is_idle(state, now):
         return now
-    return max(now, _to_ms(_free_at_us(state, terms) - _ahead_us(terms, terms.burst - 1)))
+    return max(now, _to_ms(_free_at_us(state, terms) - _burst_us(terms)))
 
 
 def paused_until(state: RateState | None, now: int) -> int | None:
@@ -75,36 +77,39 @@ def paused_until(state: RateState | None, now: int) -> int | None:
     return None if state is None or state.paused_until <= now or is_idle(state, now) else state.paused_until
 
 
-def after_start(state: RateState | None, terms: Terms, now: int) -> RateState | None:
+def after_start(state: RateState | None, terms: Terms, now: int, cost: int = 1) -> RateState | None:
     """Return the state of an open key that has started a job. Without a rate there is nothing to store."""
     if not terms.rate:
         return None
+    closed_us = interval_us(terms, cost)
     if state is None or state.noted_at > now + MAX_STEP_BACK:
-        return RateState(now, now * 1000 + interval_us(terms))
-    due_us = max(state.noted_at * 1000, _free_at_us(state, terms))
+        return RateState(now, now * 1000 + closed_us)
+    due_us = _free_at_us(state, terms)
+    if not terms.has_costs:  # with costs, it can take many small jobs to catch up
+        due_us = max(due_us, state.noted_at * 1000)
     late_us, tolerance_us = now * 1000 - due_us, _tolerance_us(terms)
-    if tolerance_us and late_us < _MAX_LATENESS and (state.is_catching_up or late_us > _LOSS * interval_us(terms)):
+    if tolerance_us and late_us < _MAX_LATENESS and (state.is_catching_up or late_us > _LOSS * closed_us):
         counted_us = max(due_us, now * 1000 - tolerance_us)
-        return RateState(now, counted_us + interval_us(terms, is_catching_up=True), is_catching_up=True)
-    return RateState(now, max(due_us, now * 1000) + interval_us(terms))
+        return RateState(now, counted_us + interval_us(terms, cost, is_catching_up=True), is_catching_up=True)
+    return RateState(now, max(due_us, now * 1000) + closed_us)
 
 
 def as_unstarted(delivery: Delivery) -> Delivery:
     """Mark a delivery that will be released before its run, so that it need not wait for its rate again."""
     keys = read_keys(delivery.message.headers)
-    is_slow = keys is not None and interval_us(keys.own_terms) > _WORTH_RETURNING
+    is_slow = keys is not None and interval_us(keys.own_terms, keys.cost) > _WORTH_RETURNING
     return replace(delivery, is_unstarted=True) if is_slow else delivery
 
 
-def after_return(state: RateState, terms: Terms, granted: int) -> RateState:
+def after_return(state: RateState, terms: Terms, granted: int, cost: int = 1) -> RateState:
     """Return the state without an unused start from the time `granted`. Later starts keep their full intervals."""
     passed_us = abs(state.noted_at - granted) * 1000
-    return replace(state, free_at_us=state.free_at_us - max(0, interval_us(terms) - passed_us))
+    return replace(state, free_at_us=state.free_at_us - max(0, interval_us(terms, cost) - passed_us))
 
 
-def used_up(terms: Terms, now: int) -> RateState:
-    """Return the state of a key that has just used its whole burst. It is safe for a key whose starts are unknown."""
-    ahead_us = _ahead_us(terms, terms.burst, is_catching_up=True)
+def used_up(terms: Terms, now: int, cost: int = 1) -> RateState:
+    """Return the state of a key that has just used its whole burst. It is safe if unknown starts cost no more."""
+    ahead_us = _burst_us(terms) + interval_us(terms, cost, is_catching_up=True)
     return RateState(now, now * 1000 + ahead_us, is_catching_up=_tolerance_us(terms) > 0)
 
 
@@ -153,24 +158,30 @@ def next_turn(clock: int, last: int | None) -> int:
 
 
 def _tolerance_us(terms: Terms) -> int:
-    """Return the most lateness that a key catches up on. It is too little for two starts at once.
+    """Return the most lateness that a key catches up on. Without costs, it is too little for two starts at once.
 
-    A burst catches up by itself, and a period with a single start has no room for it.
+    A burst of starts catches up by itself, and a period with a single start has no room for it. The result must not
+    depend on a job's cost, or small jobs would not pay for the time that a large one has gained.
     """
+    period = terms.per * 1000
+    if terms.has_costs:
+        return int(min(_LOSS * period, _MAX_LATENESS))
     if terms.burst > 1 or terms.rate <= 1:
         return 0
-    period = terms.per * 1000
     return int(min(period / terms.rate, _LOSS * period, _MAX_LATENESS))
 
 
 def _free_at_us(state: RateState, terms: Terms) -> int:
     """Limit the stored time to what these terms can cause, so that a raised rate applies at once."""
-    ahead_us = _ahead_us(terms, terms.burst, is_catching_up=state.is_catching_up)
+    ahead_us = _burst_us(terms) + interval_us(terms, terms.max_cost, is_catching_up=state.is_catching_up)
     return min(state.free_at_us, state.noted_at * 1000 + ahead_us)
 
 
-def _ahead_us(terms: Terms, starts: int, *, is_catching_up: bool = False) -> int:
-    return min(starts * interval_us(terms, is_catching_up=is_catching_up), _MAX_AHEAD)
+def _burst_us(terms: Terms) -> int:
+    """Return how far a key may run ahead of its rate. A unit of a cost can last less than the µs of rounding."""
+    if terms.has_costs and terms.rate:
+        return int(min((terms.burst - 1) * terms.per * 1000 / terms.rate, _MAX_AHEAD))
+    return min((terms.burst - 1) * interval_us(terms), _MAX_AHEAD)
 
 
 def _to_ms(us: int) -> int:

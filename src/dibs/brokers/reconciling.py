@@ -3,7 +3,7 @@
     broker ── take ──► supervisor ──► executor: `dibs.execution.reconciling`
            ◄─ store ──            ◄──
 
-- A declaration is a digest of what a task derives for its jobs: keys, limit, order, debouncing and tags.
+- A declaration is a digest of what a task derives for its jobs: keys, limit, cost, order, debouncing and tags.
 - The *active* declaration for a job is that of the most recently started live worker that has its task and
   consumes its queue. Without such a worker, the job is left alone. See `Precedence`.
 - Only a worker with that declaration revises the job, so workers do not undo each other's changes.
@@ -56,6 +56,8 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     missing: frozenset[str] = frozenset()
     #: The queues that workers consume. On RabbitMQ, a leader of 0.4.0 also sends the jobs of other queues.
     queues: frozenset[str] = frozenset()
+    #: No worker is older than 0.5.0. On RabbitMQ, an older leader leaves it out.
+    all_know_costs: bool = False
 
 
 class Reconciler(Protocol):
@@ -228,6 +230,7 @@ class Precedence:
             elsewhere=self._find_elsewhere(own),
             missing=frozenset(() if catalog.is_complete else self._find_missing(own, waiting)),
             queues=frozenset(queue for _, queues in self.kinds for queue in queues),
+            all_know_costs=all(unpack_catalog(packed).knows_costs for packed, _ in self.kinds),
         )
 
     def _find_elsewhere(self, own: Registration) -> dict[str, frozenset[str]]:

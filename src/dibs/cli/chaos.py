@@ -65,8 +65,9 @@ rates, order and debouncing:
   debouncing. The records must show that no period has more starts than the
   rate and its burst allow, that each ordered key runs in order through retries
   and crashes, and that a run has the arguments of the last debounced call.
-  Starts that only a slow process has bunched do not count. After a kill of the
-  broker, an ordered job that has ended may run again.
+  Some jobs have costs, of which a period's largest does not count. Nor do
+  starts that only a slow process has bunched. After a kill of the broker, an
+  ordered job that has ended may run again.
 
 flows:
   With --flows, each job is the last one of a random flow, with results,

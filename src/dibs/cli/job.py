@@ -53,7 +53,8 @@ JSON output (in addition to the fields of dibs jobs):
                      allowed, running, holders (up to 20 job ids) and a reason:
                      full; rate (with rate, per in seconds, and until); pause
                      (with until); order (behind is the job that must end
-                     first); or turn (ahead is at least how many go first)
+                     first); or turn (ahead is at least how many go first).
+                     If has_costs is true, cost is the job's, unless private
   flow               null outside an unfinished flow; otherwise flow (its id),
                      waits_for and needed_by (counts by task and status, and
                      the first 20 jobs), and cause (the dead letter, or null)

@@ -41,8 +41,9 @@ List the limits and the unique tasks that have jobs, and then the 20 busiest
 keys of each. "allowed" is the number of jobs that may run at a time per key.
 "running" includes jobs that have fanned out, if the key covers their children.
 "waiting" counts due jobs, which wait for their key or for a worker.
-"rate" is how often each key may start a job. "paused until" is the end of a
-pause after Retry(pause_limit=True). Columns without a value are left out.
+"rate" is how often each key may start a job, or with "units" how much its jobs
+may cost. "paused until" is the end of a pause after Retry(pause_limit=True).
+Columns without a value are left out.
 
 Warnings name workers and producers that are too old for limits. On RabbitMQ,
 jobs are only counted while a worker runs.
@@ -55,6 +56,7 @@ JSON output:
                                1000000000 if the limit has only a rate
     rate, declared_rate        the rate in force, and that in the code, or null
     per, burst                 its period in seconds and its burst, or null
+    has_costs                  true if rate and burst count costs, not starts
     is_declared                false if no running worker has the limit
     is_set_by_hand             true from dibs limits set --running until reset
     is_rate_set_by_hand        the same for --rate
@@ -91,7 +93,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     verbs = parser.add_subparsers(title="commands", metavar="[COMMAND]")
     setting = add_verb(verbs, "set", "change a limit for all workers", _SET)
     setting.add_argument("--running", type=int, metavar="N", help="jobs at a time, per key")
-    setting.add_argument("--rate", type=read_rate, metavar="RATE", help="starts per key: 10/min, 5/s")
+    setting.add_argument("--rate", type=read_rate, metavar="RATE", help="starts or cost per key: 10/min, 5/s")
     setting.set_defaults(run=change)
     resetting = add_verb(verbs, "reset", "return to the values in the code", "Use the code's number and rate again.")
     resetting.set_defaults(run=reset)
@@ -144,7 +146,7 @@ def change(options: argparse.Namespace) -> int:
     warn_if_unknown("limit", name, known.keys())
     values = [] if running is None else [str(running)]
     if rate is not None:
-        values.append(f"a rate of {format_rate(rate, _period(limit))}")
+        values.append(f"a rate of {format_rate(rate, _period(limit), has_costs=bool(limit and limit.has_costs))}")
     print(
         f"set {name} to {' and '.join(values)}" + " (no such limit is in use yet)" * (name not in known), flush=True
     )
@@ -266,7 +268,7 @@ def _row(limit: LimitInfo, declared: Collection[str]) -> dict[str, Any]:
         "name": limit.name,
         "kind": limit.kind,
         "allowed": None if limit.allowed == MAX_RUNNING else limit.allowed,
-        "rate": limit.rate and format_rate(limit.rate, limit.per) + burst,
+        "rate": limit.rate and format_rate(limit.rate, limit.per, has_costs=limit.has_costs) + burst,
         "ordered": "yes" if limit.is_ordered else None,
         "running": limit.running,
         "waiting": limit.waiting,

@@ -24,15 +24,22 @@ class Gating(msgspec.Struct):
         """Whether the app has a task with gated jobs."""
         return bool(self.limits or self.unique_tasks or self.has_fair_tasks)
 
+    @property
+    def with_costs(self) -> dict[str, Declared]:
+        """The limits for which a task has a cost. Workers before 0.5.0 ignore it."""
+        return {name: terms for name, terms in self.limits.items() if to_terms(terms).has_costs}
+
     def add(self, task: str, limit: Limit | None, *, is_unique: bool, is_fair: bool = False) -> None:
         """Register a task's options, or raise `BadOption` if its limit has other terms in this app."""
         if limit is not None:
             terms = limit._terms  # noqa: SLF001 -- not part of the public interface
-            if (other := to_terms(self.limits.setdefault(limit.name, terms.compact()))) != terms:
+            other = to_terms(self.limits.get(limit.name, terms))
+            if other.allowing(terms.max_cost) != terms.allowing(other.max_cost):  # each task has its own cost
                 raise BadOption(
                     f"Limit {limit.name!r} has {format_terms(terms)} for task {task}, but {format_terms(other)} for "
                     "another task. Declare the Limit once and use it in both, or give them different names."
                 )
+            self.limits[limit.name] = other.allowing(terms.max_cost).compact()
         self.has_fair_tasks |= is_fair
         if is_unique:
             self.unique_tasks.append(task)

@@ -133,10 +133,12 @@ def _resume_key(source: DataSource, form: Form) -> int:
 def _ask_rate(source: DataSource, form: Form) -> Confirmation:
     name = form.one("name")
     rate, per = _find_rate(source, name)
+    has_costs = any(each.name == name and each.has_costs for each in source.limits.get().limits)
+    counted = "Units" if has_costs else "Starts"
     return Confirmation(
         f"Change the rate of {name}?",
         warning="The rate applies to all workers at once, and survives deployments until you reset it.",
-        number=(f"Starts per {format_period(per)}, per key", int(rate) if rate == int(rate) else rate),
+        number=(f"{counted} per {format_period(per)}, per key", int(rate) if rate == int(rate) else rate),
         allows_units=True,
     )
 

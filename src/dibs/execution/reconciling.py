@@ -32,7 +32,7 @@ def revise(message: Message, task: AnyTask, decoded: _Arguments) -> Message:
     """Return the job as its task would enqueue it now. What the call set with `using` stays.
 
     Raises:
-        BadArguments: an argument cannot be part of a key.
+        BadArguments: an argument cannot be part of a key, or the cost is invalid.
     """
     stored = read_keys(message.headers) or _NO_KEYS
     present = (task._key_rule or task._make_key_rule()).revise(message, stored, decoded)  # noqa: SLF001
@@ -69,7 +69,10 @@ def revise_delivered(
     both workers want.
     """
     rule, stored = task._key_rule, read_keys(message.headers) or _NO_KEYS  # noqa: SLF001
-    has_right_keys = stored is _NO_KEYS if rule is None else rule.matches(stored)
+    if rule is None:
+        has_right_keys = stored is _NO_KEYS
+    else:
+        has_right_keys = rule.matches(stored) and rule.find_cost(message, decoded, stored) == stored.cost
     if has_right_keys:
         if not _lacks_tags(message, task):
             return message, False
@@ -83,7 +86,8 @@ def revise_delivered(
     changed = [
         before for before, after in zip(_waits_for(stored), _waits_for(present), strict=True) if before != after
     ]
-    if any(changed) or (stored.is_undeclared and stored.own_terms != present.own_terms):
+    has_paid_too_little = bool(stored.limit) and present.cost > stored.cost
+    if any(changed) or has_paid_too_little or (stored.is_undeclared and stored.own_terms != present.own_terms):
         revised = replace(revised, headers={**revised.headers, _REPLACED: count + 1})
     elif changed:
         present = _mark_late(present, message)
@@ -126,7 +130,7 @@ def _add_missing(stored: Keys, present: Keys, newer: DerivedOptions | None) -> K
     if not stored.unique and (newer is None or newer.unique):
         keys = keys.with_unique_of(present)
     if not stored.limit and (newer is None or newer.limit):
-        keys = replace(keys.with_limit(present.limit, present.own_terms), by=present.by, by_label=present.by_label)
+        keys = keys.with_limit_of(present)
     if not stored.fair and (newer is None or newer.fair):
         keys = replace(keys, fair=present.fair, fair_label=present.fair_label)
     return keys

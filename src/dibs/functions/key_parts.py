@@ -15,7 +15,9 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.errors import BadArguments
+from dibs.functions.costs import CostRule
 from dibs.functions.normalizer import Normalizer
+from dibs.header import Header
 from dibs.model.headers import TAGS
 from dibs.model.keyring import KEYRING
 from dibs.model.keys import DRAFT, MAX_LABEL, PRIVATE, Keys, read_keys, with_keys
@@ -36,11 +38,14 @@ class KeyParts(msgspec.Struct, frozen=True):
     unique: Parts | None = None
     by: Parts | None = None
     fair: Parts | None = None
+    #: The name of the header that has the cost.
+    cost_header: str = ""
 
     @property
     def has_headers(self) -> bool:
-        """Whether a key depends on a header."""
-        return any(text is None for parts in (self.unique, self.by, self.fair) for _, text in parts or ())
+        """Whether a key or the cost depends on a header."""
+        is_read = (text is None for parts in (self.unique, self.by, self.fair) for _, text in parts or ())
+        return any(is_read) or bool(self.cost_header)
 
     def refuse_secrets(self, headers: dict[str, Any]) -> None:
         """Raise `BadArguments` if a part has a secret, or the text of its `token`."""
@@ -119,7 +124,7 @@ def finish_draft(message: Message) -> Message:
     """Return a call without its draft, and with the keys and tags that its present headers give.
 
     Raises:
-        BadArguments: a tag is over a limit, or a key has a secret.
+        BadArguments: a tag is over a limit, a key has a secret, or the cost is invalid.
     """
     headers = dict(message.headers)
     draft = msgspec.convert(headers.pop(DRAFT), _Draft)
@@ -128,5 +133,8 @@ def finish_draft(message: Message) -> Message:
     message = replace(message, headers=headers)
     if draft.keys is not None and (keys := read_keys(headers)) is not None:
         draft.keys.refuse_secrets(headers)
+        if (name := draft.keys.cost_header) and keys.limit:
+            rule = CostRule(draft.keys.task, keys.limit, Header(name), keys.max_cost)
+            keys = replace(keys, cost=rule.find(headers, (), {}))
         return with_keys(message, draft.keys.fill(keys, headers))
     return message

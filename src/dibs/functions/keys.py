@@ -9,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.errors import BadArguments, BadOption
+from dibs.functions.costs import CostRule
 from dibs.functions.key_parts import KeyParts, Parts, to_json, with_draft
 from dibs.functions.normalizer import Normalizer
 from dibs.functions.signature import Selector, Signature
@@ -22,6 +23,7 @@ from dibs.model.message import Message
 _Arguments = tuple[Sequence[Any], Mapping[str, Any]]
 #: Stands for a default that has no JSON form, such as a sentinel.
 _DEFAULT = {"dibs-default": True}
+_NO_KEYS = Keys()
 
 
 class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
@@ -38,6 +40,7 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
     max_wait: int = 0
     limit: Limit | None = None
     select_by: Selector | None = None
+    cost: CostRule | None = None
     select_fair: Selector | None = None
     names: KeyNames = KeyNames()
     #: `covers_children=` of the two options.
@@ -64,6 +67,7 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             by, covers = limit._parameters, limit._covers_children  # noqa: SLF001
             rule = replace(rule, limit=limit, select_by=self._select("by", by) if by else None, limit_covers=covers)
             rule = replace(rule, names=replace(rule.names, by=tuple(map(name_of, by)) if by else None))
+            rule = replace(rule, cost=self._make_cost_rule(limit))
         elif limit is not None:
             raise BadOption(f'limit={limit!r:.80}: must be one Limit, as in limit=Limit("supplier-api", running=2).')
         if rule.select_unique is not None:
@@ -99,20 +103,23 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
     def apply(self, message: Message, given: _Arguments) -> Message:
         """Return a new call's message with its keys."""
         needs_arguments = self.select_by or self.select_fair or (self.select_unique and self.own_key is None)
-        decoded = self.signature.decode(message.body) if needs_arguments else given
-        return self._add_new(message, self._find_parts(message, given, decoded))
+        decoded = (
+            self.signature.decode(message.body) if needs_arguments or (self.cost and self.cost.select) else given
+        )
+        return self._add_new(message, self._find_parts(message, given, decoded), decoded)
 
     def apply_known(self, message: Message, given: _Arguments, decoded: _Arguments, *, lacks_tags: bool) -> Message:
         """Return the message of a call that waits, without the keys that have a placeholder.
 
-        An executor completes and requeues a job that lacks keys or tags. That delivery must not use a start of a
-        rate, so the limit is left out too, unless the job would lose its place in an order.
+        An executor completes and requeues a job that lacks keys, tags or its cost. That delivery must not use a start
+        of a rate, so the limit is left out too, unless the job would lose its place in an order.
         """
         parts = self._find_parts(message, given, decoded)
         lacks_keys = (self.select_unique and parts.unique is None) or (self.select_fair and parts.fair is None)
-        if (lacks_keys or lacks_tags) and self.terms is not None and not self.terms.is_ordered:
+        lacks_cost = self.cost and self.cost.select and _parts(self.cost.select, given, decoded) is None
+        if (lacks_keys or lacks_tags or lacks_cost) and self.terms is not None and not self.terms.is_ordered:
             parts = replace(parts, by=None)
-        return self._add_new(message, parts)
+        return self._add_new(message, parts, None if lacks_cost else decoded)
 
     def matches(self, keys: Keys) -> bool:
         """Tell whether these keys fit this rule's options and parameters. This is much cheaper than `revise`."""
@@ -122,6 +129,10 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             and (keys.skips, keys.debounce, keys.max_wait) == (self.skips, self.debounce, self.max_wait)
             and self.names.fit(keys)
         )
+
+    def find_cost(self, message: Message, decoded: _Arguments, stored: Keys) -> int:
+        """Return the cost of a job that has these keys now, or raise `BadArguments`."""
+        return 1 if self.cost is None else self.cost.find(message.headers, *decoded, accepted=stored.cost)
 
     def revise(self, message: Message, stored: Keys, decoded: _Arguments) -> Keys:
         """Return the keys that this rule gives to a stored job. A key from `using(key=...)` stays."""
@@ -143,7 +154,7 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             parts = replace(parts, fair=None)
         else:
             keys = replace(keys, fair="", fair_label="")
-        return self._fill(keys, parts, message)
+        return self._fill(keys, parts, message, self.find_cost(message, decoded, stored))
 
     def _refuse_order(self, option: str) -> None:
         if self.limit is not None and self.terms is not None and self.terms.is_ordered:
@@ -151,6 +162,11 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
                 f"Task {self.task}: {option} contradicts ordered=True of limit {self.limit.name!r}, because a "
                 "merged call would lose its place in the order. Remove one of them."
             )
+
+    def _make_cost_rule(self, limit: Limit) -> CostRule | None:
+        source, most = limit._cost, limit._terms.max_cost  # noqa: SLF001
+        select = self._select("cost", (source,)) if isinstance(source, str) else None
+        return None if source == 1 else CostRule(self.task, limit.name, source, most, select)
 
     def _select(self, option: str, sources: Sources) -> Selector:
         """Return a selector in whose result each header stands for itself."""
@@ -180,16 +196,19 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
         if self.limit is not None:
             by = _parts(self.select_by, given, decoded) if self.select_by else []
         fair = _parts(self.select_fair, given, decoded) if self.select_fair else None
-        return KeyParts(self.namespace, self.task, self.is_private or message.is_private, unique, by, fair)
+        header = name_of(self.cost.source) if self.cost and isinstance(self.cost.source, Header) else ""
+        return KeyParts(self.namespace, self.task, self.is_private or message.is_private, unique, by, fair, header)
 
-    def _add_new(self, message: Message, parts: KeyParts) -> Message:
+    def _add_new(self, message: Message, parts: KeyParts, decoded: _Arguments | None) -> Message:
+        """`decoded` is None if the cost has a placeholder."""
         parts.refuse_secrets(message.headers)
-        keys = self._fill(Keys(), parts, message)
+        cost = 1 if decoded is None or parts.cost_header else self.find_cost(message, decoded, _NO_KEYS)
+        keys = self._fill(_NO_KEYS, parts, message, cost)
         if keys.is_gated:
             message = with_keys(message, keys)
         return with_draft(message, keys=parts) if parts.has_headers else message
 
-    def _fill(self, keys: Keys, parts: KeyParts, message: Message) -> Keys:
+    def _fill(self, keys: Keys, parts: KeyParts, message: Message, cost: int) -> Keys:
         if parts.unique is not None:
             keys = replace(keys, skips=self.skips, debounce=self.debounce, max_wait=self.max_wait)
             may_seem_own = parts.is_private or (bool(parts.unique) and parts.unique[0][0] == "key")
@@ -197,6 +216,8 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
                 keys = replace(keys, is_derived=may_seem_own and self.own_key is None)
         if parts.by is not None and self.limit is not None:
             keys = keys.with_limit(self.limit.name, self.limit._terms)  # noqa: SLF001
+        if keys.limit and cost != keys.cost:
+            keys = replace(keys, cost=cost, max_cost=max(cost, keys.max_cost))
         return parts.fill(keys, message.headers)
 
 

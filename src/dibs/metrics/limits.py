@@ -27,7 +27,7 @@ def of_limits(report: GateReport | None, queues: Iterable[str] = ()) -> list[Fam
         ),
         gauge(
             "allowed_per_second",
-            "Jobs that may start in a second, per key; absent if the limit has no rate.",
+            "Jobs, or units of their cost, that may start in a second, per key; absent if the limit has no rate.",
             lambda each: each.rate * 1000 / each.per if each.rate and each.per else None,
         ),
         gauge("paused_keys", "Keys that a job has paused.", lambda each: each.paused_keys),

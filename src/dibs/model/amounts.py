@@ -23,7 +23,7 @@ ABOVE_ZERO, FINITE = math.ulp(0.0), sys.float_info.max
 
 def check_integer(name: str, value: object, low: float, high: float, rule: str) -> int:
     """Return an integer from `low` to `high`, or raise `BadOption`."""
-    number = _to_number(value)
+    number = to_number(value)
     if not isinstance(number, int):
         raise _wrong_type(name, value, "an int")
     if not low <= number <= high:
@@ -33,7 +33,7 @@ def check_integer(name: str, value: object, low: float, high: float, rule: str) 
 
 def check_number(name: str, value: object, low: float, high: float, rule: str) -> float:
     """Return a number from `low` to `high`, or raise `BadOption`."""
-    number = _to_number(value)
+    number = to_number(value)
     if number is None:
         raise _wrong_type(name, value, "an int or a float")
     if not low <= number <= high:
@@ -45,7 +45,7 @@ def check_seconds(
     name: str, value: object, low: float = 0, high: float = LONGEST_DELAY, rule: str = "from 0 seconds to 400 days"
 ) -> float:
     """Return a number or a timedelta as seconds from `low` to `high`, or raise `BadOption`."""
-    seconds = _to_number(value)
+    seconds = to_number(value)
     if seconds is None:
         if not isinstance(duration := from_numpy(value), dt.timedelta):
             raise _wrong_type(name, value, "seconds as an int or a float, or a timedelta")
@@ -55,7 +55,8 @@ def check_seconds(
     return seconds
 
 
-def _to_number(value: Any) -> int | float | None:
+def to_number(value: Any) -> int | float | None:
+    """Return a number of any type as Python's own, or None for another value."""
     if type(value) is int or type(value) is float:
         return value
     with suppress(TypeError):

@@ -51,7 +51,7 @@ def without_key(keys: Keys, key: str) -> Keys:
     """Return covered keys without one of them, which is the unique key or the limit's key."""
     if key != keys.unique:
         return keys.without_limit()
-    return Keys(by=keys.by, by_label=keys.by_label).with_limit(keys.limit, keys.own_terms)
+    return Keys().with_limit_of(keys)
 
 
 def ancestry_below(headers: Mapping[str, Any]) -> dict[str, str]:

@@ -6,7 +6,7 @@ arguments, which can be guessed, so only the labels may be shown.
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable, Mapping
 from types import MappingProxyType
 from typing import Annotated, Any, NamedTuple
 
@@ -44,6 +44,7 @@ _Running = Annotated[int, msgspec.Meta(ge=1, le=MAX_RUNNING)]
 _Rate = Annotated[float, msgspec.Meta(ge=0, le=MAX_RATE)]
 _Period = Annotated[int, msgspec.Meta(ge=1, le=LONGEST)]
 _Burst = Annotated[int, msgspec.Meta(ge=1, le=MAX_BURST)]
+_Cost = Annotated[int, msgspec.Meta(ge=1, le=MAX_RATE)]
 _Wait = Annotated[int, msgspec.Meta(ge=0, le=LONGEST)]
 
 
@@ -52,12 +53,23 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
 
     #: `MAX_RUNNING` if the limit has only a rate, and 1 if it is ordered.
     running: _Running = MAX_RUNNING
-    #: Starts in `per` ms; 0 if there is no rate.
+    #: The sum of the costs of the starts in `per` ms; 0 if there is no rate.
     rate: _Rate = 0
     per: _Period = SECOND
     #: The most starts at once after an idle time.
     burst: _Burst = 1
     is_ordered: bool = False
+    #: The highest cost that a job may have. It bounds how long one start closes a key.
+    max_cost: _Cost = 1
+
+    @property
+    def has_costs(self) -> bool:
+        """Whether the rate counts more than starts."""
+        return self.max_cost > 1
+
+    def allowing(self, cost: int) -> Terms:
+        """Return the terms with a `max_cost` of at least `cost`."""
+        return self if cost <= self.max_cost else replace(self, max_cost=cost)
 
     def compact(self) -> Declared:
         """Return the number alone if these terms have nothing else. Version 0.2.0 knows only numbers."""
@@ -76,6 +88,19 @@ def to_terms(declared: Declared) -> Terms:
 def running_of(declared: Declared) -> int:
     """Return how many jobs of a key may run at a time."""
     return declared if isinstance(declared, int) else declared.running
+
+
+def latest_terms(declarations: Iterable[tuple[str, Declared]]) -> dict[str, Declared]:
+    """Return the last declaration of each limit, with the highest cost among all. A worker may lack some tasks."""
+    latest: dict[str, Declared] = {}
+    costs: dict[str, int] = {}
+    for name, declared in declarations:
+        latest[name] = declared
+        if isinstance(declared, Terms) and declared.max_cost > costs.get(name, 1):
+            costs[name] = declared.max_cost
+    for name, cost in costs.items():
+        latest[name] = to_terms(latest[name]).allowing(cost)
+    return latest
 
 
 class RateOverride(NamedTuple):
@@ -135,6 +160,9 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     per: _Period = SECOND
     burst: _Burst = 1
     is_ordered: bool = False
+    max_cost: _Cost = 1
+    #: How much of the rate a start uses. Versions before 0.5.0 count 1.
+    cost: _Cost = 1
     #: A digest of the values of `fair`; "" for the value that all other gated jobs share.
     fair: _Digest = ""
     fair_label: _Label = ""
@@ -163,7 +191,14 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     @property
     def own_terms(self) -> Terms:
         """The limit's terms in the producer's code."""
-        return Terms(running=self.running, rate=self.rate, per=self.per, burst=self.burst, is_ordered=self.is_ordered)
+        return Terms(
+            running=self.running,
+            rate=self.rate,
+            per=self.per,
+            burst=self.burst,
+            is_ordered=self.is_ordered,
+            max_cost=self.max_cost,
+        )
 
     def terms(
         self,
@@ -172,7 +207,8 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
         rates: Mapping[str, RateOverride] = NO_RATES,
     ) -> Terms:
         """Return the terms that count for a limited job. `overrides` and `rates` have the values set by hand."""
-        return override(declared.get(self.limit) or self.own_terms, overrides.get(self.limit), rates.get(self.limit))
+        terms = override(declared.get(self.limit) or self.own_terms, overrides.get(self.limit), rates.get(self.limit))
+        return terms.allowing(self.max_cost)
 
     def with_unique_of(self, other: Keys) -> Keys:
         """Return the keys with the unique key of `other` and its options."""
@@ -180,12 +216,17 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
         return replace(keys, skips=other.skips, debounce=other.debounce, max_wait=other.max_wait)
 
     def with_limit(self, name: str, terms: Terms) -> Keys:
-        """Return the keys with this limit, whose `by` the caller must fill in."""
+        """Return the keys with this limit, whose `by` and `cost` the caller must fill in."""
         return replace(self, limit=name, **msgspec.structs.asdict(terms))
+
+    def with_limit_of(self, other: Keys) -> Keys:
+        """Return the keys with the limit's key of `other`, its terms and its cost."""
+        keys = self.with_limit(other.limit, other.own_terms)
+        return replace(keys, by=other.by, by_label=other.by_label, cost=other.cost)
 
     def without_limit(self) -> Keys:
         """Return the keys without any trace of a limit."""
-        return replace(self.with_limit("", Terms(running=1)), by="", by_label="", is_undeclared=False)
+        return replace(self.with_limit("", Terms(running=1)), by="", by_label="", cost=1, is_undeclared=False)
 
     def capacities(self, numbers: Mapping[str, Declared]) -> dict[str, int]:
         """Return each key with the number of jobs that may hold it. `numbers` has the current limits by name."""

@@ -94,9 +94,10 @@ def _find_labels(typed: str, listed: list[str]) -> list[str]:
 def read_blockers(broker: Broker, job: JobInfo) -> list[Blocker] | None:
     """Return why a ready job cannot start, or None if the gate does not answer."""
     try:
-        return broker.gate.blockers(job.id) if job.status == "ready" else []
+        blockers = broker.gate.blockers(job.id) if job.status == "ready" else []
     except BrokerError:
         return None
+    return [replace(blocker, cost=None) for blocker in blockers] if job.is_private else blockers
 
 
 def find_fanned_out(broker: Broker, keys: Iterable[KeyInfo | Blocker]) -> set[str]:

@@ -16,7 +16,8 @@ from dibs.task import AnyTask
 
 def make_catalog(tasks: Iterable[AnyTask], queues: frozenset[str], *, is_complete: bool) -> Catalog:
     """Return the catalog of these tasks."""
-    return Catalog(tasks={task.name: _describe(task) for task in tasks}, queues=queues, is_complete=is_complete)
+    entries = {task.name: _describe(task) for task in tasks}
+    return Catalog(tasks=entries, queues=queues, is_complete=is_complete, knows_costs=True)
 
 
 def with_unique_parts(catalog: Catalog, tasks: Iterable[AnyTask]) -> Catalog:
@@ -29,7 +30,9 @@ def describe_late(task: AnyTask) -> TaskEntry:
     entry, rule = _add_unique_parts(_describe(task), task), task._key_rule  # noqa: SLF001
     if rule is None or rule.terms is None:
         return entry
-    return replace(entry, declaration=_checksum((entry.declaration, astuple(rule.terms))))
+    terms = astuple(rule.terms)
+    terms = terms if rule.terms.has_costs else terms[:-1]  # the same checksum as in 0.4.0, which has no `max_cost`
+    return replace(entry, declaration=_checksum((entry.declaration, terms)))
 
 
 def _describe(task: AnyTask) -> TaskEntry:
@@ -46,6 +49,7 @@ def _describe(task: AnyTask) -> TaskEntry:
         debounce=rule.debounce if rule else 0,
         max_wait=rule.max_wait if rule else 0,
         is_ordered=bool(rule and rule.terms and rule.terms.is_ordered),
+        has_costs=bool(rule and rule.terms and rule.terms.has_costs),
         key_names=rule.names if rule else KeyNames(),
     )
     if entry.selection == DerivedOptions():
@@ -84,6 +88,8 @@ def selection_of(task: AnyTask) -> DerivedOptions:
         by_unique = _digest(task, "", unique._parameters)  # noqa: SLF001
     if isinstance(limit, Limit):
         by_limit = _digest(task, limit.name, limit._parameters)  # noqa: SLF001
+        if (cost := limit._cost) != 1:  # noqa: SLF001
+            by_limit = _digest(task, by_limit, (cost,))
     by_fair = "" if fair is None else _digest(task, "", check_names("fair=", fair))
     return DerivedOptions(tuple(sorted(map(str, tags))), by_unique, by_limit, by_fair)
 

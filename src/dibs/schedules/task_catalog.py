@@ -30,7 +30,7 @@ class DerivedOptions(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """What a task derives from the arguments of a call."""
 
     tags: tuple[str, ...] = ()
-    #: Digests that change whenever equal arguments may get another key; "" without the option.
+    #: Digests that change whenever equal arguments may get another key or cost; "" without the option.
     unique: str = ""
     limit: str = ""
     fair: str = ""
@@ -60,8 +60,9 @@ class TaskEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, g
     #: In ms.
     debounce: int = 0
     max_wait: int = 0
-    #: Whether the limit is ordered.
+    #: Whether the limit is ordered, and whether the task gives it a cost.
     is_ordered: bool = False
+    has_costs: bool = False
     #: See `dibs.brokers.reconciling`. None for a worker of dibs 0.3, which does not reconcile.
     declaration: str | None = None
     key_names: KeyNames = KeyNames()
@@ -75,7 +76,7 @@ class TaskEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, g
         keys = keys or Keys()
         return (
             (keys.limit, keys.is_ordered, keys.skips) == (self.limit_name, self.is_ordered, self.skips)
-            and (keys.debounce, keys.max_wait) == (self.debounce, self.max_wait)
+            and (keys.debounce, keys.max_wait, keys.max_cost > 1) == (self.debounce, self.max_wait, self.has_costs)
             and self.key_names.fit(keys)
             and not is_debounced_late(keys)
         )
@@ -89,6 +90,8 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
     queues: frozenset[str]
     #: False if `find_task` may load more.
     is_complete: bool
+    #: False for a worker before 0.5.0.
+    knows_costs: bool = False
 
 
 class Origin(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):

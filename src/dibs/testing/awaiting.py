@@ -62,7 +62,8 @@ class AwaitingConsumer(SqlConsumer):
             states = table.read(connection, {keys.limit_key for keys in rated})
             for keys in rated:
                 if (state := states.get(keys.limit_key)) is not None:
-                    states[keys.limit_key] = replace(state, free_at_us=state.free_at_us - interval_us(keys.own_terms))
+                    paid_us = interval_us(keys.own_terms, keys.cost)
+                    states[keys.limit_key] = replace(state, free_at_us=state.free_at_us - paid_us)
             table.forget(connection, states)  # ends the timers of their wait queues
             table.store(connection, states)
 

@@ -6,7 +6,7 @@ import copy
 import functools
 import json
 import threading
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from typing import Protocol
@@ -17,12 +17,15 @@ from dibs.brokers.sql import workers
 from dibs.brokers.sql.app_scope import AppScope
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sql.gate import choosing, merges
+from dibs.brokers.sql.gate.limit_terms import Numbers
 from dibs.brokers.sql.ledger.ledger import SqlLedger
 from dibs.brokers.sql.rows import NewJobs
-from dibs.brokers.sqlite.tables.job_table import JOBS
+from dibs.brokers.sqlite.tables.gate_table import SqliteGateTable
+from dibs.brokers.tables.connection import Connection
 from dibs.errors import ResultPending
 from dibs.ledger.job_info import Ending
 from dibs.model.headers import SNOOZE_REASON
+from dibs.model.keys import Declared, latest_terms
 from dibs.model.merging import is_debounced
 from dibs.model.message import Message, now_ms
 from dibs.system.blocking import is_held
@@ -132,14 +135,14 @@ class SandboxBroker(SqlBroker):
         with self.engine.snapshot() as connection:
             return sum(worker.queues != "[]" for worker in workers.read_all(connection))
 
-    def has_work(self, queues: Collection[str]) -> bool:
-        """Tell whether a consumer of these queues would receive a job."""
+    def has_work(self, queues: Collection[str], costs: Mapping[str, Declared]) -> bool:
+        """Tell whether a consumer of these queues would receive a job. `costs` is its `Gating.with_costs`."""
         with self.engine.session() as session:
             heads, now = session.jobs.peek(session.connection, json.dumps(list(queues))), now_ms()
             if any(head.has_ready or (head.due is not None and head.due <= now) for head in heads):
                 return True
             gated = [head.queue for head in heads if head.has_parked]
-            return bool(gated) and self._has_startable(gated, now)
+            return bool(gated) and self._has_startable(gated, _DeclaringGate(costs), now)
 
     def deadlines(self, queues: Collection[str]) -> list[int]:
         """Return the next times at which a job becomes due, or expires while it waits for a key."""
@@ -150,10 +153,10 @@ class SandboxBroker(SqlBroker):
                 times += choosing.next_times(session.connection, session.jobs.gate, head.queue)
         return [time for time in times if time > now_ms()]
 
-    def _has_startable(self, queues: Collection[str], now: int) -> bool:
+    def _has_startable(self, queues: Collection[str], gate: _DeclaringGate, now: int) -> bool:
         """Ask the gate and roll back, because choosing an expired job takes it out of its wait queue."""
         database = self.engine.database
-        choose = functools.partial(choosing.choose, database.connection, JOBS.gate, queues, "", limit=1, now=now)
+        choose = functools.partial(choosing.choose, database.connection, gate, queues, "", limit=1, now=now)
         with database.write(rolls_back=True):
             choice = choose()
         if choice.jobs or choice.is_cut:
@@ -161,6 +164,19 @@ class SandboxBroker(SqlBroker):
         with database.write():
             choose()  # queues the jobs that became due, whose times would hide the later ones from `deadlines`
         return False
+
+
+class _DeclaringGate(SqliteGateTable):
+    """Adds limits that no consumer declares between two drains. A job without a cost does not know of other jobs'."""
+
+    def __init__(self, limits: Mapping[str, Declared]) -> None:
+        self._limits = limits
+
+    def numbers(self, connection: Connection, prefix: str) -> Numbers:
+        found = super().numbers(connection, prefix)
+        found.declared = latest_terms([*self._limits.items(), *found.declared.items()])
+        found.with_terms.update(self._limits)
+        return found
 
 
 class _Ledger(SqlLedger):

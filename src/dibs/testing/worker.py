@@ -84,7 +84,7 @@ class InlineWorker:
             while True:
                 if self.transactions.flush():
                     last = None
-                apps = (app for app, each in self.brokers.copy().items() if each.has_work(self.queues_of(app)))
+                apps = filter(self._has_work, self.brokers.copy())
                 if (app := next((app for app in apps if (app, self.queues_of(app)) != last), None)) is None:
                     return outcomes
                 last = app, self.queues_of(app)
@@ -99,6 +99,9 @@ class InlineWorker:
         """Return the jobs that have raised an exception and have not succeeded since."""
         unfinished = (job.read().message for _, job in self.history if job.final_status != "done")
         return [message for message in unfinished if message.error]
+
+    def _has_work(self, app: Dibs) -> bool:
+        return self.brokers[app].has_work(self.queues_of(app), state_of(app).gating.with_costs)
 
     @contextmanager
     def _turn(self) -> Iterator[None]:

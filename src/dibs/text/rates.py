@@ -17,8 +17,10 @@ def format_period(per: int | None) -> str:
     return unit if per == size else f"{amount(per / size)} {unit}s"
 
 
-def format_rate(rate: float, per: int | None) -> str:
+def format_rate(rate: float, per: int | None, *, has_costs: bool = False) -> str:
     """Return a rate, as in "5,000 per hour". Less than one start per period is shown in a longer period."""
+    if has_costs:
+        return f"{amount(rate)} units per {format_period(per)}"
     if per is None or not 0 < rate < 1:
         return f"{amount(rate)} per {format_period(per)}"
     for unit, size in reversed(_UNITS):

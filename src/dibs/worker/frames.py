@@ -18,6 +18,7 @@ from dibs.execution.outcome_log import LogEntry
 from dibs.ledger.job_info import Note
 from dibs.ledger.stack import StackFrame
 from dibs.model.deaths import DeathHandler
+from dibs.model.keys import Declared
 from dibs.model.message import Message
 from dibs.outcome import Outcome, Reason
 from dibs.schedules.task_catalog import DerivedOptions, TaskEntry
@@ -312,6 +313,8 @@ class TasksLoaded(msgspec.Struct, frozen=True, tag=63, array_like=True):
     """From an executor: tasks that the catalog of `Ready` lacks."""
 
     tasks: dict[str, TaskEntry]
+    #: `Gating.with_costs` of the app by now.
+    limits: dict[str, Declared] = {}
 
 
 Frame = (

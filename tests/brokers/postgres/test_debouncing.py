@@ -83,6 +83,24 @@ def test_a_job_that_has_got_another_limit_key_since_the_choice_waits_for_that_ke
     assert shop.start(job)
 
 
+def test_a_job_that_has_got_another_cost_since_the_choice_pays_that_cost(open_shop, race):
+    shop = open_shop()
+    overdue = Unique(by="key", debounce=0.001, max_wait=0.001)
+    index = shop.task("index", unique=overdue, limit=Limit("tokens", rate=500, per=500 * 3600, burst=9).cost("note"))
+    job = index.enqueue(1, 2)
+    shop.until(lambda: job.status() == "ready")
+    got = []
+
+    with race.stopped(lambda: until(lambda: got.extend(shop.consumer.receive(1)) or got), before="hold") as claim:
+        index.enqueue(1, 400)
+
+    claim.result()
+    assert [each.message.json()["args"] for each in got] == [[1, 400]]
+    index.enqueue(2, 1)
+    shop.has("tokens", running=1, waiting=1)
+    assert shop.starts_nothing()
+
+
 @pytest.mark.parametrize("last", ["final", "autosave"])
 def test_a_call_without_debounce_starts_the_job_at_its_commit(open_shop, postgres_world, last):
     shop = open_shop()

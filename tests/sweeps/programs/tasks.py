@@ -27,6 +27,7 @@ TASKS = {
     "double": {"limit": Limit("double", running=2).by("key")},
     "ordered": {"limit": Limit("ordered", ordered=True).by("key")},
     "rated": {"limit": Limit("rated", rate=1, per=NEVER, burst=3).by("key")},
+    "costly": {"limit": Limit("costly", rate=10, per=10 * NEVER, burst=12).by("key").cost("shard")},
     "covering_unique": {"unique": Unique(by="key", covers_children=True)},
     "covering_skipping": {"unique": Unique(by="key", while_running="skip", covers_children=True)},
     "covering_single": {"limit": Limit("covering_single", running=1, covers_children=True).by("key")},
@@ -52,6 +53,7 @@ VERSIONS = {
     "renamed": {"limit": Limit("renamed", running=1).by("key"), "tags": "key"},
     "rated": {"limit": Limit("changing", rate=1, per=NEVER).by("key")},
     "slower": {"limit": Limit("changing", rate=1, per=2 * NEVER).by("key")},
+    "costly": {"limit": Limit("changing", rate=5, per=5 * NEVER).by("key").cost("shard")},
     "ordered": {"limit": Limit("changing", ordered=True).by("key")},
     "all ordered": {"limit": Limit("changing", ordered=True)},
 }

@@ -11,6 +11,7 @@ from dibs.client.gating import Gating
 from dibs.model.diagnostics import Unreconciled
 from dibs.model.keys import Keys, Terms
 from dibs.tools.doctor.limits import check_gate
+from dibs.version import VERSION
 from tests.conformance.gated import Shop
 from tests.dashboard.scenes import snapshot
 from tests.support.limited_jobs import block
@@ -79,6 +80,18 @@ def test_a_job_that_waits_for_its_limit_beside_an_idle_worker_is_not_stuck(share
 )
 def test_capacity_and_old_versions_are_reported_only_where_they_matter(report, workers, expected):
     assert {each.name: each.severity for each in check_gate(report, workers)} == expected
+
+
+@pytest.mark.parametrize(
+    ("max_cost", "gating", "count"), [(1, None, 0), (5, None, 1), (1, Gating({"web": Terms(rate=5, max_cost=5)}), 1)]
+)
+def test_workers_of_0_4_are_too_old_only_for_costs(max_cost, gating, count):
+    job = GatedGroup(Keys(limit="api", rate=5, max_cost=max_cost), "sync", "default", "ready", "1")
+    workers = [replace(OLD, version="0.4.0"), replace(NEW, version=VERSION)]
+
+    findings = check_gate(make_report([job], {}, {}), workers, gating)
+
+    assert [each.what for each in findings] == ["These workers are too old for costs: old:1 (0.4.0)."] * count
 
 
 @pytest.mark.parametrize(

@@ -552,7 +552,7 @@ class Transaction:
         gate = self._jobs.gate
         numbers = gate.numbers(self._connection, self._prefix)
         jobs = [(read_keys(delivery.message.headers), delivery.granted) for delivery in unstarted]
-        starts = [UnusedStart(keys.limit_key, numbers.terms(keys), granted) for keys, granted in jobs if keys]
+        starts = [UnusedStart(keys.limit_key, numbers.terms(keys), at, keys.cost) for keys, at in jobs if keys]
         gate.rates.give_back(self._connection, starts, self._jobs.now())
 
     def leave_orders(self, ids: Collection[str]) -> None:

@@ -226,8 +226,9 @@ def _blocker(blocker: Blocker, now: float, fanned_out: Collection[str]) -> list[
                 lines.append(f"    and {more} more")
             return lines
         case "rate":
-            rate = format_rate(blocker.rate or 0, blocker.per)
-            return [f"{head} rate of {rate}", f"    next start of this key at {_time(blocker.until, now)}"]
+            rate = format_rate(blocker.rate or 0, blocker.per, has_costs=blocker.has_costs)
+            cost = "" if blocker.cost is None else f"; this job costs {blocker.cost:,}"
+            return [f"{head} rate of {rate}{cost}", f"    next start of this key at {_time(blocker.until, now)}"]
         case "pause":
             return [f"{head} paused until {_time(blocker.until, now)}"]
         case "order":

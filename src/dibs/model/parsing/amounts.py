@@ -66,7 +66,7 @@ def parse_seconds(text: str, unit: float = 1) -> float:
 
 def parse_rate(text: str) -> TypedRate:
     """Return a rate, which may be a bare number, or raise `BadOption`."""
-    words = normalize_words(text).removesuffix(" per period")
+    words = normalize_words(text).replace(" units per ", " per ").removesuffix(" per period")
     with suppress(ValueError):
         return TypedRate(float(words.replace(",", "") if re.fullmatch(_NUMBER, words) else words), None)
     found = re.fullmatch(_RATE, words) if len(words) <= _LONGEST_TEXT else None

@@ -33,10 +33,14 @@ Kind = Literal["quick", "medium", "long", "async", "flaky", "hopeless", "killer"
 #: kills the supervisor that coordinates unique jobs, limits and flows on RabbitMQ.
 FaultKind = Literal["executor", "supervisor", "session", "producer", "freeze", "stop", "everybody", "broker", "owner"]
 #: What holds for the jobs of a series. With `serial_rate`, the limit also has `running=1`.
-Rule = Literal["rate", "serial_rate", "slow_rate", "order", "debounce"]
+Rule = Literal["rate", "serial_rate", "slow_rate", "order", "debounce", "cost_rate"]
 
-#: The seconds between two starts, and the burst. RabbitMQ stores the starts of a slow rate, but not the others.
-RATES: dict[Rule, tuple[float, int]] = {"rate": (0.2, 3), "serial_rate": (0.2, 1), "slow_rate": (6.0, 1)}
+#: The seconds after a start of cost 1, and the burst. RabbitMQ stores the starts of a slow rate, but not the others.
+RATES: dict[Rule, tuple[float, int]] = {
+    "rate": (0.2, 3), "serial_rate": (0.2, 1), "slow_rate": (6.0, 1), "cost_rate": (0.02, 1),
+}  # fmt: skip
+#: The costs of the jobs of `cost_rate`.
+_COSTS = (1, 5, 10, 25)
 #: The rules with which a key runs one job at a time.
 SERIAL: tuple[Rule, ...] = ("serial_rate", "order", "debounce")
 #: The options of the debounced task, in seconds.
@@ -84,6 +88,7 @@ _SERIES: dict[Rule, tuple[int, int, float, float]] = {
     "slow_rate": (400, 3, 0.3, 15.0),
     "order": (100, 8, 0.3, 2.0),
     "debounce": (100, 6, 1.0, 1.5),
+    "cost_rate": (200, 8, 0.3, 2.0),
 }
 #: How many of 16 jobs of a series are of each kind, unless it is debounced or slow.
 _SERIES_JOBS: dict[Kind, int] = {"quick": 6, "medium": 5, "flaky": 3, "hopeless": 1, "killer": 1}
@@ -116,6 +121,7 @@ class PlannedJob(msgspec.Struct, frozen=True):
     #: The flow whose last job it is.
     flow: tuple[PlannedStep, ...] = ()
     series: PlannedSeries | None = None
+    cost: int = 1
     #: Its task has `on_crash="bury"`.
     is_once: bool = False
 
@@ -308,7 +314,9 @@ def _with_key(dice: random.Random, order: PlannedJob, turn: int) -> PlannedJob:
 
 def _in_series(dice: random.Random, kinds: Iterator[Kind], series: PlannedSeries) -> PlannedJob:
     order = _order(dice, "medium" if series.rule in {"debounce", "slow_rate"} else next(kinds))
-    return msgspec.structs.replace(order, series=series, delay=order.delay if series.rule == "order" else None)
+    delay = order.delay if series.rule == "order" else None
+    cost = dice.choice(_COSTS) if series.rule == "cost_rate" else 1
+    return msgspec.structs.replace(order, series=series, delay=delay, cost=cost)
 
 
 def _fault(dice: random.Random, at: float, kind: FaultKind) -> PlannedFault:

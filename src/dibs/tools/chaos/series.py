@@ -23,6 +23,8 @@ from dibs.tools.chaos.spans import RunSpan, meets_outage, span_of
 
 #: Seconds by which a broker's times may differ from the records: it rounds them, and reads another clock.
 _ROUNDING = 0.01
+#: The most seconds of lateness that a key with costs catches up on.
+_CATCHING_UP = 0.022
 
 
 class Breach(msgspec.Struct, frozen=True):
@@ -69,6 +71,7 @@ class SeriesCheck:
         self, account: Account, orders: Mapping[str, PlannedJob], strikes: Sequence[Strike], outages: Sequence[Outage]
     ) -> None:
         self._account = account
+        self._orders = orders
         self._strikes = strikes
         self._outages = outages
         self._jobs: defaultdict[PlannedSeries, list[str]] = defaultdict(list)
@@ -144,13 +147,19 @@ class SeriesCheck:
         return any(not (has_ended and self._may_be_duplicate(span)) for span in late)
 
     def _find_excess(self, series: PlannedSeries) -> list[str]:
-        """Return the jobs of more starts than fit between the beginning of one window and the end of another."""
+        """Return the jobs of more starts than fit between the beginning of one window and the end of another.
+
+        A cost is paid after the start, so the last one is free. Any of them may have been the last.
+        """
         interval, burst = RATES[series.rule]
+        margin = _ROUNDING + (_CATCHING_UP if series.rule == "cost_rate" else 0)
         windows = list(self._windows(series))
         for since in sorted({window.earliest for window in windows}):
             inside = [window for window in windows if window.earliest >= since]
+            costs = [self._orders[order_id(window.job)].cost for window in inside]
             for count, window in enumerate(inside, 1):
-                if window.latest - since + _ROUNDING < (count - burst) * interval:
+                paid = sum(costs[:count]) - max(costs[:count])
+                if window.latest - since + margin < (paid - burst + 1) * interval:
                     return [each.job for each in inside[:count]]
         return []
 

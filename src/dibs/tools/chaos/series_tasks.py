@@ -1,8 +1,9 @@
-"""Adds the tasks with rates, fair turns, order and debouncing to the apps of `dibs chaos --limits`."""
+"""Adds the tasks with rates, costs, fair turns, order and debouncing to the apps of `dibs chaos --limits`."""
 
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from typing import Any
 
 from dibs.limit import Limit, Unique
@@ -24,17 +25,24 @@ def _debounced(key: int, call: str, seconds: float) -> None:
         time.sleep(seconds)
 
 
+def _costly(key: int, order: PlannedJob, cost: int) -> None:
+    del cost
+    run_planned(key, order)
+
+
 _OPTIONS: dict[Rule, dict[str, Any]] = {
     "rate": {"limit": _rate("rate"), "fair": "key"},
     "serial_rate": {"limit": _rate("serial_rate", running=1)},
     "slow_rate": {"limit": _rate("slow_rate")},
     "order": {"limit": Limit("chaos order", ordered=True).by("key"), "fair": "key"},
     "debounce": {"unique": Unique(by="key", debounce=DEBOUNCE, max_wait=MAX_WAIT)},
+    "cost_rate": {"limit": Limit("chaos cost_rate", rate=1 / RATES["cost_rate"][0]).by("key").cost("cost")},
 }
+_FUNCTIONS: dict[Rule, Callable[..., None]] = {"debounce": _debounced, "cost_rate": _costly}
 
 for _app in (plain_app, app):
     for _rule, _options in _OPTIONS.items():
-        _function = _debounced if _rule == "debounce" else run_planned
+        _function = _FUNCTIONS.get(_rule, run_planned)
         _app.task(name=_rule, queue=SYNC, backoff=SOON, **_options)(_function)
         _app.task(name=f"unenforced_{_rule}", queue=SYNC, backoff=SOON)(_function)
 
@@ -46,4 +54,5 @@ def series_call_of(
     task = app.get_task(("" if is_enforced else "unenforced_") + series.rule)
     if series.rule == "debounce":
         return task, (series.number, job, order.seconds)
-    return task.using(retries=1) if order.kind == "hopeless" else task, (series.number, order)
+    args = (series.number, order, order.cost) if series.rule == "cost_rate" else (series.number, order)
+    return task.using(retries=1) if order.kind == "hopeless" else task, args

@@ -25,7 +25,7 @@ def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
         yield from _check_waits(snapshot, limit)
         values = [str(limit.allowed)] if limit.is_set_by_hand else []
         if limit.is_rate_set_by_hand and limit.rate:
-            values.append(f"a rate of {format_rate(limit.rate, limit.per)}")
+            values.append(f"a rate of {format_rate(limit.rate, limit.per, has_costs=limit.has_costs)}")
         if values:
             yield Finding(
                 name="limit-set-by-hand",
@@ -112,7 +112,10 @@ def check_gate(
             mend="start a worker of dibs 0.2 or newer",
         )
     gating = gating or Gating()
-    if features := _newer_features(report, gating):
+    if gating.with_costs or any(limit.has_costs for limit in report.limits):
+        why = "They count every job as 1 and forget what others have paid, so the rate can be exceeded."
+        yield from report_too_old(workers or (), "costs", why, needs="0.5")
+    elif features := _newer_features(report, gating):
         why = "Version 0.2 ignores these options without an error, and 0.1 does not start such jobs."
         yield from report_too_old(workers or (), features, why, needs="0.3")
     elif gating.is_used or report.limits or report.unread:

@@ -13,7 +13,7 @@ from dibs.tools.doctor.snapshot import DoctorSnapshot
 #: The most workers that a finding names.
 _NAMED = 3
 #: The beginnings of the versions before each one.
-_OLDER = {"0.2": ("0.1.",), "0.3": ("0.1.", "0.2.")}
+_OLDER = {"0.2": ("0.1.",), "0.3": ("0.1.", "0.2."), "0.5": ("0.1.", "0.2.", "0.3.", "0.4.")}
 
 
 def is_too_old(worker: WorkerInfo, needs: str = "0.2") -> bool:

@@ -103,9 +103,9 @@ def mark_suspect(delivery: Delivery) -> Outcome:
 
 
 def rate_interval(delivery: Delivery) -> float:
-    """Return the seconds between two starts that the job's rate demands; 0 if it has no rate."""
+    """Return the seconds for which a start of the job closes its key; 0 if it has no rate."""
     keys = read_keys(delivery.message.headers)
-    return 0.0 if keys is None else interval_us(keys.own_terms) / 1e6
+    return 0.0 if keys is None else interval_us(keys.own_terms, keys.cost) / 1e6
 
 
 def postpone(delivery: Delivery) -> Outcome:

@@ -84,6 +84,22 @@ def test_fast_starts_are_not_stored_and_the_next_leader_takes_their_limit_for_us
     assert worker.ids[4:] == ["d", "other key"]
 
 
+@pytest.mark.parametrize(("cost", "wait", "durable"), [(400, 40_000, 1), (40, 5000, 0)])
+def test_the_next_leader_waits_for_a_cost_whether_or_not_its_start_was_stored(server, cost, wait, durable):
+    worker = server.worker(9)
+    enqueue(server, "ab", Keys(limit="api", running=MAX_RUNNING, rate=600, per=MINUTE, max_cost=600, cost=cost))
+    server.run()
+    assert sum(len(each.keys) for each in stored(server)) == durable
+
+    server.replace_leader()
+    server.run()
+
+    server.wait(wait - 1000)
+    assert worker.ids == ["a"]
+    server.wait(1100)
+    assert worker.ids == ["a", "b"]
+
+
 def test_jobs_wait_until_a_new_leader_has_read_the_log(server):
     worker = server.worker(9)
     server.log.is_slow = True

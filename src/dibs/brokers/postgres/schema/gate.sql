@@ -449,3 +449,48 @@ BEGIN
     RETURN QUERY SELECT job.* FROM unnest(held) AS wanted, LATERAL (
         SELECT * FROM dibs_jobs WHERE seq = wanted AND state + 0 = 2 LIMIT 1) AS job;
 END $$;
+
+-- The [limit, by, cost] in the JSON of a job's keys.
+CREATE FUNCTION dibs_limit_2(keys text) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    found_keys jsonb := replace(keys, chr(92) || 'u0000', chr(92) || 'ufffd');
+BEGIN
+    RETURN jsonb_build_array(
+        coalesce(found_keys ->> 'limit', ''), coalesce(found_keys ->> 'by', ''), coalesce(found_keys -> 'cost', '1'));
+END $$;
+
+-- As dibs_hold_parked_1, which older versions call. A debounced call can also change the cost, so `limits` has the
+-- values of dibs_limit_2.
+CREATE FUNCTION dibs_hold_parked_2(seqs bigint[], q text, new_receipt bigint, moment bigint, limits jsonb)
+RETURNS SETOF dibs_jobs LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+DECLARE
+    locked bigint[];
+    expired bigint[];
+    held bigint[];
+BEGIN
+    PERFORM FROM dibs_workers WHERE id = new_receipt >> 40 FOR KEY SHARE;
+    -- Behind a pooler a connection can outlast a crash, after which xids are used again and its bookmarks miss holders.
+    IF NOT FOUND OR (dibs_session_1(new_receipt >> 40)).boot IS NULL OR (SELECT paused = 1 FROM dibs_queues WHERE name = q) THEN
+        RETURN;
+    END IF;
+    FOR attempt IN 1..2 LOOP
+        locked := ARRAY(SELECT seq FROM dibs_states WHERE seq = ANY (seqs) AND state + 0 = 1 FOR UPDATE SKIP LOCKED);
+        EXIT WHEN attempt = 2 OR cardinality(locked) = cardinality(seqs);
+        PERFORM dibs_await_parked_1(seqs);
+    END LOOP;
+    expired := ARRAY(SELECT seq FROM dibs_calls WHERE seq = ANY (locked) AND expires < moment);
+    WITH started_jobs AS (
+        UPDATE dibs_states
+        SET state = 2, receipt = new_receipt, started = moment, queue = q, due = nullif(due - 32503680000000, 0),
+            xid = pg_current_xact_id(), keys = CASE WHEN seq <> ALL (expired) THEN keys END,
+            unique_key = CASE WHEN seq <> ALL (expired) THEN unique_key END
+        WHERE seq = ANY (locked) AND (due - 32503680000000 <= moment OR seq = ANY (expired))
+            AND (last_call IS NULL OR NOT limits ? seq::text OR limits -> seq::text = dibs_limit_2(keys))
+        RETURNING seq)
+    SELECT array_agg(seq) INTO held FROM started_jobs;
+    PERFORM dibs_remove_stale_1(seqs);
+    RETURN QUERY SELECT job.* FROM unnest(held) AS wanted, LATERAL (
+        SELECT * FROM dibs_jobs WHERE seq = wanted AND state + 0 = 2 LIMIT 1) AS job;
+END $$;

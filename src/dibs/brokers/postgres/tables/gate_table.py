@@ -73,7 +73,7 @@ _TRY_KEYS = "SELECT * FROM dibs_try_keys_1(?)"
 _MOVE = "SELECT dibs_move_parked_1(?, ?)"
 _HOLD_BACK = "SELECT dibs_hold_back_1(?, ?)"
 _REMOVE_STALE = "SELECT dibs_remove_stale_1(?)"
-_HOLD = f"SELECT {rows.columns(rows.ClaimedRow)} FROM dibs_hold_parked_1(?, ?, ?, ?, ?)"  # noqa: S608 -- of constants
+_HOLD = f"SELECT {rows.columns(rows.ClaimedRow)} FROM dibs_hold_parked_2(?, ?, ?, ?, ?)"  # noqa: S608 -- of constants
 _MAKE_DURABLE = "SELECT set_config('synchronous_commit', 'on', true)"
 
 

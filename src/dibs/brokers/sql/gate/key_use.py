@@ -158,4 +158,5 @@ class KeyUse:
             self._rate_states |= found
 
     def _start(self, job: Candidate) -> None:
-        self._rate_states[job.key] = rates.after_start(self._rate_states.get(job.key), job.terms, self.now)
+        before = self._rate_states.get(job.key)
+        self._rate_states[job.key] = rates.after_start(before, job.terms, self.now, job.keys.cost)

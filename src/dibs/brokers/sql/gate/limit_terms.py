@@ -11,7 +11,7 @@ from collections.abc import Mapping
 import msgspec
 
 from dibs.brokers.tables.connection import Connection
-from dibs.model.keys import Declared, Keys, RateOverride, Terms, running_of
+from dibs.model.keys import Declared, Keys, RateOverride, Terms, latest_terms, running_of
 
 #: In place of a worker's id. The highest id counts, and workers' ids grow for 8 million starts.
 _BY_HAND = 2**63 - 1
@@ -74,6 +74,7 @@ def debounce_hold(debounce_ms: int) -> str:
 def read(connection: Connection, prefix: str) -> Numbers:
     """Return what counts now."""
     found = Numbers()
+    declared: list[tuple[str, Declared]] = []
     for worker, name, running, terms in connection.execute(_READ, (prefix,)):
         if terms:
             found.with_terms.add(name)
@@ -84,11 +85,12 @@ def read(connection: Connection, prefix: str) -> Numbers:
         elif not worker:
             found.held.add(name)
         elif worker != _BY_HAND:
-            found.declared[name] = _decode(terms) if terms else running
+            declared.append((name, _decode(terms) if terms else running))
         elif terms:
             found.rates[name] = _decode_rate(terms)
         else:
             found.overrides[name] = running
+    found.declared = latest_terms(declared)
     return found
 
 

@@ -37,6 +37,7 @@ class UnusedStart(NamedTuple):
     key: str
     terms: Terms
     granted: int
+    cost: int = 1
 
 
 class RateTable(Protocol):
@@ -101,9 +102,9 @@ def undo_starts(table: RateTable, connection: Connection, starts: Sequence[Unuse
     stored = table.read(connection, {start.key for start in starts})
     # `forget` would remove a paused key from its namespace's list.
     states = {key: state for key, state in stored.items() if not rates.paused_until(state, now)}
-    for key, terms, granted in starts:
+    for key, terms, granted, cost in starts:
         if key in states:
-            states[key] = rates.after_return(states[key], terms, granted)
+            states[key] = rates.after_return(states[key], terms, granted, cost)
     if states:
         table.forget(connection, states)
         table.store(connection, states)

@@ -59,6 +59,11 @@ class Reconciling:
         self.due = math.inf
 
     @property
+    def standing(self) -> Standing:
+        """See `Reconciler.standing`."""
+        return self._reconciler.standing
+
+    @property
     def is_caught_up(self) -> bool:
         """Whether this worker has no waiting jobs left to update."""
         return self._request is None and not self._to_find and self._reconciler.is_caught_up

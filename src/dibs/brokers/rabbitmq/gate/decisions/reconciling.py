@@ -183,9 +183,9 @@ class Passes:
             self._lifecycle.step.newly_gated.append(task)
             if entry.debounce or (entry.is_ordered and not self._declarations.has_old_order(entry.limit_name)):
                 self._plain.add(pair, now)
-        # Without an earlier declaration, the keys show every change but one of tags or private arguments.
+        # Without an earlier declaration, the keys show every change but one of tags, costs or private arguments.
         has_record = last is not None or task in control.reconciled
-        may_differ = has_changed or has_record or bool(entry.selection.tags) or entry.is_private
+        may_differ = has_changed or has_record or bool(entry.selection.tags) or entry.is_private or entry.has_costs
         return _Pass(entry, is_new, checks_all=is_new and may_differ, began=now)
 
     def _send(self, pair: Pair, each: _Pass) -> None:

@@ -1,12 +1,14 @@
 """The leader's record of starts and pauses, and the part of it that the next leader finds in the log of flows.
 
 Pauses and slow starts are stored before any order that follows them. Of a fast limit, the log only says that it is in
-use, and the next leader treats each of its keys as just used up. It needs no connection and no clock.
+use, and the next leader treats each of its keys as just used up. With costs, a limit can have both kinds of starts.
+It needs no connection and no clock.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import islice
 
@@ -125,7 +127,7 @@ class RateLimiter:
         if (state := self._states.get(keys.limit_key)) is not None or not terms.rate:
             return state
         if self._inherited is not None and self._opened_at is not None and not _is_slow(terms):
-            return rates.used_up(terms, self._opened_at)  # without the log, any fast limit may have been in use
+            return _assume(terms, self._opened_at)  # without the log, any fast limit may have been in use
         return self._assumed.get(keys.limit)
 
     def find_paused(self, now: int) -> dict[str, RateState]:
@@ -134,13 +136,12 @@ class RateLimiter:
 
     def start(self, token: str, keys: Keys, terms: Terms, now: int) -> None:
         """Count the start of a job whose limit has a rate."""
-        key, after = keys.limit_key, rates.after_start(self.find(keys, terms), terms, now)
+        key, after = keys.limit_key, rates.after_start(self.find(keys, terms), terms, now, keys.cost)
         if after is not None:
-            self._starts[token] = _Start(
-                key, self._states.get(key), after, rates.interval_us(terms), after.free_at_us
-            )
-            self._set(key, after, is_durable=_is_slow(terms))
-            if not _is_slow(terms) and self._fast.get(keys.limit) != terms:
+            closed_us, is_slow = rates.interval_us(terms, keys.cost), _is_slow(terms, keys.cost)
+            self._starts[token] = _Start(key, self._states.get(key), after, closed_us, after.free_at_us)
+            self._set(key, after, is_durable=is_slow)
+            if not is_slow and self._fast.get(keys.limit) != terms:
                 self._fast[keys.limit] = self._unlogged.fast[keys.limit] = terms
 
     def take_back(self, tokens: Iterable[str]) -> None:
@@ -192,7 +193,7 @@ class RateLimiter:
         return replace(state, free_at_us=state.free_at_us - gain)
 
     def _inherit(self, stored: LoggedRates, now: int) -> None:
-        self._assumed = {name: rates.used_up(terms, now) for name, terms in stored.fast.items()}
+        self._assumed = {name: _assume(terms, now) for name, terms in stored.fast.items()}
         self._fast = stored.fast | self._fast
         for key, state in stored.keys.items():
             if not rates.is_idle(state, now):
@@ -239,8 +240,14 @@ class RateLimiter:
             yield LoggedRates(self._leader_name, {}, names)
 
 
-def _is_slow(terms: Terms) -> bool:
-    return rates.interval_us(terms) > _SLOW_US
+def _is_slow(terms: Terms, cost: int = 1) -> bool:
+    return rates.interval_us(terms, cost) > _SLOW_US
+
+
+def _assume(terms: Terms, now: int) -> RateState:
+    """Return the state after the costliest start that is not stored."""
+    fast_cost = math.ceil(terms.rate * _SLOW_US / (terms.per * 1000))
+    return rates.used_up(terms, now, max(1, min(terms.max_cost, fast_cost)))
 
 
 def _limit_of(key: str) -> str:

@@ -163,7 +163,8 @@ class Waitlist:
 
     def terms(self, keys: Keys) -> Terms:
         """Return the terms that count for a limited job."""
-        return self._terms.get(keys.limit) or keys.terms(*self.limits)
+        terms = self._terms.get(keys.limit)
+        return keys.terms(*self.limits) if terms is None else terms.allowing(keys.max_cost)
 
     def set_limits(self, limits: Limits) -> bool:
         """Replace the limits, whose mappings must not change afterwards. Return whether they differ."""

@@ -22,7 +22,7 @@ from dibs.brokers.rabbitmq.gate.protocol import (
     WorkOrder,
 )
 from dibs.brokers.reconciling import Standing
-from dibs.model.keys import Declared
+from dibs.model.keys import Declared, latest_terms
 from dibs.model.message import Message
 from dibs.schedules.registrations import Registration
 
@@ -216,9 +216,9 @@ class WorkerRegistry:
 
     def _collect_limits(self) -> None:
         offers = sorted((peer.report.offer for peer in self.peers.values()), key=lambda offer: offer.declared)
-        self.declared_limits = {
-            name: offer.terms.get(name, number) for offer in offers for name, number in offer.limits.items()
-        }
+        self.declared_limits = latest_terms(
+            (name, offer.terms.get(name, number)) for offer in offers for name, number in offer.limits.items()
+        )
 
     def _hold(self, peer: Peer, token: str, hold: Hold) -> None:
         peer.holds[token] = hold
