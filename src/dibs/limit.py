@@ -51,7 +51,7 @@ class Limit:
         BadOption: a value is invalid, or contradicts another.
     """
 
-    __slots__ = ("_cost", "_covers_children", "_name", "_parameters", "_terms")
+    __slots__ = ("_covers_children", "_given_cost", "_name", "_parameters", "_terms")
 
     def __init__(
         self,
@@ -78,12 +78,12 @@ class Limit:
                 "to count those of the children, give their task the limit."
             )
         self._parameters: Sources = ()
-        self._cost: str | Header | int = 1
+        self._given_cost: str | Header | int = 1
 
     def __repr__(self) -> str:
         """Return the expression that declares this limit."""
         by = f".by({', '.join(map(repr, self._parameters))})" if self._parameters else ""
-        cost = "" if self._cost == 1 else f".cost({self._cost!r})"
+        cost = "" if cost_of(self) == 1 else f".cost({cost_of(self)!r})"
         return f"Limit({self._name!r}, {format_terms(self._terms)}{_format_covers(self._covers_children)}){by}{cost}"
 
     @property
@@ -124,7 +124,7 @@ class Limit:
         else:
             cost = most = _check_fixed_cost(self._name, amount, most)
         limit = copy.copy(self)
-        limit._cost, limit._terms = cost, replace(self._terms, max_cost=most)  # noqa: SLF001 -- of this class
+        limit._given_cost, limit._terms = cost, replace(self._terms, max_cost=most)  # noqa: SLF001 -- of this class
         return limit
 
 
@@ -176,6 +176,11 @@ class Unique:
         else:
             mode = f"while_running={'skip' if self._skips else 'enqueue'!r}"
         return f"Unique(by={by!r}, {mode}{_format_covers(self._covers_children)})"
+
+
+def cost_of(limit: Limit) -> str | Header | int:
+    """Return the argument of `Limit.cost`, or 1."""
+    return getattr(limit, "_given_cost", 1)  # a limit that 0.4.0 has pickled lacks it
 
 
 def format_terms(terms: Terms) -> str:

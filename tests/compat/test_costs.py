@@ -1,6 +1,7 @@
 """Version 0.4.0 ignores costs. This version says so while such a worker runs, and a rollback strands no job."""
 
 import json
+import pickle
 from contextlib import ExitStack
 
 import pytest
@@ -29,7 +30,7 @@ def read():
 """
 WARNING = "older than dibs 0.5"
 
-pytestmark = pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
+on_all_brokers = pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
 
 
 @pytest.fixture
@@ -40,6 +41,7 @@ def versions(shared_world, tmp_path):
     return {name: Version(name, tmp_path, variables, "0.4.0") for name in ("old", "new")}
 
 
+@on_all_brokers
 @pytest.mark.parametrize("order", [("old", "new"), ("new", "old")], ids="-".join)
 def test_the_new_worker_and_the_commands_warn_of_an_old_worker(versions, order):
     with ExitStack() as stack:
@@ -51,6 +53,15 @@ def test_the_new_worker_and_the_commands_warn_of_an_old_worker(versions, order):
     assert workers["new"].log.count(WARNING) == 1
 
 
+def test_a_limit_that_the_release_has_pickled_has_no_cost(tmp_path):
+    program = "import dibs, pickle; print(pickle.dumps(dibs.Limit('api', rate=5)).hex())"
+
+    limit = pickle.loads(bytes.fromhex(Version("old", tmp_path, {}, "0.4.0").python("-c", program)))
+
+    assert repr(limit.by("key")) == "Limit('api', rate=5, per=1, burst=1).by('key')"
+
+
+@on_all_brokers
 def test_after_a_rollback_the_jobs_that_wait_for_a_cost_run(versions):
     with versions["new"].worker("costly:app") as worker:
         versions["new"].python("-c", "import costly; costly.produce()")

@@ -52,6 +52,16 @@ def test_a_task_without_a_cost_waits_too_although_the_newest_worker_knows_no_cos
     assert hours_until_the_next_start(shop) == 501
 
 
+def test_a_worker_that_declares_a_cost_later_does_not_bring_back_its_older_numbers(shop):
+    older = shop.consume("other", db=10)
+    shop.consume("other", db=2)
+
+    older.declare_limits({"db": 10, "tokens": BY_NOTE._terms})
+
+    shop.until(lambda: shop.find("tokens"))
+    assert shop.info("db").allowed == 2
+
+
 def test_each_key_pays_for_itself(shop):
     call = shop.task("call", limit=BY_NOTE.by("key"))
     shop.start(call.enqueue("a", 100))

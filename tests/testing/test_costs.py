@@ -7,6 +7,7 @@ from itertools import pairwise
 import pytest
 
 from dibs import Dibs, Every, Header, Limit
+from dibs.app import make_runner
 from dibs.errors import BadArguments, BadOption
 from dibs.model.keys import read_keys
 from dibs.model.message import Message
@@ -167,7 +168,7 @@ def test_an_accepted_job_runs_and_pays_in_full_after_the_rate_was_lowered(sandbo
     declare(TOKENS.cost("size"))
     generous = as_older_producer(app, Limit("tokens", rate=6000, per=60).cost("size"))
 
-    app.broker.send([generous.prepare(1200).message for _ in range(2)])
+    app.broker.send(make_runner(app).revise_waiting(generous.prepare(1200).message for _ in range(2)))
 
     sandbox.advance(600)
     assert starts == [(0, 1200), (120, 1200)]

@@ -14,7 +14,7 @@ from dibs.functions.key_parts import KeyParts, Parts, to_json, with_draft
 from dibs.functions.normalizer import Normalizer
 from dibs.functions.signature import Selector, Signature
 from dibs.header import Header, name_of
-from dibs.limit import Limit, Sources, Unique, check_names
+from dibs.limit import Limit, Sources, Unique, check_names, cost_of
 from dibs.model import codec
 from dibs.model.key_names import KeyNames, may_name
 from dibs.model.keys import MAX_KEY_BYTES, Keys, Terms, with_keys
@@ -164,7 +164,7 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             )
 
     def _make_cost_rule(self, limit: Limit) -> CostRule | None:
-        source, most = limit._cost, limit._terms.max_cost  # noqa: SLF001
+        source, most = cost_of(limit), limit._terms.max_cost  # noqa: SLF001
         select = self._select("cost", (source,)) if isinstance(source, str) else None
         return None if source == 1 else CostRule(self.task, limit.name, source, most, select)
 
@@ -216,7 +216,7 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
                 keys = replace(keys, is_derived=may_seem_own and self.own_key is None)
         if parts.by is not None and self.limit is not None:
             keys = keys.with_limit(self.limit.name, self.limit._terms)  # noqa: SLF001
-        if keys.limit and cost != keys.cost:
+        if keys.limit and max(cost, keys.cost) > 1:
             keys = replace(keys, cost=cost, max_cost=max(cost, keys.max_cost))
         return parts.fill(keys, message.headers)
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from msgspec.structs import astuple, replace
 
 from dibs.header import Header, name_of
-from dibs.limit import Limit, Unique, check_names
+from dibs.limit import Limit, Unique, check_names, cost_of
 from dibs.model.key_names import KeyNames
 from dibs.schedules.task_catalog import NO_DECLARATION, Catalog, DerivedOptions, TaskEntry, UniquePart
 from dibs.task import AnyTask
@@ -88,7 +88,7 @@ def selection_of(task: AnyTask) -> DerivedOptions:
         by_unique = _digest(task, "", unique._parameters)  # noqa: SLF001
     if isinstance(limit, Limit):
         by_limit = _digest(task, limit.name, limit._parameters)  # noqa: SLF001
-        if (cost := limit._cost) != 1:  # noqa: SLF001
+        if (cost := cost_of(limit)) != 1:
             by_limit = _digest(task, by_limit, (cost,))
     by_fair = "" if fair is None else _digest(task, "", check_names("fair=", fair))
     return DerivedOptions(tuple(sorted(map(str, tags))), by_unique, by_limit, by_fair)

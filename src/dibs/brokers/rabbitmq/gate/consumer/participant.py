@@ -91,11 +91,11 @@ class Participant:
         self.link.post(health.watch, self.link)
 
     def declare_limits(self, limits: Mapping[str, Declared]) -> None:
-        """Report these limits from now on."""
+        """Report these limits from now on. A second call does not make this worker the newest one."""
         self._declared = Offer(
             limits={name: running_of(declared) for name, declared in limits.items()},
             terms={name: declared for name, declared in limits.items() if isinstance(declared, Terms)},
-            declared=time.time_ns(),
+            declared=self._declared.declared or time.time_ns(),
         )
         self.link.post(self.reporter.report_soon)
 
