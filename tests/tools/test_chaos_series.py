@@ -33,11 +33,12 @@ def run(name, start, end=None, last="end", pid=7, given=""):
     return [Event(kind, at, 1, pid, job(name), f"{name}{start}", job(given or name)) for kind, at in times.items()]
 
 
-def verdict(rule, *records, dead=None, **findings):
+def verdict(rule, *records, dead=None, cost=1, **findings):
     events = [event for record in records for event in record]
     account = Account("r")
     account.add(events)
-    orders = {each.job[:-2]: PlannedJob("hopeless", 0.0, "", None, series=PlannedSeries(rule, 0)) for each in events}
+    order = PlannedJob("hopeless", 0.0, "", None, series=PlannedSeries(rule, 0), cost=cost)
+    orders = {each.job[:-2]: order for each in events}
     reasons = {job(name): reason for name, reason in (dead or {}).items()}
     return judge(account, Findings(plan=PLAN, orders=orders, server="", dead=reasons, left=0, **findings))
 
@@ -51,6 +52,11 @@ def test_the_start_after_a_burst_needs_an_interval(fourth, broken):
     report = verdict("rate", *starts(1.01, 1.02, 1.03, fourth))
 
     assert (report.broken, len(report.affected), report.series.rated_starts) == (broken, 4 * len(broken), 4)
+
+
+@pytest.mark.parametrize(("second", "broken"), [(1.5, []), (1.4, ["over the rate"])])
+def test_the_next_start_must_wait_for_a_cost(second, broken):
+    assert verdict("cost_rate", *starts(1.01, second), cost=25).broken == broken
 
 
 def test_idle_time_earns_no_more_than_the_burst():
@@ -181,6 +187,7 @@ def test_only_a_long_run_has_slow_rates_and_ordered_jobs_fail_and_crash():
         "serial_rate": 8,
         "order": 16,
         "debounce": 12,
+        "cost_rate": 8,
     }
     assert sum(order.series.rule == "slow_rate" for order in long) == 45
     assert {order.kind for order in long if order.series.rule == "order"} >= {"flaky", "hopeless", "killer"}
