@@ -19,5 +19,6 @@ accept = _chosen.accept
 wake_thread = _chosen.wake_thread
 signal_self = _chosen.signal_self
 blocked = _chosen.blocked
+reset_after_forks = _chosen.reset_after_forks
 is_stop_blocked = _chosen.is_stop_blocked
 reset_inherited = _chosen.reset_inherited

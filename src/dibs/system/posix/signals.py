@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import signal
 import sys
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 assert sys.platform != "win32"
@@ -42,6 +43,25 @@ def blocked(number: int | None) -> Iterator[None]:
         yield
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def reset_after_forks(numbers: set[int], reset: Callable[[], None]) -> None:
+    """Call `reset` in each child of Python's later forks, before any of these signals is delivered there.
+
+    Python discards a signal that reaches an inherited handler right after the fork. A blocked one stays pending.
+    """
+    this_thread = threading.local()
+
+    def block() -> None:
+        # Greenlets share a thread's mask, and their forks can overlap. So this adds to the set.
+        added: set[int] = vars(this_thread).setdefault("added", set())
+        added.update(numbers.difference(signal.pthread_sigmask(signal.SIG_BLOCK, numbers)))
+
+    def unblock() -> None:
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, vars(this_thread).pop("added", ()))
+
+    os.register_at_fork(after_in_child=reset)
+    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=unblock)
 
 
 def is_stop_blocked() -> bool:

@@ -104,6 +104,11 @@ def blocked(number: int | None) -> AbstractContextManager[None]:
     return nullcontext()
 
 
+def reset_after_forks(numbers: set[int], reset: Callable[[], None]) -> None:
+    """Do nothing: Windows has no fork."""
+    del numbers, reset
+
+
 def is_stop_blocked() -> bool:
     """Return False: Windows has no signal masks."""
     return False

@@ -9,8 +9,7 @@ import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from dibs.system.forks import at_fork
-from dibs.system.signals import HANG_UP, WAKING, blocked
+from dibs.system.signals import HANG_UP, WAKING, blocked, reset_after_forks
 
 
 def outlast_stop_signals() -> None:
@@ -18,7 +17,7 @@ def outlast_stop_signals() -> None:
     signal.signal(signal.SIGTERM, _do_nothing)
     if HANG_UP != WAKING and signal.getsignal(HANG_UP) is signal.SIG_DFL:  # under nohup it is ignored already
         signal.signal(HANG_UP, _do_nothing)
-    at_fork(after_in_child=_reset)
+    reset_after_forks({signal.SIGTERM, HANG_UP}, _reset)
 
 
 @contextmanager

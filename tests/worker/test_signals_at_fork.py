@@ -1,0 +1,66 @@
+"""A task's forked child gets each stop signal, however early it is sent, and a fork changes no signal mask."""
+
+import signal
+
+import pytest
+
+from tests.worker.conftest import MODES
+
+pytestmark = [pytest.mark.slow, pytest.mark.core]
+
+#: Python imports this before dibs, so the signal reaches a child before any code of dibs has run there.
+SITE = """
+import os, signal
+
+signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may have been started by nohup
+early = []
+os.register_at_fork(after_in_child=lambda: [os.kill(os.getpid(), number) for number in early])
+"""
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("options", [(), ("--preload",)], ids=["imported", "preloaded"])
+def test_a_stop_signal_ends_a_child_that_has_only_just_been_forked(project, mode, options):
+    (project.folder / "sitecustomize.py").write_text(SITE)
+    source = """
+        import sitecustomize
+
+        @task
+        def split(number):
+            sitecustomize.early[:] = [number]
+            if not (pid := os.fork()):
+                os._exit(0)
+            return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    """
+    project.write(source, mode)
+
+    with project.worker(*options, PYTHONPATH=str(project.folder)):
+        codes = [project.call("split", number) for number in (signal.SIGTERM, signal.SIGHUP)]
+
+    assert codes == [-signal.SIGTERM, -signal.SIGHUP]
+
+
+def test_threads_that_fork_at_once_keep_their_signal_masks_and_pass_them_on(project):
+    project.write("""
+        from concurrent.futures import ThreadPoolExecutor
+
+        def mask():
+            return sorted(signal.pthread_sigmask(signal.SIG_BLOCK, ()))
+
+        def keeps(wanted):
+            signal.pthread_sigmask(signal.SIG_SETMASK, wanted)
+            if not (pid := os.fork()):
+                os._exit(mask() != wanted)
+            return os.waitpid(pid, 0)[1] == 0 and mask() == wanted
+
+        @task
+        def split():
+            with ThreadPoolExecutor(4) as pool:
+                return list(pool.map(keeps, [[], [signal.SIGTERM], [signal.SIGHUP]] * 10))
+    """)
+    job = project.enqueue("split")
+
+    log = project.burst()
+
+    assert job.result(0) == [True] * 30
+    assert "signal mask" not in log
