@@ -64,3 +64,51 @@ def test_threads_that_fork_at_once_keep_their_signal_masks_and_pass_them_on(proj
 
     assert job.result(0) == [True] * 30
     assert "signal mask" not in log
+
+
+def test_a_fork_does_not_undo_a_mask_that_a_c_library_has_set(project):
+    project.write("""
+        import ctypes
+
+        @task
+        def split():
+            ctypes.CDLL(None).sighold(signal.SIGUSR1)
+            os.waitpid(os.fork() or os._exit(0), 0)
+
+        @task
+        def is_held():
+            return signal.SIGUSR1 in signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    """)
+
+    with project.worker():
+        project.call("split")
+
+        assert project.call("is_held")
+
+
+def test_an_interruption_at_any_line_of_a_fork_leaves_no_signal_blocked(project):
+    project.write("""
+        def is_interrupted_at(step):
+            def trace(frame, *_):
+                nonlocal step
+                step -= frame.f_globals["__name__"] == "dibs.system.posix.signals"
+                if step < 0:
+                    raise KeyboardInterrupt
+                return trace
+
+            sys.settrace(trace)
+            pid = os.fork() or os._exit(0)
+            sys.settrace(None)
+            os.waitpid(pid, 0)
+            return step < 0
+
+        @task
+        def split():
+            blocked = []
+            while is_interrupted_at(len(blocked)):
+                blocked.append(signal.SIGTERM in signal.pthread_sigmask(signal.SIG_SETMASK, ()))
+            return blocked
+    """)
+
+    with project.worker():
+        assert set(project.call("split")) == {False}

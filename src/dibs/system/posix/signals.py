@@ -6,8 +6,11 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
+from importlib import import_module
+from operator import methodcaller
 
 assert sys.platform != "win32"
 
@@ -19,6 +22,9 @@ HANG_UP = signal.SIGHUP
 CHILD_EXIT = signal.SIGCHLD
 #: The operator asks for one executor more, or one fewer.
 GROW, SHRINK = signal.SIGTTIN, signal.SIGTTOU
+
+#: The C function behind `signal.pthread_sigmask`. An executor does not take its calls for a job's change of the mask.
+_change_mask: Callable[[int, Iterable[int]], set[int]] = import_module("_signal").pthread_sigmask
 
 
 def accept(number: int) -> None:
@@ -50,18 +56,26 @@ def reset_after_forks(numbers: set[int], reset: Callable[[], None]) -> None:
 
     Python discards a signal that reaches an inherited handler right after the fork. A blocked one stays pending.
     """
-    this_thread = threading.local()
+    mask = _ForkMask(numbers)
+    os.register_at_fork(before=mask.block, after_in_child=reset)
+    for step in ("unblock", "forget"):
+        # This runs no Python code, which a job's time limit could interrupt while the signals are blocked.
+        handler = partial(methodcaller(step), mask)
+        os.register_at_fork(after_in_parent=handler, after_in_child=handler)
 
-    def block() -> None:
-        # Greenlets share a thread's mask, and their forks can overlap. So this adds to the set.
-        added: set[int] = vars(this_thread).setdefault("added", set())
-        added.update(numbers.difference(signal.pthread_sigmask(signal.SIG_BLOCK, numbers)))
 
-    def unblock() -> None:
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, vars(this_thread).pop("added", ()))
+class _ForkMask(threading.local):
+    """The signals that a thread blocks only for its fork. Greenlets share a mask, and their forks can overlap."""
 
-    os.register_at_fork(after_in_child=reset)
-    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=unblock)
+    def __init__(self, numbers: set[int]) -> None:
+        self._numbers = numbers
+        self._added: set[int] = set()
+        self.unblock = partial(_change_mask, signal.SIG_UNBLOCK, self._added)
+        self.forget = self._added.clear
+
+    def block(self) -> None:
+        self._added.update(self._numbers - _change_mask(signal.SIG_BLOCK, ()))
+        _change_mask(signal.SIG_BLOCK, self._added)
 
 
 def is_stop_blocked() -> bool:
