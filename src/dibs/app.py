@@ -161,7 +161,7 @@ class Dibs:
         name: str | None = None,
         tags: str | Header | Sequence[str | Header] = (),
         unique: bool | str | Header | Sequence[str | Header] | Unique | None = None,
-        limit: Limit | None = None,
+        limit: Limit | Sequence[Limit] | None = None,
         fair: str | Header | Sequence[str | Header] | None = None,
         schedule: Cron | Every | None = None,
         **options: Unpack[TaskOptions],
@@ -173,7 +173,7 @@ class Dibs:
         name: str | None = None,
         tags: str | Header | Sequence[str | Header] = (),
         unique: bool | str | Header | Sequence[str | Header] | Unique | None = None,
-        limit: Limit | None = None,
+        limit: Limit | Sequence[Limit] | None = None,
         fair: str | Header | Sequence[str | Header] | None = None,
         schedule: Cron | Every | None = None,
         **options: Unpack[TaskOptions],
@@ -188,6 +188,7 @@ class Dibs:
             unique: the parameters or `Header`s that form a key, True for all parameters, `()` for none, or a
                 `Unique`. Per key, one job runs and at most one waits.
             limit: a `Limit` on the running jobs, their rate or their order, or `limit.by("name")` for one per value.
+                With a tuple of up to four, a job starts when all of them have room.
             fair: the parameters or `Header`s whose values take turns within a queue and priority, such as a tenant.
             schedule: a `Cron` or an `Every` at which workers enqueue the task, without arguments. The schedule has
                 the task's name.
@@ -229,7 +230,7 @@ class Dibs:
             raise BadTask(f"A task named {task.name!r} already exists: {other.function!r}. Give name=.")
         if (rule := task._key_rule) is not None:  # noqa: SLF001 -- not part of the public interface
             is_unique, is_fair = rule.select_unique is not None, rule.select_fair is not None
-            state.gating.add(task.name, rule.limit, is_unique=is_unique, is_fair=is_fair)
+            state.gating.add(task.name, rule.limits, is_unique=is_unique, is_fair=is_fair)
         state.private_tasks.declare(task.name, is_private=bool(task.options.private))
         state.tasks[task.name] = task
         state.origins.record()

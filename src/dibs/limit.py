@@ -16,6 +16,7 @@ from dibs.model.amounts import check_integer, check_number, check_seconds
 from dibs.model.keys import (
     LONGEST,
     MAX_BURST,
+    MAX_LIMITS,
     MAX_RUNNING,
     SECOND,
     Terms,
@@ -190,6 +191,30 @@ def format_terms(terms: Terms) -> str:
     if terms.rate:
         parts += [f"rate={terms.rate:.15g}", f"per={_seconds(terms.per)}", f"burst={terms.burst}"]
     return ", ".join(parts + ["ordered=True"] * terms.is_ordered)
+
+
+def check_limits(given: object) -> tuple[Limit, ...]:
+    """Return the limits in the value of `limit=`, or raise `BadOption`."""
+    values = tuple(given) if isinstance(given, tuple | list) else (given,)
+    if len(values) > MAX_LIMITS:
+        raise BadOption(f"limit= has {len(values):,} values, but a task can have at most {MAX_LIMITS} limits.")
+    limits = tuple(each for each in values if isinstance(each, Limit))
+    if not limits or len(limits) < len(values):
+        raise BadOption(
+            f'limit={given!r:.80}: must be one Limit, as in limit=Limit("supplier-api", running=2), or a tuple '
+            "of them."
+        )
+    names = [limit.name for limit in limits]
+    for limit in limits[1:]:
+        if names.count(limit.name) > 1:
+            raise BadOption(f"limit= has two limits named {limit.name!r}. Give each its own name.")
+        is_ordered, covers = limit._terms.is_ordered, limit._covers_children  # noqa: SLF001 -- of this module
+        if is_ordered or covers:
+            raise BadOption(
+                f"Limit {limit.name!r} has {'ordered' if is_ordered else 'covers_children'}=True, which only the "
+                "first limit of a task may have. Put it first in limit=, or remove that option."
+            )
+    return limits
 
 
 def check_names(option: str, given: object) -> Sources:

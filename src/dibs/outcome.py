@@ -118,7 +118,7 @@ class Retry(BaseException):
 
     Args:
         delay: seconds or a timedelta. Default: the task's backoff.
-        pause_limit: no job with this job's key of its `limit=` starts during the delay, on any worker. Use it after
+        pause_limit: no job with this job's key of its first limit starts during the delay, on any worker. Use it after
             HTTP 429. The pause also holds if this job has no retry left.
 
     Raises:

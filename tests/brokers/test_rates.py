@@ -154,10 +154,10 @@ def test_a_rate_state_is_void_only_if_a_job_leaves_a_limit_that_no_worker_declar
     undeclared = with_keys(JOB, Keys(limit="api", rate=1, is_undeclared=True))
     freed = RetryIn(0, JOB)
 
-    assert rates.drops_limit(undeclared, freed)
-    assert not rates.drops_limit(declared, freed)
-    assert not rates.drops_limit(undeclared, RetryIn(0, declared))
-    assert not rates.drops_limit(undeclared, replace(freed, run=Run(1, 2)))
+    assert rates.dropped_keys(undeclared, freed)
+    assert not rates.dropped_keys(declared, freed)
+    assert not rates.dropped_keys(undeclared, RetryIn(0, declared))
+    assert not rates.dropped_keys(undeclared, replace(freed, run=Run(1, 2)))
 
 
 def test_a_new_value_gets_the_next_turn_and_a_busy_one_goes_behind_its_own_jobs():

@@ -87,7 +87,7 @@ def test_a_limit_must_be_a_positive_integer(running):
         (lambda: register(unique={"a", "b"}), "tuple"),
         (lambda: register(limit=API.by("a", "z")), "not a parameter"),
         (lambda: register(limit=0), "one Limit"),
-        (lambda: register(limit=[API]), "one Limit"),
+        (lambda: register(limit=[API, None]), "one Limit"),
         (lambda: register().using(key=object()), "JSON"),
         (lambda: register().using(key=""), "empty"),
     ],

@@ -188,6 +188,7 @@ def test_only_a_long_run_has_slow_rates_and_ordered_jobs_fail_and_crash():
         "order": 16,
         "debounce": 12,
         "cost_rate": 8,
+        "joint_rate": 8,
     }
     assert sum(order.series.rule == "slow_rate" for order in long) == 45
     assert {order.kind for order in long if order.series.rule == "order"} >= {"flaky", "hopeless", "killer"}

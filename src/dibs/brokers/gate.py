@@ -3,6 +3,8 @@
 - A key is in use while a consumer holds a job with that key. `receive` returns a gated job only if all its
   keys have room, however the job was enqueued or requeued. The exception is an expired job: it needs no keys, as the
   worker buries it.
+- A job has a key for each of its limits, and uses none while it waits. Only the first limit can order it, cover its
+  children, or be paused by it.
 - If a job's keys cover its children, it also uses them while it is pending after its fan-out. That does not count
   as a start for a rate. If a replay makes it pending again, it uses them at once, even if they are full.
 - Among the gated jobs that may start, priority decides, then the turn, then age, across queues. They alternate with
@@ -126,6 +128,8 @@ class GateReport(msgspec.Struct, frozen=True, kw_only=True):
     is_full: bool = False
     #: The tasks that have jobs with `fair`. A job that only waits for its turn is not blocked: more workers start it.
     fair_tasks: list[str] = []
+    #: A job has more than one limit.
+    has_several_limits: bool = False
 
 
 class Blocker(msgspec.Struct, frozen=True, kw_only=True):
@@ -218,7 +222,7 @@ class KeyChoice(msgspec.Struct, frozen=True):
         if self.label is None or not keys:
             return keys
         named = keys & {limit_key_of(self.namespace, self.limit, self.label)}
-        return named or keys & {job.limit_key for job in jobs if job.by_label == self.label}
+        return named or keys & {each.limit_key for job in jobs for each in job.limits if each.by_label == self.label}
 
 
 class Turns:
@@ -280,10 +284,11 @@ def make_report(
         ("limit", name): {} for name in (*declared, *overrides, *rates)
     }
     used: Counter[str] = Counter()
-    due, fair_tasks = [], set()
+    due, fair_tasks, has_several_limits = [], set(), False
     for group in groups:
-        for kind, name, key in _parts(group):
-            by_name.setdefault((kind, name), {}).setdefault(key, []).append(group)
+        has_several_limits |= bool(group.keys.more)
+        for kind, name, key, part in _parts(group):
+            by_name.setdefault((kind, name), {}).setdefault(key, []).append(part)
             if group.status == "running":
                 used[key] += 1
         if group.status == "ready":
@@ -301,7 +306,13 @@ def make_report(
         _sum_up(kind, name, by_name[kind, name], *((limits, pauses[name]) if kind == "limit" else (_Limits(), [])))
         for kind, name in sorted(by_name)
     ]
-    return GateReport(limits=infos, blocked=blocked, ready_since=ready_since, fair_tasks=sorted(fair_tasks))
+    return GateReport(
+        limits=infos,
+        blocked=blocked,
+        ready_since=ready_since,
+        fair_tasks=sorted(fair_tasks),
+        has_several_limits=has_several_limits,
+    )
 
 
 def find_blockers(
@@ -322,14 +333,14 @@ def find_blockers(
     """
     keys, others = job.keys, list(running)
     blockers: list[Blocker] = []
-    for kind, name, key in _parts(job):
-        terms = keys.terms(declared, overrides, rates) if kind == "limit" else _UNIQUE
-        ids = sorted(other.id for other in others if key in {other.keys.unique, other.keys.limit_key})
-        label = _label(kind, keys)
+    for kind, name, key, part in _parts(job):
+        terms = part.keys.terms(declared, overrides, rates) if kind == "limit" else _UNIQUE
+        ids = sorted(other.id for other in others if key in other.keys.all_keys)
+        label = _label(kind, part.keys)
         use = Blocker(kind=kind, name=name, label=label, allowed=terms.running, running=len(ids), holders=ids[:SHOWN])
         if terms.rate and terms.has_costs:
-            use = replace(use, has_costs=True, cost=keys.cost)
-        if kind == "limit" and job.behind:
+            use = replace(use, has_costs=True, cost=part.keys.cost)
+        if kind == "limit" and part.behind:
             blockers.append(replace(use, reason="order", behind=job.behind))
         elif len(ids) >= terms.running:
             blockers.append(use)
@@ -356,11 +367,14 @@ class _Limits(NamedTuple):
     now: int = 0
 
 
-def _parts(group: GatedGroup) -> Iterable[tuple[Kind, str, str]]:
+def _parts(group: GatedGroup) -> Iterable[tuple[Kind, str, str, GatedGroup]]:
+    """Yield the kind, the name and the text of each key, and the group with that key's limit as its first."""
     if group.keys.unique:
-        yield "unique", group.task, group.keys.unique
+        yield "unique", group.task, group.keys.unique, group
     if group.keys.limit:
-        yield "limit", group.keys.limit, group.keys.limit_key
+        yield "limit", group.keys.limit, group.keys.limit_key, group
+    for keys in group.keys.more:
+        yield "limit", keys.limit, keys.limit_key, replace(group, keys=keys, behind="")
 
 
 def _label(kind: Kind, keys: Keys) -> str:
@@ -379,17 +393,19 @@ def _count_blocked(
     ready_since: dict[str, int] = {}
     startable: Counter[str] = Counter()
     for group in due:
-        keys, since = group.keys, group.since
-        free = 0 if group.behind or used[keys.unique] else group.count
-        if free and (key := keys.limit_key):
+        since = group.since
+        free = 0 if group.behind or used[group.keys.unique] else group.count
+        for keys in group.keys.limits if free else ():
+            key = keys.limit_key
             terms, state = keys.terms(limits.declared, limits.overrides, limits.rates), limits.rate_states.get(key)
             if used[key] >= terms.running or opens_at(state, terms, limits.now) > limits.now:
                 free = 0
             elif terms.rate:
                 free = min(free, max(0, math.ceil((terms.burst - startable[key]) / keys.cost)))
-                startable[key] += free * keys.cost
             if since and state is not None:  # until then, the job did not wait for a worker
                 since = max(since, min(state.idle_at, limits.now))
+        for keys in group.keys.limits if free else ():
+            startable[keys.limit_key] += free * keys.cost
         if free < group.count:
             blocked[group.queue] += group.count - free
         if free and since:

@@ -16,7 +16,7 @@ import math
 import msgspec
 from msgspec.structs import replace
 
-from dibs.model.keys import LONGEST, Terms, read_keys
+from dibs.model.keys import LONGEST, Keys, Terms, read_keys
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Dead, Outcome, RetryIn
 
@@ -55,6 +55,11 @@ def interval_us(terms: Terms, cost: int = 1, *, is_catching_up: bool = False) ->
         return 0
     period = terms.per * 1000 + (_tolerance_us(terms) if is_catching_up else 0)
     return math.ceil(min(cost * period / terms.rate, LONGEST * 1000))
+
+
+def longest_interval_us(keys: Keys) -> int:
+    """Return the longest `interval_us` among a job's limits, by the terms of its producer."""
+    return max((interval_us(each.own_terms, each.cost) for each in keys.limits), default=0)
 
 
 def opens_at(state: RateState | None, terms: Terms, now: int) -> int:
@@ -97,7 +102,7 @@ def after_start(state: RateState | None, terms: Terms, now: int, cost: int = 1) 
 def as_unstarted(delivery: Delivery) -> Delivery:
     """Mark a delivery that will be released before its run, so that it need not wait for its rate again."""
     keys = read_keys(delivery.message.headers)
-    is_slow = keys is not None and interval_us(keys.own_terms, keys.cost) > _WORTH_RETURNING
+    is_slow = keys is not None and longest_interval_us(keys) > _WORTH_RETURNING
     return replace(delivery, is_unstarted=True) if is_slow else delivery
 
 
@@ -114,7 +119,7 @@ def used_up(terms: Terms, now: int, cost: int = 1) -> RateState:
 
 
 def pause_of(outcome: Outcome) -> int:
-    """Return the ms for which this outcome pauses the limit's key of its job; 0 for no pause."""
+    """Return the ms for which this outcome pauses the first limit's key of its job; 0 for no pause."""
     if isinstance(outcome, RetryIn):
         return math.ceil(outcome.delay * 1000) if outcome.pauses_limit else 0
     return math.ceil(outcome.pause * 1000) if isinstance(outcome, Dead) else 0
@@ -132,15 +137,16 @@ def after_resume(state: RateState) -> RateState:
     return replace(state, paused_until=0)
 
 
-def drops_limit(delivered: Message, outcome: Outcome) -> bool:
-    """Tell whether the outcome frees a job from a limit that the code no longer has. Its key's state is then void.
+def dropped_keys(delivered: Message, outcome: Outcome) -> list[str]:
+    """Return the keys that a job loses with this outcome, because the code no longer has their limits.
 
-    Otherwise the jobs behind it would be freed only at the removed rate.
+    Their states are then void. Otherwise the jobs behind it would be freed only at the removed rate.
     """
     if not isinstance(outcome, RetryIn) or outcome.run is not None:
-        return False
-    before, after = read_keys(delivered.headers), read_keys(outcome.message.headers)
-    return before is not None and before.is_undeclared and (after is None or after.limit != before.limit)
+        return []
+    before, after = read_keys(delivered.headers) or Keys(), read_keys(outcome.message.headers) or Keys()
+    kept = {each.limit for each in after.limits}
+    return [each.limit_key for each in before.limits if each.is_undeclared and each.limit not in kept]
 
 
 def is_idle(state: RateState, now: int) -> bool:

@@ -67,7 +67,7 @@ rates, order and debouncing:
   and crashes, and that a run has the arguments of the last debounced call.
   Some jobs have costs, of which a period's largest does not count. Nor do
   starts that only a slow process has bunched. After a kill of the broker, an
-  ordered job that has ended may run again.
+  ordered job that has ended may run again. One task has three limits.
 
 flows:
   With --flows, each job is the last one of a random flow, with results,

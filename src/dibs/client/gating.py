@@ -18,6 +18,7 @@ class Gating(msgspec.Struct):
     limits: dict[str, Declared] = {}
     unique_tasks: list[str] = []
     has_fair_tasks: bool = False
+    limits_by_task: dict[str, tuple[str, ...]] = {}
 
     @property
     def is_used(self) -> bool:
@@ -25,13 +26,20 @@ class Gating(msgspec.Struct):
         return bool(self.limits or self.unique_tasks or self.has_fair_tasks)
 
     @property
-    def with_costs(self) -> dict[str, Declared]:
-        """The limits for which a task has a cost. Workers before 0.5.0 ignore it."""
-        return {name: terms for name, terms in self.limits.items() if to_terms(terms).has_costs}
+    def has_several_limits(self) -> bool:
+        """Whether any task has more than one limit."""
+        return any(len(names) > 1 for names in self.limits_by_task.values())
 
-    def add(self, task: str, limit: Limit | None, *, is_unique: bool, is_fair: bool = False) -> None:
-        """Register a task's options, or raise `BadOption` if its limit has other terms in this app."""
-        if limit is not None:
+    @property
+    def extended_limits(self) -> dict[str, Declared]:
+        """The limits that a task uses with a cost, or with another limit. Workers before 0.5.0 know neither."""
+        joint = {name for names in self.limits_by_task.values() if len(names) > 1 for name in names}
+        return {name: terms for name, terms in self.limits.items() if name in joint or to_terms(terms).has_costs}
+
+    def add(self, task: str, limits: Iterable[Limit], *, is_unique: bool, is_fair: bool = False) -> None:
+        """Register a task's options, or raise `BadOption` if one of its limits has other terms in this app."""
+        declared: dict[str, Declared] = {}
+        for limit in limits:
             terms = limit._terms  # noqa: SLF001 -- not part of the public interface
             other = to_terms(self.limits.get(limit.name, terms))
             if other.allowing(terms.max_cost) != terms.allowing(other.max_cost):  # each task has its own cost
@@ -39,7 +47,10 @@ class Gating(msgspec.Struct):
                     f"Limit {limit.name!r} has {format_terms(terms)} for task {task}, but {format_terms(other)} for "
                     "another task. Declare the Limit once and use it in both, or give them different names."
                 )
-            self.limits[limit.name] = other.allowing(terms.max_cost).compact()
+            declared[limit.name] = other.allowing(terms.max_cost).compact()
+        if declared:
+            self.limits.update(declared)
+            self.limits_by_task[task] = tuple(declared)
         self.has_fair_tasks |= is_fair
         if is_unique:
             self.unique_tasks.append(task)

@@ -18,7 +18,7 @@ def task_options(
     tags: str | Header | Sequence[str | Header] | None = None,
     schedule: Cron | Every | None = None,
     unique: bool | str | Header | Sequence[str | Header] | Unique | None = None,
-    limit: Limit | None = None,
+    limit: Limit | Sequence[Limit] | None = None,
     fair: str | Header | Sequence[str | Header] | None = None,
     **options: Unpack[TaskOptions],
 ) -> Callable[[F], F]:

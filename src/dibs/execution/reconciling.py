@@ -72,7 +72,7 @@ def revise_delivered(
     if rule is None:
         has_right_keys = stored is _NO_KEYS
     else:
-        has_right_keys = rule.matches(stored) and rule.find_cost(message, decoded, stored) == stored.cost
+        has_right_keys = rule.matches(stored) and rule.has_same_costs(message, decoded, stored)
     if has_right_keys:
         if not _lacks_tags(message, task):
             return message, False
@@ -86,14 +86,18 @@ def revise_delivered(
     changed = [
         before for before, after in zip(_waits_for(stored), _waits_for(present), strict=True) if before != after
     ]
-    has_paid_too_little = bool(stored.limit) and present.cost > stored.cost
-    if any(changed) or has_paid_too_little or (stored.is_undeclared and stored.own_terms != present.own_terms):
+    if any(changed) or any(map(_is_miscounted, stored.limits, present.limits)):
         revised = replace(revised, headers={**revised.headers, _REPLACED: count + 1})
     elif changed:
         present = _mark_late(present, message)
     else:  # it holds the right keys, and a requeue would use another start of its rate
         return replace_keys(revised, present), _must_store_tags(message, revised)
     return replace_keys(revised, replace(present, is_undeclared=False)), True
+
+
+def _is_miscounted(stored: Keys, present: Keys) -> bool:
+    """Tell whether a start has paid too little for one limit, or was allowed by outdated terms."""
+    return present.cost > stored.cost or (stored.is_undeclared and stored.own_terms != present.own_terms)
 
 
 def _mark_late(keys: Keys, message: Message) -> Keys:
@@ -110,8 +114,8 @@ def _lacks_tags(message: Message, task: AnyTask) -> bool:
     return not tags.keys() >= set(map(name_of, task._selections[0]))  # noqa: SLF001
 
 
-def _waits_for(keys: Keys) -> tuple[str, str, str]:
-    return keys.unique, keys.limit_key, keys.fair
+def _waits_for(keys: Keys) -> tuple[str, tuple[str, ...], str]:
+    return keys.unique, keys.limit_keys, keys.fair
 
 
 def _shorten_debounce(message: Message, stored: Keys, present: Keys) -> int | None:
@@ -130,7 +134,7 @@ def _add_missing(stored: Keys, present: Keys, newer: DerivedOptions | None) -> K
     if not stored.unique and (newer is None or newer.unique):
         keys = keys.with_unique_of(present)
     if not stored.limit and (newer is None or newer.limit):
-        keys = keys.with_limit_of(present)
+        keys = replace(keys.with_limit_of(present), more=present.more)
     if not stored.fair and (newer is None or newer.fair):
         keys = replace(keys, fair=present.fair, fair_label=present.fair_label)
     return keys

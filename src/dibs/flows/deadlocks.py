@@ -40,12 +40,13 @@ def find_deadlock(message: Message, find_rule: FindRule, stored: Message | None 
     if not needed:
         return ""
     keys = read_keys(message.headers) or Keys()
+    marks = _read_marks(message.headers)
+    limits = (each.limit for each in keys.limits if each.limit_key in needed)
+    kept = (limit for limit in limits if any(_is_kept(limit, mark, find_rule) for mark in marks))
     if keys.unique in needed and (own := find_rule(message.task or "")) is not None and own.unique_covers:
         name = "unique key"
-    elif keys.limit_key in needed and any(
-        _is_kept(keys.limit, mark, find_rule) for mark in _read_marks(message.headers)
-    ):
-        name = f"key of limit {keys.limit!r}"
+    elif limit := next(kept, None):
+        name = f"key of limit {limit!r}"
     else:
         return ""
     return (

@@ -40,12 +40,14 @@ class KeyParts(msgspec.Struct, frozen=True):
     fair: Parts | None = None
     #: The name of the header that has the cost.
     cost_header: str = ""
+    #: The parts of each limit in `Keys.more`.
+    more: tuple[KeyParts, ...] = ()
 
     @property
     def has_headers(self) -> bool:
         """Whether a key or the cost depends on a header."""
         is_read = (text is None for parts in (self.unique, self.by, self.fair) for _, text in parts or ())
-        return any(is_read) or bool(self.cost_header)
+        return any(is_read) or bool(self.cost_header) or any(each.has_headers for each in self.more)
 
     def refuse_secrets(self, headers: dict[str, Any]) -> None:
         """Raise `BadArguments` if a part has a secret, or the text of its `token`."""
@@ -70,6 +72,17 @@ class KeyParts(msgspec.Struct, frozen=True):
             digest, label = self._describe("", self.fair, headers)  # a value has one turn over all tasks
             keys = replace(keys, fair=digest, fair_label=label)
         return keys
+
+    def finish(self, keys: Keys, headers: dict[str, Any]) -> Keys:
+        """Return the keys and costs of all limits as the final headers give them, or raise `BadArguments`."""
+        self.refuse_secrets(headers)
+        if self.cost_header and keys.limit:
+            rule = CostRule(self.task, keys.limit, Header(self.cost_header), keys.max_cost)
+            keys = replace(keys, cost=rule.find(headers, (), {}))
+        if self.more:
+            pairs = zip(self.more, keys.more, strict=False)
+            keys = replace(keys, more=tuple(parts.finish(limit, headers) for parts, limit in pairs))
+        return self.fill(keys, headers)
 
     def _describe(self, scope: str, parts: Parts, headers: dict[str, Any]) -> tuple[str, str]:
         texts = [(name, text or to_json(Normalizer().convert(headers.get(name)))) for name, text in parts]
@@ -132,9 +145,5 @@ def finish_draft(message: Message) -> Message:
         headers[TAGS] = make_tags(message.tags | {name: headers.get(name) for name in draft.tags})
     message = replace(message, headers=headers)
     if draft.keys is not None and (keys := read_keys(headers)) is not None:
-        draft.keys.refuse_secrets(headers)
-        if (name := draft.keys.cost_header) and keys.limit:
-            rule = CostRule(draft.keys.task, keys.limit, Header(name), keys.max_cost)
-            keys = replace(keys, cost=rule.find(headers, (), {}))
-        return with_keys(message, draft.keys.fill(keys, headers))
+        return with_keys(message, draft.keys.finish(keys, headers))
     return message

@@ -14,7 +14,7 @@ from dibs.functions.key_parts import KeyParts, Parts, to_json, with_draft
 from dibs.functions.normalizer import Normalizer
 from dibs.functions.signature import Selector, Signature
 from dibs.header import Header, name_of
-from dibs.limit import Limit, Sources, Unique, check_names, cost_of
+from dibs.limit import Limit, Sources, Unique, check_limits, check_names, cost_of
 from dibs.model import codec
 from dibs.model.key_names import KeyNames, may_name
 from dibs.model.keys import MAX_KEY_BYTES, Keys, Terms, with_keys
@@ -38,7 +38,9 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
     #: In ms, as in `Keys`.
     debounce: int = 0
     max_wait: int = 0
+    #: The first limit, and a rule for each further one, which has no other option.
     limit: Limit | None = None
+    more: tuple[KeyRule, ...] = ()
     select_by: Selector | None = None
     cost: CostRule | None = None
     select_fair: Selector | None = None
@@ -63,13 +65,9 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             if names is None:
                 self.signature._forbid_secrets("unique", self.signature._signature.parameters)  # noqa: SLF001
             rule = replace(rule, names=KeyNames(tuple(map(name_of, sources))))
-        if isinstance(limit, Limit):
-            by, covers = limit._parameters, limit._covers_children  # noqa: SLF001
-            rule = replace(rule, limit=limit, select_by=self._select("by", by) if by else None, limit_covers=covers)
-            rule = replace(rule, names=replace(rule.names, by=tuple(map(name_of, by)) if by else None))
-            rule = replace(rule, cost=self._make_cost_rule(limit))
-        elif limit is not None:
-            raise BadOption(f'limit={limit!r:.80}: must be one Limit, as in limit=Limit("supplier-api", running=2).')
+        if limit is not None:
+            first, *others = check_limits(limit)
+            rule = replace(rule._with_limit(first), more=tuple(map(self._with_limit, others)))  # noqa: SLF001
         if rule.select_unique is not None:
             rule._refuse_order("unique=")  # noqa: SLF001 -- of this class
         if fair is not None:
@@ -83,8 +81,20 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def terms(self) -> Terms | None:
-        """The terms of the limit, if there is one."""
+        """The terms of the first limit, if there is one."""
         return None if self.limit is None else self.limit._terms  # noqa: SLF001
+
+    @property
+    def limits(self) -> list[Limit]:
+        """All limits of the task."""
+        return [rule.limit for rule in (self, *self.more) if rule.limit is not None]
+
+    @property
+    def needs_arguments(self) -> bool:
+        """Whether a key or a cost depends on the arguments."""
+        if self.select_by or self.select_fair or (self.select_unique and self.own_key is None):
+            return True
+        return bool(self.cost and self.cost.select) or any(rule.needs_arguments for rule in self.more)
 
     def with_key(self, key: object) -> KeyRule:
         """Return the rule with a unique key given by hand; None removes an earlier one."""
@@ -102,23 +112,22 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
 
     def apply(self, message: Message, given: _Arguments) -> Message:
         """Return a new call's message with its keys."""
-        needs_arguments = self.select_by or self.select_fair or (self.select_unique and self.own_key is None)
-        decoded = (
-            self.signature.decode(message.body) if needs_arguments or (self.cost and self.cost.select) else given
-        )
-        return self._add_new(message, self._find_parts(message, given, decoded), decoded)
+        decoded = self.signature.decode(message.body) if self.needs_arguments else given
+        return self._add_new(message, self._find_all_parts(message, given, decoded), decoded)
 
     def apply_known(self, message: Message, given: _Arguments, decoded: _Arguments, *, lacks_tags: bool) -> Message:
         """Return the message of a call that waits, without the keys that have a placeholder.
 
         An executor completes and requeues a job that lacks keys, tags or its cost. That delivery must not use a start
-        of a rate, so the limit is left out too, unless the job would lose its place in an order.
+        of a rate, so the limits are left out too, except for one in whose order the job would lose its place.
         """
-        parts = self._find_parts(message, given, decoded)
+        parts = self._find_all_parts(message, given, decoded)
         lacks_keys = (self.select_unique and parts.unique is None) or (self.select_fair and parts.fair is None)
-        lacks_cost = self.cost and self.cost.select and _parts(self.cost.select, given, decoded) is None
-        if (lacks_keys or lacks_tags or lacks_cost) and self.terms is not None and not self.terms.is_ordered:
-            parts = replace(parts, by=None)
+        lacks_limit = any(each.by is None for each in (parts, *parts.more))
+        costs = [rule.cost.select for rule in (self, *self.more) if rule.cost and rule.cost.select]
+        lacks_cost = any(_parts(select, given, decoded) is None for select in costs)
+        if (lacks_keys or lacks_tags or lacks_limit or lacks_cost) and self.terms is not None:
+            parts = replace(parts, by=parts.by if self.terms.is_ordered else None, more=())
         return self._add_new(message, parts, None if lacks_cost else decoded)
 
     def matches(self, keys: Keys) -> bool:
@@ -128,15 +137,23 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             and (not keys.is_undeclared or keys.own_terms == self.terms)
             and (keys.skips, keys.debounce, keys.max_wait) == (self.skips, self.debounce, self.max_wait)
             and self.names.fit(keys)
+            and len(keys.more) == len(self.more)
+            and all(map(KeyRule.matches, self.more, keys.more))
         )
 
-    def find_cost(self, message: Message, decoded: _Arguments, stored: Keys) -> int:
-        """Return the cost of a job that has these keys now, or raise `BadArguments`."""
-        return 1 if self.cost is None else self.cost.find(message.headers, *decoded, accepted=stored.cost)
+    def has_same_costs(self, message: Message, decoded: _Arguments, stored: Keys) -> bool:
+        """Tell whether keys that `matches` accepts have the job's present costs, or raise `BadArguments`."""
+        for rule, limit in zip(self.more, stored.more, strict=True):
+            if not rule.has_same_costs(message, decoded, limit):
+                return False
+        return self._find_cost(message, decoded, stored) == stored.cost
 
     def revise(self, message: Message, stored: Keys, decoded: _Arguments) -> Keys:
         """Return the keys that this rule gives to a stored job. A key from `using(key=...)` stays."""
-        parts = self._find_parts(message, decoded, decoded)
+        more = tuple(rule.revise(message, _find_limit(stored, rule.limit), decoded) for rule in self.more)
+        if stored.more:
+            stored = stored.with_limit_of(_find_limit(stored, self.limit))
+        parts = self.find_parts(message, decoded, decoded)
         keys = stored
         if stored.has_own_key or _may_be_set(stored.unique_label, parts.unique):
             keys = replace(keys, skips=self.skips, debounce=self.debounce, max_wait=self.max_wait)
@@ -154,7 +171,13 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             parts = replace(parts, fair=None)
         else:
             keys = replace(keys, fair="", fair_label="")
-        return self._fill(keys, parts, message, self.find_cost(message, decoded, stored))
+        return self._fill(replace(keys, more=more), parts, message, self._find_cost(message, decoded, stored))
+
+    def _with_limit(self, limit: Limit) -> KeyRule:
+        by, covers = limit._parameters, limit._covers_children  # noqa: SLF001
+        rule = replace(self, limit=limit, select_by=self._select("by", by) if by else None, limit_covers=covers)
+        names = replace(self.names, by=tuple(map(name_of, by)) if by else None)
+        return replace(rule, names=names, cost=self._make_cost_rule(limit))
 
     def _refuse_order(self, option: str) -> None:
         if self.limit is not None and self.terms is not None and self.terms.is_ordered:
@@ -188,7 +211,14 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
 
         return select_with_headers
 
-    def _find_parts(self, message: Message, given: _Arguments, decoded: _Arguments) -> KeyParts:
+    def _find_all_parts(self, message: Message, given: _Arguments, decoded: _Arguments) -> KeyParts:
+        parts = self.find_parts(message, given, decoded)
+        if not self.more:
+            return parts
+        return replace(parts, more=tuple(rule.find_parts(message, given, decoded) for rule in self.more))
+
+    def find_parts(self, message: Message, given: _Arguments, decoded: _Arguments) -> KeyParts:
+        """Return the parts of a call's keys, without `more`."""
         unique: Parts | None = None if self.own_key is None else [("key", to_json(self.own_key))]
         if unique is None and self.select_unique is not None:
             unique = _parts(self.select_unique, given, decoded)
@@ -200,13 +230,23 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
         return KeyParts(self.namespace, self.task, self.is_private or message.is_private, unique, by, fair, header)
 
     def _add_new(self, message: Message, parts: KeyParts, decoded: _Arguments | None) -> Message:
-        """`decoded` is None if the cost has a placeholder."""
-        parts.refuse_secrets(message.headers)
-        cost = 1 if decoded is None or parts.cost_header else self.find_cost(message, decoded, _NO_KEYS)
-        keys = self._fill(_NO_KEYS, parts, message, cost)
+        """`decoded` is None if a cost has a placeholder."""
+        keys = self.make_keys(message, parts, decoded)
+        if parts.more:
+            pairs = zip(self.more, parts.more, strict=True)
+            keys = replace(keys, more=tuple(rule.make_keys(message, each, decoded) for rule, each in pairs))
         if keys.is_gated:
             message = with_keys(message, keys)
         return with_draft(message, keys=parts) if parts.has_headers else message
+
+    def make_keys(self, message: Message, parts: KeyParts, decoded: _Arguments | None) -> Keys:
+        """Return the keys of a new call, without `more`."""
+        parts.refuse_secrets(message.headers)
+        cost = 1 if decoded is None or parts.cost_header else self._find_cost(message, decoded, _NO_KEYS)
+        return self._fill(_NO_KEYS, parts, message, cost)
+
+    def _find_cost(self, message: Message, decoded: _Arguments, stored: Keys) -> int:
+        return 1 if self.cost is None else self.cost.find(message.headers, *decoded, accepted=stored.cost)
 
     def _fill(self, keys: Keys, parts: KeyParts, message: Message, cost: int) -> Keys:
         if parts.unique is not None:
@@ -219,6 +259,12 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
         if keys.limit and max(cost, keys.cost) > 1:
             keys = replace(keys, cost=cost, max_cost=max(cost, keys.max_cost))
         return parts.fill(keys, message.headers)
+
+
+def _find_limit(stored: Keys, limit: Limit | None) -> Keys:
+    """Return only the fields that a job has for this limit. A deployment may have changed its place in `limit=`."""
+    found = (each for each in stored.limits if limit is not None and each.limit == limit.name)
+    return _NO_KEYS.with_limit_of(next(found, _NO_KEYS))
 
 
 def _may_be_set(label: str, parts: Parts | None) -> bool:

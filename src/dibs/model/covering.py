@@ -32,8 +32,8 @@ def covered_keys(headers: Mapping[str, Any]) -> Keys | None:
 
 
 def cover(headers: Mapping[str, Any], *, unique: bool, limit: bool) -> dict[str, Any]:
-    """Return the headers of a job that fans out, and keeps the chosen keys."""
-    keys = replace(read_keys(headers) or Keys(), fair="", fair_label="", queues=())
+    """Return the headers of a job that fans out, and keeps the chosen keys. Only its first limit can stay."""
+    keys = replace(read_keys(headers) or Keys(), fair="", fair_label="", queues=(), more=())
     if not unique:
         keys = without_key(keys, keys.unique)
     if not limit:
@@ -62,7 +62,7 @@ def ancestry_below(headers: Mapping[str, Any]) -> dict[str, str]:
     """
     digests = _read_ancestry(headers).split()
     if (keys := covered_keys(headers)) is not None:
-        digests += [_digest(key) for key in (keys.unique, keys.limit_key) if key]
+        digests += [_digest(key) for key in keys.all_keys]
     if len(digests) > MOST_KEYS:
         raise MessageTooLarge(
             f"The job and its ancestors would keep more than {MOST_KEYS:,} keys for their children. Use "
@@ -76,7 +76,7 @@ def find_kept_above(headers: Mapping[str, Any]) -> list[str]:
     if _ANCESTRY not in headers or (keys := read_keys(headers)) is None:
         return []
     ancestry = _read_ancestry(headers)
-    return [key for key in (keys.unique, keys.limit_key) if key and _digest(key) in ancestry]
+    return [key for key in keys.all_keys if _digest(key) in ancestry]
 
 
 def _read_ancestry(headers: Mapping[str, Any]) -> str:

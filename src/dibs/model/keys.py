@@ -6,7 +6,7 @@ arguments, which can be guessed, so only the labels may be shown.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from types import MappingProxyType
 from typing import Annotated, Any, NamedTuple
 
@@ -26,6 +26,8 @@ PRIVATE = "private"
 #: In characters.
 MAX_LIMIT_NAME, MAX_LABEL = 200, 120
 MAX_RUNNING = 1_000_000_000
+#: The most limits of one job.
+MAX_LIMITS = 4
 #: The bounds of a rate's number, and the largest burst.
 MIN_RATE, MAX_RATE, MAX_BURST = 0.000_001, 1_000_000_000, 1_000_000_000
 #: In ms: the default period of a rate, and the longest period, pause or wait.
@@ -124,7 +126,7 @@ def override(declared: Declared, running: int | None, rate: RateOverride | None)
 
 
 class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """The unique key, the limit and the `fair` value of one job. At least one of them is set."""
+    """The unique key, the limits and the `fair` value of one job. At least one of them is set."""
 
     #: A digest of the task's name and the key; "" if the job is not unique.
     unique: _Digest = ""
@@ -149,7 +151,7 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     follows: str = ""
     #: The job belongs to a flow. It waits for its key, but it is never merged, and no call is merged into it.
     is_member: bool = False
-    #: The limit's name; "" if the job is not limited.
+    #: The first limit's name; "" if the job is not limited.
     limit: Annotated[str, msgspec.Meta(max_length=MAX_LIMIT_NAME)] = ""
     #: A digest of the limit's name and the values of `by`.
     by: _Digest = ""
@@ -172,6 +174,8 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     is_late: bool = False
     #: The queues of all its calls, if they differ. A worker of any of them may take the job into that queue.
     queues: tuple[str, ...] = ()
+    #: The limits after the first, each with only the fields of a limit. Versions before 0.5.0 ignore them.
+    more: tuple[Keys, ...] = ()
 
     @property
     def is_gated(self) -> bool:
@@ -187,6 +191,23 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     def limit_key(self) -> str:
         """The key that jobs of this limit and value share, or "". It never equals a unique key."""
         return self.limit and f"{self.limit}:{self.by}"
+
+    @property
+    def limits(self) -> tuple[Keys, ...]:
+        """One value for each limit, beginning with these keys themselves."""
+        return (self, *self.more) if self.limit else ()
+
+    @property
+    def limit_keys(self) -> tuple[str, ...]:
+        """The `limit_key` of each limit."""
+        if self.more:
+            return tuple(each.limit_key for each in self.limits)
+        return (self.limit_key,) if self.limit else ()
+
+    @property
+    def all_keys(self) -> tuple[str, ...]:
+        """The keys that the job holds while it runs."""
+        return (self.unique, *self.limit_keys) if self.unique else self.limit_keys
 
     @property
     def own_terms(self) -> Terms:
@@ -220,19 +241,24 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
         return replace(self, limit=name, **msgspec.structs.asdict(terms))
 
     def with_limit_of(self, other: Keys) -> Keys:
-        """Return the keys with the limit's key of `other`, its terms and its cost."""
+        """Return the keys with the first limit's key of `other`, its terms and its cost."""
         keys = self.with_limit(other.limit, other.own_terms)
         return replace(keys, by=other.by, by_label=other.by_label, cost=other.cost)
 
     def without_limit(self) -> Keys:
         """Return the keys without any trace of a limit."""
-        return replace(self.with_limit("", Terms(running=1)), by="", by_label="", cost=1, is_undeclared=False)
+        keys = self.with_limit("", Terms(running=1))
+        return replace(keys, by="", by_label="", cost=1, is_undeclared=False, more=())
+
+    def map_limits(self, change: Callable[[Keys], Keys]) -> Keys:
+        """Return the keys of a limited job with this change to each limit."""
+        return replace(change(self), more=tuple(map(change, self.more)))
 
     def capacities(self, numbers: Mapping[str, Declared]) -> dict[str, int]:
         """Return each key with the number of jobs that may hold it. `numbers` has the current limits by name."""
         capacities = {self.unique: 1} if self.unique else {}
-        if self.limit:
-            capacities[self.limit_key] = running_of(numbers.get(self.limit, self.running))
+        for each in self.limits:
+            capacities[each.limit_key] = running_of(numbers.get(each.limit, each.running))
         return capacities
 
     def waits_in(self, own: str) -> tuple[str, ...]:
@@ -251,11 +277,23 @@ def read_keys(headers: Mapping[str, Any]) -> Keys | None:
         return None
     try:
         keys = msgspec.convert(headers[KEYS], Keys)
-    except (msgspec.ValidationError, UnicodeError):
+    except (msgspec.ValidationError, UnicodeError, RecursionError):
+        return None
+    if keys.more and not _has_valid_limits(keys):
         return None
     if keys.fair and keys.limit == _NO_LIMIT:
         return keys.without_limit()
     return keys if (keys.unique or keys.limit) and keys.limit.isprintable() else None
+
+
+def _has_valid_limits(keys: Keys) -> bool:
+    names = {each.limit for each in keys.limits if each.limit and each.limit.isprintable()}
+    return len(keys.more) < len(names) <= MAX_LIMITS and not any(each.more for each in keys.more)
+
+
+def most_keys(header: object) -> int:
+    """Return how many keys a job can hold at most, without decoding the value of its header `KEYS`."""
+    return 1 + (MAX_LIMITS if isinstance(header, dict) and "more" in header else 1)
 
 
 def with_keys(message: Message, keys: Keys) -> Message:
@@ -282,9 +320,9 @@ def to_header(keys: Keys) -> Any:
 def mark_undeclared(message: Message, declared: Container[str]) -> Message:
     """Return a job for delivery, with `Keys.is_undeclared` as it is now. `declared` has the workers' limits."""
     keys = read_keys(message.headers)
-    if keys is None or not keys.limit or keys.is_undeclared == (keys.limit not in declared):
+    if keys is None or all(each.is_undeclared == (each.limit not in declared) for each in keys.limits):
         return message
-    return with_keys(message, replace(keys, is_undeclared=not keys.is_undeclared))
+    return with_keys(message, keys.map_limits(lambda each: replace(each, is_undeclared=each.limit not in declared)))
 
 
 def check_limit_name(name: object) -> str:

@@ -8,9 +8,9 @@ from collections.abc import Iterable
 from msgspec.structs import astuple, replace
 
 from dibs.header import Header, name_of
-from dibs.limit import Limit, Unique, check_names, cost_of
+from dibs.limit import Unique, check_names, cost_of
 from dibs.model.key_names import KeyNames
-from dibs.schedules.task_catalog import NO_DECLARATION, Catalog, DerivedOptions, TaskEntry, UniquePart
+from dibs.schedules.task_catalog import NO_DECLARATION, Catalog, DerivedOptions, FurtherLimit, TaskEntry, UniquePart
 from dibs.task import AnyTask
 
 
@@ -32,7 +32,8 @@ def describe_late(task: AnyTask) -> TaskEntry:
         return entry
     terms = astuple(rule.terms)
     terms = terms if rule.terms.has_costs else terms[:-1]  # the same checksum as in 0.4.0, which has no `max_cost`
-    return replace(entry, declaration=_checksum((entry.declaration, terms)))
+    more = [astuple(each.terms) for each in rule.more if each.terms]
+    return replace(entry, declaration=_checksum((entry.declaration, terms, *more)))
 
 
 def _describe(task: AnyTask) -> TaskEntry:
@@ -50,6 +51,11 @@ def _describe(task: AnyTask) -> TaskEntry:
         max_wait=rule.max_wait if rule else 0,
         is_ordered=bool(rule and rule.terms and rule.terms.is_ordered),
         has_costs=bool(rule and rule.terms and rule.terms.has_costs),
+        more_limits=tuple(
+            FurtherLimit(each.limit.name, each.names, each.terms.has_costs)
+            for each in (rule.more if rule else ())
+            if each.limit and each.terms
+        ),
         key_names=rule.names if rule else KeyNames(),
     )
     if entry.selection == DerivedOptions():
@@ -82,12 +88,12 @@ def _unique_of(task: AnyTask) -> Unique | None:
 
 def selection_of(task: AnyTask) -> DerivedOptions:
     """Return what the task derives from a call's arguments."""
-    tags, _, limit, fair = task._selections  # noqa: SLF001
+    (tags, _, _, fair), rule = task._selections, task._key_rule  # noqa: SLF001
     by_unique = by_limit = ""
     if (unique := _unique_of(task)) is not None:
         by_unique = _digest(task, "", unique._parameters)  # noqa: SLF001
-    if isinstance(limit, Limit):
-        by_limit = _digest(task, limit.name, limit._parameters)  # noqa: SLF001
+    for limit in rule.limits if rule else ():
+        by_limit = _digest(task, by_limit + limit.name, limit._parameters)  # noqa: SLF001
         if (cost := cost_of(limit)) != 1:
             by_limit = _digest(task, by_limit, (cost,))
     by_fair = "" if fair is None else _digest(task, "", check_names("fair=", fair))

@@ -45,6 +45,18 @@ class UniquePart(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     is_header: bool = False
 
 
+class FurtherLimit(msgspec.Struct, frozen=True, gc=False):
+    """A limit of a task after its first."""
+
+    name: str
+    key_names: KeyNames
+    has_costs: bool
+
+    def fits(self, limit: Keys) -> bool:
+        """Do as `TaskEntry.fits` for a value of `Keys.more`."""
+        return (limit.limit, limit.max_cost > 1) == (self.name, self.has_costs) and self.key_names.fit(limit)
+
+
 class TaskEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """The options that a producer gives to the jobs of a task. The executor applies the others itself."""
 
@@ -60,9 +72,10 @@ class TaskEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, g
     #: In ms.
     debounce: int = 0
     max_wait: int = 0
-    #: Whether the limit is ordered, and whether the task gives it a cost.
+    #: Whether the first limit is ordered, and whether the task gives it a cost.
     is_ordered: bool = False
     has_costs: bool = False
+    more_limits: tuple[FurtherLimit, ...] = ()
     #: See `dibs.brokers.reconciling`. None for a worker of dibs 0.3, which does not reconcile.
     declaration: str | None = None
     key_names: KeyNames = KeyNames()
@@ -78,6 +91,8 @@ class TaskEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, g
             (keys.limit, keys.is_ordered, keys.skips) == (self.limit_name, self.is_ordered, self.skips)
             and (keys.debounce, keys.max_wait, keys.max_cost > 1) == (self.debounce, self.max_wait, self.has_costs)
             and self.key_names.fit(keys)
+            and len(keys.more) == len(self.more_limits)
+            and all(map(FurtherLimit.fits, self.more_limits, keys.more))
             and not is_debounced_late(keys)
         )
 
@@ -177,8 +192,8 @@ def _present_keys(keys: Keys | None, origin: Origin, task: TaskEntry) -> Keys | 
         keys = keys.with_unique_of(Keys())
     if not present.limit or stored.limit != present.limit:
         keys = keys.without_limit()
-    elif task.is_private and keys.by_label:
-        keys = replace(keys, by_label=PRIVATE)
+    elif task.is_private:
+        keys = keys.map_limits(lambda each: replace(each, by_label=each.by_label and PRIVATE))
     if not present.fair or stored.fair != present.fair:
         keys = replace(keys, fair="", fair_label="")
     elif task.is_private and keys.fair:

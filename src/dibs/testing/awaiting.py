@@ -56,7 +56,8 @@ class AwaitingConsumer(SqlConsumer):
 
     def _return_starts(self, released: Sequence[Delivery]) -> None:
         """Give a rate back the starts of jobs that were taken only to find the awaited one."""
-        rated = [keys for each in released if (keys := read_keys(each.message.headers)) and keys.rate]
+        jobs = filter(None, (read_keys(each.message.headers) for each in released))
+        rated = [keys for job in jobs for keys in job.limits if keys.rate]
         table, connection = self._table.gate.rates, self._session.connection
         with self._session.write():
             states = table.read(connection, {keys.limit_key for keys in rated})
@@ -65,6 +66,7 @@ class AwaitingConsumer(SqlConsumer):
                     paid_us = interval_us(keys.own_terms, keys.cost)
                     states[keys.limit_key] = replace(state, free_at_us=state.free_at_us - paid_us)
             table.forget(connection, states)  # ends the timers of their wait queues
+            table.wake_joint(connection)
             table.store(connection, states)
 
 

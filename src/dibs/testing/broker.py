@@ -135,14 +135,14 @@ class SandboxBroker(SqlBroker):
         with self.engine.snapshot() as connection:
             return sum(worker.queues != "[]" for worker in workers.read_all(connection))
 
-    def has_work(self, queues: Collection[str], costs: Mapping[str, Declared]) -> bool:
-        """Tell whether a consumer of these queues would receive a job. `costs` is its `Gating.with_costs`."""
+    def has_work(self, queues: Collection[str], limits: Mapping[str, Declared]) -> bool:
+        """Tell whether a consumer of these queues would receive a job. `limits` is its `Gating.extended_limits`."""
         with self.engine.session() as session:
             heads, now = session.jobs.peek(session.connection, json.dumps(list(queues))), now_ms()
             if any(head.has_ready or (head.due is not None and head.due <= now) for head in heads):
                 return True
             gated = [head.queue for head in heads if head.has_parked]
-            return bool(gated) and self._has_startable(gated, _DeclaringGate(costs), now)
+            return bool(gated) and self._has_startable(gated, _DeclaringGate(limits), now)
 
     def deadlines(self, queues: Collection[str]) -> list[int]:
         """Return the next times at which a job becomes due, or expires while it waits for a key."""

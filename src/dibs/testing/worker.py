@@ -101,7 +101,7 @@ class InlineWorker:
         return [message for message in unfinished if message.error]
 
     def _has_work(self, app: Dibs) -> bool:
-        return self.brokers[app].has_work(self.queues_of(app), state_of(app).gating.with_costs)
+        return self.brokers[app].has_work(self.queues_of(app), state_of(app).gating.extended_limits)
 
     @contextmanager
     def _turn(self) -> Iterator[None]:

@@ -313,7 +313,7 @@ class TasksLoaded(msgspec.Struct, frozen=True, tag=63, array_like=True):
     """From an executor: tasks that the catalog of `Ready` lacks."""
 
     tasks: dict[str, TaskEntry]
-    #: `Gating.with_costs` of the app by now.
+    #: `Gating.extended_limits` of the app by now.
     limits: dict[str, Declared] = {}
 
 

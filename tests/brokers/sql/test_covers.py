@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs, Unique
-from dibs.brokers.sql.gate import choosing, lines
+from dibs.brokers.sql.gate import choosing, lines, timers
 from tests.conformance.flowing import Mill
 from tests.conftest import make_world
 from tests.support.flow_tables import count_rows
@@ -20,7 +20,7 @@ def mill(request):
 @pytest.mark.everyday
 def test_the_lines_of_many_covered_keys_rest_until_their_jobs_have_ended(mill, monkeypatch):
     monkeypatch.setattr(choosing, "_CROWD", 2)
-    monkeypatch.setattr(choosing, "_COVERED_REST", 3_600_000)
+    monkeypatch.setattr(timers, "_COVERED_REST", 3_600_000)
     task = mill.returning(*(mill.part(1).output for _ in range(5)), unique=Unique(by="key", covers_children=True))
     mill.serve("pending", *(task.enqueue(key, key) for key in range(5)))
     waiting = [task.enqueue(9, key) for key in range(5)]

@@ -42,7 +42,7 @@ from dibs.brokers.tables.connection import Connection
 from dibs.errors import DibsError
 from dibs.ledger.job_info import Note
 from dibs.model.headers import FLOW
-from dibs.model.keys import KEYS, read_keys
+from dibs.model.keys import KEYS, most_keys, read_keys
 from dibs.model.merging import Merges, is_debounced
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.pauses import PausedTask, next_check
@@ -310,8 +310,10 @@ class Transaction:
         if members := _members(settlement.ended):
             self.flows().settle(members, outcomes)
         self.changes.has_private_end |= settlement.has_private
-        # A job has up to two keys, and this worker may be idle too.
-        return self.wake_blocked(2 * len(gated) + 1) if gated else []
+        if not gated:
+            return []
+        freed = sum(most_keys(delivery.message.headers[KEYS]) for delivery, _ in gated)
+        return self.wake_blocked(freed + 1)  # this worker may be idle too
 
     def _conclude(self, settlement: Settlement, batch: SplitBatch) -> None:
         """Store the consequences that every settle has: statistics, history, ends and resolved cancel requests."""
@@ -527,14 +529,15 @@ class Transaction:
     def _free_keys(self, outcomes: Settled, ordered: Container[str]) -> None:
         """Apply these outcomes to the rate states and orders of their keys. See `settle` for `ordered`."""
         pauses: dict[str, int] = {}
-        leaving, dropped = list[str](), set[str]()
+        leaving, dropped, opens_joint = list[str](), set[str](), False
         for delivery, outcome in outcomes:
             headers = delivery.message.headers
             if type(outcome) is not Done and (keys := read_keys(headers)) and keys.limit:
                 if pause := rates.pause_of(outcome):
                     pauses[keys.limit_key] = max(pause, pauses.get(keys.limit_key, 0))
-                if rates.drops_limit(delivery.message, outcome):
-                    dropped.add(keys.limit_key)
+                outdated = rates.dropped_keys(delivery.message, outcome)
+                dropped.update(outdated)
+                opens_joint |= bool(keys.more and (outdated or delivery.is_unstarted))
             if type(outcome) is Released or not (key := ordering.listed_key(headers, ordered)):
                 continue
             if not isinstance(outcome, RetryIn) or key != ordering.listed_key(outcome.message.headers, None):
@@ -543,6 +546,8 @@ class Transaction:
             self._give_back_starts(unstarted)
         if dropped:
             self._jobs.gate.rates.forget(self._connection, dropped)
+        if opens_joint:
+            self._jobs.gate.rates.wake_joint(self._connection)
         if pauses:
             self._jobs.gate.rates.pause(self._connection, pauses, self._jobs.now(), self._prefix)
         if leaving:
@@ -552,7 +557,12 @@ class Transaction:
         gate = self._jobs.gate
         numbers = gate.numbers(self._connection, self._prefix)
         jobs = [(read_keys(delivery.message.headers), delivery.granted) for delivery in unstarted]
-        starts = [UnusedStart(keys.limit_key, numbers.terms(keys), at, keys.cost) for keys, at in jobs if keys]
+        starts = [
+            UnusedStart(each.limit_key, numbers.terms(each), at, each.cost)
+            for keys, at in jobs
+            if keys
+            for each in keys.limits
+        ]
         gate.rates.give_back(self._connection, starts, self._jobs.now())
 
     def leave_orders(self, ids: Collection[str]) -> None:

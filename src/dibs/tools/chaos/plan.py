@@ -32,17 +32,19 @@ Kind = Literal["quick", "medium", "long", "async", "flaky", "hopeless", "killer"
 #: `freeze` suspends a supervisor for a while (SIGSTOP). `everybody` kills all workers and producers at once. `leader`
 #: kills the supervisor that coordinates unique jobs, limits and flows on RabbitMQ.
 FaultKind = Literal["executor", "supervisor", "session", "producer", "freeze", "stop", "everybody", "broker", "owner"]
-#: What holds for the jobs of a series. With `serial_rate`, the limit also has `running=1`.
-Rule = Literal["rate", "serial_rate", "slow_rate", "order", "debounce", "cost_rate"]
+#: What holds for the jobs of a series. With `serial_rate`, the limit also has `running=1`. `joint_rate` has
+#: that number and its rate as separate limits, after one that all its series share.
+Rule = Literal["rate", "serial_rate", "slow_rate", "order", "debounce", "cost_rate", "joint_rate"]
 
 #: The seconds after a start of cost 1, and the burst. RabbitMQ stores the starts of a slow rate, but not the others.
 RATES: dict[Rule, tuple[float, int]] = {
     "rate": (0.2, 3), "serial_rate": (0.2, 1), "slow_rate": (6.0, 1), "cost_rate": (0.02, 1),
+    "joint_rate": (0.2, 1),
 }  # fmt: skip
 #: The costs of the jobs of `cost_rate`.
 _COSTS = (1, 5, 10, 25)
 #: The rules with which a key runs one job at a time.
-SERIAL: tuple[Rule, ...] = ("serial_rate", "order", "debounce")
+SERIAL: tuple[Rule, ...] = ("serial_rate", "order", "debounce", "joint_rate")
 #: The options of the debounced task, in seconds.
 DEBOUNCE, MAX_WAIT = 0.2, 0.5
 
@@ -89,6 +91,7 @@ _SERIES: dict[Rule, tuple[int, int, float, float]] = {
     "order": (100, 8, 0.3, 2.0),
     "debounce": (100, 6, 1.0, 1.5),
     "cost_rate": (200, 8, 0.3, 2.0),
+    "joint_rate": (200, 8, 0.3, 2.0),
 }
 #: How many of 16 jobs of a series are of each kind, unless it is debounced or slow.
 _SERIES_JOBS: dict[Kind, int] = {"quick": 6, "medium": 5, "flaky": 3, "hopeless": 1, "killer": 1}

@@ -17,7 +17,7 @@ import msgspec
 
 from dibs.tools.chaos.account import Account
 from dibs.tools.chaos.fault_injector import Strike
-from dibs.tools.chaos.plan import RATES, PlannedJob, PlannedSeries, order_id, producer_of
+from dibs.tools.chaos.plan import RATES, SERIAL, PlannedJob, PlannedSeries, order_id, producer_of
 from dibs.tools.chaos.server import Outage
 from dibs.tools.chaos.spans import RunSpan, meets_outage, span_of
 
@@ -169,7 +169,7 @@ class SeriesCheck:
         for span in self._spans(*self._jobs[series]):
             earliest = self._account.offered[span.job]
             if span.start <= span.end and not span.is_disconnected and not self._may_be_duplicate(span):
-                holder = series.name if series.rule == "serial_rate" else span.job
+                holder = series.name if series.rule in SERIAL else span.job
                 earliest = max(earliest, min(ends.get(holder, earliest), span.start))
                 ends[holder] = span.end
             yield _Window(earliest, span.start, span.job)

@@ -37,6 +37,9 @@ _OPTIONS: dict[Rule, dict[str, Any]] = {
     "order": {"limit": Limit("chaos order", ordered=True).by("key"), "fair": "key"},
     "debounce": {"unique": Unique(by="key", debounce=DEBOUNCE, max_wait=MAX_WAIT)},
     "cost_rate": {"limit": Limit("chaos cost_rate", rate=1 / RATES["cost_rate"][0]).by("key").cost("cost")},
+    "joint_rate": {
+        "limit": (Limit("chaos shared", rate=15), _rate("joint_rate"), Limit("chaos joint", running=1).by("key"))
+    },
 }
 _FUNCTIONS: dict[Rule, Callable[..., None]] = {"debounce": _debounced, "cost_rate": _costly}
 

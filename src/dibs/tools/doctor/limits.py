@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import combinations
 
 from dibs.brokers.gate import GateReport, LimitInfo
 from dibs.client.gating import Gating
@@ -21,6 +22,7 @@ def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
         snapshot.gate, snapshot.workers if snapshot.diagnostics.has_workers else None, snapshot.gating
     )
     yield from _check_unreconciled(snapshot)
+    yield from _check_starving(snapshot.gating or Gating())
     for limit in snapshot.gate.limits:
         yield from _check_waits(snapshot, limit)
         values = [str(limit.allowed)] if limit.is_set_by_hand else []
@@ -57,6 +59,27 @@ def _check_unreconciled(snapshot: DoctorSnapshot) -> Iterator[Finding]:
                 if each.held_limit
                 else "Until then, some jobs keep their old keys, limit and tags.",
                 mend="wait; if this lasts, read the log of the newest worker that has the task",
+            )
+
+
+def _check_starving(gating: Gating) -> Iterator[Finding]:
+    """Find two limits that some tasks need together, while other tasks use each without the other."""
+    tasks: dict[str, set[str]] = {}
+    for task, names in gating.limits_by_task.items():
+        for name in names:
+            tasks.setdefault(name, set()).add(task)
+    pairs = {pair for names in gating.limits_by_task.values() for pair in combinations(sorted(names), 2)}
+    for one, other in sorted(pairs):
+        if tasks[one] - tasks[other] and tasks[other] - tasks[one]:
+            both, either = sorted(tasks[one] & tasks[other]), sorted(tasks[one] ^ tasks[other])
+            yield Finding(
+                name="limits-may-starve",
+                severity="warning",
+                what=f"Jobs of {list_names(both)} need the limits {one!r} and {other!r} at once, but jobs of "
+                f"{list_names(either)} use them separately.",
+                why="If those keep both limits full, a job that needs both waits until one backlog ends, whatever "
+                "its priority.",
+                mend=f"add {other!r} to every task that has {one!r}, or the reverse",
             )
 
 
@@ -112,7 +135,10 @@ def check_gate(
             mend="start a worker of dibs 0.2 or newer",
         )
     gating = gating or Gating()
-    if gating.with_costs or any(limit.has_costs for limit in report.limits):
+    if gating.has_several_limits or report.has_several_limits:
+        why = "They obey only the first limit of a task and count every job as 1, so limits can be exceeded."
+        yield from report_too_old(workers or (), "several limits on a task", why, needs="0.5")
+    elif gating.extended_limits or any(limit.has_costs for limit in report.limits):
         why = "They count every job as 1 and forget what others have paid, so the rate can be exceeded."
         yield from report_too_old(workers or (), "costs", why, needs="0.5")
     elif features := _newer_features(report, gating):

@@ -187,7 +187,7 @@ class Executor:
 
     def _on_load(self, task: AnyTask) -> None:
         self._own_code.add(task.__module__)
-        self.link.send(TasksLoaded({task.name: describe_late(task)}, state_of(self._app).gating.with_costs))
+        self.link.send(TasksLoaded({task.name: describe_late(task)}, state_of(self._app).gating.extended_limits))
         self._check_task(task)
 
     def _check_task(self, task: AnyTask) -> None:

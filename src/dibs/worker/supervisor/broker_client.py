@@ -34,7 +34,7 @@ from dibs.worker.supervisor.backoff import RetryPause
 from dibs.worker.supervisor.consuming import consume
 from dibs.worker.supervisor.crashes import OF_ANY_CAUSE, OF_DEATHS
 from dibs.worker.supervisor.executors.handle import ExecutorHandle
-from dibs.worker.supervisor.features.costs import CostGuard
+from dibs.worker.supervisor.features.extended_limits import LimitGuard
 from dibs.worker.supervisor.features.reconciling import Reconciling
 from dibs.worker.supervisor.features.rerouting import Rerouter
 from dibs.worker.supervisor.features.scheduling import Scheduling
@@ -91,7 +91,7 @@ class BrokerClient:
         self.scheduling = Scheduling()
         #: Set from `connect` until the worker begins to stop.
         self.reconciling: Reconciling | None = None
-        self._costs = CostGuard(Gating())
+        self._limit_guard = LimitGuard(Gating())
         self.outcome_log = OutcomeSender()
         #: Only for an app with `keep_dead`.
         self._pruner: DeadPruner | None = None
@@ -121,7 +121,7 @@ class BrokerClient:
         )
         self.scheduling.start(self._consumer.schedule(registration), is_burst=options.is_burst)
         self.reconciling = Reconciling(self._consumer.reconcile(registration), registration, ready)
-        self._costs = CostGuard(ready.gating)
+        self._limit_guard = LimitGuard(ready.gating)
         if ready.keep_dead is not None:
             from dibs.worker.supervisor.features.dead_pruner import DeadPruner  # noqa: PLC0415 -- most apps do not need it
 
@@ -131,7 +131,7 @@ class BrokerClient:
     def on_frame(self, frame: Revised | TasksLoaded) -> None:
         """Accept an executor's revised jobs, or the tasks that it has loaded after its start."""
         if isinstance(frame, TasksLoaded):
-            self._costs.add(frame.limits)
+            self._limit_guard.add(frame.limits)
             for name, task in frame.tasks.items():
                 self.private_tasks.declare(name, is_private=task.is_private)
         if self.reconciling is not None:
@@ -297,7 +297,7 @@ class BrokerClient:
                 self.scheduling.poll()
             if self.reconciling is not None:
                 self.reconciling.poll(executors)
-                self._costs.poll(self._consumer, self.reconciling.standing)
+                self._limit_guard.poll(self._consumer, self.reconciling.standing)
             if deliveries is None:
                 deliveries = self._consumer.receive(limit)
         except BrokerError as error:

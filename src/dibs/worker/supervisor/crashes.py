@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from dibs.brokers.rates import interval_us
+from dibs.brokers.rates import longest_interval_us
 from dibs.ledger.stack import StackFrame, format_stack
 from dibs.model.checkpoints import count_crash, excuse, mark_resumed
 from dibs.model.headers import SNOOZE_REASON
@@ -103,9 +103,9 @@ def mark_suspect(delivery: Delivery) -> Outcome:
 
 
 def rate_interval(delivery: Delivery) -> float:
-    """Return the seconds for which a start of the job closes its key; 0 if it has no rate."""
+    """Return the seconds for which a start of the job closes any of its keys; 0 if it has no rate."""
     keys = read_keys(delivery.message.headers)
-    return 0.0 if keys is None else interval_us(keys.own_terms, keys.cost) / 1e6
+    return 0.0 if keys is None else longest_interval_us(keys) / 1e6
 
 
 def postpone(delivery: Delivery) -> Outcome:

@@ -211,7 +211,7 @@ def test_an_outdated_limit_opens_its_key_also_for_the_next_leader(server):
     server.enqueue("a", SLOW)
     server.run()
 
-    worker.worker_state.drop_limit(*worker.jobs)
+    worker.worker_state.drop_keys([SLOW.limit_key])
     server.drain()
     server.run(3)
     server.replace_leader()

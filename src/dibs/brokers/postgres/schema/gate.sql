@@ -450,18 +450,19 @@ BEGIN
         SELECT * FROM dibs_jobs WHERE seq = wanted AND state + 0 = 2 LIMIT 1) AS job;
 END $$;
 
--- The [limit, by, cost] in the JSON of a job's keys.
-CREATE FUNCTION dibs_limit_2(keys text) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE AS $$
+-- The [limit, by, cost] of each limit in the JSON of a job's keys.
+CREATE FUNCTION dibs_limit_3(keys text) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
     found_keys jsonb := replace(keys, chr(92) || 'u0000', chr(92) || 'ufffd');
 BEGIN
-    RETURN jsonb_build_array(
-        coalesce(found_keys ->> 'limit', ''), coalesce(found_keys ->> 'by', ''), coalesce(found_keys -> 'cost', '1'));
+    RETURN to_jsonb(ARRAY(
+        SELECT jsonb_build_array(coalesce(one ->> 'limit', ''), coalesce(one ->> 'by', ''), coalesce(one -> 'cost', '1'))
+        FROM jsonb_array_elements(jsonb_build_array(found_keys) || coalesce(found_keys -> 'more', '[]')) AS one));
 END $$;
 
--- As dibs_hold_parked_1, which older versions call. A debounced call can also change the cost, so `limits` has the
--- values of dibs_limit_2.
-CREATE FUNCTION dibs_hold_parked_2(seqs bigint[], q text, new_receipt bigint, moment bigint, limits jsonb)
+-- As dibs_hold_parked_1, which older versions call. A debounced call can also change costs and further limits, so
+-- `limits` has the values of dibs_limit_3.
+CREATE FUNCTION dibs_hold_parked_3(seqs bigint[], q text, new_receipt bigint, moment bigint, limits jsonb)
 RETURNS SETOF dibs_jobs LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
@@ -487,7 +488,7 @@ BEGIN
             xid = pg_current_xact_id(), keys = CASE WHEN seq <> ALL (expired) THEN keys END,
             unique_key = CASE WHEN seq <> ALL (expired) THEN unique_key END
         WHERE seq = ANY (locked) AND (due - 32503680000000 <= moment OR seq = ANY (expired))
-            AND (last_call IS NULL OR NOT limits ? seq::text OR limits -> seq::text = dibs_limit_2(keys))
+            AND (last_call IS NULL OR NOT limits ? seq::text OR limits -> seq::text = dibs_limit_3(keys))
         RETURNING seq)
     SELECT array_agg(seq) INTO held FROM started_jobs;
     PERFORM dibs_remove_stale_1(seqs);

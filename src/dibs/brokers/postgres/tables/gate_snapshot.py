@@ -166,10 +166,14 @@ class GateSnapshots:
         values = queue, timers.first_wake, now, future, most, self._size("key")
         return msgspec.json.decode(connection.execute(_WOKEN, values).fetchone()[0], type=_Woken)
 
-    def limits_of(self, seqs: Collection[int]) -> dict[int, tuple[str, str, int]]:
-        """Return the limit, its `by` and the cost that each unique or limited job among these had in its line."""
+    def limits_of(self, seqs: Collection[int]) -> dict[int, list[tuple[str, str, int]]]:
+        """Return the value of `dibs_limit_3` that each unique or limited job among these had in its line."""
         found = ((seq, decode_keys(self._keys.get(seq))) for seq in seqs)
-        return {seq: (keys.limit, keys.by, keys.cost) for seq, keys in found if keys and (keys.unique or keys.limit)}
+        return {
+            seq: [(each.limit, each.by, each.cost) for each in (keys, *keys.more)]
+            for seq, keys in found
+            if keys and (keys.unique or keys.limit)
+        }
 
     def follow(
         self, connection: Connection, part: tuple[str, str, int], page: _Page, wanted: int

@@ -73,7 +73,7 @@ _TRY_KEYS = "SELECT * FROM dibs_try_keys_1(?)"
 _MOVE = "SELECT dibs_move_parked_1(?, ?)"
 _HOLD_BACK = "SELECT dibs_hold_back_1(?, ?)"
 _REMOVE_STALE = "SELECT dibs_remove_stale_1(?)"
-_HOLD = f"SELECT {rows.columns(rows.ClaimedRow)} FROM dibs_hold_parked_2(?, ?, ?, ?, ?)"  # noqa: S608 -- of constants
+_HOLD = f"SELECT {rows.columns(rows.ClaimedRow)} FROM dibs_hold_parked_3(?, ?, ?, ?, ?)"  # noqa: S608 -- of constants
 _MAKE_DURABLE = "SELECT set_config('synchronous_commit', 'on', true)"
 
 
@@ -204,7 +204,7 @@ class PostgresGateTable(GateTable):
 
     def lock_keys(self, connection: Connection, keys: Collection[str]) -> Locked:
         """See `GateTable.lock_keys`. The holders are read by a later statement, whose snapshot follows the locks."""
-        busy = connection.execute(_TRY_KEYS, (list(keys),))
+        busy = connection.execute(_TRY_KEYS, (sorted(keys),))  # in opposite orders, two claims would both lose
         self.snapshots.discard_keys()
         holders = self.snapshots.read_holders(connection)
         # After the running jobs, so that a job that fans out in between is not missed.

@@ -181,7 +181,7 @@ UPDATE dibs_calls SET headers = (CAST(?2 AS text[]))[array_position(CAST(?1 AS b
     properties = (CAST(?3 AS text[]))[array_position(?1, seq)]
 WHERE seq = ANY(CAST(?1 AS bigint[]))
 """
-# With a `last_call`, a claim that chose the job under its old limit does not get it. See dibs_hold_parked_2.
+# With a `last_call`, a claim that chose the job under its old limit does not get it. See dibs_hold_parked_3.
 _UNPARK = """
 UPDATE dibs_states AS own SET state = (CAST(?2 AS smallint[]))[array_position(CAST(?1 AS bigint[]), seq)],
     due = (CAST(?3 AS bigint[]))[array_position(?1, seq)], receipt = NULL, keys = NULL, unique_key = NULL,

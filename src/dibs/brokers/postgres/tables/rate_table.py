@@ -32,6 +32,11 @@ _FORGET = "SELECT dibs_forget_paces_1(?, ?)"
 _PRUNE = "SELECT dibs_prune_paces_1(?, ?)"
 _NEXT_WAKE = "SELECT dibs_next_wake_1(?, ?)"
 _SET_TIMERS = "SELECT dibs_set_timers_1(?, ?, ?)"
+# Served by dibs_timers_of.
+_WAKE_JOINT = f"""
+UPDATE dibs_timers SET wake = 0, xid = pg_current_xact_id()
+WHERE ctid = ANY(ARRAY(SELECT ctid FROM dibs_timers WHERE {rate_table.IS_JOINT} FOR UPDATE SKIP LOCKED))
+"""  # noqa: S608 -- of constants
 # Served by dibs_timers_wake.
 _WAKE_ALL = """
 UPDATE dibs_timers SET wake = 0, xid = pg_current_xact_id()
@@ -91,6 +96,9 @@ class PostgresRateTable(RateTable):
         connection.execute(_SET_TIMERS, (list(wakes), list(wakes.values()), now))
         self._timed_under = self._timed_under or self._snapshots.numbers
         self._snapshots.discard()
+
+    def wake_joint(self, connection: Connection) -> None:
+        connection.execute(_WAKE_JOINT)
 
     def wake_all(self, connection: Connection) -> None:
         """See `RateTable.wake_all`. It misses the timers of claims that are not committed; see `follow_terms`."""

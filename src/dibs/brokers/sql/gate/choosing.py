@@ -12,12 +12,14 @@ from __future__ import annotations
 import heapq
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
-from dibs.brokers.sql.gate import lines, turns
+from dibs.brokers.sql.gate import joint_lines, lines, turns
 from dibs.brokers.sql.gate.key_use import Candidate, KeyUse
 from dibs.brokers.sql.gate.limit_terms import Numbers
 from dibs.brokers.sql.gate.table import GateTable, InLine, ParkedTimes
+from dibs.brokers.sql.gate.timers import Timers
 from dibs.brokers.tables.connection import Connection
 from dibs.model.message import now_ms
 
@@ -27,8 +29,6 @@ _AT_ONCE = 2000
 _WOKEN = 32
 #: Beyond this many lines, those of covered keys rest, because the number of pending jobs has no bound.
 _CROWD = 64
-#: The ms after which such a line is read again. An older version frees its key without waking it.
-_COVERED_REST = 10_000
 
 
 class Choice(NamedTuple):
@@ -67,7 +67,7 @@ def has_candidates(
 ) -> bool:
     """Tell without a write transaction whether any line of due jobs is open, or has an outdated timer."""
     found = _Lines(connection, gate, queues, prefix, wanted=1, now=now)
-    return next(found.walk(), None) is not None or bool(found.timers(()))
+    return next(found.walk(), None) is not None or found.timers.are_outdated()
 
 
 def choose(
@@ -96,10 +96,10 @@ def choose(
     use.close(avoided)
     chosen, blocked = list[Candidate](), defaultdict[str, list[Candidate]](list)
     stale, passed = list[int](), 0
-    for seen, (job, own_line) in enumerate(found.walk(), 1):
+    for seen, (job, source) in enumerate(found.walk(), 1):
         if not job.capacities:
             stale.append(job.seq)
-        elif (line := own_line or use.acquire(job)) is not None:
+        elif (line := found.acquire(job, source)) is not None:
             blocked[line].append(job)
         elif job.queue not in rivals:
             chosen.append(job)
@@ -110,7 +110,7 @@ def choose(
     released = _hold_back(connection, gate, blocked) if blocked else []
     if stale:
         gate.remove_stale(connection, stale)
-    found.joined = {line: jobs[0] for line, jobs in blocked.items() if line.startswith(lines.RESTING)}
+    found.timers.changed |= {line: jobs[0] for line, jobs in blocked.items() if line.startswith(lines.RESTING)}
     fitting, busy = chosen, set[str]()
     if chosen and (locked := gate.lock_keys(connection, {key for job in chosen for key in job.capacities})):
         use.reset(locked.holders, locked.covered, clock())
@@ -119,9 +119,9 @@ def choose(
         fitting = [job for job in chosen if use.acquire(job) is None]
     if not fitting:
         found.confirm(())
-    is_cut = passed >= _AT_ONCE or len(fitting) < len(chosen) or bool(released)
+    is_cut = passed >= _AT_ONCE or len(fitting) < len(chosen) or bool(released) or found.has_unread
     is_cut |= found.has_sent_back and len(chosen) < limit
-    has_timers = bool(found.joined) or any(each.has_timers for each in times.values())
+    has_timers = bool(found.timers.changed) or any(each.has_timers for each in times.values())
     return Choice(fitting, is_cut, found.numbers, busy, has_timers, bool(found.rounds), released, found.confirm)
 
 
@@ -170,6 +170,7 @@ class _Lines:
     ) -> None:
         self._connection = connection
         self._gate = gate
+        self._rivals = rivals
         found = [(queue, *line) for queue in queues for line in gate.lines(connection, queue, wanted)]
         found += [
             (queue, *line) for queue in rivals for line in gate.lines(connection, queue, 1) if lines.key_of(line[0])
@@ -179,24 +180,25 @@ class _Lines:
         holders = gate.holders(connection) if found or timed else []
         self.use = KeyUse(connection, gate, self.numbers, holders, now)
         self.use.is_crowded = len(found) > _CROWD
-        most = wanted + len(holders) + _WOKEN  # the line of a full key keeps its timer
-        found += [(queue, *line) for queue in timed for line in gate.woken_lines(connection, queue, now, most)]
+        holds = len(holders) + self.use.further_holds
+        found += [(queue, *line) for queue in timed for line in self._read_woken(queue, wanted, holds)]
+        for queue in rivals if len(self.numbers.declared) > 1 else ():
+            if queue not in queues and gate.times(connection, queue).has_timers:
+                found += [(queue, *line) for line in self._read_woken(queue, 1, holds) if lines.JOINT in line[0]]
         self.use.load_covers(lines.key_of(line) for _, line, _ in found)
         self._heads: list[_Head] = [
             (first, queue, line, rest) for queue, line, rest in found if (first := next(rest, None)) is not None
         ]
-        #: The first job of each resting line that was read, and the lines without jobs.
-        self._woken: dict[str, Candidate] = {}
-        self._emptied: set[str] = set()
+        self.timers = timers = Timers(self.use)
         if timed:
-            resting = {line for _, line, _ in found if line.startswith(lines.RESTING)}
-            self._woken = {head[2]: self._candidate(head) for head in self._heads if head[2] in resting}
-            self._emptied = resting.difference(self._woken)
-            self.use.load(list(self._woken.values()))
-        #: A job of each resting line to which this claim has moved jobs.
-        self.joined: dict[str, Candidate] = {}
+            resting = {line for queue, line, _ in found if line.startswith(lines.RESTING) and queue in queues}
+            timers.woken = {head[2]: self._candidate(head) for head in self._heads if head[2] in resting}
+            timers.emptied = resting.difference(timers.woken)
+            self.use.load(list(timers.woken.values()))
+        #: `confirm` has put joint lines to rest, which may have hidden open lines.
+        self.has_unread = False
         fair = {queue for _, queue, line, _ in self._heads if lines.has_turns(line)}
-        #: By queue, priority and key, the lines that were deferred, and whether `walk` has sent a job to one.
+        #: By queue, priority and key, the lines that were deferred, and whether `acquire` has sent a job to one.
         self._deferred: dict[tuple[str, int, str], str] = {}
         self.has_sent_back = False
         #: None if no line has turns.
@@ -205,8 +207,8 @@ class _Lines:
             clocks = {queue: gate.turns.clocks(connection, queue) for queue in fair if queue in queues}
             self.rounds = turns.Rounds(clocks, served or turns.Served())
 
-    def walk(self) -> Iterator[tuple[Candidate, str | None]]:
-        """Yield the jobs, best first, while their line is open. A job that comes with a line must move there."""
+    def walk(self) -> Iterator[tuple[Candidate, str]]:
+        """Yield the jobs with their lines, best first, while their line is open."""
         heaps = defaultdict[_Group, list[_Head]](list)
         for head in self._heads:
             heapq.heappush(heaps[self._group(head)], head)
@@ -226,7 +228,7 @@ class _Lines:
                 self._deferred[queue, job.rank, lines.key_of(line)] = line
                 heapq.heappush(heaps[later], head)
                 continue
-            yield job, self._send_back(job) if line == lines.FAIR else None
+            yield job, line
             if (not line or self._is_open(line, job)) and (row := next(rest, None)) is not None:
                 heapq.heappush(heaps[self._group(head)], (row, queue, line, rest))
             deferred = heaps.get(later)
@@ -234,16 +236,13 @@ class _Lines:
                 for each in heaps.pop(later):
                     heapq.heappush(heaps[self._group(each)], each)
 
-    def timers(self, started: Collection[str]) -> dict[str, int]:
-        """Return the resting lines that need a new timer. A key in `started` goes behind the open ones."""
-        jobs, wakes = self._woken | self.joined, dict.fromkeys(self._emptied, self.use.now)
-        self.use.load(list(jobs.values()))
-        for line, job in jobs.items():
-            if self.use.is_covered(lines.key_of(line), job):
-                wakes[line] = self.use.now + _COVERED_REST
-            elif (wake := self.use.opens_at(job)) > self.use.now or job.key in started or line in self.joined:
-                wakes[line] = wake
-        return wakes
+    def acquire(self, job: Candidate, source: str) -> str | None:
+        """Count the start of a job from the line `source`, or return the line to which it must move."""
+        target = (self._send_back(job) if source == lines.FAIR else None) or self.use.acquire(job)
+        if job.more and lines.key_of(source) and (target or job.queue not in self._rivals):
+            target = target and joint_lines.widen(source, target, job)
+            self.timers.changed |= dict.fromkeys(joint_lines.left_behind(source, target or "", job), job)
+        return target
 
     def confirm(self, started: Sequence[Candidate]) -> None:
         """Store what the starts of these jobs change."""
@@ -252,11 +251,17 @@ class _Lines:
             gate.rates.store(connection, rate_states)
         if self.rounds and (clocks := self.rounds.confirm(started)):
             gate.turns.advance(connection, clocks)
-        if (self._woken or self._emptied or self.joined) and (wakes := self.timers({job.key for job in started})):
-            if paused := set(filter(self.use.is_paused, map(lines.key_of, wakes))):
-                resumed = paused.difference(gate.rates.hold_pauses(connection, paused))
-                wakes |= dict.fromkeys(lines.resting(resumed), self.use.now)
-            gate.rates.set_timers(connection, wakes, self.use.now)
+        timed = self.timers.store(connection, gate, started)
+        self.has_unread = len(self.timers.woken) > _WOKEN and any(lines.JOINT in line for line in timed)
+
+    def _read_woken(self, queue: str, wanted: int, holds: int) -> list[tuple[str, Iterator[InLine]]]:
+        """The lines of a full key keep their timers, and must not hide the others."""
+        read = partial(self._gate.woken_lines, self._connection, queue, self.use.now)
+        most = wanted + holds + _WOKEN
+        found = read(most)
+        if holds and len(found) > _WOKEN and any(lines.JOINT in line for line, _ in found):
+            return read(most + holds * joint_lines.WATCHED)
+        return found
 
     def _candidate(self, head: _Head) -> Candidate:
         (rank, turn, seq, _, header), queue, line, _ = head
@@ -264,11 +269,13 @@ class _Lines:
 
     def _send_back(self, job: Candidate) -> str | None:
         """Return its key's line for a job that would overtake that line, or keep other values from their turns."""
-        if not (self.rounds and (key := job.keys.limit_key)):
+        if not (self.rounds and (keys := job.keys.limit_keys)):
             return None
-        line = self._deferred.get((job.queue, job.rank, key))
+        deferred = (self._deferred.get((job.queue, job.rank, key)) for key in joint_lines.line_keys(job.queue, keys))
+        line = next(filter(None, deferred), None)
         if line is None and self.rounds.is_deferred(job):
-            line = self._deferred[job.queue, job.rank, key] = lines.name(key, is_fair=True)
+            line = joint_lines.name(job.queue, keys, is_fair=True) if job.more else lines.name(keys[0], is_fair=True)
+            self._deferred[job.queue, job.rank, lines.key_of(line)] = line
         self.has_sent_back |= line is not None
         return line
 
@@ -289,4 +296,9 @@ class _Lines:
     def _is_open(self, line: str, job: Candidate) -> bool:
         if self.use.is_full(lines.key_of(line), job):
             return not line.startswith(lines.RESTING) and self.use.must_rest(lines.key_of(line), job)
-        return not line.startswith(lines.RESTING) or self.use.opens_at(job) <= self.use.now
+        if not line.startswith(lines.RESTING):
+            return True
+        limits = joint_lines.awaited(line, job)
+        if lines.JOINT in line and any(self.use.is_full(each.key, job) for each in limits):
+            return False
+        return self.use.find_resting(limits, job) is None

@@ -28,9 +28,16 @@ class Candidate(NamedTuple):
     #: None if it has no `fair` value.
     turn: int | None = None
     keys: Keys = Keys()
-    #: Its limit's key and terms, only if a rate, a pause or an order can hold the job back.
+    #: Its first limit's key and terms, only if a rate, a pause, an order or another limit can hold the job back.
     key: str = ""
     terms: Terms = Terms()
+    #: The `keys`, `key` and `terms` of each further limit.
+    more: tuple[Candidate, ...] = ()
+
+    @property
+    def limits(self) -> tuple[Candidate, ...]:
+        """One value for each limit, if `key` is set."""
+        return (self, *self.more) if self.key else ()
 
 
 class KeyUse:
@@ -53,10 +60,15 @@ class KeyUse:
         self._covered = dict(covered)
         self._used = defaultdict[str, int](int)
         self.close(self._numbers.held)
+        #: How many limits the holders have after their first.
+        self.further_holds = 0
         for header in holders:
             if keys := decode_keys(header):
                 self._used[keys.unique] += 1
                 self._used[keys.limit_key] += 1
+                for each in keys.more:
+                    self._used[each.limit_key] += 1
+                    self.further_holds += 1
         #: The rate states as they are stored, and as they are after the starts of this claim.
         self._stored: dict[str, rates.RateState | None] = {}
         self._rate_states: dict[str, rates.RateState | None] = {}
@@ -73,6 +85,13 @@ class KeyUse:
         numbers, name = self._numbers, keys.limit
         if keys.debounce and (hold := debounce_hold(keys.debounce)) in numbers.held:
             return Candidate(queue, seq, {hold: 1}, rank, turn, keys)
+        if keys.more:
+            first, *more = (
+                Candidate(queue, seq, {}, rank, turn, each, each.limit_key, numbers.terms(each))
+                for each in keys.limits
+            )
+            capacities = keys.capacities({each.keys.limit: each.terms for each in (first, *more)})
+            return first._replace(capacities=capacities, more=tuple(more))
         if name and (keys.rate or keys.is_ordered or numbers.has_pauses or name in numbers.with_terms):
             terms = numbers.terms(keys)
             capacities = keys.capacities({name: terms})
@@ -108,7 +127,7 @@ class KeyUse:
         return self.is_crowded and self.is_covered(key, job)
 
     def opens_at(self, job: Candidate) -> int:
-        """Return when the rate, the pause and the hold of the job's key allow a start. It is `now` or later."""
+        """Return when the rate, the pause and the hold of `job.key` allow a start. It is `now` or later."""
         if self._numbers.held and job.key.rpartition(":")[0] in self._numbers.held:
             return self.now + _HELD_REST
         self._load_rate_states([job])
@@ -118,21 +137,35 @@ class KeyUse:
         """Tell whether a key that was loaded is paused."""
         return rates.paused_until(self._rate_states.get(key), self.now) is not None
 
-    def acquire(self, job: Candidate) -> str | None:
-        """Count a start of the job, or return the line in which it must wait."""
-        for key in job.capacities:
+    def find_full(self, keys: Iterable[str], job: Candidate) -> str | None:
+        """Return the job's line for the first of these keys that is full."""
+        for key in keys:
             if self.is_full(key, job):
                 line = lines.name(key, is_fair=job.turn is not None)
                 return lines.RESTING + line if self.must_rest(key, job) else line
+        return None
+
+    def find_resting(self, limits: Iterable[Candidate], job: Candidate) -> str | None:
+        """Return the job's line for the first of these limits that opens later."""
+        for each in limits:
+            if self.opens_at(each) > self.now:
+                return lines.RESTING + lines.name(each.key, is_fair=job.turn is not None)
+        return None
+
+    def acquire(self, job: Candidate) -> str | None:
+        """Count a start of the job, or return the line in which it must wait."""
+        if line := self.find_full(job.capacities, job):
+            return line
         if job.key:
             self.load([job])
             if job.terms.is_ordered and self._firsts[job.key] != job.seq:
                 if not job.keys.is_ordered:  # it has not joined the order, and may be older than its first job
                     self._firsts[job.key] = None
                 return lines.BEHIND + job.key
-            if self.opens_at(job) > self.now:
-                return lines.RESTING + lines.name(job.key, is_fair=job.turn is not None)
-            self._start(job)
+            if line := self.find_resting(job.limits, job):
+                return line
+            for each in job.limits:
+                self._start(each)
         for key in job.capacities:
             self._used[key] += 1
         return None
@@ -140,7 +173,7 @@ class KeyUse:
     def confirm(self, started: Iterable[Candidate]) -> dict[str, rates.RateState]:
         """Count only these of the acquired jobs for their rates, and return the rate states that have changed."""
         self._rate_states = dict(self._stored)
-        rated = [job for job in started if job.terms.rate]
+        rated = [each for job in started for each in job.limits if each.terms.rate]
         for job in rated:
             self._start(job)
         return {job.key: state for job in rated if (state := self._rate_states[job.key]) is not None}
@@ -151,7 +184,7 @@ class KeyUse:
         return self._covered.get(key, 0)
 
     def _load_rate_states(self, jobs: Sequence[Candidate]) -> None:
-        rated = {job.key for job in jobs if job.key and (job.terms.rate or self._numbers.has_pauses)}
+        rated = {each.key for job in jobs for each in job.limits if each.terms.rate or self._numbers.has_pauses}
         if keys := rated.difference(self._stored):
             found = dict.fromkeys(keys) | self._gate.rates.read(self._connection, keys)
             self._stored |= found

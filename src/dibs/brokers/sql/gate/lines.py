@@ -14,6 +14,8 @@ RESTING = "\x01"
 BEHIND = "\x02"
 #: The jobs have turns, and are sorted by them. It can follow `RESTING`.
 FAIR = "\x03"
+#: It begins a name that stands for several keys. See `joint_lines.py`.
+JOINT = "\x04"
 
 
 def name(key: str, *, is_fair: bool) -> str:

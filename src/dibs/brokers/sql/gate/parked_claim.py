@@ -204,7 +204,9 @@ class ParkedClaimer:
 def _is_declared(delivery: Delivery, declared: Container[str]) -> bool:
     """Tell without decoding its keys that a delivery needs no mark, as most do not."""
     header = delivery.message.headers.get(KEYS)
-    return isinstance(header, dict) and "is_undeclared" not in header and str(header.get("limit", "")) in declared
+    if not isinstance(header, dict) or "is_undeclared" in header or "more" in header:
+        return False
+    return str(header.get("limit", "")) in declared
 
 
 def _mark(delivery: Delivery, declared: Container[str]) -> Delivery:

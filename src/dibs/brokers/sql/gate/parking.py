@@ -9,7 +9,7 @@ from typing import Any, Literal
 import msgspec
 from msgspec.structs import replace
 
-from dibs.brokers.sql.gate import covers, lines, turns
+from dibs.brokers.sql.gate import covers, joint_lines, lines, turns
 from dibs.brokers.sql.gate.table import GatedJob, WaitingRow, unindex
 from dibs.brokers.sql.gate.turn_table import FairValue
 from dibs.brokers.sql.job_table import JobTable
@@ -363,13 +363,12 @@ def _park(
     if not gated:
         return
     gated.sort(key=lambda job: job.seq)
-    counts = Counter(job.keys.limit_key for job in gated)
+    limit_keys = {job.seq: job.keys.limit_keys for job in gated}
+    counts = Counter(limit_keys.values())
     waiting = []
     for job in gated:
-        keys, due = job.keys, job.not_before
-        line = None if due > now else keys.limit_key if counts[keys.limit_key] >= _LONG_LINE else ""
-        if keys.fair and line is not None:
-            line = lines.name(line, is_fair=True)
+        keys, due, limits = job.keys, job.not_before, limit_keys[job.seq]
+        line = None if due > now else _first_line(job, limits if counts[limits] >= _LONG_LINE else ())
         waiting += [
             WaitingRow(job.seq, queue, job.priority, keys.unique or None, due, job.expires, line, keys.fair or None)
             for queue in _stored_queues(job.queue, keys)
@@ -380,13 +379,21 @@ def _park(
         if row.fair and row.line is not None
     }:
         new = [each for each in fair.values() if each not in kept]
-        limit_keys = {job.seq: job.keys.limit_key for job in gated}
         given = {**kept, **dict(zip(new, turns.give(connection, jobs.gate, new, returning, limit_keys), strict=True))}
         for index, each in fair.items():
             waiting[index] = waiting[index]._replace(turn=given[each])
     jobs.gate.park(connection, gated, waiting)
+    if wakes := {row.line: now for row in waiting if row.line and lines.JOINT in row.line}:
+        jobs.gate.rates.set_timers(connection, wakes, now)
     if ordered := [(job.keys.limit_key, job.seq, job.id) for job in gated if job.keys.is_ordered]:
         jobs.gate.order.join(connection, ordered)
+
+
+def _first_line(job: GatedJob, keys: Sequence[str]) -> str:
+    """Return the line in which a due job waits for these keys, which may be none."""
+    if len(keys) > 1:
+        return joint_lines.name(job.queue, keys, is_fair=bool(job.keys.fair))
+    return lines.name(keys[0] if keys else "", is_fair=bool(job.keys.fair))
 
 
 def _stored_queues(own: str, keys: Keys) -> Iterable[str]:

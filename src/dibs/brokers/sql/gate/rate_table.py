@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from dibs.brokers import rates
 from dibs.brokers.rates import RateState
+from dibs.brokers.sql.gate.lines import FAIR, JOINT, RESTING
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.occupied import queues_in
 from dibs.model.keys import Terms
@@ -24,6 +25,11 @@ READ = f"SELECT {COLUMNS} FROM dibs_rates WHERE limit_key IN (SELECT value FROM 
 _NOTE_NAMESPACE = "UPDATE dibs_rates SET paused_in = ? WHERE limit_key = ?"
 # Served by dibs_rates_paused.
 PAUSED = "SELECT limit_key FROM dibs_rates WHERE paused_until > 0 AND paused_until > :now AND paused_in = :prefix"
+#: The timers of joint lines. Their names continue with a hexadecimal digit.
+IS_JOINT = f"""(
+    line BETWEEN '{RESTING}{JOINT}' AND '{RESTING}{JOINT}g'
+    OR line BETWEEN '{RESTING}{FAIR}{JOINT}' AND '{RESTING}{FAIR}{JOINT}g')
+"""
 #: The timers of queues without parked jobs, which no claim reads.
 UNUSED_TIMERS = f"""dibs_timers WHERE of_queue IN (
     SELECT name FROM {queues_in("dibs_timers", "of_queue")}
@@ -84,6 +90,10 @@ class RateTable(Protocol):
         """Give each of these lines a timer in every queue in which it has jobs, and delete its other timers."""
 
     @abstractmethod
+    def wake_joint(self, connection: Connection) -> None:
+        """Let the timers of all joint lines run out, because a key opens early. No index leads from it to them."""
+
+    @abstractmethod
     def wake_all(self, connection: Connection) -> None:
         """Let all timers run out, because the terms of a limit may have changed."""
 
@@ -126,4 +136,5 @@ def end_pauses(table: RateTable, connection: Connection, keys: Collection[str], 
     if resumed:
         table.forget(connection, resumed)
         table.store(connection, resumed)
+        table.wake_joint(connection)
     return len(resumed)

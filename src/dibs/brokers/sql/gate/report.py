@@ -119,7 +119,7 @@ class SqlGate:
                 limits.declared,
                 limits.overrides,
                 rates=limits.rates,
-                rate_states=rate_table.read(connection, [keys.limit_key]),
+                rate_states=rate_table.read(connection, keys.limit_keys),
                 now=self._engine.now(),
                 ahead=connection.execute(AHEAD, {"id": job_id}).fetchone()[0] if keys.fair else 0,
             )
@@ -206,5 +206,5 @@ def _with_first(group: GatedGroup, firsts: dict[str, str]) -> GatedGroup:
 def _find_rate_states(
     connection: Connection, groups: list[GatedGroup], limits: limit_terms.Numbers, paused: Collection[str]
 ) -> dict[str, RateState]:
-    keys = {group.keys.limit_key for group in groups if group.keys.limit and limits.terms(group.keys).rate}
+    keys = {each.limit_key for group in groups for each in group.keys.limits if limits.terms(each).rate}
     return rate_table.read(connection, keys.union(paused)) if keys or paused else {}

@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 import msgspec
 
 from dibs.brokers.rates import next_turn
+from dibs.brokers.sql.gate.joint_lines import line_keys
 from dibs.brokers.sql.gate.key_use import Candidate
 from dibs.brokers.sql.gate.table import GateTable
 from dibs.brokers.sql.gate.turn_table import FairValue, TurnClock
@@ -27,7 +28,7 @@ def give(
     gate: GateTable,
     due: Sequence[tuple[int, FairValue]],
     returning: Collection[int] = (),
-    limit_keys: Mapping[int, str] | None = None,
+    limit_keys: Mapping[int, Sequence[str]] | None = None,
 ) -> list[int]:
     """Return a turn for each `seq` and value, in order. The jobs `returning` had started, and go first again.
 
@@ -36,17 +37,18 @@ def give(
     spans = gate.turns.spans(connection, {value for _, value in due}) if due else {}
     lasts = {value: span.last for value, span in spans.items()}
     keys = {
-        (seq, value): (value.queue, value.rank, key)
+        (seq, value): [(value.queue, value.rank, key) for key in line_keys(value.queue, limit_keys[seq])]
         for seq, value in due
-        if limit_keys and (key := limit_keys.get(seq)) and spans[value].clock > (spans[value].last or 0)
+        if limit_keys and spans[value].clock > (spans[value].last or 0)
     }
-    wanted = list(set(keys.values()))
+    wanted = list({key for of_job in keys.values() for key in of_job})
     fronts = dict(zip(wanted, gate.turns.fronts(connection, wanted), strict=True)) if wanted else {}
     turns = []
     for seq, value in due:
         clock, first, _ = spans[value]
-        if (seq, value) in keys and (front := fronts[keys[seq, value]]) is not None:
-            clock = min(clock, front)
+        for key in keys.get((seq, value), ()):
+            if (front := fronts[key]) is not None:
+                clock = min(clock, front)
         if seq in returning:
             turns.append(clock if first is None else min(clock, first))
         else:

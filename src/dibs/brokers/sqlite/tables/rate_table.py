@@ -8,6 +8,7 @@ from dibs.brokers import rates
 from dibs.brokers.rates import RateState
 from dibs.brokers.sql.gate import lines
 from dibs.brokers.sql.gate.rate_table import (
+    IS_JOINT,
     UNUSED_TIMERS,
     RateTable,
     UnusedStart,
@@ -41,6 +42,7 @@ SELECT ?1, name, ?2, ?3 FROM {queues_in("dibs_waiting", "of_queue")}
 WHERE (SELECT 1 FROM dibs_waiting WHERE of_queue = name AND line = ?1)
 """  # noqa: S608
 _WAKE = "UPDATE dibs_timers SET wake = 0 WHERE line = ?"
+_WAKE_JOINT = f"UPDATE dibs_timers SET wake = 0 WHERE {IS_JOINT}"  # noqa: S608
 _WAKE_ALL = "UPDATE dibs_timers SET wake = 0 WHERE wake > 0"
 _PRUNE_TIMERS = f"""
 DELETE FROM dibs_timers WHERE (line, of_queue) IN (SELECT line, of_queue FROM {UNUSED_TIMERS} LIMIT ?)
@@ -84,6 +86,9 @@ class SqliteRateTable(RateTable):
     def set_timers(self, connection: Connection, wakes: Mapping[str, int], now: int) -> None:
         connection.executemany(_DROP_TIMERS, [(line,) for line in wakes])
         connection.executemany(_SET_TIMERS, [(line, wake, now) for line, wake in wakes.items()])
+
+    def wake_joint(self, connection: Connection) -> None:
+        connection.execute(_WAKE_JOINT)
 
     def wake_all(self, connection: Connection) -> None:
         connection.execute(_WAKE_ALL)

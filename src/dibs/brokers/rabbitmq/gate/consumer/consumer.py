@@ -27,7 +27,7 @@ from dibs.brokers.rabbitmq.queues.consumer.queue_order import PICKUP_TIMEOUT, St
 from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.gate_stamp import enqueue_position
 from dibs.brokers.rabbitmq.queues.topology import GATE
-from dibs.brokers.rates import drops_limit, pause_of
+from dibs.brokers.rates import dropped_keys, pause_of
 from dibs.brokers.schedules import Scheduler
 from dibs.errors import AccessRefused, DibsError, ReceiptLost
 from dibs.model.backoff import Backoff
@@ -189,7 +189,7 @@ class GatedConsumer(RabbitConsumer):
     ) -> Replacement | None:
         if isinstance(hold, GatedReceipt):
             hold.is_retried, hold.pause = isinstance(outcome, RetryIn), pause_of(outcome)
-            hold.drops_limit = drops_limit(message, outcome)
+            hold.dropped_keys = dropped_keys(message, outcome)
             hold.keeps_keys = isinstance(outcome, FannedOut) and covered_keys(outcome.message.headers) is not None
         first = super()._prepare(hold, message, outcome)
         if first is not None and isinstance(outcome, RetryIn) and _needs_position(message, outcome.message):

@@ -212,8 +212,7 @@ class Participant:
         for receipt, record in records:
             gated = self._receipts[token := _token(receipt)]
             receipt.replacement = replace(record, retried=token, position=record.position or gated.position)
-            if gated.drops_limit:
-                self._worker_state.drop_limit(token)
+            self._worker_state.drop_keys(gated.dropped_keys)
             if gated.pause:  # other workers must stop at once, not when the outcome is stored
                 self._worker_state.pause(token, gated.pause, now_ms())
                 self.reporter.report_now()

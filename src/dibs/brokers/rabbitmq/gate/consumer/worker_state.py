@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 import msgspec
 from msgspec.structs import replace
@@ -12,7 +12,7 @@ from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, KeyPause, Numb
 #: The largest report. Amazon MQ allows messages of 512 KiB by default.
 _REPORT_BYTES = 500 * 1024
 #: The maximum bytes that one more job adds to a report, and that a held job adds later when it is lost and over.
-_HOLD_BYTES, _GROWTH_BYTES = 1300, 40
+_HOLD_BYTES, _GROWTH_BYTES = 4000, 40
 
 
 class WorkerState:
@@ -60,14 +60,13 @@ class WorkerState:
         return True
 
     def pause(self, token: str, duration: int, now: int) -> None:
-        """Pause the limit's key of a job for `duration` ms."""
+        """Pause the first limit's key of a job for `duration` ms."""
         if key := self._limit_key(token):
             self._pauses.add(KeyPause(key, now, duration))
 
-    def drop_limit(self, token: str) -> None:
-        """Record that a job has not used its start, because its limit is outdated."""
-        if key := self._limit_key(token):
-            self._outdated.add(key)
+    def drop_keys(self, keys: Iterable[str]) -> None:
+        """Record that a job has not used its start for these keys, because their limits are outdated."""
+        self._outdated.update(keys)
 
     def after_end(self, token: str, function: Callable[[], None]) -> None:
         """Call a function when a report with this job's end is confirmed, unless the job is lost before that."""

@@ -152,7 +152,7 @@ class Answers:
         return (GatedGroup(keys, job.task or "", job.queue, "running", job.id) for job, keys in holders)
 
     def _find_rate_states(self, jobs: Iterable[BacklogJob]) -> dict[str, RateState]:
-        limited = {job.keys.limit_key: job.keys for job in jobs if job.keys.limit}
+        limited = {keys.limit_key: keys for job in jobs for keys in job.keys.limits}
         found = ((key, self._flows.limiter.find(keys, self._waitlist.terms(keys))) for key, keys in limited.items())
         return {key: state for key, state in found if state is not None}
 

@@ -97,8 +97,9 @@ class Dispatcher:
             if is_start := not entry.is_expired(now):
                 turn = self._waitlist.rotation.start(entry, queue)
                 job.turn = turn if job.keys.fair else 0
-                if job.keys.limit and (terms := self._waitlist.terms(job.keys)).rate:
-                    self._limiter.start(job.token, job.keys, terms, now)
+                for keys in job.keys.limits:
+                    if (terms := self._waitlist.terms(keys)).rate:
+                        self._limiter.start(job.token, keys, terms, now)
             self._assign(peer, job, needs_keys=is_start)
 
     def _first_lanes(self, peer: Peer, now: int) -> set[str]:
@@ -113,8 +114,8 @@ class Dispatcher:
         keys, message = None, self._backlog.load(job)
         if needs_keys:
             keys, declared = _in_use(job.keys), self._registry.declared_limits
-            if job.keys.is_undeclared or job.keys.limit not in declared:  # otherwise the header needs no decoding
-                message = mark_undeclared(message, declared)
+            if any(each.is_undeclared or each.limit not in declared for each in (job.keys, *job.keys.more)):
+                message = mark_undeclared(message, declared)  # otherwise the header needs no decoding
         # A retry arrives after the jobs that share its position, and must still precede them.
         position = (job.position or job.place) - 1 if job.token in self._waitlist.orders else 0
         self._registry.assign(peer, Assignment(job.token, Hold(keys, message.returns), message, position))
@@ -141,6 +142,7 @@ def _in_use(keys: Keys) -> Keys:
         is_member=keys.is_member,
         limit=keys.limit,
         by=keys.by,
+        more=tuple(Keys(limit=each.limit, by=each.by) for each in keys.more) if keys.more else (),
     )
 
 

@@ -63,8 +63,8 @@ class RateLimiter:
         #: The pauses that were applied, and those that were ended early, until their time is over.
         self._applied: set[KeyPause] = set()
         self._ended: set[KeyPause] = set()
-        #: By token.
-        self._starts: dict[str, _Start] = {}
+        #: By token and key.
+        self._starts: dict[str, dict[str, _Start]] = {}
         self._opened_at: int | None = None
         self._swept_at = self._swept_keys = 0
         self._has_warned = False
@@ -135,19 +135,20 @@ class RateLimiter:
         return {key: state for key, state in self._states.items() if state.paused_until > now}
 
     def start(self, token: str, keys: Keys, terms: Terms, now: int) -> None:
-        """Count the start of a job whose limit has a rate."""
+        """Count the start of a job for one of its limits, which has a rate."""
         key, after = keys.limit_key, rates.after_start(self.find(keys, terms), terms, now, keys.cost)
         if after is not None:
             closed_us, is_slow = rates.interval_us(terms, keys.cost), _is_slow(terms, keys.cost)
-            self._starts[token] = _Start(key, self._states.get(key), after, closed_us, after.free_at_us)
+            start = _Start(key, self._states.get(key), after, closed_us, after.free_at_us)
+            self._starts.setdefault(token, {})[key] = start
             self._set(key, after, is_durable=is_slow)
             if not is_slow and self._fast.get(keys.limit) != terms:
                 self._fast[keys.limit] = self._unlogged.fast[keys.limit] = terms
 
     def take_back(self, tokens: Iterable[str]) -> None:
         """Undo the starts of declined jobs, as far as the later starts of their keys allow."""
-        for token in sorted(self._starts.keys() & tokens, key=lambda token: -self._starts[token].end_us):
-            start = self._starts.pop(token)
+        declined = [start for token in tokens for start in self._starts.pop(token, {}).values()]
+        for start in sorted(declined, key=lambda start: -start.end_us):
             if (state := self._states.get(start.key)) is None or state.free_at_us < start.end_us:
                 continue
             undone = start.before if state is start.after else self._close_gap(state, start)
@@ -159,7 +160,7 @@ class RateLimiter:
                 self._states[start.key] = undone
 
     def forget_key(self, key: str) -> None:
-        """Open a key whose limit is outdated. See `rates.drops_limit`."""
+        """Open a key whose limit is outdated. See `rates.dropped_keys`."""
         if self._states.pop(key, None) is not None and key in self._durable:
             self._unlogged.keys[key] = _IDLE
 
@@ -187,8 +188,9 @@ class RateLimiter:
     def _close_gap(self, state: RateState, declined: _Start) -> RateState:
         """Move the later starts of a key forward into a declined one's interval, but not before their own time."""
         gain = max(0, min(declined.interval_us, declined.end_us - state.noted_at * 1000))
-        for later in self._starts.values():
-            if later.key == declined.key and later.end_us > declined.end_us:
+        for starts in self._starts.values():
+            later = starts.get(declined.key)
+            if later is not None and later.end_us > declined.end_us:
                 later.end_us -= gain
         return replace(state, free_at_us=state.free_at_us - gain)
 

@@ -3,7 +3,7 @@
 A due job is a candidate of its queues. A candidate that meets a full key moves to that key's wait queue. While a key
 has room, the first job of each of its wait queues is a candidate again, so a long one costs other keys nothing. A key
 that waits for its rate or for the end of a pause is a full key with a timer. A job that is behind another one in its
-key's order is in no wait queue, and neither is a job of a stopped task.
+key's order is in no wait queue, and neither is a job of a stopped task. For several limits, see `joint_queues.py`.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
+from dibs.brokers.rabbitmq.gate.leader.joint_queues import JointQueues
 from dibs.brokers.rabbitmq.gate.leader.key_orders import KeyOrders
 from dibs.brokers.rabbitmq.gate.leader.wait_queues import Item, Rotation, WaitEntry, WaitQueue, first_of, queue_of
 from dibs.model.keys import Declared, Keys, RateOverride, Terms, override
@@ -49,6 +50,7 @@ class Waitlist:
         self._expiring: defaultdict[str, list[Item]] = defaultdict(list)
         self._candidates: dict[str, WaitQueue] = {}
         self._wait_queues: dict[str, dict[str, WaitQueue]] = {}
+        self._joint = JointQueues(self.rotation, self._offer)
         #: The tokens that wait for their order.
         self._behind: set[str] = set()
         #: The tasks whose jobs must not start, each with the tokens that have come to their turn.
@@ -94,8 +96,9 @@ class Waitlist:
             self._by_unique[unique].remove(serial)
             if not self._by_unique[unique]:
                 del self._by_unique[unique]
+        self._joint.on_removed(serial, entry)
         if self._wait_queues:
-            self.reconsider(entry.keys.unique, entry.keys.limit_key)
+            self.reconsider(*entry.keys.all_keys)
         self._removed += 1
         if self._removed > len(self._entries) + _SLACK:
             self._compact()
@@ -119,17 +122,19 @@ class Waitlist:
         while delayed and first_of(delayed, self._entries) is not None and delayed[0][0] <= now:
             candidates.push(heapq.heappop(delayed)[2])
         while (entry := candidates.first()) is not None:
-            keys = [key for key in (entry.keys.unique, entry.keys.limit_key) if key]
+            keys = self._joint.sort_keys(queue, entry) if entry.keys.more else list(entry.keys.all_keys)
             if not self.orders.may_start(entry.token):
-                candidates.pop(entry)
+                self._joint.leave(queue, candidates.pop(entry), entry)
                 self._behind.add(entry.token)
             elif entry.task in self.stopped and queue in self._stopped_in.get(entry.task, (queue,)):
-                candidates.pop(entry)
+                self._joint.leave(queue, candidates.pop(entry), entry)
                 self.stopped[entry.task].add(entry.token)
             elif (full := next((key for key in keys if not self._has_room(key, entry.keys)), None)) is None:
                 return entry
             else:
-                self._wait_queue_in(self._wait_queues.setdefault(full, {}), queue).push(candidates.pop(entry))
+                serial = candidates.pop(entry)
+                if not (entry.keys.more and self._joint.enter(queue, serial, entry, full)):
+                    self._wait_queue_in(self._wait_queues.setdefault(full, {}), queue).push(serial)
                 keys.remove(full)
             self.reconsider(*keys)
         return None
@@ -151,11 +156,11 @@ class Waitlist:
 
     def hold(self, keys: Keys) -> None:
         """Count a job that a worker holds."""
-        self._used.update(filter(None, (keys.unique, keys.limit_key)))
+        self._used.update(keys.all_keys)
 
     def free(self, keys: Keys) -> None:
         """Undo one `hold`."""
-        for key in filter(None, (keys.unique, keys.limit_key)):
+        for key in keys.all_keys:
             self._used[key] -= 1
             if self._used[key] <= 0:
                 del self._used[key]
@@ -224,6 +229,8 @@ class Waitlist:
         """Tell whether one of a job's keys lets it start. If only time is missing, set the key's timer."""
         if key == keys.unique:
             return key not in self._used
+        if keys.more:
+            keys = next(each for each in keys.limits if each.limit_key == key)
         terms = self.terms(keys)
         if self._used[key] >= terms.running:
             return False
@@ -233,6 +240,9 @@ class Waitlist:
             self._timers[key] = at
             heapq.heappush(self._times, (at, key))
         return False
+
+    def _offer(self, lane: str, token: str) -> None:
+        self._candidates[lane].push(self._serials[token])
 
     def _on_free(self, token: str) -> None:
         if token in self._behind:
@@ -250,6 +260,7 @@ class Waitlist:
         for wait_queues in (self._candidates, *self._wait_queues.values()):
             for wait_queue in wait_queues.values():
                 wait_queue.compact()
+        self._joint.compact()
         self.rotation.keep_only(self._entries.values())
         self._timers = {key: at for key, at in self._timers.items() if key in self._wait_queues}
         self._times = sorted((at, key) for key, at in self._timers.items())

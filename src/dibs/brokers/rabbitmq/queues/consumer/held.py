@@ -138,15 +138,15 @@ class HeldMessage:
 class GatedReceipt(HeldMessage):
     """The receipt of a gated job. It has no session, because the leader holds the message."""
 
-    __slots__ = ("drops_limit", "is_forgotten", "is_retried", "is_unstarted", "keeps_keys", "pause", "position")
+    __slots__ = ("dropped_keys", "is_forgotten", "is_retried", "is_unstarted", "keeps_keys", "pause", "position")
     is_gated = True
 
     def __init__(self, key: Key | None, position: int = 0) -> None:
         super().__init__(key)
         #: See `Assignment.position`.
         self.position = position
-        #: Whether its outcome is a retry. The other two are `rates.drops_limit` and `pause_of` of the outcome.
-        self.is_retried, self.drops_limit, self.pause = False, False, 0
+        #: Whether its outcome is a retry. The other two are `rates.dropped_keys` and `pause_of` of the outcome.
+        self.is_retried, self.dropped_keys, self.pause = False, list[str](), 0
         #: See `Delivery.is_unstarted`.
         self.is_unstarted = False
         #: Its outcome is a fan-out that covers its children.

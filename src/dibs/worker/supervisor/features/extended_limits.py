@@ -1,4 +1,4 @@
-"""Keeps the costs of a worker's limits from being ignored: it declares those of late tasks, and warns of old workers.
+"""Keeps costs and further limits from being ignored: it declares those of late tasks, and warns of old workers.
 
 A broker must know that a limit has costs. Otherwise a job without one does not wait for the cost before it.
 """
@@ -19,23 +19,23 @@ log = logging.getLogger("dibs.worker")
 _UNKNOWN = Standing()
 
 
-class CostGuard:
+class LimitGuard:
     """`gating` has the limits that the worker has declared at its start."""
 
     def __init__(self, gating: Gating) -> None:
         self._declared = self._wanted = gating.limits
-        self._has_costs = bool(gating.with_costs)
+        self._is_needed = bool(gating.extended_limits)
         self._has_warned = False
 
     def add(self, limits: Mapping[str, Declared]) -> None:
-        """Note the limits with costs that an executor has after it has loaded a task."""
-        self._has_costs |= bool(limits)
+        """Note the `Gating.extended_limits` that an executor has after it has loaded a task."""
+        self._is_needed |= bool(limits)
         if (wanted := latest_terms([*self._wanted.items(), *limits.items()])) != self._wanted:
             self._wanted = wanted
 
     def poll(self, consumer: Consumer, standing: Standing) -> None:
         """Declare new limits, and warn once while old workers run. Can raise `BrokerError`."""
-        if not self._has_costs:
+        if not self._is_needed:
             return
         if self._wanted is not self._declared:
             consumer.declare_limits(self._wanted)
@@ -43,7 +43,7 @@ class CostGuard:
         has_old_worker = not standing.all_know_costs and standing != _UNKNOWN
         if has_old_worker and not self._has_warned:
             log.warning(
-                "a worker older than dibs 0.5 is running and ignores costs, so a rate can be exceeded; upgrade it. "
-                "To find it, run dibs doctor"
+                "a worker older than dibs 0.5 is running and ignores costs and all but a task's first limit, so a "
+                "limit can be exceeded; upgrade it. To find it, run dibs doctor"
             )
         self._has_warned = has_old_worker
