@@ -118,8 +118,8 @@ class Retry(BaseException):
 
     Args:
         delay: seconds or a timedelta. Default: the task's backoff.
-        pause_limit: no job with this job's key of its first limit starts during the delay, on any worker. Use it after
-            HTTP 429. The pause also holds if this job has no retry left.
+        pause_limit: no job with this job's key of its first limit starts during the delay, on any worker. Use it
+            after HTTP 429. The pause also holds if this job has no retry left.
 
     Raises:
         BadOption: the delay is below 0 or over 400 days.

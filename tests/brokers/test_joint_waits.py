@@ -115,9 +115,9 @@ def test_a_new_tenant_gets_its_turn_after_other_jobs_have_passed_a_backlog(gate)
     gate.enqueue([quick.prepare("busy") for _ in range(100)])
     gate.run(2)
 
-    gate.enqueue([task.prepare("small", 100)])
+    gate.enqueue([task.prepare("small", 100 + number % 2 * 600) for number in range(20)])
 
-    assert "small" in tenants_of(gate.run(1))[:3]
+    assert 8 <= tenants_of(gate.run(5))[:20].count("small") <= 12
 
 
 def test_a_tenant_does_not_wait_behind_the_job_of_one_that_uses_its_turns_elsewhere(gate):
@@ -125,9 +125,12 @@ def test_a_tenant_does_not_wait_behind_the_job_of_one_that_uses_its_turns_elsewh
     both, single = gate.task("both", other, one, fair="tenant"), gate.task("single", one, fair="tenant")
     gate.enqueue([both.prepare("first")])
     gate.finish(gate.start().id)
-    gate.enqueue([both.prepare(tenant) for tenant in "aaabbb"])
-    assert not gate.start()
-    gate.enqueue([single.prepare("a") for _ in range(100)])
+    gate.enqueue([single.prepare("holder")])
+    holder = gate.start()
+    gate.enqueue([single.prepare("a") for _ in range(100)] + [both.prepare(tenant) for tenant in "aaabbb"])
+    assert not gate.run(2)
+
+    gate.finish(holder.id)
 
     assert tenants_of(gate.run(20, lambda _: 1500)).count("b") == 3
 

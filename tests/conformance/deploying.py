@@ -2,6 +2,7 @@
 
 from dibs import Dibs, Limit, Unique
 from dibs.app import make_runner
+from dibs.limit import check_limits
 from dibs.model.message import now_ms
 from dibs.schedules.registrations import Registration
 from tests.conformance.gated import Shop, work
@@ -27,9 +28,9 @@ class Deployments(Shop):
     def deploy(self, name="sync", *, guard=None, queues=("default",), **options):
         """Start a worker with these options. It receives the jobs from now on."""
         self._started += 1000
-        limit = options.get("limit")
+        limits = check_limits(options["limit"]) if options.get("limit") else ()
         self.consumers.append(consumer := self.app.broker.consume(list(queues), limit=16))
-        consumer.declare_limits({limit.name: limit._terms.compact()} if limit else {})
+        consumer.declare_limits({limit.name: limit._terms.compact() for limit in limits})
         self.consumer = consumer
         return Worker(consumer, self._started, name, options, guard, queues)
 

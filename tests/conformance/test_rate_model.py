@@ -20,11 +20,18 @@ pytestmark = [pytest.mark.long, pytest.mark.rules]
 HOUR, BURST = 3600, 4
 #: The burst of the limit whose jobs cost their call's number.
 BUDGET = 40
-#: Each task has the name of its limit.
+#: Each task has the name of its first limit.
 OPTIONS = {
     "ordered": {"limit": Limit("ordered", ordered=True).by("key"), "fair": "note"},
     "rated": {"limit": Limit("rated", rate=1, per=HOUR, burst=BURST, running=2).by("key"), "fair": "key"},
     "costly": {"limit": Limit("costly", rate=400, per=400 * HOUR, burst=BUDGET, running=2).by("key").cost("note")},
+    "joint": {
+        "limit": (
+            Limit("joint", running=1).by("key"),
+            Limit("joint total", running=2),
+            Limit("joint costs", rate=400, per=400 * HOUR, burst=BUDGET).by("key").cost("note"),
+        )
+    },
     "debounced": {"unique": Unique(by="key", debounce=0.001)},
 }
 
@@ -64,6 +71,9 @@ class Model:
             return False
         if job.key[0] == "ordered":
             return job is self.select("running", "ready", "delayed", key=job.key)[0]
+        if job.key[0] == "joint":
+            total = sum(other.key[0] == "joint" for other in self.select("running"))
+            return not running and total < 2 and self.costs[job.key] < BUDGET
         if job.key[0] == "costly":
             return running < 2 and self.costs[job.key] < BUDGET
         return running < 2 and self.starts[job.key] < BURST if job.key[0] == "rated" else not running
@@ -119,7 +129,7 @@ class Model:
             case "done" | "dead" as status:
                 self.shop.end(job, Done() if status == "done" else Dead("failed", ""))
                 job.status = status
-            case "released" if job.key[0] not in {"rated", "costly"}:  # a broker may or may not count that start
+            case "released" if job.key[0] not in {"rated", "costly", "joint"}:  # a broker may count that start
                 self.shop.end(job, Released())
                 job.status = "ready"
             case "later" | "pause" as end:
@@ -147,6 +157,8 @@ class Model:
         for column, status in enumerate(("running", "ready", "delayed")):
             for job in self.select(status):
                 expected.setdefault(job.key[0], [0, 0, 0])[column] += 1
+        if "joint" in expected:
+            expected["joint total"] = expected["joint costs"] = expected["joint"]
         limits = self.shop.app.broker.gate.report().limits
         counts = {each.name: [each.running, each.waiting, each.delayed] for each in limits}
         paused = sum(each.paused_keys for each in limits)
@@ -171,4 +183,5 @@ def test_the_broker_agrees_with_the_model(app):
 
     assert model.starts.total() > count / 10
     assert model.merges
+    assert any(task == "joint" for task, _ in model.starts)
     assert any(task == "costly" and cost >= BUDGET for (task, _), cost in model.costs.items())

@@ -1,4 +1,4 @@
-"""A task that calls the metered API of `test_metered_api.py`, within the margin that the manual asks for."""
+"""Tasks that call the metered API of `test_metered_api.py`, within the margin that the manual asks for."""
 
 import os
 from urllib.request import urlopen
@@ -8,15 +8,23 @@ from dibs import Dibs, Limit
 #: What the API allows in `PERIOD` seconds, and the largest job.
 TOKENS, PERIOD, LARGEST = 20_000, 5, 600
 RATE = int(0.95 * TOKENS) - LARGEST
+#: The same for its requests, if it counts them. The burst fits into the wait after the largest job.
+REQUESTS, BURST = 150, 5
+REQUEST_RATE = int(0.95 * REQUESTS) - BURST
 
 
 def make_app(url, namespace):
     app = Dibs(url, namespace=namespace)
 
-    @app.task(name="summarize", limit=Limit("tokens", rate=RATE, per=PERIOD).cost("size"), retries=0)
-    def summarize(address: str, size: int) -> None:
+    tokens = Limit("tokens", rate=RATE, per=PERIOD).cost("size")
+    requests = Limit("requests", rate=REQUEST_RATE, per=PERIOD, burst=BURST)
+    tenants = Limit("tenants", running=2).by("tenant")
+
+    def summarize(address: str, size: int, tenant: int) -> None:
         urlopen(f"{address}/{size}", timeout=60).close()
 
+    app.task(name="tokens", limit=tokens, retries=0)(summarize)
+    app.task(name="several", limit=(tokens, requests, tenants), fair="tenant", retries=0)(summarize)
     return app
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from dibs.tools.chaos.account import Account
 from dibs.tools.chaos.fault_injector import Strike
-from dibs.tools.chaos.plan import RATES, Plan, PlannedJob, PlannedSeries, orders_by_id
+from dibs.tools.chaos.plan import RATES, SERIAL, Plan, PlannedJob, PlannedSeries, orders_by_id
 from dibs.tools.chaos.server import Outage
 from dibs.tools.chaos.verdict import Findings, judge
 from dibs.tools.harness.event_log import Event
@@ -85,7 +85,7 @@ def test_starts_that_are_recorded_late_never_break_a_rate(rule):
         records, free_at, ended, called = [], 0, 0, 1
         for number in range(12):
             called += dice.choice([0, 0, 0, 5 * interval])
-            granted = max(called, free_at - (burst - 1) * interval, ended if rule == "serial_rate" else 0)
+            granted = max(called, free_at - (burst - 1) * interval, ended if rule in SERIAL else 0)
             free_at, start = max(free_at, granted) + interval, granted + dice.choice([0, 0, interval, 9 * interval])
             ended = start + 0.001
             records += [call(f"a{number}", called), run(f"a{number}", start)]

@@ -133,6 +133,7 @@ hooked.task(unique=Unique(by=Header("tenant")), tags=["order", Header("tenant")]
 hooked.task(unique=())
 hooked.task(limit=Limit("github", rate=0.5, per=3600, burst=10), fair=("account", Header("tenant")))
 hooked.task(limit=Limit("tokens", rate=900).cost("size").by("account").cost(Header("size")).cost(2.5))
+hooked.task(limit=(Limit("tokens", rate=900).cost("size"), Limit("tenants", running=2).by("tenant")))
 hooked.task(limit=Limit("books", ordered=True), fair="account")
 hooked.task(unique=Unique(by="document", debounce=0.5, max_wait=60))
 

@@ -83,10 +83,13 @@ def test_a_job_that_has_got_another_limit_key_since_the_choice_waits_for_that_ke
     assert shop.start(job)
 
 
-def test_a_job_that_has_got_another_cost_since_the_choice_pays_that_cost(open_shop, race):
+@pytest.mark.parametrize("before", [(), (Limit("wide", running=9),)], ids=["first", "further"])
+def test_a_job_that_has_got_another_cost_since_the_choice_pays_that_cost(open_shop, race, before):
     shop = open_shop()
     overdue = Unique(by="key", debounce=0.001, max_wait=0.001)
-    index = shop.task("index", unique=overdue, limit=Limit("tokens", rate=500, per=500 * 3600, burst=9).cost("note"))
+    index = shop.task(
+        "index", unique=overdue, limit=(*before, Limit("tokens", rate=500, per=500 * 3600, burst=9).cost("note"))
+    )
     job = index.enqueue(1, 2)
     shop.until(lambda: job.status() == "ready")
     got = []

@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from dibs import Done, Released
+from dibs import Done, Limit, Released
 from dibs.brokers.postgres.tables.job_table import PostgresJobTable
 from tests.brokers.postgres.gate_races import ids, open_shop_fixture, race_fixture  # noqa: F401
 from tests.support.waiting import receive, until
@@ -43,6 +43,44 @@ def test_no_key_exceeds_its_limit_while_workers_compete(open_shop, race):
 
     assert set(peaks) == {0, 1, 2}
     assert max(peaks.values()) <= 2
+
+
+def test_workers_that_claim_at_once_obey_limits_in_opposite_orders(open_shop, race):
+    shop, limits = open_shop(), (Limit("each", running=1).by("key"), Limit("all", running=3), Limit("fast", rate=900))
+    tasks = shop.task("forth", limit=limits), shop.task("back", limit=limits[::-1], queue="other")
+    left = set(ids(shop.app.enqueue_many(task.prepare(n % 5) for n in range(30) for task in tasks)))
+    running, moments, lock = {}, [], threading.Lock()
+
+    def work(consumer):
+        held = []
+        while left or held:
+            got = receive(consumer, 2, within=0.02)
+            with lock:
+                running.update({each.message.id: each.message.json()["args"][0] for each in got})
+                moments.append(list(running.values()))
+                for job_id in ids(held):
+                    del running[job_id]
+                    left.remove(job_id)
+            consumer.settle([(each, Done(None)) for each in held])
+            held = got
+
+    list(race.threads.map(work, [shop.consume(queue, each=1, all=3) for queue in ("default", "other") * 2]))
+
+    assert all(len(set(keys)) == len(keys) <= 3 for keys in moments)
+
+
+@pytest.mark.parametrize("shared", [Limit("shared", running=1), Limit("shared", rate=1, per=3600)])
+def test_a_claim_that_loses_a_further_limit_after_its_choice_uses_none(open_shop, race, shared):
+    shop, hourly = open_shop(), Limit("hourly", rate=1, per=3600).by("key")
+    shop.task("forth", limit=(hourly, shared)).enqueue("a")
+    early = shop.task("back", limit=(shared, hourly), queue="other").enqueue("b")
+    other = shop.consume("other")
+
+    with race.stopped(lambda: shop.consumer.receive(1), before="lock_keys") as claim:
+        shop.start(early, on=other)
+
+    assert claim.result() == []
+    assert shop.start(shop.task("single", limit=hourly).enqueue("a"))
 
 
 def test_a_claim_counts_the_holders_again_after_its_choice(open_shop, race):

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.everyday
 
 OPTIONS = {
     "rate": {"limit": Limit("web", rate=1, per=HOUR).by("key")},
+    "several": {"limit": (Limit("all", running=99), Limit("web", rate=1, per=HOUR).by("key"))},
     "order": {"limit": Limit("books", ordered=True).by("key")},
     "fair": {"fair": "key"},
     "debounce": {"unique": Unique(by="key", debounce=0.001), "fair": "key"},

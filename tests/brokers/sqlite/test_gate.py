@@ -5,8 +5,8 @@ from contextlib import closing
 
 import pytest
 
-from dibs import Dibs, Done, Released
-from dibs.brokers.sql.gate import choosing, parked_claim
+from dibs import Dibs, Done, Limit, Released
+from dibs.brokers.sql.gate import choosing, parked_claim, parking
 from dibs.system.polling import is_readable
 from tests.conformance.gated import API, Shop, work
 from tests.support.waiting import until
@@ -123,6 +123,21 @@ def test_the_last_holder_leaves_a_key_to_an_older_job_of_an_idle_worker_for_a_mo
     assert shop.starts_nothing()
     monkeypatch.undo()
     assert shop.start(newer)
+
+
+def test_the_last_holder_also_leaves_a_key_to_a_job_in_a_joint_line(shop, monkeypatch):
+    monkeypatch.setattr(parked_claim, "_YIELD_MS", 3_600_000)
+    monkeypatch.setattr(parking, "_LONG_LINE", 1)
+    task = shop.task("joint", limit=(Limit("wide", running=9), Limit("narrow", running=1)))
+    running, older, _ = (task.using(queue=queue).enqueue(7) for queue in ("default", "other", "default"))
+    shop.start(running)
+    other = shop.consume("other", wide=9, narrow=1)
+    until(lambda: not other.receive(1) and not is_readable(other, 0))
+
+    shop.end(running)
+
+    assert shop.starts_nothing()
+    assert shop.start(older, on=other)
 
 
 def test_stale_rows_take_no_call_and_start_no_other_job(shop, sql):

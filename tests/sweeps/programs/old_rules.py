@@ -21,6 +21,7 @@ def find_old_rules(app, calls, infos):
 
 
 def _is_declared(blocker, keys):
+    keys = next((each for each in keys.more if (blocker.kind, blocker.name) == ("limit", each.limit)), keys)
     label = {"unique": keys.unique_label, "limit": keys.by_label, "fair": keys.fair_label}[blocker.kind]
     if blocker.label.partition("=")[0] != label.partition("=")[0]:
         return False

@@ -28,6 +28,13 @@ TASKS = {
     "ordered": {"limit": Limit("ordered", ordered=True).by("key")},
     "rated": {"limit": Limit("rated", rate=1, per=NEVER, burst=3).by("key")},
     "costly": {"limit": Limit("costly", rate=10, per=10 * NEVER, burst=12).by("key").cost("shard")},
+    "joint": {
+        "limit": (
+            Limit("joint", running=2),
+            Limit("single", running=1).by("key"),
+            Limit("costly", rate=10, per=10 * NEVER, burst=12).by("key").cost("shard"),
+        )
+    },
     "covering_unique": {"unique": Unique(by="key", covers_children=True)},
     "covering_skipping": {"unique": Unique(by="key", while_running="skip", covers_children=True)},
     "covering_single": {"limit": Limit("covering_single", running=1, covers_children=True).by("key")},
@@ -55,6 +62,7 @@ VERSIONS = {
     "slower": {"limit": Limit("changing", rate=1, per=2 * NEVER).by("key")},
     "costly": {"limit": Limit("changing", rate=5, per=5 * NEVER).by("key").cost("shard")},
     "ordered": {"limit": Limit("changing", ordered=True).by("key")},
+    "joint": {"limit": (Limit("changing", running=2), Limit("renamed", running=1).by("key"))},
     "all ordered": {"limit": Limit("changing", ordered=True)},
 }
 

@@ -5,9 +5,10 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from dibs import Dibs
+from dibs import Dibs, Limit
 from dibs.brokers.gate import GatedGroup, GateReport, make_report
 from dibs.client.gating import Gating
+from dibs.client.state import state_of
 from dibs.model.diagnostics import Unreconciled
 from dibs.model.keys import Keys, Terms
 from dibs.tools.doctor.limits import check_gate
@@ -94,6 +95,15 @@ def test_workers_of_0_4_are_too_old_only_for_costs(max_cost, gating, count):
     assert [each.what for each in findings] == ["These workers are too old for costs: old:1 (0.4.0)."] * count
 
 
+@pytest.mark.parametrize(("more", "names"), [((Keys(limit="web"),), ("api",)), ((), ("api", "web"))])
+def test_workers_of_0_4_are_too_old_for_several_limits(more, names):
+    report = make_report([GatedGroup(Keys(limit="api", more=more), "sync", "default", "ready", "1")], {}, {})
+
+    (finding,) = check_gate(report, [replace(OLD, version="0.4.0")], Gating(limits_by_task={"sync": names}))
+
+    assert finding.what == "These workers are too old for several limits on a task: old:1 (0.4.0)."
+
+
 @pytest.mark.parametrize(
     ("keys", "gating", "features"),
     [
@@ -141,3 +151,14 @@ def test_a_limit_that_no_worker_has_and_jobs_with_old_keys_are_named(tmp_path):
     assert "limit 'books' starts no job" in findings["jobs-outdated"].why
     assert "'mail'" in findings["jobs-unreachable"].what
     assert "limit-undeclared" not in found(declared) | found(replace(seen, workers=[]))
+
+
+@pytest.mark.parametrize(("others", "may_starve"), [(["a"], False), (["ba", "b"], False), (["a", "bc"], True)])
+def test_a_task_may_starve_only_if_others_use_both_its_limits_separately(tmp_path, others, may_starve):
+    with closing(Dibs(f"sqlite:///{tmp_path}/dibs.db")) as app:
+        for names in ("ab", *others):
+            app.task(name=names, limit=[Limit(name, running=1) for name in names])(lambda: None).enqueue()
+
+        findings = found(replace(look(app.url), gating=state_of(app).gating))
+
+    assert ("limits-may-starve" in findings) == may_starve

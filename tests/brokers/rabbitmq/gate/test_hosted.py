@@ -93,11 +93,15 @@ def test_a_worker_takes_no_more_jobs_than_one_report_can_name(world, caplog):
     assert "max size" not in caplog.text
 
 
+LONGEST = Keys(limit="\U0001f600" * 200, by="b" * 32)
+
+
 @pytest.mark.parametrize(
     ("keys", "least"),
     [
         (Keys(unique="a" * 32, limit="supplier-api", by="b" * 32, running=10_000), 2500),
         (Keys(unique="a" * 32, follows="f" * 200, limit="\U0001f600" * 200, by="b" * 32, running=MAX_RUNNING), 400),
+        (Keys(unique="a" * 32, follows="f" * 200, more=(LONGEST,) * 3).with_limit_of(LONGEST), 120),
     ],
 )
 def test_the_fullest_report_still_fits_after_a_reconnect(keys, least):

@@ -54,6 +54,19 @@ def test_a_slow_rate_continues_under_the_next_leaders(server, ticks):
     assert worker.ids == ["b"]
 
 
+@pytest.mark.parametrize("further", [SLOW, Keys(limit="api")], ids=["rate", "running"])
+def test_a_further_limit_continues_under_the_next_leader(server, further):
+    server.worker(9)
+    enqueue(server, "ab", Keys(limit="wide", running=9, more=(further,)))
+    server.run()
+
+    server.replace_leader()
+
+    server.run()
+    server.wait(MINUTE)
+    assert server.starts == ["a"]
+
+
 @pytest.mark.parametrize("effects", range(4))
 def test_a_slow_start_is_stored_before_its_order(server, effects):
     server.worker(9)
