@@ -17,6 +17,7 @@ from dibs.model.keys import (
     LONGEST,
     MAX_BURST,
     MAX_LIMITS,
+    MAX_NAMES_BYTES,
     MAX_RUNNING,
     SECOND,
     Terms,
@@ -205,6 +206,10 @@ def check_limits(given: object) -> tuple[Limit, ...]:
             "of them."
         )
     names = [limit.name for limit in limits]
+    if len(names) > 1 and len("".join(names).encode()) > MAX_NAMES_BYTES:
+        raise BadOption(
+            f"The names of the limits in limit= have over {MAX_NAMES_BYTES} bytes together. Shorten them."
+        )
     for limit in limits[1:]:
         if names.count(limit.name) > 1:
             raise BadOption(f"limit= has two limits named {limit.name!r}. Give each its own name.")

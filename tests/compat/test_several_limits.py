@@ -26,6 +26,15 @@ def produce():
     parking._LONG_LINE = 2  # each tenant gets a joint line, and some send scouts
     app.enqueue_many(call.using(id=f"job-{number}").prepare(number % 12) for number in range(36))[0].result(120)
 
+daily = Limit("daily", rate=1, per=86_400).by("tenant")
+
+@app.task(name="slow", limit=(daily, hourly) if hasattr(Limit, "cost") else daily)
+def slow(tenant):
+    return os.environ["DIBS_TEST_VERSION"]
+
+def mix_tenants():
+    app.enqueue_many(slow.using(id=name).prepare(name[0]) for name in ("a1", "b1", "b2", "c1"))[0].result(120)
+
 def read():
     print(json.dumps([app.job(f"job-{number}").result(120) for number in range(36)]))
 """
@@ -58,3 +67,14 @@ def test_after_a_rollback_the_jobs_that_wait_for_a_further_limit_run(versions):
         results = json.loads(old.python("-c", "import joint; joint.read()"))
 
     assert results == ["new", *["old"] * 35]
+
+
+def test_after_a_rollback_no_job_waits_for_the_rate_of_another_tenant(versions):
+    old, new = versions
+    with new.worker("joint:app"):
+        new.python("-c", "import joint; joint.mix_tenants()")
+
+    with old.worker("joint:app"):
+        result = old.python("-c", "import joint; print(joint.app.job('c1').result(60))")
+
+    assert result.strip() == "old"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dibs import Dibs, Header, Limit
+from dibs import Dibs, Header, Limit, Unique
 from dibs.errors import BadArguments, BadOption
 from dibs.model.keys import KEYS, read_keys
 
@@ -41,6 +41,7 @@ def send_as_older_producer(app, limit, size):
         ({ONE, TOKENS}, "or a tuple of them"),
         ((ONE, ONE.by("size")), "two limits named 'one'"),
         ([Limit(name, running=1) for name in "abcde"], "at most 4 limits"),
+        ([Limit(letter * 200, running=1) for letter in "äö"], "over 600 bytes together"),
         ((ONE, Limit("books", ordered=True)), "'books' has ordered=True, which only the first"),
         ((ONE, COVERING), "'covering' has covers_children=True, which only the first"),
         ((ONE, TOKENS.by("tenant")), "'tenant' is not a parameter"),
@@ -64,6 +65,13 @@ def test_a_header_with_invalid_further_limits_counts_as_none(more):
 
 def test_a_tuple_of_one_is_that_limit(declare):
     assert declare((ONE,)).prepare().message.headers == declare(ONE, "other").prepare().message.headers
+
+
+@pytest.mark.parametrize("seconds", [1, 400 * 86_400])
+def test_further_limits_do_not_change_the_longest_wait_of_a_debounced_job(declare, seconds):
+    work = declare((ONE, TOKENS), unique=Unique(debounce=1, max_wait=seconds))
+
+    assert read_keys(work.prepare().message.headers).max_wait == seconds * 1000
 
 
 def test_a_private_job_shows_no_key(declare):

@@ -28,6 +28,8 @@ MAX_LIMIT_NAME, MAX_LABEL = 200, 120
 MAX_RUNNING = 1_000_000_000
 #: The most limits of one job.
 MAX_LIMITS = 4
+#: The names of several limits together. They then need no more room than the longest name in RabbitMQ's reports.
+MAX_NAMES_BYTES = 600
 #: The bounds of a rate's number, and the largest burst.
 MIN_RATE, MAX_RATE, MAX_BURST = 0.000_001, 1_000_000_000, 1_000_000_000
 #: In ms: the default period of a rate, and the longest period, pause or wait.
@@ -279,8 +281,8 @@ def read_keys(headers: Mapping[str, Any]) -> Keys | None:
         keys = msgspec.convert(headers[KEYS], Keys)
     except (msgspec.ValidationError, UnicodeError, RecursionError):
         return None
-    if keys.more and not _has_valid_limits(keys):
-        return None
+    if keys.more:
+        return _shift_max_wait(keys, -1) if _has_valid_limits(keys) else None
     if keys.fair and keys.limit == _NO_LIMIT:
         return keys.without_limit()
     return keys if (keys.unique or keys.limit) and keys.limit.isprintable() else None
@@ -314,7 +316,16 @@ def to_header(keys: Keys) -> Any:
     """Return the value of the header `KEYS`."""
     if keys.fair and not (keys.unique or keys.limit):
         keys = replace(keys, limit=_NO_LIMIT, running=MAX_RUNNING)
-    return msgspec.to_builtins(keys)
+    return msgspec.to_builtins(_shift_max_wait(keys, 1) if keys.more else keys)
+
+
+def _shift_max_wait(keys: Keys, ms: int) -> Keys:
+    """Make the header of a job with several limits look outdated to version 0.4.0, or undo that.
+
+    After a rollback, that version then parks the job again. In the line of a further limit, it would let the job wait
+    for the first limit of the job before it. It compares `max_wait` for every task, and one ms there does no harm.
+    """
+    return replace(keys, max_wait=(keys.max_wait + ms) % (LONGEST + 1))
 
 
 def mark_undeclared(message: Message, declared: Container[str]) -> Message:

@@ -10,7 +10,7 @@ from dibs.brokers.rabbitmq.gate.consumer.worker_state import WorkerState
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, Offer, WorkOrder
 from dibs.brokers.rabbitmq.ledger import health as standstill
 from dibs.brokers.rabbitmq.queues.gate_stamp import new_token
-from dibs.model.keys import MAX_RUNNING, Keys
+from dibs.model.keys import MAX_NAMES_BYTES, MAX_RUNNING, Keys
 from tests.conformance.asking import snapshot
 from tests.conformance.gated import API, work
 from tests.support.waiting import job, receive, until
@@ -93,7 +93,7 @@ def test_a_worker_takes_no_more_jobs_than_one_report_can_name(world, caplog):
     assert "max size" not in caplog.text
 
 
-LONGEST = Keys(limit="\U0001f600" * 200, by="b" * 32)
+LONGEST = Keys(limit="n" * (MAX_NAMES_BYTES // 4), by="b" * 32)
 
 
 @pytest.mark.parametrize(
@@ -101,7 +101,7 @@ LONGEST = Keys(limit="\U0001f600" * 200, by="b" * 32)
     [
         (Keys(unique="a" * 32, limit="supplier-api", by="b" * 32, running=10_000), 2500),
         (Keys(unique="a" * 32, follows="f" * 200, limit="\U0001f600" * 200, by="b" * 32, running=MAX_RUNNING), 400),
-        (Keys(unique="a" * 32, follows="f" * 200, more=(LONGEST,) * 3).with_limit_of(LONGEST), 120),
+        (Keys(unique="a" * 32, follows="f" * 200, more=(LONGEST,) * 3).with_limit_of(LONGEST), 400),
     ],
 )
 def test_the_fullest_report_still_fits_after_a_reconnect(keys, least):

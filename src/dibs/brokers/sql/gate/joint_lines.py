@@ -87,5 +87,5 @@ def _join(queue: str, keys: Iterable[str]) -> str:
 
 @functools.lru_cache(4096)
 def _mark(key: str) -> str:
-    """Shorten a key, which ends in a digest. Four whole keys can be too long for an index of PostgreSQL."""
+    """Shorten a key, which ends in a digest. Each waiting job has its line's name in a row and in indexes."""
     return f"{zlib.crc32(key.encode()):08x}{key[-12:]}"

@@ -12,7 +12,7 @@ from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, KeyPause, Numb
 #: The largest report. Amazon MQ allows messages of 512 KiB by default.
 _REPORT_BYTES = 500 * 1024
 #: The maximum bytes that one more job adds to a report, and that a held job adds later when it is lost and over.
-_HOLD_BYTES, _GROWTH_BYTES = 4000, 40
+_HOLD_BYTES, _GROWTH_BYTES = 1300, 40
 
 
 class WorkerState:
