@@ -51,6 +51,16 @@ def test_a_backlog_does_not_move_between_its_limits_for_each_start(gate, limits,
     assert gate.work / len(started) < 100
 
 
+@pytest.mark.parametrize("gate", [SqlGate], indirect=True)
+def test_a_backlog_moves_only_once_for_the_limits_that_all_its_jobs_share(gate):
+    task = gate.task("call", TOKENS, REQUESTS, TENANTS)
+    gate.enqueue([task.prepare(tenant, 100) for tenant in range(500)])
+
+    gate.run(1)
+
+    assert gate.work < 600
+
+
 def block_tenants(gate, count):
     """Return a job that fills a common limit, and the ids of those that wait for it after meeting their own."""
     common = Limit("all", running=1)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
 from dibs.brokers.contract import Broker, Consumer
 from dibs.errors import BadOption
+from dibs.header import name_of
 from dibs.limit import Limit, format_terms
 from dibs.model.keys import Declared, to_terms
 
@@ -18,7 +19,8 @@ class Gating(msgspec.Struct):
     limits: dict[str, Declared] = {}
     unique_tasks: list[str] = []
     has_fair_tasks: bool = False
-    limits_by_task: dict[str, tuple[str, ...]] = {}
+    #: Each task's limits, with the names in their `by`.
+    limits_by_task: dict[str, dict[str, frozenset[str]]] = {}
 
     @property
     def is_used(self) -> bool:
@@ -36,7 +38,7 @@ class Gating(msgspec.Struct):
         joint = {name for names in self.limits_by_task.values() if len(names) > 1 for name in names}
         return {name: terms for name, terms in self.limits.items() if name in joint or to_terms(terms).has_costs}
 
-    def add(self, task: str, limits: Iterable[Limit], *, is_unique: bool, is_fair: bool = False) -> None:
+    def add(self, task: str, limits: Sequence[Limit], *, is_unique: bool, is_fair: bool = False) -> None:
         """Register a task's options, or raise `BadOption` if one of its limits has other terms in this app."""
         declared: dict[str, Declared] = {}
         for limit in limits:
@@ -50,7 +52,7 @@ class Gating(msgspec.Struct):
             declared[limit.name] = other.allowing(terms.max_cost).compact()
         if declared:
             self.limits.update(declared)
-            self.limits_by_task[task] = tuple(declared)
+            self.limits_by_task[task] = {each.name: frozenset(map(name_of, each._parameters)) for each in limits}  # noqa: SLF001
         self.has_fair_tasks |= is_fair
         if is_unique:
             self.unique_tasks.append(task)

@@ -99,7 +99,9 @@ def test_workers_of_0_4_are_too_old_only_for_costs(max_cost, gating, count):
 def test_workers_of_0_4_are_too_old_for_several_limits(more, names):
     report = make_report([GatedGroup(Keys(limit="api", more=more), "sync", "default", "ready", "1")], {}, {})
 
-    (finding,) = check_gate(report, [replace(OLD, version="0.4.0")], Gating(limits_by_task={"sync": names}))
+    (finding,) = check_gate(
+        report, [replace(OLD, version="0.4.0")], Gating(limits_by_task={"sync": dict.fromkeys(names, frozenset())})
+    )
 
     assert finding.what == "These workers are too old for several limits on a task: old:1 (0.4.0)."
 
@@ -153,11 +155,15 @@ def test_a_limit_that_no_worker_has_and_jobs_with_old_keys_are_named(tmp_path):
     assert "limit-undeclared" not in found(declared) | found(replace(seen, workers=[]))
 
 
-@pytest.mark.parametrize(("others", "may_starve"), [(["a"], False), (["ba", "b"], False), (["a", "bc"], True)])
-def test_a_task_may_starve_only_if_others_use_both_its_limits_separately(tmp_path, others, may_starve):
+@pytest.mark.parametrize(
+    ("tasks", "may_starve"),
+    [("ab a", False), ("ab ba b", False), ("ab a bc", True), ("at", False), ("at a", False), ("at t", True)],
+)
+def test_a_task_may_starve_only_if_other_jobs_use_both_its_limits_separately(tmp_path, tasks, may_starve):
+    limits = {name: Limit(name, running=1) for name in "abc"} | {"t": Limit("t", running=1).by("tenant")}
     with closing(Dibs(f"sqlite:///{tmp_path}/dibs.db")) as app:
-        for names in ("ab", *others):
-            app.task(name=names, limit=[Limit(name, running=1) for name in names])(lambda: None).enqueue()
+        for names in tasks.split():
+            app.task(name=names, limit=[limits[name] for name in names])(lambda tenant: None).enqueue(7)
 
         findings = found(replace(look(app.url), gating=state_of(app).gating))
 

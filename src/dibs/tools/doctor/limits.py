@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import combinations
+from itertools import permutations
 
 from dibs.brokers.gate import GateReport, LimitInfo
 from dibs.client.gating import Gating
@@ -63,24 +63,26 @@ def _check_unreconciled(snapshot: DoctorSnapshot) -> Iterator[Finding]:
 
 
 def _check_starving(gating: Gating) -> Iterator[Finding]:
-    """Find two limits that some tasks need together, while other tasks use each without the other."""
-    tasks: dict[str, set[str]] = {}
-    for task, names in gating.limits_by_task.items():
-        for name in names:
-            tasks.setdefault(name, set()).add(task)
-    pairs = {pair for names in gating.limits_by_task.values() for pair in combinations(sorted(names), 2)}
-    for one, other in sorted(pairs):
-        if tasks[one] - tasks[other] and tasks[other] - tasks[one]:
-            both, either = sorted(tasks[one] & tasks[other]), sorted(tasks[one] ^ tasks[other])
-            yield Finding(
-                name="limits-may-starve",
-                severity="warning",
-                what=f"Jobs of {list_names(both)} need the limits {one!r} and {other!r} at once, but jobs of "
-                f"{list_names(either)} use them separately.",
-                why="If those keep both limits full, a job that needs both waits until one backlog ends, whatever "
-                "its priority.",
-                mend=f"add {other!r} to every task that has {one!r}, or the reverse",
-            )
+    """Find two limits that a task needs together, while other jobs can fill each without the other."""
+    users: dict[str, set[str]] = {}
+    for task, limits in gating.limits_by_task.items():
+        for name in limits:
+            users.setdefault(name, set()).add(task)
+    for task, limits in sorted(gating.limits_by_task.items()):
+        for one, other in permutations(limits, 2):
+            rivals = sorted(users[one] - users[other])
+            has_other_keys = limits[one] - limits[other]  # the task's own jobs, of other tenants, can fill `other`
+            if rivals and (has_other_keys or users[other] - users[one]):
+                yield Finding(
+                    name="limits-may-starve",
+                    severity="warning",
+                    what=f"Task {task!r} needs the limits {one!r} and {other!r} at once, but these tasks have only "
+                    f"the first: {list_names(rivals)}.",
+                    why=f"While they keep {one!r} full and other jobs keep {other!r} full, a job that needs both "
+                    "waits, whatever its priority.",
+                    mend=f"give those tasks {other!r} too, or a limit of their own instead of {one!r}",
+                )
+                break
 
 
 def _check_waits(snapshot: DoctorSnapshot, limit: LimitInfo) -> Iterator[Finding]:

@@ -23,7 +23,8 @@ from dibs.brokers.sql.gate.timers import Timers
 from dibs.brokers.tables.connection import Connection
 from dibs.model.message import now_ms
 
-#: The most jobs that one transaction makes due or moves to another line. That takes about 10 ms.
+#: The most jobs that one transaction makes due or moves to another line. That takes about 10 ms. A job that moves
+#: counts once for each of its limits.
 _AT_ONCE = 2000
 #: A claim compares this many more resting lines than it wants jobs. Beyond that, the keys that opened first go first.
 _WOKEN = 32
@@ -96,7 +97,7 @@ def choose(
     use.close(avoided)
     chosen, blocked = list[Candidate](), defaultdict[str, list[Candidate]](list)
     stale, passed = list[int](), 0
-    for seen, (job, source) in enumerate(found.walk(), 1):
+    for job, source in found.walk():
         if not job.capacities:
             stale.append(job.seq)
         elif (line := found.acquire(job, source)) is not None:
@@ -105,7 +106,9 @@ def choose(
             chosen.append(job)
             if found.rounds:
                 found.rounds.start(job)
-        if len(chosen) >= limit or (passed := seen - len(chosen)) >= _AT_ONCE:
+        if not chosen or chosen[-1] is not job:
+            passed += 1 + len(job.more)
+        if len(chosen) >= limit or passed >= _AT_ONCE:
             break
     released = _hold_back(connection, gate, blocked) if blocked else []
     if stale:
@@ -239,7 +242,7 @@ class _Lines:
     def acquire(self, job: Candidate, source: str) -> str | None:
         """Count the start of a job from the line `source`, or return the line to which it must move."""
         target = (self._send_back(job) if source == lines.FAIR else None) or self.use.acquire(job)
-        if job.more and lines.key_of(source) and (target or job.queue not in self._rivals):
+        if job.more and (target or job.queue not in self._rivals):
             target = target and joint_lines.widen(source, target, job)
             self.timers.changed |= dict.fromkeys(joint_lines.left_behind(source, target or "", job), job)
         return target

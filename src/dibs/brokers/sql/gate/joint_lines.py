@@ -46,6 +46,10 @@ def widen(source: str, target: str, job: Candidate) -> str:
     """Return the next line of a job in the line `source`, for which `KeyUse.acquire` has returned `target`."""
     met = _awaited_keys(target, job)
     keys = met | _awaited_keys(source, job)
+    # All jobs of a task share its limits without `by`. Meeting them one by one would move the whole backlog for each.
+    common = {each.key for each in job.limits if not each.keys.by_label}
+    if met <= common and not lines.key_of(source):
+        keys |= common
     return name(job.queue, keys, is_fair=job.turn is not None) if met and len(keys) > 1 else target
 
 
