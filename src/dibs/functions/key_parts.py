@@ -46,8 +46,10 @@ class KeyParts(msgspec.Struct, frozen=True):
     @property
     def has_headers(self) -> bool:
         """Whether a key or the cost depends on a header."""
+        if self.more and any(each.has_headers for each in self.more):
+            return True
         is_read = (text is None for parts in (self.unique, self.by, self.fair) for _, text in parts or ())
-        return any(is_read) or bool(self.cost_header) or any(each.has_headers for each in self.more)
+        return any(is_read) or bool(self.cost_header)
 
     def refuse_secrets(self, headers: dict[str, Any]) -> None:
         """Raise `BadArguments` if a part has a secret, or the text of its `token`."""

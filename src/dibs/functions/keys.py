@@ -138,12 +138,12 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             and (keys.skips, keys.debounce, keys.max_wait) == (self.skips, self.debounce, self.max_wait)
             and self.names.fit(keys)
             and len(keys.more) == len(self.more)
-            and all(map(KeyRule.matches, self.more, keys.more))
+            and (not self.more or all(map(KeyRule.matches, self.more, keys.more)))
         )
 
     def has_same_costs(self, message: Message, decoded: _Arguments, stored: Keys) -> bool:
         """Tell whether keys that `matches` accepts have the job's present costs, or raise `BadArguments`."""
-        for rule, limit in zip(self.more, stored.more, strict=True):
+        for rule, limit in zip(self.more, stored.more, strict=True) if self.more else ():
             if not rule.has_same_costs(message, decoded, limit):
                 return False
         return self._find_cost(message, decoded, stored) == stored.cost

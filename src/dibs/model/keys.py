@@ -204,7 +204,7 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
         """The `limit_key` of each limit."""
         if self.more:
             return tuple(each.limit_key for each in self.limits)
-        return (self.limit_key,) if self.limit else ()
+        return (f"{self.limit}:{self.by}",) if self.limit else ()
 
     @property
     def all_keys(self) -> tuple[str, ...]:

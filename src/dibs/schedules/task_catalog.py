@@ -92,7 +92,7 @@ class TaskEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, g
             and (keys.debounce, keys.max_wait, keys.max_cost > 1) == (self.debounce, self.max_wait, self.has_costs)
             and self.key_names.fit(keys)
             and len(keys.more) == len(self.more_limits)
-            and all(map(FurtherLimit.fits, self.more_limits, keys.more))
+            and (not keys.more or all(map(FurtherLimit.fits, self.more_limits, keys.more)))
             and not is_debounced_late(keys)
         )
 

@@ -114,7 +114,7 @@ class Dispatcher:
         keys, message = None, self._backlog.load(job)
         if needs_keys:
             keys, declared = _in_use(job.keys), self._registry.declared_limits
-            if any(each.is_undeclared or each.limit not in declared for each in (job.keys, *job.keys.more)):
+            if job.keys.is_undeclared or job.keys.limit not in declared or job.keys.more:
                 message = mark_undeclared(message, declared)  # otherwise the header needs no decoding
         # A retry arrives after the jobs that share its position, and must still precede them.
         position = (job.position or job.place) - 1 if job.token in self._waitlist.orders else 0
