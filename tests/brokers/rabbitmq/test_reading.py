@@ -14,11 +14,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from dibs.brokers.contract import Broker
 from dibs.brokers.rabbitmq.ledger import entries, ledger
-from dibs.brokers.rabbitmq.ledger.entries import Enqueued, Settled
-from dibs.brokers.rabbitmq.ledger.index import index
+from dibs.brokers.rabbitmq.ledger.entries import Dropped, Enqueued, Merged, Settled
+from dibs.brokers.rabbitmq.ledger.index import index, merges
 from dibs.brokers.rabbitmq.ledger.index.index import Index
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader
 from dibs.errors import LedgerUnavailable
@@ -85,6 +86,37 @@ def test_the_few_jobs_of_a_task_are_found_without_reading_all_others(
     assert (none.jobs, none.is_cut) == ([], False)
     assert (cut.jobs, cut.is_cut) == ([], True)
     assert (unknown.jobs, unknown.is_cut) == ([], False)
+
+
+@pytest.mark.everyday
+@pytest.mark.parametrize(
+    "is_found",
+    [
+        pytest.param(lambda ledger, call: ledger.job(call) is not None, id="job"),
+        pytest.param(lambda ledger, call: call in ledger.find([call]), id="find"),
+        pytest.param(
+            lambda ledger, call: ledger.watch(call, is_ours=True).result(TIMEOUT).result == b"7", id="result"
+        ),
+    ],
+)
+def test_a_call_that_is_merged_during_its_lookup_is_found(world, monkeypatch, is_found):
+    reader, resolve = world.open().ledger, merges.resolve
+    reader.refresh()
+    job, call, at = enqueue_entry(), replace(enqueue_entry(), id="call"), now_ms()
+    done = Settled(job.id, "a", "t", at, "done", at, "host:1", 1, 0, _HOUR, False, at, at, b"7")
+    write(world, [job, call])
+
+    def resolve_and_merge(connection, asked):
+        monkeypatch.setattr(merges, "resolve", resolve)
+        found = resolve(connection, asked)
+        write(world, [Merged(call.id, job.id, at, None, 4, None), Dropped([call.id], "a", at), done])
+        until(lambda: reader.endings([job.id]))
+        return found
+
+    monkeypatch.setattr(merges, "resolve", resolve_and_merge)
+
+    assert is_found(reader, call.id)
+    assert reader.job(call.id).id == job.id
 
 
 @pytest.mark.timeout(300)  # each kill waits for a new process

@@ -310,7 +310,7 @@ class RabbitLedger(TableLedger):
         return self._read_more(query)
 
     def _read_more(self, query: Callable[[Connection], _T]) -> _T:
-        return self._follower().ask(lambda connection: query(_frozen(connection)))
+        return self._follower().ask(query)
 
     def _follower(self) -> Follower:
         opened = self._opened.get()
@@ -380,12 +380,6 @@ def _weakly(callback: Callable[[str], None]) -> Callable[[str], None]:
     """Wrap the broker's callback so that an I/O thread that has it does not keep the broker alive."""
     reference = weakref.ref(callback)
     return lambda name: None if (alive := reference()) is None else alive(name)
-
-
-def _frozen(connection: sqlite3.Connection) -> sqlite3.Connection:
-    """Make all reads on this connection see the same state, until it is closed."""
-    connection.execute("BEGIN")
-    return connection
 
 
 def _look_up(

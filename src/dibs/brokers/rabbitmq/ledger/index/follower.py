@@ -128,7 +128,7 @@ class Follower:
                 )
 
     def ask(self, question: Callable[[sqlite3.Connection], T]) -> T:
-        """Run `question` on the index. If the index is damaged, rebuild it and run `question` again.
+        """Run `question` on a snapshot of the index. If the index is damaged, rebuild it and run `question` again.
 
         Raises:
             LedgerUnavailable: it can't be read.
@@ -136,6 +136,7 @@ class Follower:
         for is_again in (False, True):
             try:
                 with _open_index(self.path) as connection:
+                    connection.execute("BEGIN")  # otherwise a merge between two of its statements would hide a job
                     return question(connection)
             except sqlite3.Error as error:
                 if is_again or not _is_damage(error):
