@@ -60,6 +60,12 @@ def test_only_one_burst_of_an_open_key_waits_for_a_worker():
     assert (report.blocked, report.ready_since) == ({"default": 99}, {"default": NOW + 60_000})
 
 
+def test_jobs_from_before_a_limit_had_its_rate_do_not_use_up_the_burst():
+    groups = [group(terms=Terms(running=5), count=4), group(terms=Terms(rate=10, burst=3), count=4)]
+
+    assert make_report(groups, {}, {}, now=NOW).blocked == {"default": 1}
+
+
 def test_closed_keys_and_successors_are_blocked_and_a_paused_key_is_listed_first():
     groups = [group(count=5, since=1), group("delayed", by="b"), group(by="c", count=2, since=1, behind="first")]
     rate_states = {

@@ -393,7 +393,7 @@ def _count_blocked(
     ready_since: dict[str, int] = {}
     startable: Counter[str] = Counter()
     for group in due:
-        since = group.since
+        since, rated = group.since, list[Keys]()
         free = 0 if group.behind or used[group.keys.unique] else group.count
         for keys in group.keys.limits if free else ():
             key = keys.limit_key
@@ -402,9 +402,10 @@ def _count_blocked(
                 free = 0
             elif terms.rate:
                 free = min(free, max(0, math.ceil((terms.burst - startable[key]) / keys.cost)))
+                rated.append(keys)
             if since and state is not None:  # until then, the job did not wait for a worker
                 since = max(since, min(state.idle_at, limits.now))
-        for keys in group.keys.limits if free else ():
+        for keys in rated:
             startable[keys.limit_key] += free * keys.cost
         if free < group.count:
             blocked[group.queue] += group.count - free
