@@ -72,7 +72,7 @@ def test_a_decimal_is_a_number(app):
 @pytest.mark.parametrize(
     ("size", "fault"),
     [
-        (600.5, "is above the whole rate of 600. Split the job"),
+        (600.5, "is above the whole rate of 600. Split the job, or raise the rate in the code"),
         (10**400, "is above the whole rate"),
         (-1, "must be 0 or more"),
         ("77", "must be a number, not str"),

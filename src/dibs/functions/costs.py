@@ -45,7 +45,7 @@ class CostRule(msgspec.Struct, frozen=True):
         elif number is None:
             fault = f"must be a number, not {'None' if value is None else type(value).__name__}"
         elif number > self.most:
-            fault = f"is above the whole rate of {self.most:,}. Split the job, or raise the rate"
+            fault = f"is above the whole rate of {self.most:,}. Split the job, or raise the rate in the code"
         else:
             fault = "must be 0 or more"
         name = repr(source) if isinstance(source, Header) else f"parameter {source!r}"

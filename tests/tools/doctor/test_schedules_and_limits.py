@@ -5,10 +5,9 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from dibs import Dibs, Limit
+from dibs import Dibs
 from dibs.brokers.gate import GatedGroup, GateReport, make_report
 from dibs.client.gating import Gating
-from dibs.client.state import state_of
 from dibs.model.diagnostics import Unreconciled
 from dibs.model.keys import Keys, Terms
 from dibs.tools.doctor.limits import check_gate
@@ -153,18 +152,3 @@ def test_a_limit_that_no_worker_has_and_jobs_with_old_keys_are_named(tmp_path):
     assert "limit 'books' starts no job" in findings["jobs-outdated"].why
     assert "'mail'" in findings["jobs-unreachable"].what
     assert "limit-undeclared" not in found(declared) | found(replace(seen, workers=[]))
-
-
-@pytest.mark.parametrize(
-    ("tasks", "may_starve"),
-    [("ab a", False), ("ab ba b", False), ("ab a bc", True), ("at", False), ("at a", False), ("at t", True)],
-)
-def test_a_task_may_starve_only_if_other_jobs_use_both_its_limits_separately(tmp_path, tasks, may_starve):
-    limits = {name: Limit(name, running=1) for name in "abc"} | {"t": Limit("t", running=1).by("tenant")}
-    with closing(Dibs(f"sqlite:///{tmp_path}/dibs.db")) as app:
-        for names in tasks.split():
-            app.task(name=names, limit=[limits[name] for name in names])(lambda tenant: None).enqueue(7)
-
-        findings = found(replace(look(app.url), gating=state_of(app).gating))
-
-    assert ("limits-may-starve" in findings) == may_starve

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import permutations
 
 from dibs.brokers.gate import GateReport, LimitInfo
 from dibs.client.gating import Gating
@@ -12,6 +11,7 @@ from dibs.model.keys import Terms, to_terms
 from dibs.text.rates import format_rate
 from dibs.text.spelling import list_names
 from dibs.tools.doctor.finding import Finding, count
+from dibs.tools.doctor.several_limits import check_several_limits
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 from dibs.tools.doctor.workers import is_too_old, report_too_old
 
@@ -22,7 +22,7 @@ def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
         snapshot.gate, snapshot.workers if snapshot.diagnostics.has_workers else None, snapshot.gating
     )
     yield from _check_unreconciled(snapshot)
-    yield from _check_starving(snapshot.gating or Gating())
+    yield from check_several_limits(snapshot.gating or Gating())
     for limit in snapshot.gate.limits:
         yield from _check_waits(snapshot, limit)
         values = [str(limit.allowed)] if limit.is_set_by_hand else []
@@ -60,29 +60,6 @@ def _check_unreconciled(snapshot: DoctorSnapshot) -> Iterator[Finding]:
                 else "Until then, some jobs keep their old keys, limit and tags.",
                 mend="wait; if this lasts, read the log of the newest worker that has the task",
             )
-
-
-def _check_starving(gating: Gating) -> Iterator[Finding]:
-    """Find two limits that a task needs together, while other jobs can fill each without the other."""
-    users: dict[str, set[str]] = {}
-    for task, limits in gating.limits_by_task.items():
-        for name in limits:
-            users.setdefault(name, set()).add(task)
-    for task, limits in sorted(gating.limits_by_task.items()):
-        for one, other in permutations(limits, 2):
-            rivals = sorted(users[one] - users[other])
-            has_other_keys = limits[one] - limits[other]  # the task's own jobs, of other tenants, can fill `other`
-            if rivals and (has_other_keys or users[other] - users[one]):
-                yield Finding(
-                    name="limits-may-starve",
-                    severity="warning",
-                    what=f"Task {task!r} needs the limits {one!r} and {other!r} at once, but these tasks have only "
-                    f"the first: {list_names(rivals)}.",
-                    why=f"While they keep {one!r} full and other jobs keep {other!r} full, a job that needs both "
-                    "waits, whatever its priority.",
-                    mend=f"give those tasks {other!r} too, or a limit of their own instead of {one!r}",
-                )
-                break
 
 
 def _check_waits(snapshot: DoctorSnapshot, limit: LimitInfo) -> Iterator[Finding]:
