@@ -1,4 +1,4 @@
-"""Tasks that call the metered API of `test_metered_api.py`, within the margin that the manual asks for."""
+"""Tasks that call the metered API of `metered_api.py`, within the margin that the manual asks for."""
 
 import os
 from urllib.request import urlopen
