@@ -1,10 +1,11 @@
 """Costs and several limits: how much of the tightest rate three workers use. It fails below the target."""
 
 import argparse
+import io
 import os
 import sys
 import tempfile
-from contextlib import closing
+from contextlib import closing, redirect_stdout
 from itertools import product
 from pathlib import Path
 
@@ -25,7 +26,8 @@ def main() -> None:
         os.environ["XDG_CACHE_HOME"] = name
         for store, task, sizes in product([Store[options.only.upper()]] if options.only else STORES, TASKS, SIZES):
             folder = Path(tempfile.mkdtemp(dir=name))
-            used = run_backlog(servers.fresh_url(store, folder), folder, task, SIZES[sizes]).used
+            with redirect_stdout(io.StringIO()):  # the workers' logs
+                used = run_backlog(servers.fresh_url(store, folder), folder, task, SIZES[sizes]).used
             print(f"{store.value}, {task}, {sizes} jobs: {used:.1%} (target {TARGET:.0%})", flush=True)
             has_missed |= used < TARGET
     sys.exit(has_missed)
