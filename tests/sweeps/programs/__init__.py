@@ -13,5 +13,5 @@ To cover a new feature, add:
 - a version with that option to `VERSIONS`, if waiting jobs must follow it;
 - a command to `steps.py`, with a method of `Writer` that proposes it;
 - a value that users can see to `Stage._read`;
-- a chosen difference to `differences.py`, and to the table in `docs/start/brokers.md`.
+- a chosen difference to `differences.py`, and to the table in `docs/reference/brokers.md`.
 """
