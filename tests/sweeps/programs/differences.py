@@ -1,4 +1,4 @@
-"""The chosen differences between brokers. Each is a value of `Capabilities`, and a row in `docs/reference/brokers.md`."""
+"""The chosen differences between brokers. Each is a value of `Capabilities` and in `docs/reference/brokers.md`."""
 
 from copy import deepcopy
 
