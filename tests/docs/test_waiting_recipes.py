@@ -68,7 +68,7 @@ def snoozes_of(recipe, job_id):
 @pytest.mark.parametrize("is_in_flow", [False, True], ids=["alone", "flow"])
 @pytest.mark.parametrize("is_during_run", [False, True], ids=["snoozed", "running"])
 def test_an_approval_ships_the_order_once(start, tmp_path, is_in_flow, is_during_run):
-    orders = start("tasks/checkpoints.md", "orders")
+    orders = start("reference/checkpoints.md", "orders")
     runs, held = tmp_path / "runs", tmp_path / "held"
     if is_during_run:
         held.touch()
@@ -88,7 +88,7 @@ def test_an_approval_ships_the_order_once(start, tmp_path, is_in_flow, is_during
 @pytest.mark.parametrize("is_in_flow", [False, True], ids=["alone", "flow"])
 @pytest.mark.long
 def test_a_job_without_retries_waits_for_an_existing_one(start, tmp_path, is_in_flow):
-    recipe = start("tasks/flows.md", "announcing")
+    recipe = start("reference/flows.md", "announcing")
     (held := tmp_path / "held").touch()
     first = recipe.render.enqueue(7)
     last = enqueue(recipe, recipe.announce.using(id="announce").prepare(first.id), is_in_flow=is_in_flow)
