@@ -88,7 +88,7 @@ def test_a_second_signal_to_the_parent_ends_the_grace_period(project, busy):
 
 @pytest.mark.long
 def test_the_command_of_the_manual_becomes_the_worker(project):
-    (code,) = [block.code for block in blocks((DOCS / "web/django.md").read_text()) if COMMAND in block.code]
+    (code,) = [block.code for block in blocks((DOCS / "reference/django.md").read_text()) if COMMAND in block.code]
     project.append("shop/tasks.py", "@app.task\ndef warm_cache():\n    print('cache is warm')")
 
     command, worker = start(project, code)
