@@ -63,7 +63,7 @@ def test_a_worker_with_threads_answers_probes_replaces_a_large_executor_and_canc
 
 @pytest.mark.parametrize("loop", ["default", "selector"])
 def test_coroutines_run_on_the_loop_that_the_app_chooses(project, loop):
-    manual = (ROOT / "docs" / "tasks" / "processes.md").read_text(encoding="utf-8")
+    manual = (ROOT / "docs" / "reference" / "workers.md").read_text(encoding="utf-8")
     [choice] = [code for code in re.findall(r"```python\n(.*?)```", manual, re.DOTALL) if "Selector" in code]
     importing = f"import sys\nsys.path.append({str(ROOT)!r})\nfrom {coroutines.__name__} import app\n"
     project.write("chosen.py", choice + importing if loop == "selector" else importing)
