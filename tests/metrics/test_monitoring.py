@@ -14,6 +14,7 @@ from dibs.metrics.tally import OutcomeCounters
 
 DOCS = Path(__file__).parent.parent.parent / "docs"
 GUIDE = DOCS / "production" / "monitoring.md"
+DETAILS = DOCS / "reference" / "monitoring.md"
 GRAFANA = DOCS / "grafana" / "dibs.json"
 FAMILIES = [*OutcomeCounters([]).families(), *of_queues([]), *of_workers([]), *of_limits(None), *of_schedules([])]
 NAMES = {family.name for family in FAMILIES} | {"dibs_worker_ready"}
@@ -62,7 +63,7 @@ def test_workers_are_counted_once_where_the_dashboard_is_scraped_too() -> None:
     told_by_both = {family.name for family in of_workers([], is_own=True)}
     told_by_both -= {"dibs_worker_info"}  # who is asked for there is whoever there is
     asked = " ".join(
-        [*queries(), *re.findall(r"`(.*?)`", GUIDE.read_text().split("| Question |")[1].split("\n\n")[0])]
+        [*queries(), *re.findall(r"`(.*?)`", DETAILS.read_text().split("| Question |")[1].split("\n\n")[0])]
     )
 
     found = re.findall(r"\b(dibs_[a-z_]+)(\{.*?\})?", asked)
@@ -71,7 +72,7 @@ def test_workers_are_counted_once_where_the_dashboard_is_scraped_too() -> None:
 
 
 def test_the_guide_names_every_metric_and_no_other() -> None:
-    text = GUIDE.read_text() + (DOCS / "reference" / "metrics.md").read_text()
+    text = GUIDE.read_text() + DETAILS.read_text() + (DOCS / "reference" / "metrics.md").read_text()
 
     assert {name for name in NAMES if f"| `{name}` |" not in text} == set()
     assert named(text) <= NAMES | SERIES
