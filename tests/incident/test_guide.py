@@ -1,4 +1,4 @@
-"""The guide to operating, followed from top to bottom in the shop that it describes."""
+"""The guide to operating and its reference, followed from top to bottom in the shop that they describe."""
 
 import re
 
@@ -21,7 +21,7 @@ def test_the_commands_print_what_the_guide_shows(shared_world, tmp_path):
         groups = {group.exception: group.id for group in shop.app.control.errors().groups}
         (hung,) = shop.app.jobs(task="shop.sync_stock").jobs
         letter, *_ = shop.app.control.dead(error=groups["KeyError"])
-        guide = (DOCS / "production" / "operating.md").read_text()
+        guide = "".join((DOCS / page).read_text() for page in ("production/operating.md", "reference/operations.md"))
         guide = re.sub(r"CET|\S+( s)? ago|for 41m 9s", "…", guide)
         for words, own in {"--error": groups["ProviderError"], "stack": hung.id, "show": letter.id}.items():
             guide = re.sub(rf"{words} \d\S+", f"{words} {own}", guide)
