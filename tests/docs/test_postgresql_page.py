@@ -1,4 +1,4 @@
-"""The advice of the page on PostgreSQL, followed with the real tools."""
+"""The advice of the pages on PostgreSQL, followed with the real tools."""
 
 import subprocess
 from contextlib import closing
@@ -19,7 +19,8 @@ pytestmark = pytest.mark.everyday
 
 
 def example(word):
-    (code,) = [block.code for block in blocks((DOCS / "production/postgresql.md").read_text()) if word in block.code]
+    text = "".join((DOCS / folder / "postgresql.md").read_text() for folder in ("production", "reference"))
+    (code,) = [block.code for block in blocks(text) if word in block.code]
     return code
 
 
