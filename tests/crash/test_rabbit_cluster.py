@@ -73,7 +73,7 @@ def test_nodes_of_a_cluster_may_be_killed_under_load(stage, cluster, record_prop
     if not are_done(stage, load.stored, within=30.0):
         for node in cluster.stalled():
             record_property("server_fault", f"{node.name} stalled after the loss of the majority and was restarted")
-            node.restart()  # as docs/production/rabbitmq.md advises
+            node.restart()  # as docs/reference/rabbitmq.md advises
 
     assert_done(stage, load.stored)
     assert_told_in_time(load)
@@ -106,7 +106,7 @@ def test_flows_end_rightly_if_the_leader_and_its_node_are_killed(cluster, tmp_pa
 
 @pytest.mark.parametrize("handover_timeout", [60.0])
 def test_messages_that_a_killed_node_leaves_held_return_when_the_queues_leader_restarts(stage, cluster):
-    """The server's fault and its remedy, as docs/production/rabbitmq.md describes them."""
+    """The server's fault and its remedy, as docs/reference/rabbitmq.md describes them."""
     with ExitStack() as stack:
         doomed, leading = (
             stack.enter_context(closing(connect(node.url, namespace=stage.namespace))) for node in cluster.nodes[:2]

@@ -341,7 +341,7 @@ def test_a_reader_stops_searching_for_a_missing_log_and_still_sees_the_first_sch
 
 
 def documented_permissions(world, *rows):
-    text, patterns = (ROOT / "docs/production/rabbitmq.md").read_text(), []
+    text, patterns = (ROOT / "docs/reference/rabbitmq.md").read_text(), []
     for row in rows:
         cells = re.findall(r"`\^(.*?)\$`", re.search(rf"^\| {row} \|.*", text, re.MULTILINE)[0])
         patterns.append([cell.replace(r"\|", "|").replace("QUEUES", "default") for cell in cells])

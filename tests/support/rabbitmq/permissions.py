@@ -6,7 +6,7 @@ from tests.support.workers import ROOT
 
 
 def documented_user(node, world, *rows):
-    text = (ROOT / "docs/production/rabbitmq.md").read_text()
+    text = (ROOT / "docs/reference/rabbitmq.md").read_text()
     cells = [re.findall(r"`(.*?)`", re.search(rf"(?m)^\| {row} \|.*", text)[0]) for row in rows]
     configure, write, read = (
         "|".join(column).replace("\\|", "|").replace("QUEUES", "default").replace("^", f"^{world.namespace}\\.")
