@@ -297,6 +297,7 @@ def _cli():
     common = {flag: _usual_row(flag, commands.values()) for flag in _COMMON_FLAGS}
     yield "# Command line"
     yield "`dibs COMMAND --help` prints the same text, including the [common options](#common-options)."
+    yield "`dibs --help` also prints where this manual is installed."
     yield from _command("dibs", commands.pop("dibs"), common)
     yield "## Common options"
     yield "Each command below says which of these it takes."

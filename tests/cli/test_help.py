@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import re
+import shutil
 import subprocess
 import sys
 
@@ -10,6 +12,7 @@ import pytest
 
 from dibs.cli.commands import COMMANDS as TABLE
 from tests.cli.conftest import Shell
+from tests.docs.reader import DOCS, ROOT
 from tests.support.source_imports import EXTRAS
 
 COMMANDS = [
@@ -46,6 +49,21 @@ def test_help_names_every_command_exit_code_and_variable(shell: Shell) -> None:
     assert all(f"\n  {code}  " in ran.out for code in (0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 130))
     assert "DIBS_URL" in ran.out
     assert "DIBS_APP" in ran.out
+
+
+def test_help_in_a_clone_ends_with_the_place_of_its_manual(shell: Shell) -> None:
+    ran = shell.ok("--help")
+
+    assert ran.out.endswith(f"manual:\n  {DOCS / 'index.md'}\n  For coding agents: {DOCS / 'SKILL.md'}\n")
+
+
+def test_help_says_so_if_the_manual_was_not_installed(tmp_path) -> None:
+    shutil.copytree(ROOT / "src", tmp_path / "copy")
+    environment = os.environ | {"PYTHONPATH": str(tmp_path / "copy")}
+
+    out = subprocess.check_output([sys.executable, "-m", "dibs", "--help"], env=environment, text=True)
+
+    assert "manual:\n  Not installed." in out
 
 
 @pytest.mark.parametrize(

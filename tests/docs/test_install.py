@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dibs.text.commands import REQUIREMENTS, install_command
-from tests.docs.reader import DOCS, PAGES, ROOT, Reader, blocks, name_of
+from tests.docs.reader import DOCS, MANUAL, PAGES, ROOT, Reader, blocks, name_of
 from tests.support.environments import create_environment, lend, shell
 
 
@@ -23,6 +23,7 @@ def environment(tmp_path):
 def clone(tmp_path, environment):
     reader = shell(tmp_path / "dibs", environment)
     shutil.copytree(ROOT / "src", reader.directory / "src", ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copytree(DOCS, reader.directory / "docs", ignore=shutil.ignore_patterns("_build"))
     for name in ("pyproject.toml", "README.md", "LICENSE", ".gitignore"):
         shutil.copy(ROOT / name, reader.directory)
     commit = "git -c user.name=test -c user.email=test@example.org commit --no-gpg-sign -qm test"
@@ -47,6 +48,19 @@ def test_the_first_example_of_the_readme_runs_after_installing(way, clone, envir
     for name in ("jinja2", "starlette", "uvicorn"):
         lend(name, environment)
     assert "already satisfied: starlette" in user.run("sh", "-c", suggested)
+
+
+@pytest.mark.slow
+def test_the_help_of_an_installed_dibs_leads_to_the_whole_manual(clone, environment):
+    (clone.directory / "docs" / "_build").mkdir()
+    (clone.directory / "docs" / "_build" / "copy.md").touch()
+    clone.run("pip", "install", "--no-compile", ".")
+
+    index, skill = map(Path, re.findall(r"(/.*\.md)\n", clone.run("dibs", "--help").partition("\nmanual:")[2]))
+
+    [folder] = environment.glob("lib/*/site-packages/dibs/.agents/skills/dibs")
+    assert (index, skill) == (folder / "index.md", folder / "SKILL.md")
+    assert sorted(folder.rglob("*.md")) == [folder / page.relative_to(DOCS) for page in MANUAL]
 
 
 @pytest.mark.slow

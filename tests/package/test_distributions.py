@@ -31,14 +31,16 @@ def test_twine_accepts_both_distributions():
     assert checked.returncode == 0, checked.stdout + checked.stderr
 
 
-def test_the_wheel_has_every_file_of_the_package_and_its_metadata_only():
+def test_the_wheel_has_only_the_package_the_text_of_the_manual_and_its_metadata():
     package = {name.removeprefix("src/") for name in tracked_files() if name.startswith("src/")}
+    text = [name for name in tracked_files() if re.fullmatch(r"docs/(.*\.md|grafana/.*|prometheus/.*)", name)]
+    manual = {name.replace("docs", "dibs/.agents/skills/dibs", 1) for name in text}
     metadata = {f"{INFO}/{name}" for name in ("METADATA", "RECORD", "WHEEL", "entry_points.txt", "licenses/LICENSE")}
 
     with zipfile.ZipFile(WHEEL) as wheel:
         names = set(wheel.namelist())
 
-    assert names == package | metadata
+    assert names == package | manual | metadata
     assert {"dibs/py.typed", "dibs/brokers/tables/schema.sql", "dibs/dashboard/static/dibs.css"} <= names
 
 

@@ -133,7 +133,11 @@ def _drop_output() -> None:
 
 def _parse(words: Sequence[str]) -> argparse.Namespace:
     parser = _parser(_needed_commands(words))
-    if words and words[0].startswith("-") and words[0] not in {"-h", "--help", "--version", "--"}:
+    if words and words[0] in {"-h", "--help"}:
+        from dibs.cli.output.manual import describe_manual  # noqa: PLC0415 -- keeps the other commands fast
+
+        parser.epilog = f"{_EPILOG}\n{describe_manual()}"
+    elif words and words[0].startswith("-") and words[0] not in {"--version", "--"}:
         from dibs.cli.input.option_order import advise_order  # noqa: PLC0415 -- keeps `dibs --help` fast
 
         if advice := advise_order(words):
