@@ -30,6 +30,6 @@ def _add_navigation(_app, name, source):
 
 
 def _attach_outside_pages(_app, name, source):
-    """Turn links to Markdown files outside the manual, such as the changelog, into downloads."""
+    """Turn links to Markdown files outside the manual, such as an example's README, into downloads."""
     outside = "../" * (name.count("/") + 1)
     source[0] = source[0].replace(f"]({outside}", f"](path:{outside}")
