@@ -19,6 +19,11 @@ from django.core.management import execute_from_command_line
 os.environ["DJANGO_SETTINGS_MODULE"] = "settings"
 execute_from_command_line(sys.argv)
 """
+OTHER_SETTINGS = """
+SECRET_KEY = "test"
+OPTIONS = {"transaction_mode": "IMMEDIATE"}
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3", "OPTIONS": OPTIONS}}
+"""
 #: `django.tasks` needs Django 6, which needs Python 3.12.
 DJANGO_TASKS = """
 from dibs.django import app
@@ -82,11 +87,12 @@ def test_the_pytest_fixture_runs_a_job(project):
 
 
 def test_manage_py_runs_a_worker_until_ctrl_c(project):
-    project.write("settings.py", FILES["settings.py"].replace("...", '"shop"') + 'SECRET_KEY = "test"\n')
+    project.write("settings.py", FILES["settings.py"].replace("...", '"shop"') + OTHER_SETTINGS)
     project.write("manage.py", MANAGE)
     (project.folder / "shop").mkdir()
     project.write("shop/tasks.py", DJANGO_TASKS)
     enqueue = "from shop.tasks import total; print(total.enqueue(1, 2).result())"
+    project.run("python", "manage.py", "migrate")
     worker = project.start("python", "manage.py", "dibs", "worker", "-p", "1")
     supervisor = worker.supervisor.pid
 
