@@ -1,4 +1,4 @@
-# The suites that .ci/run leaves out. This workflow has not run yet.
+# The suites that .ci/run leaves out.
 name: Nightly
 
 on:

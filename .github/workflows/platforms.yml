@@ -1,4 +1,4 @@
-# The suite of `make test-macos` and `make test-wine`, on real machines. This workflow has not run yet.
+# The suite of `make test-macos` and `make test-wine`, on real machines.
 name: Platforms
 
 on:

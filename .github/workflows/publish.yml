@@ -1,4 +1,4 @@
-# Publishes a tag such as v0.3.0 to PyPI; see "Releasing" in CONTRIBUTING.md. This workflow has not run yet.
+# Publishes a tag such as v0.3.0 to PyPI; see "Releasing" in CONTRIBUTING.md.
 name: Publish
 
 on:
