@@ -25,7 +25,7 @@ def _add_navigation(_app, name, source):
     """Build the sidebar from the headings and links of the index."""
     if name == "index":
         for section in source[0].split("\n## ")[1:]:
-            pages = "\n".join(re.findall(r"\]\(([\w/-]+)\.md\)", section))
+            pages = "\n".join(re.findall(r"\]\(([\w./-]+)\.md\)", section))
             source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {section.splitlines()[0]}\n\n{pages}\n```\n"
 
 
