@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 import subprocess
@@ -57,13 +56,27 @@ def test_help_in_a_clone_ends_with_the_place_of_its_manual(shell: Shell) -> None
     assert ran.out.endswith(f"manual:\n  {DOCS / 'index.md'}\n  For coding agents: {DOCS / 'SKILL.md'}\n")
 
 
+def help_of_a_copy(folder):
+    shutil.copytree(ROOT / "src", folder / "src")
+    return subprocess.check_output([sys.executable, "-m", "dibs", "--help"], cwd=folder / "src", text=True)
+
+
+def test_help_prints_the_place_of_the_manual_verbatim(tmp_path) -> None:
+    docs = tmp_path / "100% %(prog)s" / "docs"
+    docs.mkdir(parents=True)
+    (docs / "SKILL.md").touch()
+
+    assert f"  {docs / 'index.md'}\n" in help_of_a_copy(docs.parent)
+
+
 def test_help_says_so_if_the_manual_was_not_installed(tmp_path) -> None:
-    shutil.copytree(ROOT / "src", tmp_path / "copy")
-    environment = os.environ | {"PYTHONPATH": str(tmp_path / "copy")}
+    assert "manual:\n  Not installed." in help_of_a_copy(tmp_path)
 
-    out = subprocess.check_output([sys.executable, "-m", "dibs", "--help"], env=environment, text=True)
 
-    assert "manual:\n  Not installed." in out
+def test_help_works_if_the_place_of_the_manual_cannot_be_read(tmp_path) -> None:
+    (tmp_path / "docs").symlink_to("x" * 300)  # unlike a missing permission, this also stops root
+
+    assert "manual:\n  Not installed." in help_of_a_copy(tmp_path)
 
 
 @pytest.mark.parametrize(

@@ -54,6 +54,7 @@ def test_the_first_example_of_the_readme_runs_after_installing(way, clone, envir
 def test_the_help_of_an_installed_dibs_leads_to_the_whole_manual(clone, environment):
     (clone.directory / "docs" / "_build").mkdir()
     (clone.directory / "docs" / "_build" / "copy.md").touch()
+    (clone.directory / ".gitignore").unlink()  # as in an image that copies only some files
     clone.run("pip", "install", "--no-compile", ".")
 
     index, skill = map(Path, re.findall(r"(/.*\.md)\n", clone.run("dibs", "--help").partition("\nmanual:")[2]))

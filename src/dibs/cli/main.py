@@ -133,11 +133,7 @@ def _drop_output() -> None:
 
 def _parse(words: Sequence[str]) -> argparse.Namespace:
     parser = _parser(_needed_commands(words))
-    if words and words[0] in {"-h", "--help"}:
-        from dibs.cli.output.manual import describe_manual  # noqa: PLC0415 -- keeps the other commands fast
-
-        parser.epilog = f"{_EPILOG}\n{describe_manual()}"
-    elif words and words[0].startswith("-") and words[0] not in {"--version", "--"}:
+    if words and words[0].startswith("-") and words[0] not in {"-h", "--help", "--version", "--"}:
         from dibs.cli.input.option_order import advise_order  # noqa: PLC0415 -- keeps `dibs --help` fast
 
         if advice := advise_order(words):
@@ -160,6 +156,7 @@ def _parser(names: Iterable[str] = COMMANDS) -> argparse.ArgumentParser:
         description="A work queue for Python, on SQLite, PostgreSQL or RabbitMQ.",
         epilog=_EPILOG,
     )
+    parser.is_main = True
     parser.add_argument("--version", action="version", version=f"dibs {VERSION}", help="show the version and exit")
     commands = parser.add_subparsers(
         prog="dibs",

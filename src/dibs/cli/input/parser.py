@@ -37,6 +37,8 @@ class Parser(argparse.ArgumentParser):
         self.foreign_options: Mapping[str, str] = {"-A.*": "Name the app with --app module:app."}
         #: The last line of each error.
         self.advice = ""
+        #: Whether this parses `dibs` itself, whose help ends with the place of the manual.
+        self.is_main = False
         self._words: Sequence[str] = ()
         self._negative_number_matcher = re.compile(r"-\.?\d")  # before Python 3.14, -1e5 counts as an option
 
@@ -96,6 +98,12 @@ class Parser(argparse.ArgumentParser):
         if any(word in self.commands or word in {"-h", "--help"} for word in words):
             return False
         return not words or words[0].startswith("-") or "=" in words[0]  # any other word may be a misspelt command
+
+    def format_help(self) -> str:
+        """Return the help. The manual's path is not in the epilog, where argparse would expand a `%` in it."""
+        from dibs.text.manual import describe_manual  # noqa: PLC0415 -- keeps the commands fast
+
+        return super().format_help() + (f"\n{describe_manual()}" if self.is_main else "")
 
     def error(self, message: str) -> NoReturn:
         """Print the usage and the message, and exit with 2."""

@@ -5,9 +5,10 @@ The wheel has the Markdown of `docs/` in the folder where coding agents look for
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
-_PACKAGE = Path(__file__).parents[2]
+_PACKAGE = Path(__file__).parents[1]
 #: In an installed wheel, and in a clone.
 _FOLDERS = (_PACKAGE / ".agents" / "skills" / "dibs", _PACKAGE.parent.parent / "docs")
 
@@ -15,6 +16,6 @@ _FOLDERS = (_PACKAGE / ".agents" / "skills" / "dibs", _PACKAGE.parent.parent / "
 def describe_manual() -> str:
     """Return the last section of the help."""
     for folder in _FOLDERS:
-        if (folder / "SKILL.md").is_file():
+        if os.path.isfile(folder / "SKILL.md"):  # noqa: PTH113 -- `Path.is_file` raises for an unreadable folder
             return f"manual:\n  {folder / 'index.md'}\n  For coding agents: {folder / 'SKILL.md'}\n"
     return "manual:\n  Not installed. It is in the folder docs of dibs' repository.\n"
