@@ -20,9 +20,12 @@ os.environ["DJANGO_SETTINGS_MODULE"] = "settings"
 execute_from_command_line(sys.argv)
 """
 OTHER_SETTINGS = """
+from pathlib import Path
+
 SECRET_KEY = "test"
+FILE = Path(__file__).with_name("db.sqlite3")
 OPTIONS = {"transaction_mode": "IMMEDIATE"}
-DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3", "OPTIONS": OPTIONS}}
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": FILE, "OPTIONS": OPTIONS}}
 """
 #: `django.tasks` needs Django 6, which needs Python 3.12.
 DJANGO_TASKS = """
