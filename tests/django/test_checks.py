@@ -78,7 +78,7 @@ def test_an_annotation_without_a_json_form_gets_a_warning(project):
     assert re.findall(r"\(dibs.W012\) .* '(\w+)' of task (\S+)", checked) == [("feed_key", "shop.tasks.refill")]
 
 
-def test_a_backend_whose_jobs_can_start_before_a_request_commits_gets_a_warning(project):
+def test_a_backend_whose_jobs_can_start_before_a_request_commits_is_reported(project):
     project.configure("""
         database["ATOMIC_REQUESTS"] = True
         DATABASES |= {"last": dict(database), "replica": database | {"TEST": {"MIRROR": "default"}}}
@@ -94,22 +94,22 @@ def test_a_backend_whose_jobs_can_start_before_a_request_commits_gets_a_warning(
 
     checked = project.manage("check")
 
-    assert sorted(re.findall(r"\(dibs.W013\) .*TASKS\['(\w+)'\]", checked)) == ["default", "early", "first"]
+    assert sorted(re.findall(r"\(dibs.I001\) .*TASKS\['(\w+)'\]", checked)) == ["default", "early", "first"]
     assert "List 'default' last in DATABASES" in checked
     assert "Set 'on_commit': 'last' in TASKS['first']['OPTIONS']." in checked
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("settings", "is_warned"),
+    ("settings", "is_reported"),
     [
         ("del TASKS", True),
         ("backend['OPTIONS'] = {'on_commit': True}", False),
-        ("SILENCED_SYSTEM_CHECKS = ['dibs.W013']", False),
+        ("SILENCED_SYSTEM_CHECKS = ['dibs.I001']", False),
         ("TASKS = {'mail': backend | {'OPTIONS': {'on_commit': True}}}; INSTALLED_APPS = ['dibs.django']", False),
     ],
 )
-def test_atomic_requests_concern_only_a_backend_that_is_used(project, settings, is_warned):
+def test_atomic_requests_concern_only_a_backend_that_is_used(project, settings, is_reported):
     project.configure(f"database['ATOMIC_REQUESTS'] = True\n{settings}")
 
-    assert ("dibs.W013" in project.manage("check")) == is_warned
+    assert ("dibs.I001" in project.manage("check", "--fail-level", "WARNING")) == is_reported

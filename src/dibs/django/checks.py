@@ -81,7 +81,10 @@ def _is_used(alias: str) -> bool:
 
 
 def _check_atomic_requests(alias: str) -> Iterator[checks.CheckMessage]:
-    """Warn if a worker can start a view's job while a transaction of that view is still open."""
+    """Report if a worker can start a view's job while a transaction of that view is still open.
+
+    Views that use `transaction.on_commit` are safe, so this must not fail `check --fail-level WARNING`.
+    """
     config = read_config(alias)
     databases: Any = settings.DATABASES
     # Django nests a view's transactions so that they commit in the order of the setting.
@@ -94,12 +97,12 @@ def _check_atomic_requests(alias: str) -> Iterator[checks.CheckMessage]:
             change = f"List {config.database!r} last in DATABASES, with ATOMIC_REQUESTS, so that it commits last"
         elif entries()[alias] and not is_dibs(alias):
             change += ", and its BACKEND to 'dibs.django.DibsBackend'"
-        yield checks.Warning(
+        yield checks.Info(
             f"DATABASES[{last!r}] has ATOMIC_REQUESTS, but TASKS[{alias!r}] does not wait for its commit. A job can "
             "start before the view's rows exist, and survives a rollback.",
             hint=f"{change}. If your views enqueue with "
             "transaction.on_commit, or their jobs do not need these rows, silence this check.",
-            id="dibs.W013",
+            id="dibs.I001",
         )
 
 
