@@ -166,7 +166,7 @@ def test_a_job_that_does_not_end_is_reported_once_after_five_skipped_ticks(stage
 
     assert statuses == ["active"] * 5 + ["failing"] * 3
     (line,) = warnings(caplog)
-    assert f"job {FIRST} has not ended" in line
+    assert f"job {FIRST} has not ended. Resume its queue or its task" in line
     assert stage.drain(app, 1) == [FIRST]
     until(lambda: app.schedules.get("note").error is None)
 

@@ -31,7 +31,8 @@ def find_skipping(record: Record) -> str | None:
         return "skipping: Every tick is merged into another job with the same unique key. End or cancel that job."
     return (
         f"skipping: Every tick is skipped, because job {waiting[-1].job_id(record.name)} has not ended. "
-        "Resume its queue if that is paused. Otherwise cancel the job, give the task a timeout, or allow overlap."
+        "Resume its queue or its task if that is paused. Otherwise cancel the job, give the task a timeout, or "
+        "allow overlap."
     )
 
 
