@@ -101,7 +101,7 @@ def test_an_invalid_cost_is_refused_at_the_call_without_its_value(declare, size,
         (lambda: TOKENS.cost(601), "from 0 to the rate of 600"),
         (lambda: TOKENS.cost(-1), "from 0 to the rate of 600"),
         (lambda: TOKENS.cost(float("nan")), "from 0 to the rate of 600"),
-        (lambda: TOKENS.cost("tokens"), "cost='tokens' is not a parameter of task work"),
+        (lambda: TOKENS.cost("tokens"), "cost='tokens' is not a parameter of task work. Give one name from"),
     ],
 )
 def test_an_invalid_option_is_refused(declare, make, text):

@@ -239,8 +239,9 @@ class Signature:
         places = []
         for name in names if isinstance(names, list | tuple | set | frozenset) else [names]:
             if not isinstance(name, str) or name not in known:
+                wanted = "one name" if option == "cost" else "one name or a tuple of names"
                 raise BadOption(
-                    f"{option}={name!r} is not a parameter of task {self._name}. Give one name or a tuple of names "
+                    f"{option}={name!r} is not a parameter of task {self._name}. Give {wanted} "
                     f"from: {', '.join(known) or '(no parameters)'}."
                 )
             position = self._positional.index(name) if name in self._positional else sys.maxsize
