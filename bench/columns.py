@@ -9,18 +9,18 @@ from bench.systems import SYSTEMS
 DRAIN, CPU = "Drain (jobs/s)", "Worker CPU, lone job (ms)"
 #: The kinds of systems that have rows, in their order.
 SHOWN = (Kind.DIBS, Kind.WEAKER, Kind.PEER)
-#: The columns of each store's first table, with their metrics.
+#: The columns of the tables that lead the page, with their metrics.
 SPEEDS = {
     "Enqueue (jobs/s)": ("enqueue.one",),
     DRAIN: ("drain.executors",),
     "Latency (ms)": ("latency.p50",),
     "Memory (MB)": ("latency.memory",),
-    "Async time (s)": ("waiting.seconds",),
-    "Async memory (MB)": ("waiting.memory",),
     "Recovery (s)": ("redelivery.median",),
 }
-#: Those of its second table.
+#: Those of each store's second table.
 COSTS = {
+    "Async time (s)": ("waiting.seconds",),
+    "Async memory (MB)": ("waiting.memory",),
     CPU: ("latency.worker",),
     "Worker CPU, 10 ms job (ms)": ("cpu.worker",),
     "Worker CPU, 100 ms job (ms)": ("cpu.worker-long",),

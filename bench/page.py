@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 from itertools import takewhile
 from operator import is_not
@@ -49,13 +49,18 @@ def around_section(page: Path) -> tuple[str, str]:
 
 
 def markdown(results: Results) -> str:
-    """Return the section."""
-    lines = [f"![Medians by system]({PICTURE})", ""]
+    """Return the section. It leads with one short table for each of dibs' brokers."""
+    lines: list[str] = []
     for store in Store:
-        lines += _store(results, store)
+        if store is not Store.REDIS and (table := _speeds(results, store)):
+            lines += [f"## {store.value}", "", *table]
     lines += ["## Hardware", ""]
     lines += (f"- {name}: {results.conditions[name]}" for name in _CONDITIONS if name in results.conditions)
-    return "\n".join([*lines, "", "## Where dibs loses", "", *_losses(results)])
+    lines += ["", "## More figures", "", f"![Medians by system]({PICTURE})", ""]
+    for store in Store:
+        if details := _details(results, store):
+            lines += [f"### Queues on {store.value}", "", *details]
+    return "\n".join([*lines, "## Where dibs loses", "", *_losses(results)])
 
 
 def headline(results: Results) -> str:
@@ -76,22 +81,31 @@ def _measured(results: Results, kind: Kind) -> list[System]:
     return [system for store in Store for system in queues(results, store) if system.kind is kind]
 
 
-def _store(results: Results, store: Store) -> Iterator[str]:
-    """Yield a store's tables, without empty columns, and the reasons for their gaps."""
+def _speeds(results: Results, store: Store) -> list[str]:
+    """Return a store's first table."""
     systems = queues(results, store)
-    filled = [title for title in COLUMNS if any(cell(results, title, system) != MISSING for system in systems)]
-    if systems:
-        titles = [title for title in filled if title in SPEEDS]
-        rows = [
-            [_label(each), "yes" if each.keeps_results else "no", *(cell(results, title, each) for title in titles)]
-            for each in systems
-        ]
-        yield from (f"## {store.value}", "", *_table(["Queue", "Keeps results", *titles], rows, texts=2), "")
-    if titles := [title for title in filled if title in COSTS]:
+    titles = _filled(results, SPEEDS, systems)
+    rows = [
+        [_label(each), "yes" if each.keeps_results else "no", *(cell(results, title, each) for title in titles)]
+        for each in systems
+    ]
+    return [*_table(["Queue", "Keeps results", *titles], rows, texts=2), ""] if rows else []
+
+
+def _details(results: Results, store: Store) -> list[str]:
+    """Return a store's tables that do not lead the page, and the reasons for all its gaps."""
+    systems = queues(results, store)
+    lines = _speeds(results, store) if store is Store.REDIS else []
+    if titles := _filled(results, COSTS, systems):
         rows = [[_label(each), *(cell(results, title, each) for title in titles)] for each in systems]
-        yield from (*_table(["Queue", *titles], rows, texts=1), "")
-    if gaps := [line for system in SYSTEMS.values() if system.store is store for line in _gaps(results, system)]:
-        yield from (*gaps, "")
+        lines += [*_table(["Queue", *titles], rows, texts=1), ""]
+    gaps = [line for system in SYSTEMS.values() if system.store is store for line in _gaps(results, system)]
+    return [*lines, *gaps, ""] if gaps else lines
+
+
+def _filled(results: Results, titles: Iterable[str], systems: list[System]) -> list[str]:
+    """Return the columns in which one of the systems has a figure."""
+    return [title for title in titles if any(cell(results, title, system) != MISSING for system in systems)]
 
 
 def _gaps(results: Results, system: System) -> Iterator[str]:

@@ -514,6 +514,19 @@ def test_the_page_shows_each_queue_with_dibs_first_and_where_it_loses() -> None:
     ]
 
 
+def test_the_page_leads_with_one_short_table_for_each_broker():
+    lead, _ = markdown(load(ROOT / "docs" / "background" / "benchmarks.json")).split("## Hardware")
+
+    header = (
+        "| Queue | Keeps results | Enqueue (jobs/s) | Drain (jobs/s) | Latency (ms) | Memory (MB) | Recovery (s) |"
+    )
+    assert [line for line in lead.splitlines() if line.startswith(("#", "| Queue"))] == [
+        *("## SQLite", header),
+        *("## PostgreSQL", header),
+        *("## RabbitMQ", header),
+    ]
+
+
 def test_the_page_names_every_better_queue_on_the_same_store_on_redis_and_on_node() -> None:
     found = results(
         PUBLISHED_DRAIN,
