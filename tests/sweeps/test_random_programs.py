@@ -127,6 +127,18 @@ KNOWN = {
         End("a"),
         End("b", "fan out", [Call("child")]),
     ],
+    "jobs with keys from an output wait in a paused queue": [
+        Enqueue([Call("a"), *(Call(task, task, "a", {"a": "output"}) for task in ("unique", "joint", "ordered"))]),
+        Enqueue([Call("b"), Call("expired", "skipping", "b", {"b": "output"}, {"expires": AT_ONCE})]),
+        Pause("default"),
+        End("a"),
+        End("b"),
+        KillWorker(),
+        Cancel("ordered"),
+        Resume("default"),
+        End("unique"),
+        End("joint"),
+    ],
     "checkpoints outlast each end of a run, but not a merged call": [
         Enqueue([Call("a"), Call("b", "unique"), Call("c", "skipping"), Call("d", "ordered", inputs={"a": "after"})]),
         Save("a"),

@@ -1,6 +1,8 @@
 """The chosen differences between brokers. Each is a value of `Capabilities` and in `docs/reference/brokers.md`."""
 
+from collections import Counter
 from copy import deepcopy
+from dataclasses import dataclass
 
 from tests.sweeps.programs.steps import (
     Cancel,
@@ -15,6 +17,9 @@ from tests.sweeps.programs.steps import (
     StopWorker,
 )
 from tests.sweeps.programs.tasks import CHANGING, QUEUES, has_keys, tasks_of
+
+#: The counts that a view has for each limit and unique task.
+OF_LIMITS = "running waiting delayed keys paused_keys"
 
 
 def is_comparable(step, view, capabilities):  # noqa: C901, PLR0911 -- one for each difference
@@ -49,7 +54,7 @@ def is_comparable(step, view, capabilities):  # noqa: C901, PLR0911 -- one for e
     return True
 
 
-def allow(view, step, capabilities):
+def allow(view, step, calls, capabilities):
     """Return what a broker with these capabilities shows instead of SQLite's view."""
     view = deepcopy(view)
     if not capabilities.is_ledger_exact and isinstance(step, Cancel):
@@ -57,7 +62,41 @@ def allow(view, step, capabilities):
     if not capabilities.counts_held:
         for queue in view.keys() & {f"queue {name}" for name in QUEUES}:
             view[queue] |= {"running": None, "delayed": None}
+        _allow_early_keys(view, calls)
     return view
+
+
+def _allow_early_keys(view, calls):
+    """Let the limits count each job in a paused queue whose key is an output. SQLite may not know that key yet."""
+    names = Counter(
+        name
+        for job, call in calls.items()
+        if isinstance(call.key, str) and view[job].get("status") == "ready"
+        if view[job]["queue"] in view["paused queues"]
+        for name in _names_in_limits(call.task, view)
+    )
+    for name, jobs in names.items():
+        counts = view["limits"].setdefault(name, dict.fromkeys(OF_LIMITS.split(), 0))
+        counts |= {field: _Between(counts[field], counts[field] + jobs) for field in ("waiting", "keys")}
+
+
+def _names_in_limits(task, view):
+    options = _options(task, view)
+    limits = options.get("limit", ())
+    names = [f"limit {limit.name}" for limit in (limits if isinstance(limits, tuple) else [limits])]
+    return [*names, f"unique {task}"] if "unique" in options else names
+
+
+@dataclass(eq=False)
+class _Between:
+    """Equal to every count from `least` to `most`."""
+
+    least: int
+    most: int
+    __hash__ = None
+
+    def __eq__(self, count):
+        return self.least <= count <= self.most
 
 
 def _is_contested(version, view):

@@ -3,12 +3,10 @@
 from dibs.ledger.job_info import ENDED
 from dibs.model.message import now_ms
 from tests.support.waiting import TIMEOUT, until
-from tests.sweeps.programs.differences import allow
+from tests.sweeps.programs.differences import OF_LIMITS, allow
 from tests.sweeps.programs.old_rules import find_old_rules
 from tests.sweeps.programs.tasks import NEVER, QUEUES, make_app
 from tests.sweeps.programs.worker import Worker
-
-_OF_LIMITS = "running waiting delayed keys paused_keys"
 
 
 class Stage:
@@ -61,7 +59,7 @@ class Stage:
         capabilities = self.app.broker.capabilities
         if not capabilities.is_ledger_exact:
             until(lambda: self.worker.ask("knows_pauses", self.paused_queues, self.paused_tasks))
-        expected = allow(expected, step, capabilities)
+        expected = allow(expected, step, self.calls, capabilities)
         try:
             until(lambda: self._shows(expected), within=TIMEOUT)
         except AssertionError as error:
@@ -93,7 +91,7 @@ class Stage:
                 facts |= _fields(infos[job], "checkpoints snoozes snooze_reason")
             yield job, facts
         limits = broker.gate.report().limits
-        yield "limits", {f"{each.kind} {each.name}": _fields(each, _OF_LIMITS) for each in limits}
+        yield "limits", {f"{each.kind} {each.name}": _fields(each, OF_LIMITS) for each in limits}
         for queue in () if self.paused_tasks else broker.queues(QUEUES, only=True):
             yield f"queue {queue.name}", _fields(queue, "ready running delayed pending dead")
         yield "flows", _fields(broker.flows.summary(), "unfinished_jobs stalled_jobs")
