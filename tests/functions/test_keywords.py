@@ -177,6 +177,18 @@ def test_a_decorated_function_gets_the_body_that_an_older_worker_needs(deploy):
     assert message.headers == {KEYWORDS: ["account", "dry_run"]}
 
 
+def test_the_headers_of_a_stored_message_can_be_sent_again(deploy):
+    app, clean = deploy(passing(inserted))
+    stored = clean.using(headers={"tenant": "7"}).prepare(7, dry_run=True, with_backups=False).message
+
+    job = clean.using(headers=stored.headers).enqueue(8, True)
+    app.queue("raw")
+    app.send("raw", stored.body, headers=stored.headers)
+    app.drain()
+
+    assert (job.result(0), job.info().headers) == ([8, False, True], {"tenant": "7"})
+
+
 @pytest.mark.parametrize("header", ["account", [], [1], ["a", "b", "c"], {"account": 1}])
 def test_an_invalid_header_is_ignored(deploy, header):
     app, clean = deploy(passing(inserted))

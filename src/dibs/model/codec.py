@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from dibs.errors import BadArguments, BadOption, MessageTooLarge
-from dibs.model.headers import PREFIX
+from dibs.model.headers import KEYWORDS, PREFIX
 from dibs.model.names import CALL_THREAD
 from dibs.model.serialization.conversions import is_lazy_text, refuse_value
 from dibs.model.serialization.encrypted import SEND_AS_TEXT, Encrypted, has_secret, write_secret
@@ -156,6 +156,8 @@ def check_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
     """
     if not isinstance(headers, Mapping):
         raise BadArguments(f"The headers must be a dict such as {{'tenant': '7'}}, not {type(headers).__name__}.")
+    if KEYWORDS in headers:  # they come from a stored message, and this header describes only that message's call
+        headers = {name: value for name, value in headers.items() if name != KEYWORDS}
     size = 0
     for name, value in headers.items():
         if not isinstance(name, str) or not name or name.startswith(PREFIX):
