@@ -10,9 +10,10 @@ def test_the_status_names_the_pending_jobs_among_the_delayed_ones(shell):
         mill = Mill(app)
         job = mill.total.enqueue([mill.number.prepare(1).output])
 
-    summary, pending = shell.ok("status").out.splitlines()
+    ran = shell.ok("status")
 
+    (summary,), (pending,) = ran.out.splitlines(), ran.err.splitlines()
     assert "1 delayed" in summary
-    assert pending.startswith("pending in flows: 1 of the delayed jobs.")
+    assert pending.startswith("dibs: pending in flows: 1 of the delayed jobs.")
     assert job.id in shell.paste(pending.partition("To list them: ")[2])
-    assert len(shell.dibs("status", "--check").out.splitlines()) == 1
+    assert shell.dibs("status", "--check").err == ""

@@ -1,4 +1,4 @@
-"""`dibs status` names what is stuck below its first line, with commands that work."""
+"""`dibs status` names what is stuck on standard error, with commands that work."""
 
 from contextlib import closing
 
@@ -18,16 +18,18 @@ def test_each_line_ends_with_a_command_that_helps(shell):
         with closing(Shop(app)) as shop:
             first = pause_key(shop)
 
-            summary, oldest, keys, flows = shell.ok("status").out.splitlines()
+            ran = shell.ok("status")
 
-            assert shell.ok("status", "--check").out == f"{summary}\n"
-    assert oldest.startswith("oldest waiting job: ")
+            checked = shell.ok("status", "--check")
+    assert (ran.out.count("\n"), checked.out, checked.err) == (1, ran.out, "")
+    oldest, keys, flows = ran.err.splitlines()
+    assert oldest.startswith("dibs: oldest waiting job: ")
     assert oldest.endswith(f"in queue default. To see why: dibs job {first.id}")
-    assert keys.startswith("paused keys: 1 of limit web (key=7), until ")
-    assert flows.startswith("stalled flows: 1. ")
+    assert keys.startswith("dibs: paused keys: 1 of limit web (key=7), until ")
+    assert flows.startswith("dibs: stalled flows: 1. ")
     assert flow.id in shell.paste(flows.rpartition(": ")[2])
     shell.paste(keys.rpartition(": ")[2])
-    assert "paused keys" not in shell.ok("status").out
+    assert "paused keys" not in shell.ok("status").err
 
 
 def test_only_a_long_wait_in_a_checked_queue_is_named(shell):
@@ -36,7 +38,7 @@ def test_only_a_long_wait_in_a_checked_queue_is_named(shell):
     with closing(shell.open()) as app:
         app.broker.send([job("old", enqueued=now_ms() - 2 * 3_600_000)])
 
-    assert len(shell.ok("status", "fresh").out.splitlines()) == 1
-    (line,) = shell.ok("status").out.splitlines()[1:]
-    assert line.startswith("oldest waiting job: 2h ")
+    assert shell.ok("status", "fresh").err == ""
+    (line,) = shell.ok("status").err.splitlines()
+    assert line.startswith("dibs: oldest waiting job: 2h ")
     assert line.endswith("in the paused queue old. To resume it: dibs resume old")

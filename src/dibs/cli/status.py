@@ -15,7 +15,7 @@ from dibs.brokers.faults import STORAGE
 from dibs.cli.input.arguments import add_broker, add_json, open_app, read_queue, require_queues
 from dibs.cli.output.formatting import clock_seconds, count, span
 from dibs.cli.output.location import describe_broker
-from dibs.cli.output.printing import print_json
+from dibs.cli.output.printing import print_json, print_note
 from dibs.errors import AccessRefused, BrokerError
 from dibs.model.names import check_queue_name
 from dibs.operations.reports.status import StatusSnapshot, gather_app_status
@@ -36,10 +36,10 @@ tasks, and the queues without a consumer. A pause is ok. A broker that cannot
 store jobs is not, nor is a worker whose storage errors have lasted 15 seconds.
 --check then exits with 1.
 
-Without --check and --json, further lines name what is stuck, each with the
-command that helps: paused keys, stalled flows, and the oldest waiting job. A
-wait of less than a minute is named only beside one of the others. Another line
-says how many of the delayed jobs are pending in flows.
+Without --check and --json, lines on standard error name what is stuck, each
+with the command that helps: paused keys, stalled flows, and the oldest waiting
+job. A wait of less than a minute is named only beside one of the others.
+Another line says how many of the delayed jobs are pending in flows.
 
 The command checks the named queues, or else the app's queues, or else all
 queues with unfinished jobs. On RabbitMQ you must name the queues or the app.
@@ -88,10 +88,10 @@ def run(options: argparse.Namespace) -> int:
         print_json(status)
     else:
         print(_line(status | {"broker": describe_broker(app)}))
-        if not options.check and (line := _pending_line(snapshot, wanted, options)):
-            print(visible(line))
+        if not options.check:
+            print_note(_pending_line(snapshot, wanted, options))
         for line in _stuck_lines(stuck, snapshot.at, options):
-            print(visible(line))
+            print_note(line)
     if status["ok"] or not options.check:
         return 0
     return UNATTENDED if can_store else 1
