@@ -2,6 +2,7 @@
 
 from contextlib import closing
 
+from dibs.model.headers import TAGS
 from tests.support.searching import jobs
 from tests.support.waiting import job
 
@@ -20,6 +21,29 @@ def test_a_job_is_listed_found_and_cancelled_by_its_argument(shell):
     assert "the arguments of the newest 2 jobs" in listed.err
     assert page.endswith("arguments:\n  left: 7\n  right: 1\n")
     assert jobs(shell, "--state", "cancelled") == {"j7"}
+
+
+def test_a_cancel_by_tag_spares_an_unknown_task_that_has_such_a_keyword(shell):
+    body = b'{"kwargs":{"order_id":7}}'
+    with closing(shell.open()) as app:
+        tagged = job("default", id="remind", task="remind", body=body, headers={TAGS: {"order_id": "7"}})
+        app.broker.send([tagged, job("default", id="refund", task="refund", body=body)])
+
+    ran = shell.ok("cancel", "order_id=7", "--yes")
+
+    assert jobs(shell, "--state", "cancelled") == {"remind"}
+    assert "Jobs of refund have such an argument, but not the tag" in ran.err
+    shell.ok("cancel", "order_id=7", "--task", "refund", "--yes")
+    assert jobs(shell, "--state", "cancelled") == {"remind", "refund"}
+
+
+def test_a_cancel_by_a_name_that_is_no_tag_takes_the_keywords_of_unknown_tasks(shell):
+    with closing(shell.open()) as app:
+        app.broker.send([job("default", id="refund", task="refund", body=b'{"kwargs":{"order_id":7}}')])
+
+    shell.ok("cancel", "order_id=7", "--yes")
+
+    assert jobs(shell, "--state", "cancelled") == {"refund"}
 
 
 def test_dead_letters_show_their_arguments_but_are_dropped_by_tag_only(shell):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import sys
+from functools import partial
 
 from dibs.app import Dibs
 from dibs.brokers.contract import CancelAnswer
@@ -59,6 +60,7 @@ restarted.
 
 Name the jobs by id, or select unfinished jobs with the filters of dibs jobs.
 As there, TAG=VALUE also matches an argument of a job that has no such tag.
+If other jobs do have that tag, this needs --task or --app.
 With filters, the command shows the count and asks first. It cancels the jobs
 that it has counted, even if they have failed or become due since, and no later
 job. If --state leaves out running, it spares those that have started.
@@ -122,7 +124,8 @@ def _cancel_matching(app: Dibs, options: argparse.Namespace, tags: dict[str, str
     with catching_up(app.broker.ledger):
         filters = read_filters(app, options, tags, read_times(options))
         search = JobSearch(app.broker, ArgumentNames(app.tasks), filters)
-        found = BulkCancel(app.broker, filters, search.read_all)
+        # A script that cancels by tag must not take other tasks' jobs, unless it names the task or the app.
+        found = BulkCancel(app.broker, filters, partial(search.read_all, prefers_tags=not options.task))
         print_note(search.note)
         if tags and not app.broker.capabilities.counts_held:
             _warn_of_untagged(app, set(tags), found)

@@ -10,7 +10,7 @@ import math
 import re
 import time
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from msgspec import Raw
@@ -39,10 +39,13 @@ class Place(NamedTuple):
 
 
 class ArgumentScan:
-    """One part of a search, and what it could not read."""
+    """One part of a search, and what it could not read. For `tag_names`, an unknown task matches only by its tags."""
 
-    def __init__(self, names: ArgumentNames, selection: JobSelection, start: Place) -> None:
+    def __init__(
+        self, names: ArgumentNames, selection: JobSelection, start: Place, tag_names: Container[str] = ()
+    ) -> None:
         self._names = names
+        self._tag_names = tag_names
         self._selection = selection
         self._wanted = {term.name for term in selection.tags}
         #: No JSON encoder escapes these characters, so a job without them needs no decoding.
@@ -61,6 +64,8 @@ class ArgumentScan:
         #: The unknown tasks that have a wanted value in a positional argument, and in a keyword argument.
         self._unnamed: set[str] = set()
         self._unplaced: set[str] = set()
+        #: The unknown tasks that match one of `tag_names` only by an argument.
+        self._untagged: set[str] = set()
         #: The arguments that are a dict or a list, and have a wanted value inside.
         self._nested: set[str] = set()
 
@@ -117,6 +122,8 @@ class ArgumentScan:
                     if bytes(arguments[term.name]).startswith((b"[", b"{")) and term.text in (text or ""):
                         self._nested.add(term.name)
                     return False
+                if term.name in self._tag_names and task not in self._names.tasks:
+                    doubts.append(self._untagged)
                 continue
             is_place = term.name.isdecimal()
             unsure = self._unplaced if is_place else self._unnamed
@@ -170,6 +177,11 @@ class ArgumentScan:
             text += (
                 f" Jobs of {_list(self._unnamed)} have such a value, but only their app knows the names of "
                 "positional arguments. Pass it with --app, or search by position, as in 1=VALUE."
+            )
+        if self._untagged:
+            text += (
+                f" Jobs of {_list(self._untagged)} have such an argument, but not the tag. To include them, add "
+                "--task or --app."
             )
         if self._unplaced:
             text += (

@@ -96,8 +96,11 @@ class JobSearch:
         page = replace(tagged, jobs=jobs, next=cursor, is_cut=cursor is not None and len(jobs) < limit)
         return Found(page, "" if jobs and not others and scan.is_complete else scan.describe() + self._caveat)
 
-    def read_all(self, statuses: frozenset[Status]) -> Matches:
-        """Return all matches in these unfinished states. Unlike a page, it searches any number of arguments."""
+    def read_all(self, statuses: frozenset[Status], *, prefers_tags: bool = False) -> Matches:
+        """Return all matches in these unfinished states. Unlike a page, it searches any number of arguments.
+
+        With `prefers_tags`, a name that some job has as a tag does not match the arguments of unknown tasks.
+        """
         narrow = replace(self._selection, statuses=statuses & (self._selection.statuses or statuses))
         if not self._needs_scan:
             return self._ledger.unfinished(narrow)
@@ -106,17 +109,18 @@ class JobSearch:
         with_tags = JobSelection(queue=narrow.queue, task=narrow.task, tags=narrow.tags)
         tagged = {job.id for job in self._ledger.unfinished(with_tags).jobs}
         names = {term.name for term in narrow.tags}
-        scan = ArgumentScan(self._names, narrow, Place())
+        tag_names = set(filter(self._is_tag, names))
+        scan = ArgumentScan(self._names, narrow, Place(), tag_names if prefers_tags else ())
         scan.check(self._ledger, (job for job in jobs if job.id not in tagged))
         self.note = scan.describe() + self._caveat if scan.found or not scan.is_complete else ""
         for task in (task for task in self._names.private_with(names) if narrow.task in (None, task)):
             self.note = f"{self.note} Jobs of the private task {task} never match.".strip()
-        if scan.gap and (scan.has_skipped_known_task or not all(map(self._is_tag, names))):
+        if scan.gap and (scan.has_skipped_known_task or tag_names != names):
             gap = f"{gap} {scan.gap}".strip()
         return Matches([job for job in jobs if job.id in tagged or job.id in scan.found], gap)
 
     def _is_tag(self, name: str) -> bool:
-        """Tell whether some job has this tag. The jobs of unknown tasks are then candidates only by their tags."""
+        """Tell whether some job has this tag."""
         return bool(find_jobs(self._ledger, {"tags": {name: "*"}}, limit=1, after=None, timeout=0).jobs)
 
     def _read(self, selection: JobSelection, ids: Collection[str]) -> Iterator[JobInfo]:
