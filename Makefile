@@ -51,8 +51,8 @@ export PYTHON
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help quick test check test-nightly test-thorough demo test-all test-compat $(NIGHTLY) $(THOROUGH) wine releases \
-	lint types docs dist reference bench format servers system clean
+.PHONY: help quick test check test-nightly test-thorough demo test-all test-compat $(NIGHTLY) $(THOROUGH) wine dibs-releases \
+	releases lint types docs dist reference bench format servers system clean
 
 help:
 	@sed -n -e 's/^##\( \|$$\)//p' -e 's/^\([a-z0-9.-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 29
@@ -90,8 +90,7 @@ types: $(VENV)/.installed-dev ## Check types with mypy (strict; for Linux, macOS
 docs: $(VENV)/.installed-dev ## Build the site into docs/_build/html; a warning is an error
 	$(BIN)/python -m sphinx -W -n --keep-going -q -b html docs docs/_build/html
 
-test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with the newest release, and open the data of all
-	@for name in $(RELEASED); do tools/releases $$name || exit; done
+test-compat: system dibs-releases ## Test upgrade and rollback with the newest release, and open the data of all
 	$(PYTEST) -n 3 --suite compat $(ARGS)
 
 ##
@@ -100,8 +99,7 @@ test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with the
 test-rest: system $(VENV)/.installed-npm ## Run more server tests, long ones, and those with other programs
 	$(PYTEST) $(MANY) --suite rest $(ARGS)
 
-test-older: system $(VENV)/.installed-dev ## Test rollback to the older releases, and work beside them
-	@for name in $(RELEASED); do tools/releases $$name || exit; done
+test-older: system dibs-releases ## Test rollback to the older releases, and work beside them
 	$(PYTEST) -n 3 --suite older $(ARGS)
 
 test-sweeps: system $(VENV)/.installed-dev ## Run a sample of each sweep, and a few random programs
@@ -185,8 +183,11 @@ wine: $(VENV)/.installed-dev ## Install Wine and Python for Windows (needs micro
 	@tools/setup wine
 	@tools/releases windows-3.11
 
-releases: system wine $(VENV)/.installed-newest ## Install all other versions in advance; each step also installs its own
-	@for name in $(RELEASED) $(OLDER_SENTRY) $(TWINE) $(UV) postgresql-$(NEWEST_POSTGRES); do \
+dibs-releases: $(VENV)/.installed-dev ## Install the released versions of dibs, from the git history
+	@for name in $(RELEASED); do tools/releases $$name || exit; done
+
+releases: system wine dibs-releases $(VENV)/.installed-newest ## Install all other versions in advance; each step also installs its own
+	@for name in $(OLDER_SENTRY) $(TWINE) $(UV) postgresql-$(NEWEST_POSTGRES); do \
 		tools/releases $$name || exit; done
 	@for name in 4.2 newest; do tools/releases rabbitmq-$$name || true; done  # their steps name the missing ones
 

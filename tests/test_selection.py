@@ -171,7 +171,7 @@ def test_the_gate_has_the_newest_release_and_only_the_stored_data_of_older_ones(
 
     older = {name.partition("[")[2] for name in gate if NEWEST not in name}
     assert older == {f"{each}-{broker}]" for each in BROKERS.keys() - {NEWEST} for broker in BROKERS[each]}
-    assert not [name for name, suite, _ in tests if suite == "older" and NEWEST in name]
+    assert not [name for name, suite, marks in tests if suite == "older" and NEWEST in name and "long" not in marks]
     for target in ("test-compat", "test-older"):
         assert re.findall(r"dibs-([\w.]+)", planned(target).rpartition("for name in")[2]) == list(BROKERS)
 

@@ -138,7 +138,6 @@ def read_store(world, request, since):
     return {"data": read_files(folder, since), "index": read_files(os.environ["XDG_CACHE_HOME"], since)}
 
 
-@pytest.mark.everyday
 def test_the_plain_text_is_nowhere(shell, shared_world, deploy, request):
     namespace, target = getattr(shared_world, "namespace", ""), f"sqlite:///{shell.directory}/target.db"
     word = f"{WORD}{os.getpid()}"  # other tests leave their words on a shared server

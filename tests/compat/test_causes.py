@@ -42,6 +42,7 @@ elif __name__ == "__main__":
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("release", [NEWEST])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
 def test_both_versions_put_a_failure_with_a_cause_into_the_same_group(shared_world, tmp_path, release):

@@ -26,6 +26,7 @@ elif __name__ == "__main__":
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("release", [NEWEST])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
 def test_an_older_version_carries_a_token_unchanged(shared_world, tmp_path, release):

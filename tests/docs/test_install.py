@@ -31,6 +31,7 @@ def clone(tmp_path, environment):
     return reader
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["pip wheel", "git+file"])
 def test_the_first_example_of_the_readme_runs_after_installing(way, clone, environment, tmp_path):

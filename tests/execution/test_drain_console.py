@@ -31,6 +31,7 @@ def at_terminal(code):
     return shown.decode()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("code", "count"),
     [

@@ -147,6 +147,7 @@ def test_a_retry_without_from_keeps_its_class_and_its_summary_names_what_it_hand
         assert (error_class(stored), gist(stored)) == ("dibs.outcome.Retry", f"Retry, from {CLOSED}")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_hook", [False, True])
 @pytest.mark.parametrize("function", [explicit, coroutine, suppressed])
 def test_each_report_of_a_dead_job_names_the_original_error(function, has_hook):

@@ -61,10 +61,11 @@ def suite_of(item):
     """Return the name of the test's suite, or None if its folder has a target of its own."""
     if not _SEPARATE.isdisjoint(item.path.parents):
         return None
+    marks = _marks(item)
     if item.path.parent == _COMPAT:
         release = item.callspec.params.get("release") if hasattr(item, "callspec") else None
-        return "compat" if release == NEWEST or item.path.name == "test_stored_data.py" else "older"
-    marks = _marks(item)
+        is_in_gate = release == NEWEST or item.path.name == "test_stored_data.py"
+        return "compat" if is_in_gate and "long" not in marks else "older"
     for name in _SUITE_MARKS:
         if name in marks:
             return name
