@@ -554,7 +554,7 @@ def test_whoever_gives_up_waits_no_more(memory: Dibs) -> None:
             await waiting
 
     asyncio.run(cancelled())
-    assert waiters(memory) == {}
+    until(lambda: not waiters(memory))  # a thread that is still beginning the wait ends it afterwards
 
 
 def test_a_wait_that_is_given_up_before_it_has_begun_is_over_when_it_has(
