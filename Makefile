@@ -28,9 +28,9 @@ UV := uv-0.13.15
 NPM_PACKAGES := amqplib@0.10.9 pg@8.23.1
 NEWEST_POSTGRES := 18
 NEWEST_POSTGRES_PYTEST := DIBS_TEST_POSTGRES=$(NEWEST_POSTGRES) $(PYTEST)
-# Each runs pytest once, so that a failure hides no other test, and ARGS can select the failed one.
+# Each runs pytest at most once, so that a failure hides no other test, and ARGS can select the failed one.
 NIGHTLY := test-rest test-older test-sweeps test-chaos test-failover test-cluster test-python test-django \
-	test-sentry test-postgres test-rabbitmq-4.2 test-rabbitmq-newest test-macos test-wine test-package
+	test-sentry test-postgres test-rabbitmq-4.2 test-rabbitmq-newest types-platforms test-macos test-wine test-package
 THOROUGH := thorough-rest thorough-python thorough-postgres thorough-rabbitmq thorough-chaos thorough-sweeps
 WITH_SERVERS := $(BIN)/python -m tests.platforms.servers
 # tests/conftest.py and its servers need Linux.
@@ -45,6 +45,9 @@ on_release = if reason=$$(tools/releases rabbitmq-$1 2>&1); then DIBS_TEST_RABBI
 
 # Checks the types for another system ($1), except in some modules ($2).
 types_on = $(BIN)/mypy --platform $1 --cache-dir .mypy_cache/$1 --follow-imports silent --exclude '$2' src
+
+# Runs two commands side by side, and fails if either fails.
+both = $1 & $2; code=$$?; wait $$! && exit $$code
 
 export PYTHON
 # The tests start thousands of programs, as users do: with the bytecode that Python keeps, whatever the environment says.
@@ -81,10 +84,8 @@ lint: $(VENV)/.installed-dev ## Check format and style
 	$(BIN)/ruff format --check --output-format concise
 	$(BIN)/ruff check --output-format concise
 
-types: $(VENV)/.installed-dev ## Check types with mypy (strict; for Linux, macOS and Windows) and pyright
-	$(BIN)/mypy
-	$(call types_on,darwin,$(NOT_ON_MACOS)) & $(call types_on,win32,$(NOT_ON_WINDOWS)); code=$$?; wait $$! && exit $$code
-	$(BIN)/pyright --pythonpath $(BIN)/python
+types: $(VENV)/.installed-dev ## Check types with mypy (strict) and pyright
+	$(call both,$(BIN)/mypy,$(BIN)/pyright --pythonpath $(BIN)/python)
 	$(PYTEST) -q tests/types $(ARGS)
 
 docs: $(VENV)/.installed-dev ## Build the site into docs/_build/html; a warning is an error
@@ -135,6 +136,9 @@ test-failover: system $(VENV)/.installed-dev ## Kill the newest PostgreSQL and i
 
 test-cluster: system $(VENV)/.installed-dev ## Kill the nodes of a RabbitMQ cluster
 	$(PYTEST) --suite cluster $(ARGS)
+
+types-platforms: $(VENV)/.installed-dev ## Check the types for macOS and Windows with mypy
+	$(call both,$(call types_on,darwin,$(NOT_ON_MACOS)),$(call types_on,win32,$(NOT_ON_WINDOWS)))
 
 test-macos: system $(VENV)/.installed-dev ## Run the platform tests under an imitation of macOS
 	$(WITH_SERVERS) tools/on macos $(PLATFORM_TESTS) $(ARGS)

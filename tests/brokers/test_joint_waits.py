@@ -28,6 +28,7 @@ def tenants_of(jobs):
     return [job.json()["args"][0] for job in jobs]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fair", [None, "tenant"])
 @pytest.mark.parametrize(
     ("limits", "tenants"),
@@ -85,6 +86,7 @@ def test_many_tenants_that_wait_for_one_full_limit_do_not_hide_another_rate(gate
     assert len(gate.run(20)) == 20
 
 
+@pytest.mark.long
 def test_such_tenants_start_in_their_order_and_a_start_does_not_read_them_all(gate):
     holder, waiting = block_tenants(gate, 200)
     gate.finish(holder.id)

@@ -101,6 +101,7 @@ def test_old_jobs_leave_a_removed_rate_and_the_old_version_reads_the_overrules(s
     assert "resume-limit" in old.dibs("audit")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("release", [NEWEST])
 @pytest.mark.parametrize("order", [1, -1], ids=["upgrade", "rollback"])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)

@@ -176,6 +176,7 @@ def look():
 DROPS = "(pool.clear(), databases.clear())"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("holding", "hook", "warning"),
     [

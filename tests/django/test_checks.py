@@ -36,6 +36,7 @@ def test_a_followed_database_without_autocommit_gets_a_warning(project):
     assert re.findall(r"\(dibs.W009\) TASKS\['(\w+)'\]", project.manage("check")) == ["manual"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("zone", "lines"), [("Europe/London", ["4", "5"]), ("Etc/UTC", [])])
 def test_a_cron_without_a_zone_gets_a_warning_under_another_time_zone(project, zone, lines):
     project.configure(f"TIME_ZONE = {zone!r}")

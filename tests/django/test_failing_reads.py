@@ -38,6 +38,7 @@ def test_a_transaction_commits_after_a_read_has_failed(run):
     assert seen == [*["BrokerBusy, kept"] * 4, "requested, kept", "cancelled"]
 
 
+@pytest.mark.long
 def test_reads_under_a_role_without_rights_see_the_transactions_jobs_and_keep_the_role(run):
     seen = run("""
         app.use()

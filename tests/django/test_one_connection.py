@@ -61,6 +61,7 @@ def test_a_request_reads_jobs_and_schedules_on_its_own_connection(project, postg
     assert [queue.ready for queue in postgres_world.open().queues()] == [1]
 
 
+@pytest.mark.long
 def test_each_promised_call_needs_no_other_connection_if_the_backend_supplies_the_address(project, postgres_world):
     postgres_world.open().queues()
     with Proxy(postgres_world.node.port) as proxy:

@@ -42,6 +42,7 @@ def test_the_settings_can_add_hooks_before_the_options_exist(project):
     assert found == "jobs.db n 3 True [{'tenant': 'acme'}]"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("order", "code"), [(1, 0), (-1, 1)])
 def test_a_queue_in_the_settings_needs_the_options_before_it(project, order, code):
     project.configure("\n".join([OPTIONS, "from dibs.django import app\napp.queue('mail')"][::order]))

@@ -47,6 +47,7 @@ def classy(project):
     return project
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("option", ["--preload", pytest.param("--reload", marks=pytest.mark.long)])
 def test_commands_use_the_class_of_django_configurations(classy, option):
     classy.manage("dibs", "enqueue", "zone", "--configuration=Live")
@@ -68,6 +69,7 @@ def test_the_variable_of_django_configurations_alone_changes_nothing(project):
     project.manage("dibs", "enqueue", "double", "2")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("module", ["shop/models.py", pytest.param("shop/tasks.py", marks=pytest.mark.long)])
 def test_a_line_that_executors_lack_is_given_its_place(project, module):
     prepend(project, "manage.py", ALIAS)

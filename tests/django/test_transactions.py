@@ -56,6 +56,7 @@ def test_every_write_follows_the_commit(project, world):
     assert write_everything(project, is_async=False) == [ANSWERS, BEFORE, ANSWERS]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("settings", "is_async"), [(SHARED, False), (SHARED, True), (ON_COMMIT, True)])
 def test_so_do_the_async_forms_and_the_writes_to_a_shared_file(project, settings, is_async):
     project.configure(settings)

@@ -9,8 +9,13 @@ from tests.docs.reader import PAGES, Reader, blocks, missing, name_of
 WITH_EXAMPLES = [page for page in PAGES if any(block.is_example for block in blocks(page.read_text()))]
 
 
+def case_of(page):
+    is_nightly = name_of(page).startswith(("docs/recipes/", "docs/reference/"))
+    return pytest.param(page, id=name_of(page), marks=[pytest.mark.long] if is_nightly else [])
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("page", WITH_EXAMPLES, ids=name_of)
+@pytest.mark.parametrize("page", [case_of(page) for page in WITH_EXAMPLES])
 def test_the_examples_of_a_page_run_and_print_what_it_shows(page, tmp_path):
     assert Reader(tmp_path).follow(page.read_text()) == []
 

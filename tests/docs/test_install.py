@@ -65,6 +65,7 @@ def test_the_help_of_an_installed_dibs_leads_to_the_whole_manual(clone, environm
     assert sorted(folder.rglob("*.md")) == [folder / page.relative_to(DOCS) for page in MANUAL]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_every_example_of_the_readme_runs_where_its_first_commands_leave_the_reader(clone):
     readme = (ROOT / "README.md").read_text()

@@ -53,6 +53,7 @@ def test_large_schedules_get_a_checkpoint_follow_their_task_and_tick(stage, monk
     assert "max size" not in caplog.text
 
 
+@pytest.mark.long
 def test_declarations_that_are_too_large_are_reported_and_stop_no_stored_schedule(stage, caplog):
     app = stage.app()
     app.schedules.put("note", MINUTELY, app.note.prepare())

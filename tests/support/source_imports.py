@@ -37,14 +37,14 @@ MODULES = {module_name(path): path for path in FILES}
 
 def imports_of(module: str, path: Path) -> Iterator[Import]:
     """Yield every import of a file, those inside functions too."""
-    tree = ast.parse(path.read_text())
+    statements = list(_statements_in(ast.parse(path.read_text())))
     for_types = {
         id(inner)
-        for block in ast.walk(tree)
+        for block in statements
         if isinstance(block, ast.If) and isinstance(block.test, ast.Name) and block.test.id == "TYPE_CHECKING"
-        for inner in ast.walk(block)
+        for inner in _statements_in(block)
     }
-    for node in ast.walk(tree):
+    for node in statements:
         match node:
             case ast.Import(names=names):
                 found = [alias.name for alias in names]
@@ -58,6 +58,14 @@ def imports_of(module: str, path: Path) -> Iterator[Import]:
                 continue
         for imported in found:
             yield Import(module, imported, node.lineno, id(node) in for_types)
+
+
+def _statements_in(node):
+    """Yield the statements at any depth. `ast.walk` would spend most of its time in expressions."""
+    for field in ("body", "handlers", "orelse", "finalbody", "cases"):
+        for child in getattr(node, field, ()):
+            yield child
+            yield from _statements_in(child)
 
 
 @functools.cache

@@ -127,6 +127,7 @@ def test_the_jobs_of_an_unknown_task_share_one_period(project):
     assert [job.info().reason for job in jobs] == ["unknown-task"] * 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True], ids=["producers-first", "old-worker-restarts"])
 def test_old_code_merges_no_jobs_of_newer_code(project, restarts):
     project.write(SOURCE)

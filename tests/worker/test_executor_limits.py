@@ -51,6 +51,7 @@ def test_no_prefetched_job_starts_in_an_executor_over_max_memory(project, more):
     assert log.count("MB in use") == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("limit", [("--max-jobs", "2"), ("--max-memory", "120")], ids=["jobs", "memory"])
 def test_a_long_job_in_an_executor_at_its_limit_does_not_delay_the_successor(project, limit):
     project.write(SOURCE, "threads")

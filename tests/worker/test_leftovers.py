@@ -175,6 +175,7 @@ def test_a_thread_that_outlasts_a_time_limit_dies_with_its_executor_and_the_outc
         assert not is_alive(executor)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("way", ["pool", "forkserver"])
 def test_a_cancelled_job_waits_for_its_work_in_a_helper_that_an_earlier_job_started(project, way):
     source = """

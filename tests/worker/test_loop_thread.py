@@ -77,6 +77,7 @@ def run(project, source, *calls):
     return jobs, project.burst()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "more", "named"),
     [
@@ -98,6 +99,7 @@ def test_work_that_an_async_job_leaves_keeps_the_main_thread_for_good(project, k
     assert f"because the event loop keeps the main thread for {named}" in error_of(failing)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("more", ["", UVLOOP], ids=["asyncio", "uvloop"])
 def test_a_signal_handler_of_a_start_hook_runs_during_a_sync_job(project, more):
     hook = "@app.on_start\ndef listen():\n    global loop\n    loop = asyncio.get_running_loop()\n    as_signal()\n"

@@ -321,6 +321,7 @@ def test_a_database_of_the_same_name_on_another_server_is_refused(postgres_world
         assert other.drain() == app.drain() == []
 
 
+@pytest.mark.long
 @pytest.mark.postgres
 def test_two_phase_commit_works_without_notifications_and_the_doctor_sees_it(second_server):
     with (

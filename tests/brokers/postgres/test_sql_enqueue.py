@@ -121,6 +121,7 @@ def keyed(app):
     return tasks
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("app", ["", 'sh"öp'], indirect=True)
 @one_database
 @given(
@@ -353,6 +354,7 @@ def test_values_at_their_limits_and_nulls_are_accepted(app, connection):
     assert [app.job(job_id).result(0) for job_id in ids] == ["a"] * 4
 
 
+@pytest.mark.long
 @one_database
 @given(st.lists(st.sampled_from(["dibs", "dead", ".", "a", "*", "#", " ", "é" * 30, "\t", "\xa0", "\u200b", "🙂"])))
 def test_sql_and_python_refuse_the_same_names(app, connection, words):
