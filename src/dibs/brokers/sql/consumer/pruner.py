@@ -58,9 +58,7 @@ class Pruner:
         self.settled = 0
         session = self._session
         with session.read():
-            left = session.connection.execute(LEFTOVERS, (self._flows_before(), session.jobs.now()))
-            has_jobs = session.jobs.has_forgettable(session.connection)  # in the same round trip
-            has_flows, has_rate_states, cancelled_flow, has_pictures = left.fetchall()[0]
+            has_jobs, has_flows, has_rate_states, cancelled_flow, has_pictures = self._find_leftovers()
         self._is_behind = has_jobs and session.deleting(self._delete, max(_AT_ONCE, owed))
         self._is_behind |= bool(has_flows) and session.deleting(self._delete_steps, _AT_ONCE)
         self._is_behind |= bool(has_pictures) and session.deleting(self._delete_pictures, _AT_ONCE)
@@ -77,6 +75,13 @@ class Pruner:
     def hurry(self) -> None:
         """Make the next `prune` due at once, because a cancel has a backlog."""
         self._next_pruning, self._is_behind = 0.0, True
+
+    def _find_leftovers(self) -> tuple[bool, int | None, int | None, str | None, int | None]:
+        """Run both queries in one round trip. After an error, `read` can drop a cursor only from an ended call."""
+        session = self._session
+        left = session.connection.execute(LEFTOVERS, (self._flows_before(), session.jobs.now()))
+        has_jobs = session.jobs.has_forgettable(session.connection)
+        return has_jobs, *left.fetchall()[0]
 
     def _delete(self, most: int) -> bool:
         with self._session.write(size=most * 256):

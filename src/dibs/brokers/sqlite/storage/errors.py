@@ -13,6 +13,7 @@ from dibs.brokers.faults import BadWrite, OutOfSpace
 from dibs.brokers.sqlite.storage.filesystem import explain_inodes, explain_read_only
 from dibs.brokers.sqlite.storage.permissions import explain_owner
 from dibs.errors import BrokerBusy, BrokerError, StoreGone, StoreUnusable
+from dibs.process.interruptions import release_frames
 from dibs.text.commands import command, url_setting
 
 #: What happened and what to do, by SQLite's primary result code. The path is filled in.
@@ -66,6 +67,7 @@ def translated(path: Path) -> Iterator[None]:
     try:
         yield
     except (sqlite3.Error, OSError) as error:
+        release_frames(error)  # a cursor with unread rows keeps its snapshot, on which SQLite refuses all writes
         raise translate(error, path) from error
 
 
