@@ -106,6 +106,16 @@ KNOWN = {
         KillWorker(),
         End("a"),
     ],
+    "a replayed job keeps its snoozes through a deployment": [
+        Deploy("single"),
+        Enqueue([Call("a", "changing")]),
+        End("a", "bury"),
+        Replay("a"),
+        End("a", "snooze"),
+        Deploy("renamed"),
+        StartNow("a"),
+        End("a"),
+    ],
     "a new unique key merges an expired job, but not into one": [
         Deploy("single"),
         Pause("default"),

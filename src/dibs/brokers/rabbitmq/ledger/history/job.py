@@ -19,6 +19,8 @@ from dibs.brokers.rabbitmq.ledger.history.call import RecordedCall
 from dibs.brokers.rabbitmq.ledger.history.outcomes import ENDS, RecordedOutcomes
 from dibs.brokers.rabbitmq.ledger.history.runs import RecordedNotes, RecordedRuns
 from dibs.brokers.tables.states import DEAD, DONE, READY
+from dibs.brokers.tables.tags import read_headers
+from dibs.model.checkpoints import count_snoozes
 from dibs.model.headers import SNOOZE_REASON, SNOOZES
 
 #: Later than all times.
@@ -147,6 +149,12 @@ class JobHistory(msgspec.Struct, gc=False):
         if at > self.dropped and at >= _second(self.enqueued):
             self.dropped = at
 
+    def add_merged(self, entry: Merged) -> None:
+        """Record a change of the waiting job. One without a call keeps the arguments and headers of the last one."""
+        if entry.call is None and self.merge is not None and self.merge.call is not None:
+            self.apply_changes()
+        self.merge = entry
+
     def add_awaiting(self, entry: Awaiting) -> None:
         """Record that it is pending or released."""
         if self.awaiting is None or (entry.version, entry.at) >= (self.awaiting.version, self.awaiting.at):
@@ -186,6 +194,10 @@ class JobHistory(msgspec.Struct, gc=False):
         self.call.apply_merge(merge)
         if merge.call is not None:
             self.notes.forget_headers_before(merge.at)
+        if merge.call is not None and 0 < self.replayed <= merge.at:  # after a replay, only the notes' snoozes count
+            headers = read_headers(merge.call.headers)
+            if SNOOZES in headers:
+                self.notes.add_snoozes(merge.at, count_snoozes(headers), headers.get(SNOOZE_REASON))
         if merge.call is not None and self.outcomes.state != DONE:  # the note of a done job is about its result
             self.outcomes.note = merge.call.note
         if merge.at >= self._last_resent():

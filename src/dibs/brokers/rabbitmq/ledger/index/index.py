@@ -448,7 +448,7 @@ def _add_rare(job: JobHistory, entry: Entry) -> None:
     elif isinstance(entry, Replayed) and not is_earlier(entry.enqueued, job.enqueued):
         job.add_replayed(entry.at, entry.queue)
     elif isinstance(entry, Merged):
-        job.merge = entry
+        job.add_merged(entry)
     elif isinstance(entry, Awaiting):
         job.add_awaiting(entry)
     elif isinstance(entry, FanOut):
