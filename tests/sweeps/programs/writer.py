@@ -149,7 +149,19 @@ class Writer:
         if statuses & {"pending", "dead"}:
             return None  # a timer decides whether a later batch or the delivery changes such a job
         is_due = statuses & {"ready", "delayed"} or not has_keys(self._options_of(CHANGING))
-        return is_due and steps.Deploy(self._dice.choice(list(VERSIONS)))
+        if not is_due:
+            return None
+        version = self._dice.choice(list(VERSIONS))
+        return not self._has_rivals_in_both_queues(version) and steps.Deploy(version)
+
+    def _has_rivals_in_both_queues(self, version):
+        """Tell whether jobs would race for a key, because a deployment resumes one queue after the other."""
+        jobs = [self._stage.view[job] for job in self._jobs("ready", "running")]
+        return any(
+            len({job["queue"] for job in jobs if job["task"] == task}) > 1
+            for task, options in tasks_of(version).items()
+            if has_keys(options)
+        )
 
     def _make_calls(self, count, taken):
         calls = []
