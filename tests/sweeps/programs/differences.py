@@ -9,6 +9,7 @@ from tests.sweeps.programs.steps import (
     CancelAll,
     Deploy,
     End,
+    Enqueue,
     KillWorker,
     Purge,
     Replay,
@@ -39,6 +40,8 @@ def is_comparable(step, view, capabilities):  # noqa: C901, PLR0911 -- one for e
             return capabilities.counts_held  # otherwise the job may lose it, if it was added by a deployment
         case Deploy(version) if _is_contested(version, view) or _is_contested(view["code"]["version"], view):
             return not capabilities.pushes_deliveries  # as for any stopped worker
+        case Enqueue(calls) if _debounces_beside_an_older_job(calls, view):
+            return capabilities.counts_held  # otherwise the call is merged, even if that job was not debounced
         case CancelAll(task, "ready" | "delayed" as status) if any(
             _is_plain(job, view) for job in _jobs(task, view, status)
         ):
@@ -109,6 +112,11 @@ def _is_contested(version, view):
         if rivals and has_keys(options) and not (version if task == CHANGING else task).endswith("ordered"):
             return True
     return False
+
+
+def _debounces_beside_an_older_job(calls, view):
+    is_debounced = "debounced" in view["code"]["version"] and any(call.task == CHANGING for call in calls)
+    return is_debounced and not view["code"]["older jobs"].isdisjoint(_jobs(CHANGING, view, "ready", "delayed"))
 
 
 def _is_stopping_in_a_pause(view):

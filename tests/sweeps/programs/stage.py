@@ -21,8 +21,10 @@ class Stage:
         #: The jobs that may have saved or snoozed, and those that have fanned out.
         self.advanced, self.fanned_out = set(), set()
         self.paused_queues, self.paused_tasks = set(), set()
+        #: The jobs from before the last deployment.
+        self._older = set()
         #: The last result of `look`.
-        self.view = {"code": {"version": self.version}, "worker": {}}
+        self.view = {"code": {"version": self.version, "older jobs": self._older}, "worker": {}}
         self._answer = None
 
     def close(self):
@@ -35,7 +37,7 @@ class Stage:
 
     def switch_to(self, version):
         self.app.close()
-        self.version = version
+        self.version, self._older = version, set(self.calls)
         self.app = make_app(*self._address, version, self.has_checkpoints)
         self.replace_worker()
         until(lambda: self.worker.ask("is_caught_up"))
@@ -78,7 +80,7 @@ class Stage:
         """Yield the items of the view. The cheap ones come first, because a comparison stops at a difference."""
         broker = self.app.broker
         yield "step", {"answer": self._answer}
-        yield "code", {"version": self.version}
+        yield "code", {"version": self.version, "older jobs": self._older}
         yield "paused queues", dict.fromkeys(self.paused_queues, True)
         yield "worker", self.worker.ask("look")
         infos, endings = broker.ledger.find([*self.calls]), broker.ledger.endings([*self.calls])
