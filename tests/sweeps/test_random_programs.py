@@ -47,6 +47,15 @@ KNOWN = {
         End("b", "stop"),
         Replay("a"),
     ],
+    "a job that is replayed after a finished cancel runs through a takeover": [
+        Enqueue([Call("a"), Call("b"), Call("c", inputs={"a": "ended", "b": "output"})]),
+        End("a", "bury"),
+        Cancel("c"),
+        End("b", "stop"),
+        Replay("a"),
+        KillWorker(),
+        End("a"),
+    ],
     "a cancelled job covers its running child through a takeover": [
         Enqueue([Call("a", "covering_ordered"), Call("b", "covering_ordered")]),
         End("a", "fan out", [Call("child")]),

@@ -23,7 +23,7 @@ from tests.sweeps.programs.tasks import CHANGING, QUEUES, has_keys, tasks_of
 OF_LIMITS = "running waiting delayed keys paused_keys"
 
 
-def is_comparable(step, view, capabilities):  # noqa: C901, PLR0911 -- one for each difference
+def is_comparable(step, view, capabilities):  # noqa: C901, PLR0911, PLR0912 -- one for each difference
     """Tell whether a broker with these capabilities carries out this step as SQLite does."""
     match step:
         case Purge(state="delayed") | RetryNow():
@@ -52,6 +52,10 @@ def is_comparable(step, view, capabilities):  # noqa: C901, PLR0911 -- one for e
             return capabilities.is_ledger_exact  # otherwise such a job is unknown until its run ends
         case KillWorker() | StopWorker() | End(how="hand over") if _is_contested(view["code"]["version"], view):
             return not capabilities.pushes_deliveries  # otherwise either job may start, or they are merged
+        case KillWorker() | StopWorker() | Deploy() if _waits_beside_a_flow(step, view):
+            return capabilities.counts_held  # otherwise a new leader puts the flow's job behind the other
+        case Replay(job) if _is_stopping_in_the_flow_of(job, view):
+            return capabilities.counts_held  # otherwise a new leader repeats the cancel, and may include this job
         case Replay() if any(job.get("reason") == "dependency" and job["attempt"] > 1 for job in view.values()):
             return capabilities.is_ledger_exact  # otherwise the revived job shows attempt 1
     return True
@@ -109,9 +113,23 @@ def _is_contested(version, view):
         rivals = _jobs(task, view, "ready", "delayed")
         if options != _options(task, view):
             rivals += _jobs(task, view, "running")[1:]
-        if rivals and has_keys(options) and not (version if task == CHANGING else task).endswith("ordered"):
+        if rivals and has_keys(options) and not _is_ordered(task, version):
             return True
     return False
+
+
+def _waits_beside_a_flow(step, view):
+    """Tell whether a task with keys but no order has waiting jobs both inside and outside of flows."""
+    version = step.version if isinstance(step, Deploy) else view["code"]["version"]
+    return any(
+        len({"dibs-flow" in view[job]["tags"] for job in _jobs(task, view, "ready", "delayed")}) == 2
+        for task, options in tasks_of(version).items()
+        if has_keys(options) and not _is_ordered(task, version)
+    )
+
+
+def _is_ordered(task, version):
+    return (version if task == CHANGING else task).endswith("ordered")
 
 
 def _debounces_beside_an_older_job(calls, view):
@@ -120,8 +138,16 @@ def _debounces_beside_an_older_job(calls, view):
 
 
 def _is_stopping_in_a_pause(view):
-    stopping = [job for job, facts in view["worker"].items() if facts["is_stopping"]]
-    return any(_is_plain(job, view) and view[job]["queue"] in view["paused queues"] for job in stopping)
+    return any(_is_plain(job, view) and view[job]["queue"] in view["paused queues"] for job in _stopping(view))
+
+
+def _is_stopping_in_the_flow_of(job, view):
+    flow = view[job]["tags"].get("dibs-flow")
+    return flow is not None and any(view[other]["tags"].get("dibs-flow") == flow for other in _stopping(view))
+
+
+def _stopping(view):
+    return [job for job, facts in view["worker"].items() if facts["is_stopping"]]
 
 
 def _removes_a_tag_in_a_flow(version, view):
