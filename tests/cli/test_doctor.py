@@ -74,7 +74,7 @@ def test_it_knows_from_running_workers_what_they_know_and_what_they_hold(shell: 
     ) as worker:
         worker.wait_ready()
         until(lambda: shell.ok("workers", "--json").json() != [])
-        shell.ok("enqueue", "newer:app.subtract", "1")
+        shell.ok("enqueue", "newer:app.subtract", "1", "--delay", "3600")  # the doctor counts only waiting jobs
 
         told = {each["name"]: each for each in shell.dibs("doctor", "--json").json()["findings"]}
         worker.signal(signal.SIGSTOP)
