@@ -21,7 +21,7 @@ MANY := --durations=10 -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
 QUICK := -q -n 3 --dist worksteal --quick
 NEWEST_PYTHON := python-3.14
 NEWEST_PYTEST := tools/in_memory .releases/$(NEWEST_PYTHON)/bin/python -m pytest --randomly-seed $(SEED)
-RELEASED := dibs-0.1.0 dibs-0.2.0 dibs-0.3.0 dibs-847c5f5d dibs-0.4.0
+RELEASED := dibs-0.1.0 dibs-0.2.0 dibs-0.3.0 dibs-847c5f5d dibs-0.4.0 dibs-0.5.0
 OLDER_SENTRY := sentry-2.78.0
 TWINE := twine-7.0.0
 UV := uv-0.13.15

@@ -5,7 +5,6 @@ from collections import Counter
 
 import pytest
 
-from tests.compat.releases import NEWEST
 from tests.compat.versions import Version
 from tests.support.waiting import until
 
@@ -43,7 +42,7 @@ elif __name__ == "__main__":
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [NEWEST])
+@pytest.mark.parametrize("release", ["0.4.0"])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
 def test_both_versions_put_a_failure_with_a_cause_into_the_same_group(shared_world, tmp_path, release):
     (tmp_path / "bank.py").write_text(APP.format(getattr(shared_world, "namespace", "")))

@@ -102,7 +102,7 @@ def test_old_jobs_leave_a_removed_rate_and_the_old_version_reads_the_overrules(s
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [NEWEST])
+@pytest.mark.parametrize("release", ["0.4.0", NEWEST])
 @pytest.mark.parametrize("order", [1, -1], ids=["upgrade", "rollback"])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
 def test_waiting_jobs_follow_the_newest_worker_of_either_version(shared_world, tmp_path, release, order):
@@ -127,7 +127,7 @@ def test_waiting_jobs_follow_the_newest_worker_of_either_version(shared_world, t
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [NEWEST])
+@pytest.mark.parametrize("release", ["0.4.0"])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres"], indirect=True)
 def test_a_deployment_that_the_release_has_undone_is_applied_again(shared_world, tmp_path, release):
     program = RENAMED.format("").replace("ordered=True)", 'ordered=True) if os.getenv("LIMITED") else None')
@@ -144,7 +144,7 @@ def test_a_deployment_that_the_release_has_undone_is_applied_again(shared_world,
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [NEWEST])
+@pytest.mark.parametrize("release", ["0.4.0"])
 @pytest.mark.parametrize("order", [1, -1], ids=["upgrade", "rollback"])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
 def test_machines_of_both_versions_end_their_passes_and_holds(shared_world, tmp_path, release, order):
@@ -166,7 +166,7 @@ def test_machines_of_both_versions_end_their_passes_and_holds(shared_world, tmp_
             until(lambda: delayed_by_limit(app) == {"old": 1, "new": 1})
 
 
-@pytest.mark.parametrize("release", [NEWEST])
+@pytest.mark.parametrize("release", ["0.4.0"])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres"], indirect=True)
 def test_this_version_undoes_no_change_until_a_newer_worker_of_the_release_has_left(
     shared_world, tmp_path, release, monkeypatch

@@ -2,7 +2,6 @@
 
 import pytest
 
-from tests.compat.releases import NEWEST
 from tests.compat.versions import Version
 from tests.support.secret_keys import OLD
 
@@ -27,7 +26,7 @@ elif __name__ == "__main__":
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [NEWEST])
+@pytest.mark.parametrize("release", ["0.4.0"])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
 def test_an_older_version_carries_a_token_unchanged(shared_world, tmp_path, release):
     (tmp_path / "logins.py").write_text(APP.format(getattr(shared_world, "namespace", "")))

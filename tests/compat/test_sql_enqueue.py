@@ -22,7 +22,7 @@ app.task(name="debounced", unique=Unique(by="page", debounce=0.001))(echo)
 """
 
 
-@pytest.mark.parametrize("release", [NEWEST])
+@pytest.mark.parametrize("release", ["0.4.0", NEWEST])
 def test_an_old_worker_runs_and_merges_jobs_from_sql(postgres_world, tmp_path, monkeypatch, release):
     world, names = postgres_world, {}
     (tmp_path / "shop.py").write_text(APP)
