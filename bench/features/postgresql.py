@@ -51,6 +51,8 @@ Work = Task[..., Any, Any]
 plain = app.task(name="plain")(work)
 limited = app.task(name="limited", limit=Limit("pair", running=2).by("key"))(work)
 debounced = app.task(name="debounced", unique=Unique(by="number", debounce=5))(work)
+ordered = app.task(name="ordered", limit=Limit("line", ordered=True).by("key"))(work)
+combined = app.task(name="combined", limit=Limit("line", ordered=True).by("key"), fair="key", tags="number")(work)
 
 
 def snapshot(database: Callable[[], str], scale: float) -> None:
@@ -113,7 +115,7 @@ def steady(database: Callable[[], str], scale: float, *, rate: int, keep: float,
 def trigger(database: Callable[[], str], scale: float) -> None:
     """Print the time per row of one UPDATE whose trigger enqueues a job for each, with the commit. No worker runs."""
     print("The median of three rounds, in ms per row. Target: at most 0.35, and no more for the larger UPDATE.")
-    for task in (plain, debounced):
+    for task in (plain, debounced, ordered, combined):
         sizes = int(10_000 * scale), int(100_000 * scale)
         rounds = [[_update_seconds(database(), task, rows) / rows for rows in sizes] for _ in range(3)]
         for rows, seconds in zip(sizes, zip(*rounds, strict=True), strict=True):

@@ -1,4 +1,4 @@
-"""The newest release runs and merges the jobs of `dibs_enqueue`, whose objects are added while its worker runs."""
+"""Releases run and merge the jobs of `dibs_enqueue`, whose objects are added while their workers run."""
 
 from contextlib import closing
 
@@ -6,12 +6,13 @@ import psycopg
 import pytest
 
 from tests.compat.releases import NEWEST, PYTHONS
-from tests.support.sql_calls import enqueue, read_job
+from tests.compat.versions import Version
+from tests.support.sql_calls import enqueue, read_job, warnings_of
 from tests.support.waiting import until
 from tests.support.workers import Worker
 
 APP = """
-from dibs import Dibs, Unique
+from dibs import Dibs, Limit, Unique
 app = Dibs()
 
 def echo(page: int, text: str) -> str:
@@ -19,6 +20,7 @@ def echo(page: int, text: str) -> str:
 
 app.task(name="plain", queue="mail")(echo)
 app.task(name="debounced", unique=Unique(by="page", debounce=0.001))(echo)
+app.task(name="ordered", limit=Limit("pages", ordered=True).by("page"), fair="page", tags="page")(echo)
 """
 
 
@@ -43,3 +45,28 @@ def test_an_old_worker_runs_and_merges_jobs_from_sql(postgres_world, tmp_path, m
             until(lambda: world.sql("SELECT count(*) FROM dibs.dibs_states") == [(0,)])
             assert [read_job(connection, job_id)[1] for job_id in ids] == ["x" * 20_000, *"ccc"]
     assert world.sql("SELECT queue FROM dibs.dibs_jobs ORDER BY queue") == [("default",), ("mail",)]
+
+
+@pytest.mark.parametrize("release", ["0.5.0"])
+def test_calls_keep_their_order_after_an_upgrade_and_warn_after_a_rollback(postgres_world, tmp_path, release):
+    (tmp_path / "shop.py").write_text(APP)
+    variables = {"DIBS_URL": postgres_world.url, "PYTHONPATH": str(tmp_path)}
+    old, new = (Version(name, tmp_path, variables, release) for name in ("old", "new"))
+    drain = "-c", "import shop; shop.app.drain()"
+    old.python(*drain)
+    postgres_world.sql("ALTER FUNCTION dibs.dibs_enqueue SECURITY DEFINER")
+
+    with psycopg.connect(postgres_world.url, autocommit=True) as connection:
+        warnings = warnings_of(connection)
+        new.python(*drain)
+        calls = [(1, 3600), (1, 0), (2, 0)]
+        ids = [enqueue(connection, "ordered", {"page": page, "text": ""}, delay=delay) for page, delay in calls]
+        old.python(*drain)
+        assert [read_job(connection, job_id)[0] for job_id in ids] == ["unfinished", "unfinished", "done"]
+        assert warnings == []
+
+        for task in ("plain", "debounced", "ordered"):
+            enqueue(connection, task, {"page": 3, "text": ""})
+
+    assert ["Start a newer worker" in warning for warning in warnings] == [True]
+    assert postgres_world.sql("SELECT proname FROM pg_proc WHERE prosecdef") == [("dibs_enqueue",)]

@@ -1,4 +1,4 @@
-"""Tells which JSON values go into a unique key unchanged, so that a producer without Python can compute the key.
+"""Tells which JSON values go into a key or a tag unchanged, so that a producer without Python can compute it.
 
 A pattern is a regular expression for a value's JSON. It has only syntax that Python and PostgreSQL share.
 """

@@ -7,10 +7,9 @@ from collections.abc import Iterable
 
 from msgspec.structs import astuple, replace
 
-from dibs.header import Header, name_of
 from dibs.limit import Unique, check_names, cost_of
 from dibs.model.key_names import KeyNames
-from dibs.schedules.task_catalog import NO_DECLARATION, Catalog, DerivedOptions, FurtherLimit, TaskEntry, UniquePart
+from dibs.schedules.task_catalog import NO_DECLARATION, Catalog, DerivedOptions, FurtherLimit, TaskEntry
 from dibs.task import AnyTask
 
 
@@ -20,14 +19,14 @@ def make_catalog(tasks: Iterable[AnyTask], queues: frozenset[str], *, is_complet
     return Catalog(tasks=entries, queues=queues, is_complete=is_complete, knows_costs=True)
 
 
-def with_unique_parts(catalog: Catalog, tasks: Iterable[AnyTask]) -> Catalog:
+def with_sql_parts(catalog: Catalog, tasks: Iterable[AnyTask]) -> Catalog:
     """Complete a worker's catalog of these tasks. This evaluates annotations, which a producer has no need for."""
-    return replace(catalog, tasks={task.name: _add_unique_parts(catalog.tasks[task.name], task) for task in tasks})
+    return replace(catalog, tasks={task.name: _add_sql_parts(catalog.tasks[task.name], task) for task in tasks})
 
 
 def describe_late(task: AnyTask) -> TaskEntry:
     """Describe a task that was loaded after the worker's start. Only its jobs have the terms of its limit."""
-    entry, rule = _add_unique_parts(_describe(task), task), task._key_rule  # noqa: SLF001
+    entry, rule = _add_sql_parts(_describe(task), task), task._key_rule  # noqa: SLF001
     if rule is None or rule.terms is None:
         return entry
     terms = astuple(rule.terms)
@@ -64,19 +63,13 @@ def _describe(task: AnyTask) -> TaskEntry:
     return replace(entry, declaration=_checksum(derived))
 
 
-def _add_unique_parts(entry: TaskEntry, task: AnyTask) -> TaskEntry:
-    if (unique := _unique_of(task)) is None:
+def _add_sql_parts(entry: TaskEntry, task: AnyTask) -> TaskEntry:
+    entry = replace(entry, has_checkpoints=bool(task.signature.checkpoints))
+    if entry.declaration == NO_DECLARATION:
         return entry
-    from dibs.functions import key_patterns  # noqa: PLC0415 -- `msgspec.inspect` is slow to import
+    from dibs.operations import sql_parts  # noqa: PLC0415 -- `msgspec.inspect` is slow to import
 
-    selected = unique._parameters  # noqa: SLF001
-    parts = [
-        UniquePart(name_of(source), key_patterns.UNTYPED, is_header=True)
-        if isinstance(source, Header)
-        else UniquePart(source, key_patterns.pattern_of(task.signature, source))
-        for source in dict.fromkeys(selected or entry.key_names.unique or ())
-    ]
-    return replace(entry, unique_parts=tuple(parts), is_unique_by_all=selected is None)
+    return sql_parts.add_parts(entry, task, _unique_of(task))
 
 
 def _unique_of(task: AnyTask) -> Unique | None:

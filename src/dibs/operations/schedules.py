@@ -20,7 +20,7 @@ from dibs.model.message import new_id, now_ms
 from dibs.model.names import check_name
 from dibs.model.options import Options
 from dibs.model.serialization.encrypted import has_secret
-from dibs.operations.schedule_catalog import make_catalog, selection_of, with_unique_parts
+from dibs.operations.schedule_catalog import make_catalog, selection_of, with_sql_parts
 from dibs.schedules import changes
 from dibs.schedules.changes import Change, Put, Ran, Remove, Restore, SetPaused, TickEnded, amend
 from dibs.schedules.info import ScheduleInfo
@@ -195,7 +195,7 @@ class Schedules:
     def _pack_catalog(self) -> bytes:
         """Return the tasks' options for `Registration.catalog`."""
         tasks = list(self._app.tasks.values())  # evaluating an annotation may import more
-        return pack_catalog(with_unique_parts(self._catalog(tasks), tasks))
+        return pack_catalog(with_sql_parts(self._catalog(tasks), tasks))
 
     def _catalog(self, tasks: Iterable[AnyTask]) -> Catalog:
         return make_catalog(tasks, self._app.queue_names, is_complete=state_of(self._app).find_task is None)

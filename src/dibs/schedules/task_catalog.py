@@ -36,13 +36,24 @@ class DerivedOptions(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     fair: str = ""
 
 
-class UniquePart(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """A parameter or a header of a unique key, for the SQL function `dibs_enqueue`."""
+class CallPart(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """A parameter or a header that gives a key, a cost or a tag, for the SQL function `dibs_enqueue`."""
 
     name: str
     #: See `dibs.functions.key_patterns`.
     pattern: str
     is_header: bool = False
+    #: The JSON that counts if a call omits the parameter; None if only Python knows it.
+    default: str | None = None
+
+
+class LimitParts(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """How `dibs_enqueue` gives a call one of its limits."""
+
+    #: The limit's name and terms, and a cost that all calls have.
+    keys: Keys
+    by: tuple[CallPart, ...]
+    cost: CallPart | None = None
 
 
 class FurtherLimit(msgspec.Struct, frozen=True, gc=False):
@@ -79,10 +90,15 @@ class TaskEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, g
     #: See `dibs.brokers.reconciling`. None for a worker of dibs 0.3, which does not reconcile.
     declaration: str | None = None
     key_names: KeyNames = KeyNames()
-    #: None if the task is not unique. Only a worker fills in these two.
-    unique_parts: tuple[UniquePart, ...] | None = None
+    #: None if the task is not unique. From here on, the fields serve `dibs_enqueue`, and only a worker fills them in.
+    unique_parts: tuple[CallPart, ...] | None = None
     #: The unique key consists of all arguments.
     is_unique_by_all: bool = False
+    #: Each is None without its option, and for a worker before 0.6.0.
+    limit_parts: tuple[LimitParts, ...] | None = None
+    fair_parts: tuple[CallPart, ...] | None = None
+    tag_parts: tuple[CallPart, ...] | None = None
+    has_checkpoints: bool = False
 
     def fits(self, keys: Keys | None) -> bool:
         """Tell whether a job's keys look as if this task gave them. Only an executor can be sure."""

@@ -23,9 +23,12 @@ from tests.support.sql_calls import enqueue, read_job, warnings_of
 pytestmark = pytest.mark.everyday
 
 HOSTILE = "'); DROP TABLE dibs.dibs_calls; -- $$ %s \\ \" é🙂"
+ORDER, POINTS = Limit("order", ordered=True), Limit("points", rate=100.5, per=60, burst=20)
 STORED = """
 SELECT queue, state, priority, lane, keep, private, task, content_type, attempt, crashes, suspect, expires - enqueued,
        (SELECT count(*) FROM dibs.dibs_waiting WHERE place = seq AND of_queue = queue), job.body = '',
+       (SELECT limit_key FROM dibs.dibs_order AS line WHERE line.job = id AND position = seq),
+       (SELECT jsonb_object_agg(name, text) FROM dibs.dibs_tags AS tag WHERE tag.job = id),
        convert_from(coalesce(apart.body, job.body), 'UTF8')::jsonb, due, enqueued, headers
 FROM dibs.dibs_jobs AS job LEFT JOIN dibs.dibs_bodies AS apart ON apart.job = id WHERE id = %s
 """
@@ -82,13 +85,19 @@ def test_a_job_is_stored_as_from_python(app, connection):
         {"unique": Unique(by="text", while_running="skip"), "keep": 0},
         {"unique": Unique(by="text", debounce=600, max_wait=900), "priority": 9},
         {"unique": Unique(by=(), debounce=dt.timedelta(days=30)), "private": True},
+        {"unique": True, "fair": ("text", Header("missing")), "tags": ("number", Header("missing"))},
+        {"fair": "text", "tags": Header("tenant"), "private": True},
+        {"limit": ORDER.by("text", "number"), "fair": Header("tenant"), "tags": Header("tenant")},
+        {"limit": Limit(HOSTILE, running=3), "private": True},
+        {"limit": (ORDER.by("text"), POINTS.cost(7), Limit("tokens", rate=9).by("text").cost("number"))},
+        {"limit": (POINTS, Limit("pool", running=2)), "unique": Unique(by="text", debounce=600)},
     ]
     tasks = [app.task(name=f"{HOSTILE} {place}", **each)(echo) for place, each in enumerate(declarations)]
     app.drain()
     calls = [
         (HOSTILE, {}),
         ("x" * 20_000, {"queue": "other", "priority": 7, "delay": 3600.5, "headers": {HOSTILE: [{"a": None}, 1.5]}}),
-        ("", {"delay": 399 * 86400}),
+        ("", {"delay": 399 * 86400, "headers": {"tenant": HOSTILE}}),
     ]
 
     for task in tasks:
@@ -115,7 +124,9 @@ def keyed(app):
         app.task(name=HOSTILE, unique=True)(typed),
         app.task(name="private", unique=("number", "free"), private=True)(typed),
         app.task(name="header", unique=("free", Header("free"), Header("missing"), "free"))(typed),
-        app.task(name="chosen", unique=("color", "size"))(chosen),
+        app.task(name="ordered", limit=ORDER.by("uuid", "key"), fair=("day", Header("free")))(typed),
+        app.task(name="tagged", fair="free", tags=("number", "uuid", "day", "flag", "free"))(typed),
+        app.task(name="chosen", unique=("color", "size"), tags=("color", "size"))(chosen),
     ]
     app.drain()
     return tasks
@@ -151,7 +162,7 @@ def keyed(app):
     1,
 )
 def test_sql_and_python_compute_the_same_key(app, connection, keyed, values, header, size):
-    for task, arguments in zip(keyed, [values] * 3 + [{"color": Color.RED, "size": size}], strict=True):
+    for task, arguments in zip(keyed, [values] * 5 + [{"color": Color.RED, "size": size}], strict=True):
         headers = {"free": header}
         with connection.transaction(force_rollback=True):
             (job,) = app.enqueue_in(connection, [task.using(headers=headers).prepare(**arguments)])
@@ -160,11 +171,72 @@ def test_sql_and_python_compute_the_same_key(app, connection, keyed, values, hea
             job_id = enqueue(connection, task.name, as_json, namespace=app.namespace, headers=headers)
 
             assert keys_of(connection, job_id) == keys_of(connection, job.id) is not None
+            assert stored(connection, job_id) == stored(connection, job.id)
+
+
+def test_costs_defaults_and_checkpoints_are_stored_as_from_python(app, connection):
+    limits = POINTS.cost("size"), Limit("tokens", rate=50).by("color", "shop").cost(Header("tokens"))
+
+    @app.task(name="paint", limit=limits, fair="region", tags=("color", "shop", "region"))
+    def paint(
+        size: float = 3, color: Color = Color.RED, shop: str = HOSTILE, region: UUID = None, *, done=Checkpoint(0)
+    ): ...
+
+    app.drain()
+    warnings = warnings_of(connection)
+
+    for arguments, tokens in [({}, 50), ({"size": 0}, 0.5), ({"size": 1.01}, 2), ({"size": 100}, 1)]:
+        with connection.transaction():
+            (job,) = app.enqueue_in(connection, [paint.using(headers={"tokens": tokens}).prepare(**arguments)])
+        job_id = enqueue(connection, "paint", arguments, headers={"tokens": tokens})
+
+        assert stored(connection, job_id) == stored(connection, job.id)
+    assert warnings == []
+
+
+def test_each_option_that_a_call_lacks_has_its_own_warning_and_the_job_runs(app, connection):
+    def work(price: Decimal, text: str, tenant: int = 1): ...
+
+    hourly = Limit("hourly", rate=1, per=3600)  # a requeue must not use its only start
+    faults = {
+        "can run out of order": {"limit": ORDER.by("price")},
+        "gets its limit only when": {"limit": (hourly, POINTS.by("price"))},
+        "takes no fair turn": {"fair": "price", "limit": ORDER.by("tenant")},
+        "lacks a tag": {"tags": "price", "limit": Limit("daily", rate=1, per=86400)},
+        "over 256 characters": {"tags": "text"},
+        "has no valid cost": {"limit": Limit("tokens", rate=9000).cost("price")},
+        '["tenant"]': {"fair": "tenant", "private": True},
+    }
+    names = [app.task(name=f"task{place}", **each)(work).name for place, each in enumerate(faults.values())]
+    app.drain()
+    warnings, arguments = warnings_of(connection), {"price": "4111.5", "text": "4111" * 65}
+
+    with connection.transaction():
+        ids = [enqueue(connection, name, arguments, id=name) for name in names * 2][: len(names)]
+
+    assert [fault for fault, warning in zip(faults, warnings, strict=True) if fault not in warning] == []
+    assert "4111" not in repr(warnings)
+    assert [job_id for job_id in ids if keys_of(connection, job_id)] == ["task2"]  # it keeps its order
+    app.drain()
+    assert {read_job(connection, job_id)[0] for job_id in ids} == {"done"}
+
+
+def test_a_cost_that_python_refuses_gives_a_warning_and_a_dead_letter(app, connection):
+    app.task(name="work", limit=POINTS.cost("size"))(lambda size=None: size)
+    app.drain()
+    warnings = warnings_of(connection)
+    calls = [{}, *({"size": size} for size in (-1, 102, 10**30, "7", None, True, [1]))]
+
+    ids = [enqueue(connection, "work", call) for call in calls]
+    app.drain()
+
+    assert ["no valid cost" in warning for warning in warnings] == [True] * len(calls)
+    assert {read_job(connection, job_id)[2] for job_id in ids} == {"bad-arguments"}
 
 
 def test_a_call_whose_key_only_python_can_compute_is_not_merged_but_runs(app, connection):
     def rest(first: int, **others): ...
-    def typed(uuid: UUID, size: float = 1.0, free=None, moment: dt.datetime | None = None): ...
+    def typed(uuid: UUID, size: float = 1.0, free=(), moment: dt.datetime | None = None): ...
 
     uuid = str(UUID(int=2**128 - 1))
     app.task(name="rest", unique=True)(rest)
@@ -201,7 +273,7 @@ def test_a_call_with_a_further_argument_does_not_absorb_a_valid_one(app, connect
     assert [read_job(connection, job_id)[0] for job_id in ids] == ["dead", "done"]
 
 
-def test_calls_from_sql_and_python_are_merged_and_the_worker_adds_the_rest(app, connection):
+def test_calls_from_sql_and_python_are_merged_with_their_other_options(app, connection):
     runs = []
 
     @app.task(name="index", unique=Unique(by="page", debounce=3600), limit=Limit("engine", running=1), tags="page")

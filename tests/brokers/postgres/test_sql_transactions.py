@@ -6,11 +6,11 @@ from contextlib import closing
 import psycopg
 import pytest
 
-from dibs import Dibs, Unique
+from dibs import Dibs, Limit, Unique
 from dibs.brokers.sql.gate import parked_claim, parking
 from tests.brokers.postgres.conftest import heard_before_a_last_word
 from tests.support.sql_calls import enqueue, read_job
-from tests.support.waiting import receive
+from tests.support.waiting import receive, until
 
 pytestmark = pytest.mark.everyday
 
@@ -29,6 +29,7 @@ def make_app(url):
     app.task(name="plain")(lambda number: number)
     app.task(name="unique", unique=True)(lambda number: number)
     app.task(name="debounced", unique=Unique(debounce=60))(lambda number: number)
+    app.task(name="ordered", limit=Limit("line", ordered=True), fair="number", tags="number")(lambda number: number)
     app.drain()
     return app
 
@@ -160,6 +161,22 @@ def test_a_worker_holds_back_while_another_merges_the_backlog(app, begin, monkey
     assert producer.execute("SELECT count(*) FROM dibs.dibs_jobs").fetchone() == (1,)
 
 
+def test_a_busy_worker_admits_the_rest_of_a_backlog_so_that_its_last_call_takes_its_turn(app, begin, monkeypatch):
+    monkeypatch.setattr(parking, "MERGED_AT_ONCE", 10)
+    app.task(name="fair", fair="tenant")(lambda tenant: tenant)
+    app.drain()
+    connection = begin()
+    *_, small = [enqueue(connection, "fair", {"tenant": tenant}) for tenant in ["large"] * 60 + ["small"]]
+    connection.commit()
+    consumer = app.broker.consume(["default"], limit=3)
+    consumer.run_in_background()
+
+    receive(consumer, 1, limit=1)
+
+    until(lambda: connection.execute("SELECT count(turn) FROM dibs.dibs_waiting").fetchone() == (60,))
+    assert small in [each.message.id for each in receive(consumer, 2, limit=1)]
+
+
 def test_serializable_transactions_with_one_key_neither_wait_nor_conflict(app, begin):
     connections = [begin("SERIALIZABLE") for _ in range(3)]
 
@@ -201,7 +218,7 @@ def test_the_settings_of_the_session_change_nothing(app, begin):
 
 
 @pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
-@pytest.mark.parametrize(("task", "writes"), [("plain", 2), ("debounced", 3)])
+@pytest.mark.parametrize(("task", "writes"), [("plain", 2), ("debounced", 3), ("ordered", 5)])
 def test_each_row_of_a_bulk_change_costs_the_same_work_and_no_lock(begin, level, task, writes):
     connection = begin(level)
     connection.execute(MANY, [task, 100])

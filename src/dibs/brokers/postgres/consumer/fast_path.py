@@ -22,7 +22,7 @@ from dibs.brokers.postgres.tables.job_table import PostgresJobTable
 from dibs.brokers.sql.consumer.claim import Claimer
 from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.split_batch import SplitBatch
-from dibs.brokers.sql.transitions import Transaction
+from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.errors import BrokerError
 from dibs.model.headers import FLOW
 from dibs.model.message import Delivery
@@ -103,6 +103,19 @@ class PipeliningClaimer(Claimer):
         """Find the work that `send_claims` does not know of, if it is time. Call it after passing its jobs on."""
         if time.monotonic() >= self._next_poll:
             self._poll()
+
+    @property
+    def has_calls_to_admit(self) -> bool:
+        """Whether a bulk change has left more gated calls than this worker has admitted so far."""
+        return self._jobs.gate.has_more_unmerged
+
+    def admit_calls(self) -> None:
+        """Admit the next batch without a claim. No call has its priority or its fair turn before that."""
+        self._jobs.gate.has_more_unmerged = False
+        self._poll()
+        if self.parked.queues:
+            with transaction(self._session, self._prefix) as changing:
+                self.parked.admit(changing)
 
     def _poll(self) -> tuple[list[str], list[str]]:
         ready, due = super()._poll()

@@ -184,6 +184,8 @@ class ConsumerThread:
         elif room and (time.monotonic() >= polling.due or not mailbox.is_in_background):
             self._claim(room)
         else:
+            if self._must_admit:
+                self._consumer.claimer.admit_calls()
             self._consumer.keep_house()
         self._show_status()
         self._keep_lease()
@@ -198,6 +200,10 @@ class ConsumerThread:
             self.faults.succeed(self)
         # A caller in the background wakes this thread when it has room again. Any other must be told when to ask.
         self._wait(polls=bool(mailbox.room) or not (may_have_work or mailbox.is_in_background))
+
+    @property
+    def _must_admit(self) -> bool:
+        return self._consumer.claimer.has_calls_to_admit and self._mailbox.is_in_background
 
     def _store_tasks(self, registration: Registration) -> None:
         task_rows.write(self._session, self._prefix, registration)
@@ -323,7 +329,7 @@ class ConsumerThread:
 
     def _wait(self, *, polls: bool) -> None:
         mailbox, session, now = self._mailbox, self._session, time.monotonic()
-        timeout = 0.0 if session.lease.has_cancels else session.heartbeat_timeout()
+        timeout = 0.0 if session.lease.has_cancels or self._must_admit else session.heartbeat_timeout()
         if polls:
             timeout = min(timeout, self._polling.due - now)
         if mailbox.is_in_background and self._scheduler is not None:

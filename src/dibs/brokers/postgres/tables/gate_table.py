@@ -91,13 +91,17 @@ class PostgresGateTable(GateTable):
         self.rates = self._rates = PostgresRateTable(self.snapshots)
         self.order = PostgresOrderTable(self.snapshots)
         self.turns = PostgresTurnTable(self.snapshots)
+        #: The last `find_unmerged` got all the calls that it asked for.
+        self.has_more_unmerged = False
 
     def find(self, connection: Connection, ids: Sequence[str]) -> Iterable[GatedJob]:
         return _to_jobs(connection.execute(_FIND, (list(ids),)))
 
     def find_unmerged(self, connection: Connection, queues: Collection[str], most: int) -> list[GatedJob]:
         found = [connection.execute(_FIND_UNMERGED, (*first, most)) for first in self._unmerged(connection, queues)]
-        return sorted((job for each in found for job in _to_jobs(each)), key=lambda job: job.seq)
+        jobs = sorted((job for each in found for job in _to_jobs(each)), key=lambda job: job.seq)
+        self.has_more_unmerged = len(jobs) >= most
+        return jobs
 
     def find_backlogs(self, connection: Connection, queues: Collection[str], size: int) -> Iterable[str]:
         """See `GateTable.find_backlogs`. It waits only when the result is read."""

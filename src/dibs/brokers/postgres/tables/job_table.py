@@ -165,13 +165,16 @@ _PURGE = {
     for state, parts in WAITING.items()
 }
 
-# A parked call without `keys` was stored in a caller's transaction. It stays as it is until a worker has merged it.
+# A parked call without `keys` was stored in a caller's transaction. A unique one must be merged first.
 _RESCHEDULE = f"""
 UPDATE dibs_states AS job SET state = :state, due = :due, receipt = :receipt, xid = pg_current_xact_id()
 WHERE seq = ANY(ARRAY(
     SELECT (SELECT seq FROM dibs_calls WHERE id = wanted)
     FROM json_array_elements_text(CAST(:ids AS json)) AS wanted))
-    AND (coalesce(due, 0) < {PARKED} OR keys IS NOT NULL) AND {{}}
+    AND (coalesce(due, 0) < {PARKED} OR keys IS NOT NULL OR (
+        SELECT CAST(dibs_keys_1(headers) AS json) -> 'unique' IS NULL AND job.due < {STALLED}
+        FROM dibs_calls AS call WHERE call.seq = job.seq))
+    AND {{}}
 RETURNING (SELECT id FROM dibs_calls AS call WHERE call.seq = job.seq), queue
 """
 
@@ -252,6 +255,7 @@ class _Sent(NamedTuple):
 class PostgresJobTable(JobTable):
     """Belongs to one connection, because it remembers where that connection's scans may start. See `JobTable`."""
 
+    gate: PostgresGateTable  # pyright: ignore[reportIncompatibleVariableOverride] -- it is never replaced
     faults = (Refused,)
     rescheduling = {change: _RESCHEDULE.format(condition) for change, condition in RESCHEDULABLE.items()}  # noqa: RUF012
 

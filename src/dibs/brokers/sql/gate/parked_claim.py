@@ -137,13 +137,17 @@ class ParkedClaimer:
             self._jobs.gate.make_durable(self._connection)
         return got
 
+    def admit(self, changing: Transaction) -> None:
+        """Park or merge a batch of the calls from callers' transactions. A poll must come first."""
+        self._header_warnings.log(changing.admit_unmerged(self.queues).dropped)
+
     def _merge_calls(self, changing: Transaction) -> list[str]:
         """Merge a batch of the calls from callers' transactions, and return the queues whose parked jobs may start.
 
         A bulk update can leave many batches for one key. A job that started between them would run again for each.
         """
         found = self._jobs.gate.find_backlogs(self._connection, self.queues, parking.MERGED_AT_ONCE)
-        self._header_warnings.log(changing.admit_unmerged(self.queues).dropped)
+        self.admit(changing)
         backlogs, now = set(found), self._jobs.now()
         for queue in self.queues:
             since = self._backlogs.pop(queue, now)

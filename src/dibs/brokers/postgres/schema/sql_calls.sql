@@ -1,0 +1,274 @@
+-- What dibs_enqueue does. It gives a call the keys and tags that Python would, from the parts that
+-- operations/sql_parts.py has put into the task's entry. An assignment is cheaper than PERFORM.
+
+-- Sends each warning once per transaction. Their number is bounded, because each names a registered task.
+CREATE FUNCTION dibs_warn_2(warning text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    sent text := coalesce(current_setting('dibs.warnings', true), '');
+    mark text := '<' || hashtextextended(warning, 0) || '>';
+BEGIN
+    IF strpos(sent, mark) = 0 THEN
+        sent := set_config('dibs.warnings', sent || mark, true);
+        RAISE WARNING 'dibs_enqueue: %', warning;
+    END IF;
+END $$;
+
+-- `fault` has a placeholder for the task. The values may be private, so only their names are shown.
+CREATE FUNCTION dibs_warn_of_parts_1(fault text, task text, parts jsonb) RETURNS void LANGUAGE sql
+RETURN dibs_warn_2(format(
+    fault || ' Pass each of %s as text, an integer, a UUID, a date, a boolean or null, as its annotation says.',
+    to_json(task), jsonb_path_query_array(parts, '$[*].name')));
+
+-- Returns the JSON of a `CallPart`. NULL: only Python can tell which value the task receives.
+CREATE FUNCTION dibs_part_1(part jsonb, arguments jsonb, headers jsonb) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    given text := (CASE WHEN part ? 'is_header' THEN coalesce(headers->(part->>'name'), 'null')
+                        ELSE arguments->(part->>'name') END)::text;
+BEGIN
+    RETURN CASE WHEN given IS NULL THEN part->>'default'
+                WHEN given COLLATE "C" ~ ('^(?:' || (part->>'pattern') || ')$') THEN given END;
+END $$;
+
+-- Returns the digest and the label of a key as functions/key_parts.py makes them, or NULL if a part is unknown.
+CREATE FUNCTION dibs_key_1(
+    field text, namespace text, scope text, parts jsonb, arguments jsonb, headers jsonb, is_private boolean
+) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    given text;
+    texts text := to_json(namespace)::text || ',' || to_json(scope)::text;
+    label text;
+BEGIN
+    FOR place IN 0 .. jsonb_array_length(parts) - 1 LOOP
+        given := dibs_part_1(parts->place, arguments, headers);
+        IF given IS NULL THEN
+            RETURN NULL;
+        END IF;
+        texts := texts || ',' || given;
+        label := coalesce(label || ', ', '') || (parts->place->>'name') || '=' || left(given, 120);
+    END LOOP;
+    RETURN jsonb_build_object(
+        field, left(encode(sha256(convert_to('[' || texts || ']', 'UTF8')), 'hex'), 32),
+        field || '_label',
+        CASE WHEN is_private THEN 'private' WHEN length(label) > 120 THEN left(label, 119) || chr(8230) ELSE label END);
+END $$;
+
+-- Returns the unique key of a call and its options as fields of `Keys`, or warns and returns NULL.
+CREATE FUNCTION dibs_unique_key_2(namespace text, task text, entry jsonb, arguments jsonb, headers jsonb)
+RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    parts jsonb := entry->'unique_parts';
+    keys jsonb := dibs_key_1('unique', namespace, task, parts, arguments, headers, entry ? 'is_private');
+BEGIN
+    IF entry ? 'is_unique_by_all' THEN
+        FOR place IN 0 .. jsonb_array_length(parts) - 1 LOOP
+            arguments := arguments - (parts->place->>'name');
+        END LOOP;
+        keys := CASE WHEN arguments = '{}' THEN keys END;
+    END IF;
+    IF keys IS NULL THEN
+        PERFORM dibs_warn_of_parts_1(
+            'this call of the unique task %s is not merged, because SQL cannot compute its key.', task, parts);
+    END IF;
+    RETURN keys || jsonb_build_object(
+        'is_derived', nullif(entry ? 'is_private' OR parts->0->>'name' = 'key', false),
+        'skips', entry->'skips', 'debounce', entry->'debounce', 'max_wait', entry->'max_wait');
+END $$;
+
+-- Returns the limits of a call as fields of `Keys`, and warns of each unknown part. A worker requeues a job that is not
+-- complete, and that delivery must not use a start of a rate. So such a job gets only a limit that is ordered, as in
+-- `KeyRule.apply_known`.
+CREATE FUNCTION dibs_limit_keys_1(
+    namespace text, task text, entry jsonb, arguments jsonb, headers jsonb, is_complete boolean
+) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    declared jsonb;
+    own jsonb;
+    paid numeric;
+    limits jsonb[];
+BEGIN
+    FOR place IN 0 .. jsonb_array_length(entry->'limit_parts') - 1 LOOP
+        declared := entry->'limit_parts'->place;
+        own := (declared->'keys') || dibs_key_1(
+            'by', namespace, declared->'keys'->>'limit', declared->'by', arguments, headers,
+            entry ? 'is_private' AND declared->'by' <> '[]');
+        IF own IS NULL THEN
+            is_complete := false;
+            PERFORM dibs_warn_of_parts_1(
+                CASE WHEN declared->'keys' ? 'is_ordered' THEN 'this call of the task %s can run out of order'
+                     ELSE 'this call of the task %s gets its limit only when a worker receives it' END
+                || ', because SQL cannot compute its key.', task, declared->'by');
+        ELSIF declared ? 'cost' THEN
+            paid := ceil(dibs_part_1(declared->'cost', arguments, headers)::numeric);
+            IF paid BETWEEN 0 AND coalesce(own->'max_cost', '1')::numeric THEN
+                own := own || jsonb_build_object('cost', CASE WHEN paid > 1 THEN paid END);
+            ELSE
+                is_complete := false;
+                PERFORM dibs_warn_2(format(
+                    'this call of the task %s has no valid cost, so it can become a dead letter. Pass %s as a number '
+                    'from 0 to %s.', to_json(task), declared->'cost'->'name', coalesce(own->'max_cost', '1')));
+            END IF;
+        END IF;
+        limits[place] := own;
+    END LOOP;
+    IF is_complete AND cardinality(limits) > 1 THEN
+        RETURN limits[0] || jsonb_build_object('more', limits[1 : cardinality(limits)]);
+    END IF;
+    RETURN CASE WHEN is_complete OR entry ? 'is_ordered' THEN limits[0] END;
+END $$;
+
+-- Returns the headers with the call's tags and keys, and warns of each option that the job still lacks.
+CREATE FUNCTION dibs_add_keys_and_tags_1(namespace text, task text, entry jsonb, arguments jsonb, headers jsonb)
+RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    is_complete boolean := true;
+    keys jsonb := '{}';
+    tags jsonb := '{}';
+    part jsonb;
+    own jsonb;
+BEGIN
+    IF entry->'selection' ?| '{limit,fair,tags}' AND NOT entry ?| '{limit_parts,fair_parts,tag_parts}' THEN
+        PERFORM dibs_warn_2(format(
+            'this call of the task %s gets its limits, order, fair turn and tags only when a worker receives it, '
+            'because a worker of dibs 0.5 has registered the task. Start a newer worker.', to_json(task)));
+    END IF;
+    IF entry ? 'tag_parts' THEN  -- as model/tags.py
+        FOR place IN 0 .. jsonb_array_length(entry->'tag_parts') - 1 LOOP
+            part := entry->'tag_parts'->place;
+            own := dibs_part_1(part, arguments, headers)::jsonb;
+            IF own IS NULL OR length(own #>> '{}') > 256 THEN
+                is_complete := false;
+                PERFORM dibs_warn_of_parts_1(
+                    'this call of the task %s lacks a tag, which SQL cannot compute or which has over 256 characters.',
+                    task, part);
+            ELSIF own <> 'null' THEN
+                tags := tags || jsonb_build_object(part->>'name', own #>> '{}');
+            END IF;
+        END LOOP;
+        headers := headers || jsonb_build_object('dibs-tags', tags);
+    END IF;
+    IF entry ? 'unique_parts' THEN
+        keys := coalesce(dibs_unique_key_2(namespace, task, entry, arguments, headers), '{}');
+        is_complete := is_complete AND keys <> '{}';
+    END IF;
+    IF entry ? 'fair_parts' THEN
+        own := dibs_key_1('fair', namespace, '', entry->'fair_parts', arguments, headers, entry ? 'is_private');
+        keys := coalesce(keys || own, keys);
+        IF own IS NULL THEN
+            is_complete := false;
+            PERFORM dibs_warn_of_parts_1(
+                'this call of the task %s takes no fair turn, because SQL cannot compute its key.',
+                task, entry->'fair_parts');
+        END IF;
+    END IF;
+    IF entry ? 'limit_parts' THEN
+        keys := coalesce(keys || dibs_limit_keys_1(namespace, task, entry, arguments, headers, is_complete), keys);
+    END IF;
+    IF keys = '{}' THEN
+        RETURN headers;
+    ELSIF keys ? 'more' THEN  -- these two as `to_header` in model/keys.py
+        keys := keys || jsonb_build_object('max_wait', mod(coalesce(keys->>'max_wait', '0')::bigint + 1, 34560000001));
+    ELSIF NOT keys ?| '{unique,limit}' THEN
+        keys := keys || '{"limit": "(fair turns)", "running": 1000000000}';
+    END IF;
+    RETURN headers || jsonb_build_object('dibs-keys', jsonb_strip_nulls(keys));
+END $$;
+
+-- It inserts the rows itself. dibs_enqueue_2 would nearly double the cost of a trigger, and at a stricter level than
+-- READ COMMITTED it would take a subtransaction for each row.
+CREATE FUNCTION dibs_enqueue_call_2(task text, arguments jsonb, options jsonb) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    now_ms bigint := floor(date_part('epoch', clock_timestamp()) * 1000);
+    stamp text := lpad(to_hex(now_ms), 12, '0');
+    job_id text := coalesce(  -- a UUID of version 7
+        options->>'id', left(stamp, 8) || '-' || right(stamp, 4) || '-7' || substr(gen_random_uuid()::text, 16));
+    prefix text := coalesce(nullif(options->>'namespace', '') || '.', '');
+    headers jsonb := coalesce(nullif(options->'headers', 'null'), '{}');
+    body bytea := convert_to('{"args":[],"kwargs":' || arguments::text || '}', 'UTF8');
+    entry jsonb;
+    keys jsonb;
+    queue text;
+    priority integer;
+    due bigint;
+    is_apart boolean;
+    made bigint;
+    ignored text;
+BEGIN
+    IF task IS NULL THEN
+        PERFORM dibs_refuse_1('the task is NULL. Pass its name.');
+    ELSIF jsonb_typeof(arguments) IS DISTINCT FROM 'object' THEN
+        PERFORM dibs_refuse_1(format(
+            'the arguments must be a JSON object with the names of the parameters, not %s.',
+            coalesce('a JSON ' || jsonb_typeof(arguments), 'NULL')));
+    ELSIF length(body) > 134217728 THEN
+        PERFORM dibs_refuse_1('the arguments have over 128 MiB. Store large data elsewhere and pass a reference.');
+    ELSIF options NOT IN ('{}', 'null') THEN
+        PERFORM dibs_check_options_1(options);
+    END IF;
+
+    SELECT known.entry INTO entry FROM dibs_tasks AS known WHERE known.namespace = prefix AND known.name = task;
+    IF NOT FOUND THEN
+        entry := '{}';
+        PERFORM dibs_check_name_1('task', task), dibs_warn_1(format(
+            'no worker has registered the task %s, so its job gets the default options. Check the name and the '
+            'namespace, or start a worker.', to_json(task)));
+    END IF;
+    queue := prefix || coalesce(options->>'queue', entry->>'queue', 'default');
+    priority := coalesce(options->>'priority', entry->>'priority', '4')::numeric;
+    due := now_ms + round((options->>'delay')::numeric * 1000);
+
+    IF entry ? 'has_checkpoints' THEN
+        headers := headers || '{"dibs-checkpoint": "{}"}';
+    END IF;
+    IF entry ? 'selection' THEN
+        headers := dibs_add_keys_and_tags_1(left(prefix, -1), task, entry, arguments, headers);
+        keys := headers->'dibs-keys';
+    END IF;
+    IF keys ? 'debounce' THEN  -- as `start_debounce` in model/merging.py
+        headers := headers || jsonb_build_object(
+            'dibs-keys', keys || jsonb_build_object('called', now_ms, 'first_call', coalesce(due, now_ms)));
+        due := least(coalesce(due, now_ms) + (keys->'debounce')::bigint, now_ms + 34560000000);
+    END IF;
+    IF keys IS NOT NULL THEN  -- it is parked until a worker admits it to the gate
+        due := 32503680000000 + coalesce(due, 0);
+    END IF;
+
+    IF options->>'id' IS NOT NULL AND dibs_is_taken_1(job_id) THEN
+        RETURN NULL;
+    END IF;
+    is_apart := length(body) > 16384 AND NOT entry ? 'is_private';
+    INSERT INTO dibs_calls (id, enqueued, expires, private, task, content_type, headers, body)
+    VALUES (
+        job_id, now_ms, now_ms + (entry->'expires')::bigint, (entry ? 'is_private')::integer, task, 'application/json',
+        nullif(headers, '{}'), CASE WHEN is_apart THEN '' ELSE body END)
+    ON CONFLICT (id) DO NOTHING RETURNING seq INTO made;
+    IF made IS NULL THEN
+        RETURN NULL;
+    END IF;
+    INSERT INTO dibs_states (seq, queue, priority, lane, keep, state, due)
+    VALUES (
+        made, queue, priority, dibs_lane_1(priority), coalesce(entry->>'keep', '86400')::numeric * 1000,
+        CASE WHEN due > now_ms THEN 1 ELSE 0 END, due);
+    IF is_apart THEN
+        INSERT INTO dibs_bodies (job, body) VALUES (job_id, body);
+    END IF;
+    IF keys IS NOT NULL THEN
+        INSERT INTO dibs_waiting (place, of_queue, rank, not_before, line) VALUES (made, queue, 0, 0, '!');
+    END IF;
+    IF keys ? 'is_ordered' THEN
+        INSERT INTO dibs_order (limit_key, position, job)
+        VALUES ((keys->>'limit') || ':' || (keys->>'by'), made, job_id) ON CONFLICT DO NOTHING;
+    END IF;
+    IF headers ? 'dibs-tags' AND NOT entry ? 'is_private' THEN
+        INSERT INTO dibs_tags (job, name, text)
+        SELECT job_id, key, convert_to(value, 'UTF8') FROM jsonb_each_text(headers->'dibs-tags');
+    END IF;
+    IF options->'notify' IS DISTINCT FROM 'false' THEN
+        ignored := dibs_wake_2(queue);
+    END IF;
+    RETURN job_id;
+END $$;
+
+-- Redirects the public function. Its definition is edited, so it keeps what an administrator has set with ALTER.
+DO $$ BEGIN
+    EXECUTE replace(pg_get_functiondef('dibs_enqueue'::regproc), 'dibs_enqueue_call_1', 'dibs_enqueue_call_2');
+END $$;

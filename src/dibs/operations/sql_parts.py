@@ -1,0 +1,70 @@
+"""Tells the SQL function `dibs_enqueue` from which values a task makes its keys, costs and tags.
+
+It evaluates annotations, so only a worker imports it. `brokers/postgres/schema/sql_calls.sql` reads the result.
+"""
+# ruff: noqa: SLF001 -- a name without an underscore on a task or its options would be public
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from enum import Enum
+
+from msgspec.structs import replace
+
+from dibs.functions import key_patterns
+from dibs.functions.key_parts import to_json
+from dibs.functions.normalizer import Normalizer
+from dibs.header import Header, name_of
+from dibs.limit import Limit, Unique, check_names, cost_of
+from dibs.model.amounts import to_number
+from dibs.model.keys import Keys
+from dibs.model.tags import tag_text
+from dibs.schedules.task_catalog import CallPart, LimitParts, TaskEntry
+from dibs.task import AnyTask
+
+#: The annotation of a cost does not matter, because the executor computes each cost again.
+_COST = "[0-9]+(?:[.][0-9]+)?"
+
+
+def add_parts(entry: TaskEntry, task: AnyTask, unique: Unique | None) -> TaskEntry:
+    """Return a task's entry with the parts of each option. `unique` is the task's option of that name."""
+    tags, _, _, fair = task._selections
+    if unique is not None:
+        sources = unique._parameters or entry.key_names.unique or ()
+        entry = replace(entry, unique_parts=_key_parts(task, sources), is_unique_by_all=unique._parameters is None)
+    limits = task._key_rule.limits if task._key_rule else []
+    return replace(
+        entry,
+        limit_parts=tuple(_limit_parts(task, limit) for limit in limits) or None,
+        fair_parts=None if fair is None else _key_parts(task, check_names("fair=", fair)),
+        # Tags may be given as a set, and workers with the same code must have the same entry.
+        tag_parts=tuple(_part(task, source, tag_text) for source in sorted(tags, key=name_of)) or None,
+    )
+
+
+def _limit_parts(task: AnyTask, limit: Limit) -> LimitParts:
+    keys, by = Keys().with_limit(limit.name, limit._terms), _key_parts(task, limit._parameters)
+    source = cost_of(limit)
+    if isinstance(source, int):
+        return LimitParts(replace(keys, cost=source), by)
+    cost = replace(_part(task, source, to_number), pattern=_COST)
+    return LimitParts(keys, by, replace(cost, default=None) if cost.default == "null" else cost)
+
+
+def _key_parts(task: AnyTask, sources: Iterable[str | Header]) -> tuple[CallPart, ...]:
+    return tuple(_part(task, source, Normalizer().convert) for source in dict.fromkeys(sources))
+
+
+def _part(task: AnyTask, source: str | Header, convert: Callable[[object], object]) -> CallPart:
+    """`convert` gives a default the form that it has in a key, a cost or a tag."""
+    if isinstance(source, Header):
+        return CallPart(name_of(source), key_patterns.UNTYPED, is_header=True)
+    part = CallPart(source, key_patterns.pattern_of(task.signature, source))
+    default = task.signature._signature.parameters[source].default
+    if isinstance(default, Enum):
+        default = default.value
+    is_simple = default is None or type(default) in (int, bool) or (type(default) is str and default.isprintable())
+    # The entry is stored for good, which no argument of a private task may be.
+    if not is_simple or (task.options.private and default is not None):
+        return part
+    return replace(part, default=to_json(convert(default)))
