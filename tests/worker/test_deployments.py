@@ -87,6 +87,20 @@ def test_a_burst_worker_frees_the_jobs_of_a_removed_rate(project, env):
     assert UPDATED in log
 
 
+def test_a_job_that_enqueues_its_successor_is_not_logged_as_a_deployment(project):
+    project.write("""
+        @app.task(unique=dibs.Unique(while_running="skip"))
+        def poll():
+            return poll.using(delay=3600).enqueue().id
+    """)
+    job = project.enqueue("poll")
+
+    log = project.burst() + project.burst()
+
+    assert project.app.job(job.result(0)).status() == "delayed"
+    assert UPDATED not in log
+
+
 def test_a_new_order_includes_the_jobs_from_before(project):
     project.write(SOURCE, "threads")
     enqueue(project, range(10))

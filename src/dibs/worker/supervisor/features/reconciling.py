@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from dibs.brokers.reconciling import MergeGuard, Reconciler, Standing, with_tasks
 from dibs.execution.unknown_tasks import UnknownTasks, unknown_since
+from dibs.model.keys import read_keys
 from dibs.model.message import Message, now_ms
 from dibs.outcome import Outcome, RetryIn
 from dibs.schedules.registrations import Registration
@@ -165,12 +166,19 @@ class Reconciling:
         self._reconciler.store(revised)
         if not self._counts:
             self._log_due = time.monotonic() + _LOG_INTERVAL
-        self._counts.update(message.task or "" for message in revised)
+        follow_ups = {each.id for each in asked.messages if _is_follow_up(each)} if revised else set()
+        self._counts.update(message.task or "" for message in revised if message.id not in follow_ups)
 
     def _report(self) -> None:
         for task, count in sorted(self._counts.items()):
             log.info("waiting jobs updated to their task's options task=%s jobs=%d", one_line(task), count)
         self._counts.clear()
+
+
+def _is_follow_up(message: Message) -> bool:
+    """Tell whether `mark_follow_up` may have taken an option from a job, which it gets back without a deployment."""
+    keys = read_keys(message.headers)
+    return keys is not None and bool(keys.follows) and not keys.skips
 
 
 def _can_revise(executor: ExecutorHandle) -> bool:
