@@ -1,12 +1,15 @@
-"""In a strict order, a claim that runs in the background does not overtake the jobs that its worker requeues."""
+"""Neither a claim that runs in the background nor an earlier requeue overtakes the jobs that a worker requeues."""
 
 import select
+from contextlib import closing
+from functools import partial
 
 import pytest
 
 from dibs.brokers.postgres.consumer.mailbox import Mailbox, Requests
 from dibs.model.message import Delivery
 from dibs.outcome import Released
+from tests.brokers.postgres.clerks import ids, messages, new_clerk_fixture  # noqa: F401
 from tests.support.waiting import TIMEOUT, job, receive
 
 pytestmark = pytest.mark.everyday
@@ -19,10 +22,51 @@ def delivery(queue, seq):
 @pytest.fixture
 def mailbox():
     mailbox = Mailbox()
-    mailbox.is_strict = mailbox.is_in_background = True
+    mailbox.is_in_background = True
     yield mailbox
     mailbox.close()  # for the thread
     mailbox.close()
+
+
+@pytest.mark.parametrize("has_died", [False, True])
+def test_requeued_jobs_keep_their_order_for_a_worker_that_has_seen_the_newer_ones(new_clerk, has_died):
+    first, second, sent = new_clerk(), new_clerk(), messages(7)
+    first.send(sent)
+    held = first.claim(6)
+    first.settle(held[4:], Released())
+    first.settle(held[:2], Released())
+    assert second.jobs.peek(second.connection, '["q"]')
+
+    if has_died:
+        second.recover(first)
+    else:
+        first.settle(held[2:4], Released())
+
+    assert [job_id for _ in sent for job_id in ids(second.claim())] == ids(sent)
+
+
+@pytest.mark.long
+def test_a_requeue_does_not_read_the_earlier_ones_that_an_old_snapshot_keeps(postgres_world, new_clerk):
+    def cost_after(count):
+        clerk.send(messages(count))
+        clerk.settle(clerk.claim(count), Released())
+        clerk.claim(count)
+        costs = []
+        for _ in range(4):  # see outlast_transactions
+            clerk.send(messages(2))
+            older, newer = clerk.claim(2)
+            clerk.settle([newer], Released())
+            costs.append(clerk.work(partial(clerk.settle, [older], Released())))
+            clerk.claim(2)
+        return min(costs)
+
+    clerk = new_clerk()
+    with closing(postgres_world.connect()) as reader:
+        reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+        reader.execute("SELECT pg_current_xact_id()")
+        fresh = cost_after(700)
+
+        assert cost_after(4000) < 1.5 * fresh
 
 
 @pytest.mark.long

@@ -95,7 +95,7 @@ class Mailbox:
         self._room = 0
         #: The caller's last `take` left room, or there was none.
         self._is_hungry = True
-        #: In a strict order, requeued jobs wait for `collect`. A claim cannot see them, so it would overtake them.
+        #: Requeued jobs wait for `collect`. A claim cannot see them, so it would overtake them.
         self._is_requeueing = False
         self._arrived: Sequence[Delivery] = []
         #: A claim has stopped at its bound in bytes. The caller must count those before it asks for more.
@@ -122,7 +122,7 @@ class Mailbox:
             requests.polls_scheduler |= polls_scheduler
             requests.number += 1
             self._taken.settle(outcomes)
-            if self.is_strict and any(isinstance(outcome, Released) for _, outcome in ungrouped(outcomes)):
+            if any(isinstance(outcome, Released) for _, outcome in ungrouped(outcomes)):
                 self._requeue(self._arrived)
                 self._arrived = []
             if not (outcomes and self.is_in_background):  # otherwise `take` follows, so that a claim joins them
@@ -348,7 +348,7 @@ class Mailbox:
     def _requeue(self, deliveries: Sequence[Delivery]) -> None:
         released: Settled = [(as_unstarted(each), Released()) for each in deliveries]
         self._requests.outcomes = join(self._requests.outcomes, released)
-        self._is_requeueing = self.is_strict
+        self._is_requeueing = True
 
     def _among_taken(self, receipts: Collection[Receipt]) -> Sequence[Delivery]:
         with self._lock:

@@ -115,18 +115,24 @@ _DROP_BODIES = "DELETE FROM dibs_bodies WHERE job = ANY(?)"
 #: The lane of the jobs that were given back comes before the others of their priority.
 _GIVEN_BACK = "receipt = NULL, lane = dibs_lane_1(priority) | 1, xid = pg_current_xact_id()"
 _ID_AND_QUEUE = "(SELECT id FROM dibs_calls AS call WHERE call.seq = job.seq), queue"
-_REQUEUE = f"""
-UPDATE dibs_states AS job SET state = {READY}, started = NULL, {_GIVEN_BACK}
-WHERE seq = ANY(?1) AND receipt = (CAST(?2 AS bigint[]))[array_position(?1, seq)] RETURNING {_ID_AND_QUEUE}
+# The first parameter has the bookmarks. A job with keys is parked next, so it leaves its lane.
+_IN_ORDER = f"""
+WITH job AS ({{}} RETURNING seq, queue, lane, keys),
+lanes AS (SELECT queue, lane, min(seq) AS first FROM job WHERE keys IS NULL GROUP BY queue, lane)
+SELECT {_ID_AND_QUEUE} FROM job
+WHERE (SELECT count(dibs_sort_requeued_1(queue, lane, first, CAST(?1 AS jsonb) ->> queue)) FROM lanes) >= 0
 """
+_REQUEUE = _IN_ORDER.format(f"""
+UPDATE dibs_states SET state = {READY}, started = NULL, {_GIVEN_BACK}
+WHERE seq = ANY(?2) AND receipt = (CAST(?3 AS bigint[]))[array_position(?2, seq)]
+""")
 # Served by dibs_running: one worker's receipts are a range.
-_REQUEUE_WORKER = f"""
-UPDATE dibs_states AS job SET state = {READY}, started = NULL, returns = returns + ?, {_GIVEN_BACK}
+_REQUEUE_WORKER = _IN_ORDER.format(f"""
+UPDATE dibs_states SET state = {READY}, started = NULL, returns = returns + ?2, {_GIVEN_BACK}
 WHERE seq = ANY(ARRAY(
-    SELECT seq FROM dibs_states WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?
-    ORDER BY receipt, seq LIMIT ? FOR UPDATE))
-RETURNING {_ID_AND_QUEUE}
-"""
+    SELECT seq FROM dibs_states WHERE state = {RUNNING} AND receipt BETWEEN ?3 AND ?4
+    ORDER BY receipt, seq LIMIT ?5 FOR UPDATE))
+""")
 
 # All parts of a statement see the tables as they were before it.
 _REMOVED = """
@@ -388,7 +394,7 @@ class PostgresJobTable(JobTable):
         if settlement.buried:
             connection.executemany(_BURY, settlement.buried)
         if settlement.released:
-            connection.execute(_REQUEUE, list(zip(*settlement.released, strict=True)))
+            self._give_back(connection, _REQUEUE, *zip(*settlement.released, strict=True))
         return True
 
     def tally(self, connection: Connection, sums: MinuteSums) -> list[Begun]:
@@ -405,10 +411,13 @@ class PostgresJobTable(JobTable):
         return begun
 
     def requeue(self, connection: Connection, receipts: Collection[Receipt]) -> dict[str, str]:
-        return dict(connection.execute(_REQUEUE, list(zip(*receipts, strict=True)))) if receipts else {}
+        return dict(self._give_back(connection, _REQUEUE, *zip(*receipts, strict=True))) if receipts else {}
 
     def requeue_worker(self, connection: Connection, worker: int, most: int, *, has_died: bool) -> dict[str, str]:
-        return dict(connection.execute(_REQUEUE_WORKER, (int(has_died), *receipts_of(worker), most)))
+        return dict(self._give_back(connection, _REQUEUE_WORKER, int(has_died), *receipts_of(worker), most))
+
+    def _give_back(self, connection: Connection, statement: str, *values: object) -> Cursor:
+        return connection.execute(statement, (json.dumps(self._bookmarks), *values))
 
     def take_pending(self, connection: Connection, ids: Collection[str]) -> list[rows.JobRow]:
         timeouts.extend(connection, len(ids))
