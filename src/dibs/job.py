@@ -309,16 +309,19 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         if ending is None:
             raise self._unknown()
         if ending.status == "done" and ending.result is not None:
-            return self._decode(ending.result)
+            return self._decode(ending.result, ending.note)
         raise _no_result(ending, self._name(), self.id)
 
-    def _decode(self, result: bytes) -> R_co:
+    def _decode(self, result: bytes, note: str | None) -> R_co:
         task = self.task
         if not task:
             found = self._broker.ledger.job(self.id)
             task = "" if found is None else found.task or ""
         try:
             value: R_co = self._source.read_result(task, result)
+            known = state_of(self._source).tasks.get(task)
+            if known is not None and value is not result and known.signature._result_check:  # noqa: SLF001
+                known.signature._result_check.check_result(value, result, note)  # noqa: SLF001
         except (BadArguments, BadTask) as error:
             raise ResultNotKept(
                 f"{self._name()} is done, but its result cannot be decoded: {error} The raw JSON is in "

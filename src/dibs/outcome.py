@@ -52,7 +52,7 @@ class Done(msgspec.Struct, Value, frozen=True, tag="done", array_like=True, gc=F
 
     #: The result as JSON; None if it is not kept.
     result: bytes | None = None
-    #: The reason if the result is not kept.
+    #: The reason if the result is not kept, or if it changes its class.
     note: str | None = None
     run: Run | None = None
 

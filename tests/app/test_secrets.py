@@ -376,7 +376,7 @@ def test_a_value_that_does_not_fit_is_never_quoted(app, hint, value):
         (dict, {WORD: DAY}, r"value\[…\], a value of type date will arrive as str"),
         (dict[str, Any], {"a": WORD, WORD: DAY}, r"value\[…\], a value of type date will arrive as str"),
         (bytes, WORD + "abc", "value, a value of type str will be decoded as base64"),
-        (Masked, Masked(password=WORD), r"value\.password, the value will be different"),
+        (Masked, Masked(password=WORD), r"value\.password, the value of an excluded field will be lost"),
     ],
 )
 def test_a_value_that_would_change_gives_a_warning_without_its_data(app, hint, value, change):
@@ -522,3 +522,66 @@ def test_the_sandbox_says_why_an_equal_secret_is_not_found():
         assert sandbox.assert_enqueued(task).arguments["login"].value == WORD
         with pytest.raises(AssertionError, match=r"compare its \.value"):
             sandbox.assert_enqueued(task, Secret(WORD))
+
+
+def send_as_json(app, hint, value):
+    """Run a job from a producer that does not know the annotation, and return the task and the outcome."""
+    declare(app, Any).enqueue(msgspec.Raw(msgspec.json.encode(value)))
+    del app.tasks["task"]
+    return declare(app, hint), app.drain()[0]
+
+
+@pytest.mark.parametrize(
+    ("hint", "wrap"),
+    [
+        (Secret[str], lambda token: token),
+        (Secret[int], lambda token: token),
+        (Secret[str] | None, lambda token: f" {token}\n"),
+        (Secret[str], lambda token: token.partition(":")[2]),
+        (Secret[str], lambda token: f'{{"dibs-secret": "{token}"}}'),
+        (Secret, lambda token: {"secret": token}),
+        (Secret[dict], lambda token: {"password": {"dibs-secret": token}}),
+        (Secret[Login], lambda token: {"user": "ada", "password": token}),
+        (list[Account], lambda token: [{"number": 1, "password": token}]),
+        (Mailbox, lambda token: {"address": "ada@example.com", "password": token}),
+    ],
+)
+def test_a_token_does_not_become_the_value_of_a_secret(app, hint, wrap):
+    task, dead = send_as_json(app, hint, wrap(Secret(WORD).token))
+
+    assert (task.received, dead.reason) == ([], "bad-arguments")
+    assert '{"dibs-secret": "ID:TOKEN"}' in dead.error
+    assert "gAAAAA" not in dead.error
+
+
+def test_an_older_plain_value_may_have_a_secret_or_resemble_a_token(app):
+    token = Secret(WORD).token
+    texts = [f"https://example.com/?t={token}", "gAAAAAB", "00000000:gAAAAAB"]
+    account = {"number": 1, "password": {"dibs-secret": token}}
+
+    task, _ = send_as_json(app, tuple[Secret[list[str]], Secret[Account]], [texts, account])
+
+    assert task.received[0][0].value == texts
+    assert task.received[0][1].value.password.value == WORD
+
+
+def test_a_token_from_python_is_refused_with_advice_that_works(app):
+    @app.task(name="task")
+    def task(password: Secret[str], *, saved: Checkpoint[Secret[str] | None] = Checkpoint(None)) -> Secret[str]:
+        return password
+
+    token, signature = Secret(WORD).token, task.signature
+    stored = msgspec.json.encode(token)
+    for use in (
+        lambda: task.enqueue(token),
+        lambda: signature.encode_value("return", token),
+        lambda: signature.encode_checkpoint("saved", token, may_warn=False),
+        lambda: signature.decode_result(stored),
+        lambda: signature.decode_checkpoint("saved", stored),
+    ):
+        with pytest.raises(BadArguments, match=r"pass Secret\.from_token\(text\)"):
+            use()
+    jobs = [task.enqueue(Secret.from_token(token)), task.enqueue({"dibs-secret": token})]
+    app.drain()
+
+    assert [job.result(0).value for job in jobs] == [WORD, WORD]

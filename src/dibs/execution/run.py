@@ -56,6 +56,7 @@ _NEVER_AWAITABLE = codec.SCALARS | {dict, list, tuple}
 _OF_PRIVATE = "it has no JSON form."
 _UNEVALUATED = "task returned work that was never evaluated; finish it inside the task type=%s job=%s task=%s"
 _NOT_KEPT = "result is not kept: %s job=%s task=%s"
+_CHANGED = "result will arrive changed: %s job=%s task=%s"
 _UNSTARTED = (
     "never ran: a decorator returned without starting the function's body. The decorator must call a plain function, "
     "await a coroutine function, and iterate over a generator."
@@ -287,7 +288,11 @@ class Call(msgspec.Struct, frozen=True):
         if data is None:  # outside the handler, so that the traceback of a failure shows only its own cause
             return self._fan_out(watch, result, run)
         if len(data) <= RESULT_BYTES:
-            return Done(data, None, run)
+            check = None if self.signature is None else self.signature._result_check  # noqa: SLF001 -- not public
+            if check is None or self.message.is_private:
+                return Done(data, None, run)
+            warning, swap = check.compare_result(result, data)
+            return Done(data, swap, self._warn(_CHANGED, warning, run) if warning else run)
         reason, note = describe_too_large(data, is_private=self.message.is_private)
         return Done(None, note, self._warn(_NOT_KEPT, reason, run))
 

@@ -6,32 +6,30 @@ that names none of them is never changed, so importing pydantic changes no other
 
 from __future__ import annotations
 
-import dataclasses
 import functools
 import inspect
 import re
 import sys
 import types
 import typing
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from types import SimpleNamespace, UnionType
 from typing import Any, NamedTuple
 
 import msgspec
 
+from dibs.functions.annotation_parts import is_record, parts_of
 from dibs.model.codec import SCALARS, one_line
 from dibs.model.serialization.decoders import make_decoder
 from dibs.model.serialization.encrypted import SECRET_MODULE, is_secret
-from dibs.model.serialization.pydantic_values import is_from_pydantic, make_adapter
+from dibs.model.serialization.pydantic_values import TAG_MEMBERS, is_from_pydantic, make_adapter
 
 #: The levels, and the items per level, from which the type of a value is described.
 _LEVELS, _ITEMS = 2, 100
 #: How msgspec ends an error about a part of a value. It shows fields and indexes, but no keys.
 _PLACE = re.compile(r" - at (`key` in )?`\$[^`]*`$")
 _PLAIN_JSON = (Any, object, list, tuple, dict, Sequence, Mapping, typing.Union, UnionType, ..., *SCALARS)
-#: The attribute with the annotation for which one of these stands.
-_WRAPPERS = {"TypeAliasType": "__value__", "NewType": "__supertype__"}
 _NOT_CONTAINERS = (None, typing.Annotated, typing.Literal, typing.Union, types.UnionType)
 
 
@@ -105,7 +103,7 @@ def find_problem(hint: Any) -> str | None:
     try:
         unknown = find_unknown_class(make_decoder(hint).type)
     except Exception as error:  # noqa: BLE001 -- see `make_decoder`
-        return one_line(error)
+        return describe_twins(hint) or one_line(error)
     return None if unknown is None else f"type {unknown} has no JSON form"
 
 
@@ -168,7 +166,7 @@ def with_pydantic(hint: Any) -> Any:
         if origin not in _NOT_CONTAINERS:
             if find_problem(changed := origin[tuple(map(with_pydantic, parts))]) is None:
                 return changed
-            if not (is_from_pydantic(origin) or _is_record(origin)):
+            if not (is_from_pydantic(origin) or is_record(origin)):
                 return hint
         return hint if _has_twins(parts) else _delegate(hint)
     return hint
@@ -179,6 +177,12 @@ def _has_twins(members: tuple[Any, ...]) -> bool:
     models = [each.model_fields for each in members if hasattr(each, "model_fields")]
     shapes = [{name: field.annotation for name, field in fields.items()} for fields in models]
     return any(shapes.count(shape) > 1 for shape in shapes)
+
+
+def describe_twins(hint: Any) -> str:
+    """Return the cause and the fix if an annotation is refused because of `_has_twins`, or else ""."""
+    unions = (part for part in parts_of(hint) if typing.get_origin(part) in (typing.Union, UnionType))
+    return TAG_MEMBERS if any(_has_twins(typing.get_args(union)) for union in unions) else ""
 
 
 def _delegate(hint: Any) -> _Delegated:
@@ -194,36 +198,12 @@ def _delegate(hint: Any) -> _Delegated:
 
 
 def _names_pydantic(hint: Any) -> bool:
-    return any(map(is_from_pydantic, _parts_of(hint, _is_record)))
+    return any(map(is_from_pydantic, parts_of(hint, is_record)))
 
 
 def names_secret(hint: Any) -> bool:
     """Tell whether an annotation has a `Secret`, also in the field of a class."""
-    return SECRET_MODULE in sys.modules and any(map(is_secret, _parts_of(hint, _has_fields)))
-
-
-def _parts_of(root: Any, has_fields: Callable[[Any], bool]) -> Iterator[Any]:
-    """Yield an annotation and all that it names."""
-    hints, seen = [root], set()
-    for hint in hints:
-        yield hint
-        if id(hint) not in seen:  # a type may contain itself
-            seen.add(id(hint))
-            hints += [*typing.get_args(hint), typing.get_origin(hint)]
-            with suppress(Exception):  # an annotation is an expression, and may raise anything
-                hints += typing.get_type_hints(hint, include_extras=True).values() if has_fields(hint) else ()
-                hints += [getattr(hint, name)] if (name := _WRAPPERS.get(type(hint).__name__)) else ()
-
-
-def _has_fields(hint: Any) -> bool:
-    """Tell whether msgspec restores the fields of a class by their annotations."""
-    is_class = isinstance(hint, type)
-    return _is_record(hint) or (is_class and (issubclass(hint, msgspec.Struct) or hasattr(hint, "__attrs_attrs__")))
-
-
-def _is_record(hint: Any) -> bool:
-    """Tell whether a class is a dataclass, a TypedDict or a NamedTuple."""
-    return isinstance(hint, type) and (dataclasses.is_dataclass(hint) or issubclass(hint, dict | tuple))
+    return SECRET_MODULE in sys.modules and any(map(is_secret, parts_of(hint)))
 
 
 def write_as_annotated(hint: Any, value: Any) -> Any:

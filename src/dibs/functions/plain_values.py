@@ -14,7 +14,7 @@ from msgspec import inspect as shapes
 from dibs.errors import BadArguments
 from dibs.model import codec
 from dibs.model.serialization.decoders import from_json, make_decoder
-from dibs.model.serialization.encrypted import WRAP, NotEncrypted
+from dibs.model.serialization.encrypted import NotEncrypted
 
 _PLACEHOLDER = "dibs-placeholder"
 
@@ -29,16 +29,16 @@ def refuse_plain(hint: Any, value: Any) -> None:
     for shape, part in pending:
         if not isinstance(shape, shapes.CustomType):
             pending += _annotate_parts(shape, part)
-        elif part != _PLACEHOLDER and _is_plain(shape.cls, part):
-            raise BadArguments(f"{WRAP}.")
+        elif part != _PLACEHOLDER and (refusal := _describe_plain(shape.cls, part)):
+            raise BadArguments(f"{refusal}.")
 
 
-def _is_plain(kind: type, value: Any) -> bool:
+def _describe_plain(kind: type, value: Any) -> str:
     try:
         from_json(kind, value)
     except Exception as error:  # noqa: BLE001 -- a type's own validation runs here, and may raise anything
-        return isinstance(error, NotEncrypted)
-    return False
+        return str(error) if isinstance(error, NotEncrypted) else ""
+    return ""
 
 
 def _annotate_parts(shape: shapes.Type, value: Any) -> Iterable[tuple[shapes.Type, Any]]:

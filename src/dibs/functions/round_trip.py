@@ -17,12 +17,15 @@ from typing import Any
 import msgspec
 from msgspec import inspect as shapes
 
+from dibs.functions.annotation_parts import uses_pydantic
 from dibs.functions.samples import MOST_COLUMNS, has_zone_rules, pick_samples
+from dibs.functions.unions import classes_at
 from dibs.model.codec import SCALARS
 from dibs.model.serialization.conversions import advise_on_change, advise_on_form, is_lazy_text
 from dibs.model.serialization.decoders import is_decoded_as_list
 from dibs.model.serialization.encrypted import is_secret
 from dibs.model.serialization.numpy_scalars import from_numpy, is_numpy_scalar
+from dibs.model.serialization.pydantic_values import TAG_MEMBERS
 from dibs.model.serialization.text_types import OneOf, is_textual
 from dibs.model.serialization.value_paths import Path, field_names, format_path
 
@@ -35,6 +38,8 @@ _MOST_PATHS = 5
 _ANNOTATE = "Annotate each such value with its exact type, as in `when: datetime` or `amounts: dict[int, Decimal]`."
 _CONVERT = "Convert the value to the annotated type, or change the annotation."
 _DECLARE = "Declare the data as fields of the annotated class, or do not pass it."
+_INCLUDE = "Remove exclude=True from the field, or pass its value separately."
+_TAG = f"{TAG_MEMBERS}."
 _ZONE = "If the task needs the zone, pass its name too; otherwise pass the time in UTC."
 _RECOMPUTE = "Decoding creates the object again. Compute such values in the caller, and pass them as ordinary fields."
 
@@ -47,9 +52,13 @@ _IN_MODEL = shapes.AnyType()
 
 
 class ChangeReporter:
-    """Describes the changes to the arguments of one task, each of them once."""
+    """Describes the changes to the arguments of one task, each of them once.
 
-    def __init__(self, hints: Mapping[str, Any], *, hides_keys: bool) -> None:
+    `hints` are the types of the decoders, which hide pydantic's parts. `declared` are the annotations themselves.
+    """
+
+    def __init__(self, hints: Mapping[str, Any], declared: Mapping[str, Any], *, hides_keys: bool) -> None:
+        self._with_pydantic = {name: hint for name, hint in declared.items() if uses_pydantic(hint)}
         self._shapes = {name: _shape_of(hint) for name, hint in hints.items()}
         self._hides_keys = hides_keys
         #: The paths, without their indexes, for each parameter and change.
@@ -59,10 +68,22 @@ class ChangeReporter:
         """Describe the changes to a parameter's value that were not described before, with the way out."""
         if type(sent) is type(received) and _is_plain_json(sent) and sent == received:
             return None
-        comparison = _Comparison()
-        comparison.run(sent, received, self._shapes[name])
+        changes = _Comparison(self._with_pydantic.get(name)).run(sent, received, self._shapes[name])
+        return self._describe(name, changes) if changes else None
+
+    def describe_result(self, name: str, sent: Any, received: Any) -> tuple[str | None, str | None]:
+        """Return the text of `describe_new`, and each time that of a part that becomes another member of a union."""
+        changes = _Comparison(self._with_pydantic.get(name)).run(sent, received, self._shapes[name])
+        swaps = (
+            f"at {format_path(name, path, hides_keys=self._hides_keys)}, {change}. {way_out}"
+            for path, change, way_out in changes
+            if way_out == _TAG
+        )
+        return (self._describe(name, changes), next(swaps, None)) if changes else (None, None)
+
+    def _describe(self, name: str, changes: list[tuple[Path, str, str]]) -> str | None:
         sentences, advice = [], dict[str, None]()
-        for path, change, way_out in comparison.changes:
+        for path, change, way_out in changes:
             reported = self._reported.setdefault((name, change), set())
             place = tuple(step for step in path if step[0] != "index")
             if len(reported) < _MOST_PATHS and place not in reported:
@@ -89,15 +110,40 @@ def _is_plain_json(root: Any) -> bool:
 class _Comparison:
     """Walks a value and its decoded copy side by side."""
 
-    def __init__(self) -> None:
+    def __init__(self, hint: Any) -> None:
+        #: The annotation if pydantic restores a part of it, or else None.
+        self._hint = hint
         self.changes: list[tuple[Path, str, str]] = []
         self._pending: list[tuple[Path, Any, Any, _Shape]] = []
 
-    def run(self, sent: Any, received: Any, shape: _Shape) -> None:
+    def run(self, sent: Any, received: Any, shape: _Shape) -> list[tuple[Path, str, str]]:
+        if self._hint is not None and type(sent) is type(received) and type(sent) in SCALARS:
+            return []  # a type such as `EmailStr` asks for its normal form
         self._pending.append(((), sent, received, shape))
         for part in self._pending:
             with suppress(Exception):  # a class of the user's may raise anything, and the call itself is valid
                 self._compare(*part)
+        return self.changes
+
+    def _classes_at(self, path: Path) -> set[Any]:
+        try:
+            return classes_at(self._hint, self._pending[0][1], path)
+        except Exception:  # noqa: BLE001 -- an annotation is an expression, and may raise anything
+            return set()
+
+    def _report_class(self, path: Path, sent: Any, received: Any, *, is_key: bool = False) -> bool:
+        """Report a value that loses a class which its annotation allows. That is never a wanted conversion."""
+        allowed, kind = self._classes_at((*path, ("keys", None)) if is_key else path), type(sent)
+        is_member = kind in allowed or type(received) not in kind.__mro__
+        if len(allowed) > 1 and is_member and not allowed.isdisjoint(kind.__mro__):
+            way_out = _TAG
+        elif Any in allowed and kind in (tuple, set, frozenset, deque):
+            way_out = _ANNOTATE
+        else:
+            return False
+        change = f"of type {kind.__name__} will arrive as {type(received).__name__}"
+        self.changes.append((path, f"a {'dict key' if is_key else 'value'} {change}", way_out))
+        return True
 
     def _add(self, path: Path, step: Any, sent: Any, received: Any, shape: _Shape) -> None:
         if type(sent) is not type(received) or type(sent) not in SCALARS or sent != received:
@@ -108,6 +154,8 @@ class _Comparison:
             return
         sent = str.__str__(str(sent)) if is_lazy_text(sent) else sent
         shape = _member(shape, received)
+        if self._hint is not None and type(sent) is not type(received) and self._report_class(path, sent, received):
+            return
         if type(sent) is not type(received) and (change := _type_change(sent, received, shape)):
             self.changes.append((path, change[0], f"{change[1]} {advise_on_change(sent, received)}".rstrip()))
             if advise_on_form(type(sent)):  # its conversion also mends its parts
@@ -135,6 +183,8 @@ class _Comparison:
             for index, item in enumerate(sent):
                 if getattr(item, "__hash__", None) and item in equal:
                     self._add(path, ("index", index), item, equal[item], _inner(shape, index))
+                elif self._hint is not None and self._report_item((*path, ("index", index)), item):
+                    return
                 elif not _is_plain_json(item) and type(item) not in arriving_kinds:
                     change = f"a value of type {type(item).__name__} will arrive as another type"
                     self.changes.append((path, change, _CONVERT))
@@ -144,6 +194,15 @@ class _Comparison:
             is_uniform = not isinstance(shape, shapes.TupleType | shapes.NamedTupleType)
             for index in pick_samples(items, received) if is_uniform else range(len(items)):
                 self._add(path, ("index", index), items[index], received[index], _inner(shape, index))
+
+    def _report_item(self, path: Path, item: Any) -> bool:
+        """Report an item that is missing from the set that arrives, although its class is allowed there."""
+        allowed = self._classes_at(path)
+        if type(item) not in allowed or not _has_equality(type(item)):
+            return False
+        way_out = _TAG if len(allowed) > 1 else "Annotate and pass a list, for which the warning names the field."
+        self.changes.append((path[:-1], f"an item of type {type(item).__name__} will be different", way_out))
+        return True
 
     def _compare_dict(self, path: Path, sent: dict[Any, Any], received: Any, shape: _Shape) -> None:
         if isinstance(shape, _RECORDS):
@@ -170,10 +229,15 @@ class _Comparison:
             items = list(sent.items())
             for index in pick_samples(items, pairs) if len(items) > MOST_COLUMNS else range(len(pairs)):
                 (key, item), (arriving_key, arriving) = items[index], pairs[index]
-                if type(key) is not type(arriving_key) and (change := _key_change(key, arriving_key, keys)):
-                    self.changes.append((path, *change))
+                if type(key) is not type(arriving_key):
+                    self._compare_key(path, key, arriving_key, keys)
                 if is_complete:
                     self._add(path, ("key", key), item, arriving, values)
+
+    def _compare_key(self, path: Path, sent: Any, received: Any, shape: _Shape) -> None:
+        is_reported = self._hint is not None and self._report_class(path, sent, received, is_key=True)
+        if not is_reported and (change := _key_change(sent, received, shape)):
+            self.changes.append((path, *change))
 
     def _compare_record(self, path: Path, sent: Any, received: Any, shape: _Shape, names: tuple[str, ...]) -> None:
         if _field_names(type(received)) is None:
@@ -183,14 +247,26 @@ class _Comparison:
         if other is not None and (extras := getattr(received, "__pydantic_extra__", None)):
             self._pending.append((path, sent.__pydantic_extra__, extras, other))
         computed = _computed_fields(type(received))
+        excluded = () if self._hint is None else _excluded_fields(sent.__class__)
         for name in (*names, *_attributes(sent, names)):
             value, step = getattr(sent, name, msgspec.UNSET), ("field", name)
             if not hasattr(received, name):
                 self.changes.append(((*path, step), "the attribute will be lost", _DECLARE))
+            elif name in excluded and _is_lost(value, getattr(received, name)):
+                self.changes.append(((*path, step), "the value of an excluded field will be lost", _INCLUDE))
             elif name in computed or (name not in names and name[0] != "_" and _has_post_init(type(received))):
                 self.changes.append(((*path, step), "__post_init__ will run again and may replace it", _RECOMPUTE))
             elif name in names or not _has_post_init(type(received)):
                 self._add(path, step, value, getattr(received, name), fields.get(name, other))
+
+
+@functools.lru_cache(256)
+def _excluded_fields(kind: Any) -> frozenset[str]:
+    return frozenset(name for name, field in getattr(kind, "model_fields", {}).items() if field.exclude)
+
+
+def _is_lost(sent: Any, received: Any) -> bool:
+    return _has_equality(type(sent)) and _differs(sent, received)
 
 
 def _is_changed_model(sent: Any, received: Any) -> bool:

@@ -67,7 +67,8 @@ def type_of(value: Any, data: bytes) -> tuple[Any, str | None]:
 
 def describe_changes(sent: Any, received: Any, hint: Any) -> str | None:
     """Describe how a value has changed on its way through JSON."""
-    return ChangeReporter({"value": hint}, hides_keys=True).describe_new("value", sent, received)
+    hints = {"value": hint}
+    return ChangeReporter(hints, hints, hides_keys=True).describe_new("value", sent, received)
 
 
 def _annotate(value: Any) -> Any:

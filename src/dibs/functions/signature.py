@@ -22,9 +22,11 @@ from msgspec.structs import astuple
 
 from dibs.checkpoint import Checkpoint
 from dibs.errors import BadArguments, BadOption, BadTask
+from dibs.functions.annotation_parts import uses_pydantic
 from dibs.functions.annotations import (
     BadAnnotation,
     describe_misfit,
+    describe_twins,
     find_problem,
     is_plain_json,
     names_secret,
@@ -38,7 +40,7 @@ from dibs.functions.module import MAIN, name_program
 from dibs.model import codec
 from dibs.model.body import Arguments, Unreadable, as_body, as_written, read_runnable
 from dibs.model.codec import ENCODER, SCALARS, HasPlaceholder, contains_nan, one_line
-from dibs.model.headers import KEYWORDS
+from dibs.model.headers import FLOW, KEYWORDS
 from dibs.model.serialization.conversions import advise_on_form, is_job, refuse_value
 from dibs.model.serialization.decoders import from_json, make_decoder
 from dibs.model.serialization.encrypted import ANNOTATE, MARK, SECRET_MODULE, NotEncrypted, has_secret
@@ -47,6 +49,7 @@ from dibs.process.lazy_property import LazyProperty
 from dibs.text import migration_hints, notices
 
 if TYPE_CHECKING:
+    from dibs.functions.arrivals import ArrivalCheck
     from dibs.functions.round_trip import ChangeReporter
     from dibs.model.message import Message
 
@@ -153,7 +156,7 @@ class Signature:
             is_flat = SCALARS.issuperset(types)
             if not (is_flat and self._is_untyped):
                 values, named = self._read_at_once(body) or self._read_own(body, args, kwargs)
-                if not is_flat or self._takes_bytes:
+                if not is_flat or self._may_change_scalars:
                     self._compare_all(body, args, kwargs, [*values, *named.values()])
         if not self._is_result_checked:
             self._check_result_annotation()
@@ -196,7 +199,7 @@ class Signature:
         received = self._decode_one(name, decoder, data, is_new=True)
         if has_secret(bytes(data)):
             self._check_secrets(name, value, received)
-        if type(value) not in SCALARS or self._takes_bytes:
+        if type(value) not in SCALARS or self._may_change_scalars:
             self._warn_of_change(name, value, received)
         return data, received
 
@@ -350,19 +353,52 @@ class Signature:
         return all(decoder.type is Any for decoder in self._decoders.values())
 
     @LazyProperty
-    def _takes_bytes(self) -> bool:
-        """Whether a str may be read as base64, which is the only way in which a scalar changes."""
+    def _may_change_scalars(self) -> bool:
+        """Whether a str may be read as base64, or a scalar as another member of a union that pydantic restores."""
         hints = [decoder.type for decoder in self._decoders.values()]
         for hint in hints:
             hints += typing.get_args(hint)
-        return bytes in hints or bytearray in hints
+        return bytes in hints or bytearray in hints or any(each.has_choice for each in self._input_checks.values())
 
     @LazyProperty
     def _changes(self) -> ChangeReporter:
         from dibs.functions.round_trip import ChangeReporter  # noqa: PLC0415 -- simple calls need no `msgspec.inspect`
 
         hints = {name: decoder.type for name, decoder in self._decoders.items()}
-        return ChangeReporter(hints, hides_keys=self._is_private)
+        declared = {name: self._declared_hint(name) for name in self._input_checks}
+        return ChangeReporter(hints, declared, hides_keys=self._is_private)
+
+    @LazyProperty
+    def _result_check(self) -> ArrivalCheck | None:
+        """None unless pydantic restores a part of the result."""
+        with suppress(BadTask):  # the caller gets that error
+            if uses_pydantic(hint := self._declared_hint("return")) and self._result_decoder.type is not Any:
+                from dibs.functions.arrivals import ArrivalCheck  # noqa: PLC0415 -- only pydantic needs it
+
+                return ArrivalCheck(f"The result of task {self._name}", "result", hint, self._result_decoder)
+        return None
+
+    @LazyProperty
+    def _input_checks(self) -> dict[str, ArrivalCheck]:
+        """The parameters of which pydantic restores a part."""
+        checks = {}
+        for name, decoder in self._decoders.items():
+            if decoder.type is not Any and uses_pydantic(hint := self._declared_hint(name)):
+                from dibs.functions.arrivals import ArrivalCheck  # noqa: PLC0415 -- only pydantic needs it
+
+                checks[name] = ArrivalCheck(f"Parameter {name!r} of task {self._name}", name, hint, decoder)
+        return checks
+
+    def _check_inputs(self, body: bytes) -> None:
+        """Warn if an argument of a flow's job may have been another member of its union."""
+        checks = self._input_checks
+        if any(check.has_choice for check in checks.values()):
+            with suppress(BadArguments, Unreadable):  # `decode` reports these
+                raw = read_runnable(body)
+                names = self._names_in(raw.args, raw.kwargs)
+                for name, data in zip(names, (*raw.args, *raw.kwargs.values()), strict=True):
+                    if name in checks:
+                        checks[name].check_input(bytes(data))
 
     def decode(self, body: bytes) -> tuple[list[Any], dict[str, Any]]:
         """Return the positional and keyword arguments in a body, as their annotations say.
@@ -383,6 +419,8 @@ class Signature:
         A decorator gets keywords by position even if the producer's function had none. One that may read
         `kwargs` gets them as they are stored, because another program may have put them there for it.
         """
+        if FLOW in message.headers and self._input_checks:
+            self._check_inputs(message.body)
         if KEYWORDS not in message.headers and (not self.needs_positions or self._outer.may_read_kwargs):
             return self.decode(message.body)
         args, kwargs = self.decode(as_written(message.body, message.headers))
@@ -452,7 +490,8 @@ class Signature:
     def encode_checkpoint(self, name: str, value: Any, *, may_warn: bool) -> bytes:
         """Return the JSON of a saved value if a later run can restore it, or raise `BadArguments`.
 
-        `may_warn` also compares the restored value with the saved one, which is too slow for every save.
+        `may_warn` also compares the restored value with the saved one, which is too slow for every save. Values
+        that pydantic restores are always compared, because their class can depend on their content.
         """
         try:
             data = self.encode_value(name, value)
@@ -462,7 +501,7 @@ class Signature:
         restored = self._decode_one(name, self._decoders[name], msgspec.Raw(data), is_new=True)
         if type(value) not in SCALARS and has_secret(data):
             self._check_secrets(name, value, restored)
-        if may_warn and (type(value) not in SCALARS or self._takes_bytes):
+        if name in self._input_checks or (may_warn and (type(value) not in SCALARS or self._may_change_scalars)):
             self._warn_of_change(name, value, restored)
         return data
 
@@ -633,7 +672,8 @@ class Signature:
                 return make_decoder(Any)
             what = "The result" if name == "return" else f"Parameter {name!r}"
             raise BadTask(
-                f"{what} of task {self._name} is annotated {hint!r}, which has no JSON form: {error}"
+                f"{what} of task {self._name} is annotated {hint!r}, which has no JSON form: "
+                f"{describe_twins(hint) or error}"
             ) from error
 
     def _names(self, count: int) -> Sequence[str]:
@@ -700,7 +740,8 @@ class Signature:
             what = "The result" if name == "return" else f"Parameter {name!r}"
             notices.log(
                 f"{what} of task {self._name} is annotated with Secret, but a job has a plain value for it. It is "
-                "passed as a Secret, but stays unencrypted in the broker."
+                "passed as a Secret, but stays unencrypted in the broker. If it is the token of a key that this "
+                'process lacks, add the key, and send it as {"dibs-secret": "ID:TOKEN"}.'
             )
         return value
 

@@ -19,6 +19,10 @@ FERNET_START = ":gAAAAA"
 #: The id of a key, and a token of Fernet.
 PATTERN = rf"([0-9a-f]{{8}}){FERNET_START}[A-Za-z0-9_-]*={{0,2}}"
 WRAP = "Expected a Secret, but got a plain value. Wrap it, as in Secret(value)"
+NOT_A_VALUE = (
+    "Expected a Secret, but got the text of a token. In Python, pass Secret.from_token(text). In JSON, write "
+    f'{{"{FIELD}": "ID:TOKEN"}} as an object'
+)
 ANNOTATE = "A Secret needs an annotation such as Secret[str] in its place."
 SEND_AS_TEXT = "Pass its .token, and read that with Secret.from_token(text).value"
 
@@ -61,7 +65,8 @@ def write_secret(secret: Encrypted) -> dict[str, str]:
 def read_secret(hint: Any, value: Any) -> Encrypted:
     """Return the secret in plain JSON, without decrypting it, or raise `NotEncrypted` or `ValueError`."""
     if not (isinstance(value, dict) and FIELD in value):
-        raise NotEncrypted(WRAP)
+        # `Secret(token)` would make the token the value.
+        raise NotEncrypted(NOT_A_VALUE if isinstance(value, str) and re.fullmatch(PATTERN, value.strip()) else WRAP)
     if len(value) > 1 or not (isinstance(token := value[FIELD], str) and re.fullmatch(PATTERN, token)):
         raise ValueError(f'Expected {{"{FIELD}": "ID:TOKEN"}}, where ID is the id of a key')
     kind: type[Encrypted] = typing.get_origin(hint) or hint

@@ -29,6 +29,10 @@ _REVEAL_FIELD = (
     "wrap that dict in dibs.Secret, or look it up in the task"
 )
 _WRAP_MODEL = "A model cannot have a Secret. Give the field the plain value, and pass Secret(model)"
+TAG_MEMBERS = (
+    "JSON does not tell the members of the union apart. Make each member a model with its own Literal field, as in "
+    '`kind: Literal["paid"] = "paid"`, or annotate a single type'
+)
 #: The most errors of a validation that a message names.
 _NAMED_ERRORS = 5
 
@@ -54,7 +58,7 @@ def make_adapter(hint: Any) -> Any:
     return TypeAdapter(one, config={"ser_json_bytes": "base64", "val_json_bytes": "base64"})
 
 
-_adapter_of_class: Any = functools.lru_cache(256)(make_adapter)
+adapter_of_class: Any = functools.lru_cache(256)(make_adapter)
 
 
 def write_value(value: Any) -> Any:
@@ -62,7 +66,7 @@ def write_value(value: Any) -> Any:
     if hasattr(value, "get_secret_value"):
         raise refuse_value(value)
     try:
-        adapter = _adapter_of_class(type(value))
+        adapter = adapter_of_class(type(value))
     except (TypeError, RuntimeError):  # a class that is not a type of values, or a model of pydantic 1
         raise refuse_value(value) from None
     return adapter.dump_python((value,), mode="json")[0]
@@ -127,7 +131,8 @@ def _find_change(model: Any, again: Any) -> str:
         elif sent != read and (sent is None or type(sent) in _JSON_SCALARS or type(read) not in _JSON_SCALARS):
             return (
                 f"the field {field} comes back from its JSON as another value. Its serializer must write what its "
-                "validator reads, and the validator must not change a valid value"
+                "validator reads, and the validator must not change a valid value. In a union, the cause may be that "
+                f"{TAG_MEMBERS}"
             )
     return ""
 
