@@ -7,6 +7,7 @@ import traceback
 
 import pytest
 from cryptography.fernet import Fernet
+from pydantic import SecretStr
 
 from dibs import BadArguments, Dibs, Secret, SecretError
 from dibs.testing import Sandbox
@@ -179,3 +180,19 @@ def test_a_missing_library_is_named_with_its_command(set_keys):
 
     assert "SecretError: Secret needs the package cryptography" in ran.stderr
     assert "pip install 'cryptography>=" in ran.stderr
+
+
+def test_a_good_key_in_another_form_is_not_called_invalid(set_keys):
+    wrapped, listed = SecretStr(NEW), f'["{NEW}", "{OLD}"]'
+    set_keys(listed)
+
+    with pytest.raises(SecretError, match=r"JSON list\. Remove the brackets.* commas") as in_list:
+        Secret(1)
+    with pytest.raises(SecretError, match=r"has type SecretStr.* get_secret_value\(\)\.$") as in_wrapper:
+        Secret.use_keys(wrapped)
+
+    assert NEW[:20] not in f"{in_list.value} {in_wrapper.value}"
+    set_keys(listed.strip("[]"))
+    assert key_of(Secret(1)) == NEW_ID
+    Secret.use_keys(wrapped.get_secret_value())
+    assert key_of(Secret(1)) == NEW_ID

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 VARIABLE = "DIBS_SECRET_KEYS"
 
 _MAKE_KEY = 'python -c "import base64, os; print(base64.urlsafe_b64encode(os.urandom(32)).decode())"'
+_INVALID = f"is invalid. A key is a text of 44 characters: 32 random bytes in base64. To make one: {_MAKE_KEY}"
+_IN_LIST = "starts like a JSON list. Remove the brackets, and separate the keys with commas, as in KEY1,KEY2."
 #: 32 bytes in either alphabet of base64. Quotes may remain from an `.env` file, and `b'` from printed bytes.
 _KEY = r"""(?:b'|["'‘“]*)([A-Za-z0-9_+/-]{43})=?["'’”]*"""
 
@@ -69,7 +71,7 @@ class Keyring:
         #: An item for each open sandbox.
         self._sandboxes: list[None] = []
 
-    def use(self, keys: Sequence[_Key | None] | None) -> None:
+    def use(self, keys: Sequence[_Key | str] | None) -> None:
         """Replace the variable with the result of `parse_keys`. None reads the variable again."""
         if keys is not None and not keys:
             raise SecretError(f"Secret.use_keys got no key. To make one: {_MAKE_KEY}")
@@ -117,35 +119,39 @@ class Keyring:
         return self._temporary[:1] if self._sandboxes and not keys else keys
 
 
-def parse_keys(keys: object) -> list[_Key | None]:
-    """Return the keys in one text or in several, with None for each that is invalid."""
-    parsed: list[_Key | None] = []
+def parse_keys(keys: object) -> list[_Key | str]:
+    """Return the keys in one text or in several, with the cause in place of each that is invalid."""
+    parsed: list[_Key | str] = []
     for each in keys if isinstance(keys, Iterable) and not isinstance(keys, str | bytes) else [keys]:
         text = each.decode(errors="replace") if isinstance(each, bytes) else each
-        parsed += (isinstance(text, str) and _parse_text(text)) or [None]
+        if isinstance(text, str | None):
+            parsed += _parse_text(text or "") or [_INVALID]
+        else:
+            advice = "Pass its get_secret_value()." if hasattr(text, "get_secret_value") else "Pass the key's text."
+            parsed.append(f"has type {type(text).__name__}, but must be a str or bytes. {advice}")
     return parsed
 
 
 @functools.lru_cache(1)
-def _parse_text(text: str) -> Sequence[_Key | None]:
+def _parse_text(text: str) -> Sequence[_Key | str]:
     words = [word for word in map(trimmed, text.replace(",", " ").split()) if word.strip("\"'")]
     return tuple(map(_parse_key, words))
 
 
-def _parse_key(word: str) -> _Key | None:
+def _parse_key(word: str) -> _Key | str:
     import base64  # noqa: PLC0415 -- keeps `import dibs` light
 
     found = re.fullmatch(_KEY, word)
-    return found and _Key(base64.urlsafe_b64decode(f"{found[1]}="))
+    if found is None:
+        return _IN_LIST if word.lstrip("\"'").startswith("[") else _INVALID
+    return _Key(base64.urlsafe_b64decode(f"{found[1]}="))
 
 
-def _check(keys: Sequence[_Key | None], source: str) -> Sequence[_Key]:
-    if None in keys:
-        raise SecretError(
-            f"Key {keys.index(None) + 1} of {source} is invalid. A key is a text of 44 characters: 32 random bytes "
-            f"in base64. To make one: {_MAKE_KEY}"
-        )
-    return [key for key in keys if key is not None]
+def _check(keys: Sequence[_Key | str], source: str) -> Sequence[_Key]:
+    for number, key in enumerate(keys, 1):
+        if isinstance(key, str):
+            raise SecretError(f"Key {number} of {source} {key}")
+    return [key for key in keys if isinstance(key, _Key)]
 
 
 KEYRING = Keyring()
