@@ -51,8 +51,8 @@ def describe(message: Message, outcome: RetryIn | Dead) -> LogEntry:
     else:
         level, text, first = logging.ERROR, "job set aside reason=%s", outcome.reason
         reason, error = outcome.reason, outcome.error
-        if reason == "bad-arguments" and error.startswith("Parameter "):
-            error = error.partition(": ")[0]  # the rest may quote the invalid argument
+        if reason == "bad-arguments" and error.startswith("Parameter ") and ": " in error:
+            error = error.partition(": ")[0] + " does not fit its annotation"  # the rest may quote the argument
     # Without a run, the traceback is from an earlier attempt.
     is_shown = outcome.run is not None and not message.is_private and _TRACEBACK in error
     flow = one_line(message.tags[FLOW]) if FLOW in message.tags else None

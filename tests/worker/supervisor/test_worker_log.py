@@ -29,7 +29,7 @@ def test_an_argument_that_does_not_fit_is_named_and_not_shown(caplog: pytest.Log
     report(delivery, Dead("bad-arguments", "Parameter 'card' of task t: Invalid enum value '4111'."))
 
     (record,) = caplog.records
-    assert record.getMessage().endswith("error=Parameter 'card' of task t")
+    assert record.getMessage().endswith("error=Parameter 'card' of task t does not fit its annotation")
 
 
 def test_a_cancelled_job_is_told_and_one_that_is_done_is_not(caplog: pytest.LogCaptureFixture) -> None:
