@@ -4,8 +4,9 @@ import io
 import logging
 import sys
 import types
+from contextlib import closing
 from logging import ERROR, INFO, WARNING, StreamHandler, getLogger
-from logging.handlers import BufferingHandler
+from logging.handlers import BufferingHandler, RotatingFileHandler
 
 import flask
 import httpx
@@ -107,18 +108,43 @@ class Forwarding(StreamHandler):
 
 @pytest.mark.parametrize("name", ["", "shop"])
 @pytest.mark.parametrize(
-    ("make", "prints"),
-    [(lambda: BufferingHandler(9), False), (lambda: Forwarding(io.StringIO()), False), (Forwarding, True)],
+    ("make", "lines"),
+    [
+        (lambda: BufferingHandler(9), [[], BOTH]),
+        (lambda: Forwarding(io.StringIO()), [[], ONLY_WARNING]),
+        (Forwarding, [ONLY_WARNING, ONLY_WARNING]),
+    ],
     ids=["mail", "file", "console"],
 )
-def test_a_handler_without_a_level_gets_no_info_line(run, name, make, prints):
+def test_a_handler_without_a_level_gets_no_info_line(run, name, make, lines):
     handler = make()
 
     printed, kept = run(lambda: add(name, handler))
 
     assert [record.levelno for record in handler.buffer] == [WARNING]
-    assert (printed, kept) == (BOTH if prints else [], BOTH)
-    assert run.withheld == ([] if prints else [type(handler).__name__])
+    assert [printed, kept] == lines
+    assert run.withheld == [type(handler).__name__]
+
+
+@pytest.mark.parametrize(("level", "lines"), [(logging.NOTSET, ONLY_WARNING), (INFO, ["***", "heavy"])])
+def test_a_token_that_a_handlers_own_emit_hides_is_neither_printed_nor_stored(run, level, lines):
+    class Hiding(StreamHandler):
+        def emit(self, record):
+            record.msg = record.msg.replace("packed", "***")
+            super().emit(record)
+
+    printed, kept = run(lambda: (add("shop", Hiding(), level), add("", StreamHandler())))
+
+    assert printed[::2] == printed[1::2] == kept == lines
+    assert run.withheld == ([] if level else ["Hiding"])
+
+
+def test_a_console_like_that_of_rich_and_a_rotating_file_withhold_no_line(run, tmp_path):
+    console, file = BufferingHandler(9), RotatingFileHandler(tmp_path / "log")
+    console.console = types.SimpleNamespace(file=sys.stdout)
+
+    with closing(file):
+        assert run(lambda: (add("", console), add("", file))) == [["packed"], BOTH]
 
 
 def test_an_info_line_is_printed_in_the_format_of_the_console(run):

@@ -87,15 +87,26 @@ class _Router:
         return self._own.has_name(name) or name.startswith("dibs.") or self._own.has_file(record.pathname)
 
     def _show(self, logger: logging.Logger, record: logging.LogRecord) -> None:
+        is_withheld = any(map(_may_hide, _handlers_of(logger)))
         for handler in _handlers_of(logger):
             if handler.level > record.levelno or _is_placeholder(handler):
                 continue
-            if handler.level or isinstance(handler, _Output | JobLog):
+            if isinstance(handler, _Output | JobLog):
+                if not is_withheld:
+                    handler.handle(record)
+            elif handler.level:
                 handler.handle(record)
-            elif prints(handler):
-                _print_like(handler, record)
-            else:
+            elif _may_hide(handler) or not prints(handler):
                 self._warn(_WITHHELD, type(handler).__name__)
+            elif not is_withheld:
+                _print_like(handler, record)
+
+
+def _may_hide(handler: logging.Handler) -> bool:
+    """Tell whether a handler that gets no unasked record has its own `emit`, which might remove a token from it."""
+    if handler.level or not isinstance(handler, logging.StreamHandler) or isinstance(handler, _Output):
+        return False
+    return getattr(handler.emit, "__module__", "") not in {"logging", "logging.handlers"}
 
 
 def _is_unasked(logger: logging.Logger, record: logging.LogRecord) -> bool:
