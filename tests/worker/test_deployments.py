@@ -5,7 +5,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from dibs import Dibs, Limit
+from dibs import Dibs, Limit, Unique
 from dibs.model.message import now_ms
 from tests.support.waiting import until
 from tests.worker.conftest import MODES
@@ -93,7 +93,7 @@ def test_a_job_that_enqueues_its_successor_is_not_logged_as_a_deployment(project
         def poll():
             return poll.using(delay=3600).enqueue().id
     """)
-    job = project.enqueue("poll")
+    job = project.app.task(name="jobs.poll", unique=Unique(while_running="skip"))(lambda: None).enqueue()
 
     log = project.burst() + project.burst()
 
