@@ -1,5 +1,7 @@
 """A rejected outcome buries its job only if the outcome is the cause, and the error does not pass."""
 
+import gc
+import weakref
 from contextlib import suppress
 
 import pytest
@@ -22,9 +24,9 @@ def no_pauses(monkeypatch):
     monkeypatch.setattr(consumer_thread, "_BACKOFF", Backoff(first=0.001, limit=0.001))
 
 
-def end_of_a_job(world, *, code, writes, times):
+def end_of_a_job(world, *, code, writes, times, held=None):
     """Return the status of a job that succeeds while some writes fail a number of times."""
-    consumer, delivery = hold(world)
+    consumer, delivery = held or hold(world)
     world.sql(f"""
         CREATE SEQUENCE attempts;
         CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$ BEGIN
@@ -54,3 +56,18 @@ def test_an_error_of_a_busy_server_buries_a_job_only_if_it_lasts(postgres_world,
     monkeypatch.setattr(faults, "LASTS_AFTER", lasts_after)
 
     assert end_of_a_job(postgres_world, code=code, writes=DONE, times=10) == end
+
+
+@pytest.mark.everyday
+def test_a_worker_that_has_reconnected_buries_a_rejected_job_and_keeps_no_old_session(postgres_world, caplog):
+    caplog.set_level("CRITICAL", "dibs.postgres")  # a captured error would keep its connection
+    consumer, _ = held = hold(postgres_world)
+    first = weakref.ref(consumer._thread._session.connection)
+    postgres_world.sql("""
+        SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+        WHERE datname = current_database() AND pid <> pg_backend_pid()""")
+    until(lambda: consumer._thread._consumer._connection is not first())
+
+    assert end_of_a_job(postgres_world, code=CONSTRAINT, writes=DONE, times=10**6, held=held) == "dead"
+    gc.collect()
+    assert first() is None

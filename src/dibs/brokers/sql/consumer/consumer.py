@@ -69,7 +69,7 @@ class SqlConsumer:
         self._stack_requests = StackRequests()
         #: See `Consumer.faults`.
         self.faults = Faults()
-        self._rejections = Rejections(self.faults, self._rehearse)
+        self._rejections = Rejections(self.faults)
         #: The last settle failed. It may have stored a part of its outcomes, so only `settle` can continue.
         self._is_settling = False
 
@@ -180,7 +180,7 @@ class SqlConsumer:
         check_caller(self._pid, is_open=self._session.is_open)
         write = functools.partial(self._session.settle, self._settle)
         self._is_settling = True
-        lost = self._rejections.settle(write, outcomes)
+        lost = self._rejections.settle(write, self._rehearse, outcomes)
         self._is_settling = False
         if lost:
             raise ReceiptLost(lost)

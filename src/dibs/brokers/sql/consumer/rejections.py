@@ -23,21 +23,21 @@ _MOST_REJECTIONS = 2
 
 #: Stores outcomes in one transaction, and returns the lost deliveries.
 _Write = Callable[[Settled], list[Delivery]]
+#: Raises what a write would raise, and stores nothing.
+_Rehearse = Callable[[Settled], None]
 
 
 class Rejections:
-    """Belongs to one consumer, whose caller passes a failed batch again."""
+    """Belongs to one worker, which passes a failed batch again. It outlives a connection, so it must keep none."""
 
-    def __init__(self, faults: Faults, rehearse: Callable[[Settled], None]) -> None:
-        """`rehearse` raises what a write would raise, and stores nothing."""
-        self._rehearse = rehearse
+    def __init__(self, faults: Faults) -> None:
         self._faults = faults
         self._counts: Counter[Receipt] = Counter()
         #: The part of a failed batch that is settled, and the lost deliveries among it.
         self._settled: set[Receipt] = set()
         self._lost: list[Delivery] = []
 
-    def settle(self, write: _Write, outcomes: Settled) -> list[Delivery]:
+    def settle(self, write: _Write, rehearse: _Rehearse, outcomes: Settled) -> list[Delivery]:
         """Store the outcomes with `write`, and return the lost deliveries."""
         if not self._counts:
             try:
@@ -46,7 +46,7 @@ class Rejections:
                 self._counts.update(delivery.receipt for delivery, _ in outcomes)
                 raise
         left = [each for each in outcomes if each[0].receipt not in self._settled]
-        error = self._store(write, left)
+        error = self._store(write, rehearse, left)
         if error is not None:
             self._counts.update(delivery.receipt for delivery, _ in left)
             raise error
@@ -54,23 +54,26 @@ class Rejections:
         self._counts, self._settled, self._lost = Counter(), set(), []
         return lost
 
-    def _store(self, write: _Write, outcomes: Settled) -> Rejected | None:
+    def _store(self, write: _Write, rehearse: _Rehearse, outcomes: Settled) -> Rejected | None:
         """Store as many outcomes as possible, and return the rejection of the others."""
         error = self._try(write, outcomes)
         if error is None or all(self._counts[delivery.receipt] < _MOST_REJECTIONS for delivery, _ in outcomes):
             return error
         if len(outcomes) > 1:
             half = len(outcomes) // 2
-            first, second = self._store(write, outcomes[:half]), self._store(write, outcomes[half:])
+            first = self._store(write, rehearse, outcomes[:half])
+            second = self._store(write, rehearse, outcomes[half:])
             return first or second
         fault = self._faults.lasting()
         has_lasted = fault is not None and fault.calls_for_restart
-        return self._bury(write, *outcomes[0], error) if has_lasted or not error.may_pass else error
+        return self._bury(write, rehearse, *outcomes[0], error) if has_lasted or not error.may_pass else error
 
-    def _bury(self, write: _Write, delivery: Delivery, outcome: Outcome, error: Rejected) -> Rejected | None:
+    def _bury(
+        self, write: _Write, rehearse: _Rehearse, delivery: Delivery, outcome: Outcome, error: Rejected
+    ) -> Rejected | None:
         dead = with_follow_ups(_death(outcome, error), delivery.message, self._faults.on_dead)
         try:
-            self._rehearse([(delivery, dead)])
+            rehearse([(delivery, dead)])
         except Rejected:
             return error
         if self._try(write, [(delivery, outcome)]) is None:
