@@ -73,3 +73,31 @@ def test_the_end_of_a_job_during_the_next_tick_loses_neither(stage, race, app, s
 
     assert drained.result() == ["note@2030-01-07T00:01:00Z", "note@2030-01-07T00:02:00Z"]
     assert history(app) == ["00:01 done", "00:02 done"]
+
+
+def test_two_namespaces_that_tick_at_once_get_different_ids(stage, race):
+    apps = [stage.app(stage.world.open(namespace=name), schedule=Every(minutes=1)) for name in ("shop", "blog")]
+    workers = [stage.start(app) for app in apps]
+    first, second = (worker.scheduler for worker in workers)
+    first.poll(), second.poll()
+    stage.advance(minutes=1)
+
+    with race.stopped(first.poll, before="make_durable") as won:
+        lost = race.blocked(second.poll)
+    won.result(), lost.result()
+    second.poll()
+
+    assert not any(worker.consumer.faults.has_any for worker in workers)
+    assert [stage.drain(app, 1) for app in apps] == [["note@2030-01-07T00:01:00Z"], ["note@2030-01-07T00:01:00Z.2"]]
+    assert [history(app) for app in apps] == [["00:01 done"]] * 2
+
+
+def test_a_duplicate_key_that_repeats_is_reported(stage, app):
+    worker = stage.start(app)
+    worker.scheduler.poll()
+    app.note.enqueue()
+    stage.world.sql("CREATE UNIQUE INDEX ON dibs.dibs_calls (task)")
+
+    stage.advance(minutes=1)
+
+    stage.until(lambda: worker.consumer.faults.has_rejection)

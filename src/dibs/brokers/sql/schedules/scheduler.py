@@ -69,6 +69,8 @@ class SqlScheduler:
         #: The ids of the workers that the declared schedules were last compared with.
         self._worker_ids: str | None = None
         self._polls = 0
+        #: The ids of the jobs that the last step has tried to store.
+        self._tried_ids: list[str] = []
 
     def poll(self) -> float:
         """Handle one batch of due schedules, and return the seconds until the next call."""
@@ -76,7 +78,7 @@ class SqlScheduler:
         is_reader = (self._polls + self._worker) % (1 + len(self._registrations) // _READERS) == 0
         wake, worker_ids = self._peek(reads_workers=is_reader)
         if not self._has_joined or wake <= self._jobs.now() or worker_ids != self._worker_ids:
-            if not self._step():
+            if not self._try_step():
                 return _BUSY
             wake, _ = self._peek(reads_workers=False)
         now, self.next_tick = self._jobs.now(), wake - self._jobs.skew
@@ -98,6 +100,19 @@ class SqlScheduler:
             worker_ids = self._worker_ids
         return 0 if (rewind or 0) > self._jobs.now() else math.inf if wake is None else wake, worker_ids
 
+    def _try_step(self) -> bool:
+        """Call `_step`. It also returns False if another namespace has stored a job of the same id meanwhile.
+
+        Each namespace has its own lock, so both can find an id free. The next step sees it, and chooses another.
+        """
+        earlier, self._tried_ids = self._tried_ids, []
+        try:
+            return self._step()
+        except BrokerError as error:
+            if not self._jobs.is_duplicate(error) or self._tried_ids == earlier:  # a repeat has another cause
+                raise
+            return False
+
     def _step(self) -> bool:
         """Follow the workers and enqueue due ticks. False: another transaction is changing the schedules."""
         with transaction(self._session, self._prefix, size=_BATCH * 256) as changing:
@@ -115,6 +130,7 @@ class SqlScheduler:
                 schedules.follow_registrations(table, table.all(only_declared=True), self._registrations, now)
             due, deadline = table.due(now, _BATCH), time.monotonic() + _LONGEST
             jobs = _Jobs(self._session, changing, self._prefix, self._header_warnings)
+            self._tried_ids = jobs.ids
             for first in range(0, len(due), _PART):
                 schedules.tick(table, jobs, due[first : first + _PART], self._registrations, now)
                 if time.monotonic() > deadline:
@@ -142,6 +158,8 @@ class _Jobs:
         self._changing = changing
         self._prefix = prefix
         self._header_warnings = warnings
+        #: The ids that `enqueue` has chosen.
+        self.ids: list[str] = []
 
     def find_jobs(self, ids: Collection[str]) -> dict[str, JobInfo]:
         found = queries.find(self._connection, ids, prefix=self._prefix, now=self._jobs.now())
@@ -160,6 +178,7 @@ class _Jobs:
             if taken == (queue,):
                 return job_id
             job_id = f"{job.id}.{number}"
+        self.ids.append(job_id)
         # The schedule has the broker's times, and a message has this machine's.
         times = {name: at - self._jobs.skew for name in ("enqueued", "due", "expires") if (at := getattr(job, name))}
         if merged := self._changing.insert_tick(msgspec.structs.replace(job, id=job_id, **times)):
