@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 
 import pika
 import pytest
 
+from dibs import Dibs
 from dibs.brokers import connect
 from dibs.brokers.contract import Queue
 from dibs.brokers.rabbitmq.admin.dead_scan import DeadScan
@@ -251,3 +253,16 @@ def test_a_walk_holds_few_of_large_letters(world: RabbitWorld, monkeypatch: pyte
     assert max(sizes[1:]) <= 40
     assert sum(sizes) == 400
     assert seen(broker) == ids
+
+
+@pytest.mark.parametrize("filters", [{}, {"queue": "a"}], ids=["all queues", "one queue"])
+def test_all_letters_can_be_dropped_during_an_alarm(rabbit_node, filters):
+    with closing(RabbitWorld(rabbit_node)) as world, closing(Dibs(world.url, namespace=world.namespace)) as app:
+        app.task(name="work", queue="a")(lambda: None)
+        broker = open_empty(world)
+        lay(world, 20)
+
+        with rabbit_node.alarm():
+            assert app.control.drop(all=True, **filters) == 20
+
+        assert seen(broker) == []

@@ -226,7 +226,8 @@ class RabbitBroker:
 
     def drop(self, queue: str, selection: Selection, *, on_batch: Callable[[int], None] = ignore_batch) -> int:
         # The letters in `LOST` belong to other queues, and the flow of a letter must learn that it is dropped.
-        if selection == EVERY and queue != LOST and not self._has_flows():
+        # A purge cannot honour `began`, but unlike a scan it works during an alarm.
+        if msgspec.structs.replace(selection, began=None) == EVERY and queue != LOST and not self._has_flows():
             count = self._purge(queue, self._names.dead(queue))
             self._record(Dropped(None, queue, now_ms()))
             on_batch(count)
