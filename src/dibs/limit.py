@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from dibs.errors import BadOption
 from dibs.header import Header
-from dibs.model.amounts import check_integer, check_number, check_seconds
+from dibs.model.amounts import check_integer, check_number, check_seconds, to_number
 from dibs.model.keys import (
     LONGEST,
     MAX_BURST,
@@ -113,14 +113,14 @@ class Limit:
 
         Args:
             amount: the name of a parameter, a `Header` or a number. Its value is rounded up, to at least 1. A call
-                whose value is not a number from 0 to the rate raises `BadArguments`.
+                whose value is not a number from 0 to the larger of `rate` and `burst` raises `BadArguments`.
 
         Raises:
             BadOption: the limit has no rate, or the amount is invalid.
         """
         if not self._terms.rate:
             raise BadOption(f"Limit {self._name!r}: cost() needs rate=. A job always counts once for running=.")
-        most = math.ceil(self._terms.rate)
+        most = max(math.ceil(self._terms.rate), self._terms.burst)
         if isinstance(amount, str | Header):
             cost: str | Header | int = amount if isinstance(amount, Header) else str(amount)
         else:
@@ -272,6 +272,9 @@ def _check_burst(option: str, burst: object) -> int:
     rule = f"an integer from 1 to {MAX_BURST:,}"
     if isinstance(burst, bool):
         raise BadOption(f"{option}={burst}: must be {rule}, not bool.")
+    number = to_number(burst)
+    if isinstance(number, float) and round(number, 6).is_integer():  # 100 * 0.07 is not exactly 7
+        burst = round(number)
     return check_integer(option, burst, 1, MAX_BURST, rule)
 
 
@@ -281,7 +284,8 @@ def _check_fixed_cost(name: str, amount: object, most: int) -> int:
             f"Limit {name!r}: cost() takes the name of one parameter, a Header or a number, not "
             f"{type(amount).__name__}. Compute the cost before the enqueue, and pass it as an argument."
         )
-    number = check_number(f"Limit {name!r}: cost", amount, 0, most, f"a number from 0 to the rate of {most:,}")
+    rule = f"a number from 0 to {most:,}, the larger of rate and burst"
+    number = check_number(f"Limit {name!r}: cost", amount, 0, most, rule)
     return max(1, math.ceil(number))
 
 

@@ -38,6 +38,11 @@ def test_a_rate_is_converted_to_the_period_of_its_flag(text):
     assert parse("dead", "replay", "mail", "--per-second", text).per_second == 2
 
 
+@pytest.mark.parametrize(("text", "starts"), [("90k", 90_000), ("1.5K", 1500), ("2M", 2e6), ("9k per period", 9000)])
+def test_a_rate_with_a_suffix_needs_no_period(text, starts):
+    assert read_rate(text) == (starts, None)
+
+
 @pytest.mark.parametrize("text", ["", "fast", "10/", "/s", "10/0s", "10/5", "1,5/s", "10m", "10/month"])
 def test_an_unclear_rate_is_refused_with_examples(text):
     with pytest.raises(argparse.ArgumentTypeError, match=r"is not a rate. Write .* 10/min"):

@@ -62,6 +62,32 @@ def test_a_cost_is_rounded_up_and_may_be_a_default(declare, args, cost):
     assert read_keys(declare(TOKENS.cost("size")).prepare(*args).message.headers).cost == cost
 
 
+@pytest.mark.parametrize("cost", ["size", Header("size"), 1000], ids=str)
+@pytest.mark.parametrize(("rate", "wait"), [(None, 20), (10, 100), (500, 2)])
+def test_a_cost_within_the_burst_is_accepted_and_paid_in_full(sandbox, app, declare, starts, cost, rate, wait):
+    work = declare(Limit("points", rate=50, burst=1000).cost(cost)).using(headers={"size": 1000})
+    if rate:
+        app.broker.gate.override_rate("points", rate)
+    for _ in range(4):
+        work.enqueue(1000)
+
+    sandbox.advance(300)
+
+    assert [round(second) for second, _ in starts] == [0, 0, wait, 2 * wait]
+
+
+def test_a_cost_above_the_burst_is_refused(declare):
+    with pytest.raises(BadArguments, match="is above 1,000"):
+        declare(Limit("points", rate=50, burst=1000).cost("size")).enqueue(1001)
+
+
+def test_a_burst_may_be_a_whole_float():
+    assert repr(Limit("api", rate=1, burst=200_000 * 0.05)).endswith("burst=10000)")
+    assert repr(Limit("api", rate=1, burst=100 * 0.07)).endswith("burst=7)")
+    with pytest.raises(BadOption, match="must be an int"):
+        Limit("api", rate=1, burst=2.5)
+
+
 def test_a_decimal_is_a_number(app):
     @app.task(name="pay", limit=TOKENS.cost("amount"))
     def pay(amount: Decimal): ...
@@ -72,8 +98,8 @@ def test_a_decimal_is_a_number(app):
 @pytest.mark.parametrize(
     ("size", "fault"),
     [
-        (600.5, "is above the whole rate of 600. Split the job, or raise the rate in the code"),
-        (10**400, "is above the whole rate"),
+        (600.5, "is above 600, the larger of rate and burst. Split the job, or multiply rate= and per="),
+        (10**400, "is above 600"),
         (-1, "must be 0 or more"),
         ("77", "must be a number, not str"),
         (True, "must be a number, not bool"),
@@ -98,9 +124,9 @@ def test_an_invalid_cost_is_refused_at_the_call_without_its_value(declare, size,
         (lambda: TOKENS.cost(len), "Compute the cost before the enqueue"),
         (lambda: TOKENS.cost(("a", "b")), "one parameter, a Header or a number, not tuple"),
         (lambda: TOKENS.cost(True), "not bool"),
-        (lambda: TOKENS.cost(601), "from 0 to the rate of 600"),
-        (lambda: TOKENS.cost(-1), "from 0 to the rate of 600"),
-        (lambda: TOKENS.cost(float("nan")), "from 0 to the rate of 600"),
+        (lambda: TOKENS.cost(601), "from 0 to 600"),
+        (lambda: TOKENS.cost(-1), "from 0 to 600"),
+        (lambda: TOKENS.cost(float("nan")), "from 0 to 600"),
         (lambda: TOKENS.cost("tokens"), "cost='tokens' is not a parameter of task work. Give one name from"),
     ],
 )
@@ -161,7 +187,7 @@ def test_a_worker_buries_a_job_with_an_invalid_cost(sandbox, app, declare):
     (outcome,) = sandbox.drain()
 
     assert outcome.reason == "bad-arguments"
-    assert "is above the whole rate" in outcome.error
+    assert "is above 600" in outcome.error
 
 
 def test_an_accepted_job_runs_and_pays_in_full_after_the_rate_was_lowered(sandbox, app, declare, starts):

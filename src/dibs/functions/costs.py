@@ -45,7 +45,10 @@ class CostRule(msgspec.Struct, frozen=True):
         elif number is None:
             fault = f"must be a number, not {'None' if value is None else type(value).__name__}"
         elif number > self.most:
-            fault = f"is above the whole rate of {self.most:,}. Split the job, or raise the rate in the code"
+            fault = (
+                f"is above {self.most:,}, the larger of rate and burst. Split the job, or multiply rate= and per= by "
+                "the same factor, which keeps the speed"
+            )
         else:
             fault = "must be 0 or more"
         name = repr(source) if isinstance(source, Header) else f"parameter {source!r}"

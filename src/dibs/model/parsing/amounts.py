@@ -29,7 +29,7 @@ _FACTORS = {"": 1, "k": 1000, "m": 1_000_000}
 _NUMBER = r"(?:(?:[1-9][0-9]{0,2}(?:,[0-9]{3})+|[0-9]+)(?:\.[0-9]+)?|\.[0-9]+)(?:e[+-]?[0-9]{1,2})?"
 _PART = rf"({_NUMBER}) ?([a-z]+)"
 _DURATION = rf"{_PART}(?:,? ?(?:and )?{_PART})*"
-_RATE = rf"({_NUMBER})([km]?)(?: ?/ ?| (?:per|an?|every) )(.+)"
+_RATE = rf"({_NUMBER})([km]?)(?:(?: ?/ ?| (?:per|an?|every) )(.+))?"
 
 
 class TypedRate(NamedTuple):
@@ -72,10 +72,13 @@ def parse_rate(text: str) -> TypedRate:
     found = re.fullmatch(_RATE, words) if len(words) <= _LONGEST_TEXT else None
     if found:
         number, suffix, per = found.groups()
+        starts = float(_number(number) * _FACTORS[suffix])
+        if per is None and "m" not in text:  # "10m" could be minutes, unlike "10M"
+            return TypedRate(starts, None)
         with suppress(BadOption):
-            period = parse_duration(f"1 {per}" if per in _UNIT_MS else per)
+            period = per and parse_duration(f"1 {per}" if per in _UNIT_MS else per)
             if period:
-                return TypedRate(float(_number(number) * _FACTORS[suffix]), period)
+                return TypedRate(starts, period)
     raise BadOption(f"{text!r:.80} is not a rate. Write a number and its period: 5/s, 10/min, '100 per 2 hours'.")
 
 
