@@ -79,7 +79,7 @@ def test_a_taken_or_repeated_id_refuses_the_whole_batch(postgres_world):
     broker, sent = postgres_world.open(), messages(MANY + 1)
     broker.send(sent[-1:])
 
-    with pytest.raises(JobExists, match="already in use") as taken:
+    with pytest.raises(JobExists, match=r"already in use.*until its keep= ends.*unique=") as taken:
         broker.send(sent)
     with pytest.raises(JobExists, match="twice") as repeated:
         broker.send(sent[:-1] + sent[:1])

@@ -168,7 +168,13 @@ class NewJobs:
         names = sorted({*taken, *(job_id for job_id, count in Counter(self.ids).items() if count > 1)})
         listed = ", ".join(names[:5]) + (f" and {len(names) - 5} more" if len(names) > 5 else "")
         how = "already in use" if taken else "given twice in one call"
-        return JobExists(f"Job ids {how} in {location}: {listed}. Nothing was stored.", ids=names)
+        text = f"Job ids {how} in {location}: {listed}. Nothing was stored."
+        if taken:
+            text += (
+                " A done or cancelled job has its id until its keep= ends, and a dead letter until it is dropped. "
+                "Use a new id. For one waiting job per key, use unique=; with a debounce, a new call moves it."
+            )
+        return JobExists(text, ids=names)
 
 
 def columns(row: type[MessageRow], **expressions: str) -> str:
