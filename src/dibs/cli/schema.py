@@ -13,6 +13,11 @@ DESCRIPTION = """\
 Print the SQL that creates dibs' schema in PostgreSQL and lets a role use it.
 You need it only if that role may not create anything. It creates only what is
 missing, so run it again after each upgrade. This command does not connect.
+The SQL is too long for an argument of psql -c, so use a pipe or a file.
+"""
+EPILOG = """\
+examples:
+  dibs schema --role shop | psql -U postgres shop
 """
 
 

@@ -45,6 +45,22 @@ def test_processes_that_start_together_install_once(postgres_world):
     assert postgres_world.sql("SELECT version FROM dibs.dibs_meta") == [(installer.SCHEMA_VERSION,)]
 
 
+@pytest.mark.parametrize(
+    "added", [ADDED_COLUMN, {"dibs_new_1": ["CREATE FUNCTION dibs_new_1() RETURNS int RETURN 1"]}]
+)
+def test_a_missed_schema_step_is_blamed_on_the_upgrade(postgres_world, monkeypatch, capsys, added):
+    with postgres_world.node.role() as user:
+        url, known = postgres_world.url_for(user=user), installer.objects()
+        main(["schema", "--url", url])
+        postgres_world.sql(capsys.readouterr().out)
+        monkeypatch.setattr(installer, "objects", lambda: known | added)
+
+        with pytest.raises(AccessRefused, match=r"^The upgrade .* adds to the schema.*dibs schema") as raised:
+            postgres_world.open(url).send([job("mail")])
+
+    assert "row-level" not in str(raised.value)
+
+
 def test_a_role_that_may_create_nothing_works_after_the_administrators_script(postgres_world, capsys):
     with postgres_world.node.role() as user:
         url = f"{postgres_world.url_for(user=user)}?schema={quote(ODD_NAME)}"

@@ -17,6 +17,8 @@ from dibs.brokers.postgres.statements import REPLACED
 from dibs.brokers.postgres.statements.jobs import with_unlisted
 from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, StoreUnusable
 from dibs.model.url import Address
+from dibs.text.commands import command
+from dibs.version import VERSION
 
 OLDEST_SERVER = 15
 
@@ -222,7 +224,7 @@ class Database:
                     f"{self.location} has no queues of dibs in the schema {self.schema!r}. Check the URL. The first "
                     "worker or enqueue creates them."
                 )
-            installer.install(connection, self.schema, timeout=self.timeout)
+            self._create(connection, "dibs must create its tables in the schema")
             missing = []
         version, connection.installation = installer.read_meta(connection)
         if version != installer.SCHEMA_VERSION:
@@ -232,8 +234,17 @@ class Database:
                 f"needs version {installer.SCHEMA_VERSION}. {advice}"
             )
         if missing:
-            installer.install(connection, self.schema, timeout=self.timeout)
+            self._create(connection, f"The upgrade to dibs {VERSION} adds to the schema")
         self.installation = connection.installation
+
+    def _create(self, connection: PostgresConnection, need: str) -> None:
+        try:
+            installer.install(connection, self.schema, timeout=self.timeout)
+        except AccessRefused as error:
+            raise AccessRefused(
+                f"{need} {self.schema!r}. {str(error).partition(errors.ROW_SECURITY)[0]}The schema's owner or an "
+                f"administrator must first run the SQL from: {command('schema')}"
+            ) from error
 
 
 def _is_pooler(connection: PostgresConnection, client: _Client) -> bool:

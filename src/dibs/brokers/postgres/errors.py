@@ -18,6 +18,8 @@ _TOO_LARGE = ("54", _NO_MEMORY)
 _BAD_VALUE = ("22", "23", "P0")
 _MISSING = ("3F000", "42P01", "42883")
 _DENIED = "42501"
+#: Begins the advice for a missing right. A caller that knows the cause replaces the text from here on.
+ROW_SECURITY = "If row-level security is enabled on dibs' tables, disable it there"
 
 
 class ConnectionLost(Disconnected):
@@ -74,9 +76,9 @@ def translate(sqlstate: str, message: str, location: str, *, is_committing: bool
         error = Refused(f"{location} refused a statement: {message} (SQLSTATE {sqlstate}).", sqlstate=sqlstate)
     elif sqlstate == _DENIED:
         error = AccessRefused(
-            f"The role of {location} lacks a right: {message}. If row-level security is enabled on dibs' tables, "
-            f"disable it there; {command('doctor')} names them. Otherwise an administrator can create dibs' schema "
-            f"and grant the rights with the SQL from: {command('schema')}"
+            f"The role of {location} lacks a right: {message}. {ROW_SECURITY}; {command('doctor')} names them. "
+            "Otherwise an administrator can create dibs' schema and grant the rights with the SQL from: "
+            f"{command('schema')}"
         )
     elif sqlstate in _MISSING:
         error = StoreGone(
