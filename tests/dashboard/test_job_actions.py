@@ -33,6 +33,7 @@ def test_all_matches_are_cancelled_but_no_later_job(scene):
         submit(client, question, sure=1)
 
     assert "Cancel 2 jobs (1 delayed, 1 ready)?" in question.text
+    assert "Jobs by task: " in question.text
     assert "Jobs of the private task secret never match." in question.text
     assert ids(app, "cancelled") == meant
     (record,) = app.control.audit()

@@ -24,10 +24,9 @@ from dibs.cli.output.job_format import print_others
 from dibs.cli.output.location import print_broker
 from dibs.cli.output.printing import print_note
 from dibs.errors import UsageError
-from dibs.header import name_of
 from dibs.ledger.job_info import ENDED, STATUSES, JobInfo, JobSelection
 from dibs.operations.actions import audit
-from dibs.operations.actions.cancelling import BulkCancel, leave_out_requested
+from dibs.operations.actions.cancelling import BulkCancel, describe_tasks, leave_out_requested
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.batches import raise_if_gap, read_batches, require_values
 from dibs.operations.finding import JobSearch
@@ -60,10 +59,11 @@ restarted.
 
 Name the jobs by id, or select unfinished jobs with the filters of dibs jobs.
 As there, TAG=VALUE also matches an argument of a job that has no such tag.
-If other jobs do have that tag, this needs --task or --app.
-With filters, the command shows the count and asks first. It cancels the jobs
-that it has counted, even if they have failed or become due since, and no later
-job. If --state leaves out running, it spares those that have started.
+If a worker's task declares that tag, or other jobs have it, this needs --task
+or --app. With filters, the command counts the jobs of each task and asks
+first. It cancels the jobs that it has counted, even if they have failed or
+become due since, and no later job. If --state leaves out running, it spares
+those that have started.
 
 In a flow, this also cancels the unfinished jobs that the job waits for, and
 the jobs that need any of them. The command says how many those are.
@@ -131,7 +131,7 @@ def _cancel_matching(app: Dibs, options: argparse.Namespace, tags: dict[str, str
             _warn_of_untagged(app, set(tags), found)
     if not found.jobs:
         raise_if_gap(found.gap, 0)
-        warn_of_tags(app, tags, ArgumentNames(app.tasks))
+        warn_of_tags(app, tags, ArgumentNames(app.tasks) if app.tasks or not search.tag_names else None)
         print("No unfinished job matches.")
         print_broker(app, options)
         return 0
@@ -142,10 +142,16 @@ def _cancel_matching(app: Dibs, options: argparse.Namespace, tags: dict[str, str
             raise_if_gap(found.gap, 0)
             print("No job is left to cancel.")
             return 0
+        print_note(describe_tasks(found.jobs))
         print_others("cancel", found.count_others())
     question = f"Cancel {found.describe()} at {app.broker.location}?"
     if not confirm_removal(options, question, app.broker, found.queues):
         return DECLINED
+    _carry_out(found, names_tasks=bool(tags))
+    return 0
+
+
+def _carry_out(found: BulkCancel, *, names_tasks: bool) -> None:
     answers = found.carry_out()
     if answers["cancelled"]:
         print(f"cancelled {answers['cancelled']}")
@@ -153,18 +159,14 @@ def _cancel_matching(app: Dibs, options: argparse.Namespace, tags: dict[str, str
         print(f"requested {answers['requested']}: workers cancel these jobs, unless they finish first")
     if answers["over"]:
         print(f"skipped {answers['over']} that had finished or left the selected state")
+    if names_tasks and found.taken:
+        print_note(describe_tasks(found.taken))
     print_others("cancel", audit.others("cancel"))
     raise_if_gap(found.gap, answers["cancelled"] + answers["requested"])
-    return 0
 
 
 def _warn_of_untagged(app: Dibs, names: set[str], found: BulkCancel) -> None:
     """A job in RabbitMQ's own queues gets a tag that a deployment has added only when a worker receives it."""
-    declaring = {
-        name
-        for name, task in app.tasks.items()
-        if names.intersection(map(name_of, task._selections[0]))  # noqa: SLF001 -- not part of the public interface
-    }
     arguments = ArgumentNames(app.tasks)
 
     def count_unknown(jobs: list[JobInfo]) -> int:
@@ -174,7 +176,7 @@ def _warn_of_untagged(app: Dibs, names: set[str], found: BulkCancel) -> None:
         )
         return sum(not names <= each for each in known)
 
-    for task in sorted(declaring.union(job.task for job in found.jobs if job.task)):
+    for task in sorted(arguments.tasks_with_tag(names).union(job.task for job in found.jobs if job.task)):
         waiting = read_batches(app.broker.ledger, JobSelection(statuses=frozenset({"ready", "delayed"}), task=task))
         if untagged := sum(map(count_unknown, waiting)):
             text = (

@@ -13,7 +13,7 @@ from dibs.dashboard.source import DataSource
 from dibs.ledger.job_info import JobSelection, Matches, SelectedJob, Status
 from dibs.model.message import now_ms
 from dibs.operations.actions import impact
-from dibs.operations.actions.cancelling import BulkCancel, cancel_flow, leave_out_requested
+from dibs.operations.actions.cancelling import BulkCancel, cancel_flow, describe_tasks, leave_out_requested
 from dibs.operations.actions.retry_now import start_now
 from dibs.operations.batches import raise_if_gap
 from dibs.operations.finding import JobSearch
@@ -73,7 +73,8 @@ class _Chosen:
 
     def ask(self, text: str, found: Matches, warning: str, others: str = "") -> Confirmation:
         """Return the question, with the filter in words."""
-        hint = " ".join(filter(None, (self._describe(), self._search.note, self.left_out)))
+        tasks = describe_tasks(found.jobs) if found.jobs else ""
+        hint = " ".join(filter(None, (self._describe(), tasks, self._search.note, self.left_out)))
         about = confirmed.write_jobs(self._asked, found)
         if found.gap:
             warning = f"Other jobs may match too, and could not be checked. {warning}"

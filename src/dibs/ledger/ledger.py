@@ -166,6 +166,10 @@ class Ledger(Protocol):
         """
         ...
 
+    def declared_tags(self) -> set[str]:
+        """Return `tags_of` the workers. PostgreSQL also knows those of stopped workers. Raises as `workers` does."""
+        ...
+
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
         """Return the endings of the jobs among `ids` that have ended. Does not wait."""
         ...

@@ -84,7 +84,7 @@ def conceal_worker(worker: WorkerInfo, private: Collection[str] = ()) -> WorkerI
         return replace(job, progress=_without_note(job.progress)) if job.id in ids or job.task in private else job
 
     executors = [replace(each, running=list(map(conceal, each.running))) for each in worker.executors]
-    return replace(worker, executors=executors, _private=msgspec.UNSET)
+    return replace(worker, executors=executors, _private=msgspec.UNSET, _tags=msgspec.UNSET)
 
 
 def conceal_failure(failure: Failure, private: Collection[str]) -> Failure:

@@ -75,6 +75,13 @@ class WorkerInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     _stacks: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
     #: The ids of the private jobs with a progress note, which only their handles may get. See `conceal_worker`.
     _private: list[str] | msgspec.UnsetType = msgspec.UNSET
+    #: Only in the answer to a ping on RabbitMQ. See `Ledger.declared_tags`.
+    _tags: list[str] | msgspec.UnsetType = msgspec.UNSET
+
+
+def reported_tags(workers: list[WorkerInfo]) -> set[str]:
+    """Return the declared tags in these answers to a ping."""
+    return {tag for worker in workers for tag in worker._tags or ()}  # noqa: SLF001 -- of this module
 
 
 def total_memory(worker: WorkerInfo) -> int:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from dibs.header import name_of
 from dibs.ledger.job_info import BODY_BYTES, JobInfo
 from dibs.ledger.ledger import Ledger
 from dibs.model.body import as_written, read_body
@@ -91,6 +92,14 @@ class ArgumentNames:
         """Tell whether a task has `**kwargs`, whose names `parameters` lacks."""
         found = (each for task in self.tasks.values() for each in task.signature.shown.parameters.values())
         return any(each.kind is each.VAR_KEYWORD for each in found)
+
+    def tasks_with_tag(self, names: set[str]) -> set[str]:
+        """Return the tasks that declare one of these tags."""
+        return {
+            name
+            for name, task in self.tasks.items()
+            if names.intersection(map(name_of, task._selections[0]))  # noqa: SLF001 -- not part of the public interface
+        }
 
     def tasks_without(self, names: Collection[str]) -> list[str]:
         """Return the tasks whose jobs cannot be found by an argument with one of these names."""

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from dibs.brokers.contract import Broker
+from dibs.errors import BrokerError
 from dibs.ledger.job_info import (
     ENDED,
     STATUSES,
@@ -32,6 +33,7 @@ from dibs.operations.argument_scan import ArgumentScan, Place
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.batches import in_batches, read_batches
 from dibs.operations.search import JobFilters, find_jobs, select_jobs
+from dibs.schedules.live_workers import tags_of
 
 #: Seconds after which a search stops, and offers to continue.
 TIMEOUT = 2.0
@@ -55,6 +57,7 @@ class JobSearch:
     """The jobs that match filters. It raises `BadOption` for an invalid one."""
 
     def __init__(self, broker: Broker, names: ArgumentNames, filters: JobFilters) -> None:
+        self._broker = broker
         self._ledger = broker.ledger
         self._caveat = "" if broker.capabilities.is_ledger_exact else _INEXACT
         self._names = names
@@ -63,6 +66,8 @@ class JobSearch:
         self._needs_scan = any(term.name != FLOW for term in self._selection.tags)
         #: `Found.note` for `read_all`, once that has ended.
         self.note = ""
+        #: The names that `read_all` has treated as tags.
+        self.tag_names: set[str] = set()
 
     def read_page(
         self,
@@ -99,7 +104,7 @@ class JobSearch:
     def read_all(self, statuses: frozenset[Status], *, prefers_tags: bool = False) -> Matches:
         """Return all matches in these unfinished states. Unlike a page, it searches any number of arguments.
 
-        With `prefers_tags`, a name that some job has as a tag does not match the arguments of unknown tasks.
+        With `prefers_tags`, the name of a stored or declared tag does not match the arguments of unknown tasks.
         """
         narrow = replace(self._selection, statuses=statuses & (self._selection.statuses or statuses))
         if not self._needs_scan:
@@ -109,15 +114,28 @@ class JobSearch:
         with_tags = JobSelection(queue=narrow.queue, task=narrow.task, tags=narrow.tags)
         tagged = {job.id for job in self._ledger.unfinished(with_tags).jobs}
         names = {term.name for term in narrow.tags}
-        tag_names = set(filter(self._is_tag, names))
-        scan = ArgumentScan(self._names, narrow, Place(), tag_names if prefers_tags else ())
-        scan.check(self._ledger, (job for job in jobs if job.id not in tagged))
-        self.note = scan.describe() + self._caveat if scan.found or not scan.is_complete else ""
+        untagged = [job for job in jobs if job.id not in tagged]
+        self.tag_names, doubt = self._find_tags(names if untagged else set())
+        scan = ArgumentScan(self._names, narrow, Place(), self.tag_names if prefers_tags else ())
+        scan.check(self._ledger, untagged)
+        self.note = scan.describe() + self._caveat + doubt if scan.found or not scan.is_complete else ""
         for task in (task for task in self._names.private_with(names) if narrow.task in (None, task)):
             self.note = f"{self.note} Jobs of the private task {task} never match.".strip()
-        if scan.gap and (scan.has_skipped_known_task or tag_names != names):
+        if scan.gap and (scan.has_skipped_known_task or self.tag_names != names):
             gap = f"{gap} {scan.gap}".strip()
         return Matches([job for job in jobs if job.id in tagged or job.id in scan.found], gap)
+
+    def _find_tags(self, names: set[str]) -> tuple[set[str], str]:
+        """Return the names that a task declares or a job has as a tag, and a sentence if the workers' are unknown."""
+        found = {name for name in names if self._names.tasks_with_tag({name}) or self._is_tag(name)}
+        try:
+            # On RabbitMQ, only the log of schedules has the tags of workers before 0.6.0.
+            for read in (self._ledger.declared_tags, lambda: tags_of(self._broker.schedules.members())):
+                declared = read() if found != names else ()
+                found |= {name for name in names if name in declared or f"Header({name!r})" in declared}
+        except BrokerError as error:
+            return found, f" The tags that workers declare could not be read: {error}"
+        return found, ""
 
     def _is_tag(self, name: str) -> bool:
         """Tell whether some job has this tag."""

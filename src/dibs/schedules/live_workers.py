@@ -49,3 +49,9 @@ class LiveWorkers:
 
     def _consumers_of(self, queue: str) -> list[Catalog | None]:
         return [catalog for catalog, queues in self._kinds if queue in queues or not queues]
+
+
+def tags_of(workers: Iterable[Registration]) -> set[str]:
+    """Return the values of `tags=` among these workers' tasks. A `Header` is given as its `repr`."""
+    catalogs = map(unpack_catalog, {worker.catalog for worker in workers if worker.catalog})
+    return {tag for catalog in catalogs for task in catalog.tasks.values() for tag in task.selection.tags}

@@ -77,6 +77,8 @@ class BulkCancel:
             jobs = {job.id: job for job in (*self.jobs, *read_stalled(broker.ledger, selection))}
             self.jobs = sorted(jobs.values(), key=lambda job: job.enqueued or 0, reverse=True)
         self.queues = sorted({job.queue for job in self.jobs})
+        #: The jobs that `carry_out` has cancelled, or asked their workers to cancel.
+        self.taken: list[SelectedJob] = []
 
     def describe(self) -> str:
         """Return the count for a question, such as "3 jobs (1 delayed, 2 ready)"."""
@@ -98,6 +100,7 @@ class BulkCancel:
             if started:
                 time.sleep(_PAUSE)
                 started = self._cancel_all(started, answers)
+        self.taken = [job for job in self.jobs if job.id in answers]
         return Counter(answers.get(job.id, "over") for job in self.jobs)
 
     def _cancel_all(self, jobs: Sequence[SelectedJob], answers: dict[str, CancelAnswer]) -> list[SelectedJob]:
@@ -123,6 +126,12 @@ class BulkCancel:
             targets = self.queues if self._has_filter else [job.id for job in batch]
             audit.counted(self._broker, "cancel", targets, act, details=self._details)
         return [job for job in started if job.id not in answers]
+
+
+def describe_tasks(jobs: Sequence[SelectedJob]) -> str:
+    """Return a sentence with the number of jobs of each task."""
+    counts = Counter(job.task or "no task" for job in jobs)
+    return f"Jobs by task: {', '.join(f'{task} ({counts[task]:,})' for task in sorted(counts))}."
 
 
 def leave_out_requested(ledger: Ledger, jobs: list[SelectedJob]) -> tuple[list[SelectedJob], str]:

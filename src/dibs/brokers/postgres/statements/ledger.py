@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 from dibs.brokers.postgres.editing import swap
 from dibs.brokers.postgres.libpq.binding import ByColumns
+from dibs.brokers.sql.workers import DECLARED_TAGS
 from dibs.brokers.tables.ledger import arrivals, error_counts, job_counts, letter_groups
 from dibs.brokers.tables.queries import ENQUEUED_IN_RANGE, LETTER_GROUP, NEXT_IN_RANGE, RAN_IN_RANGE, STRIDE
 
@@ -47,6 +48,10 @@ _SET_GROUP = ByColumns(
     "UPDATE dibs_states SET error_group = (CAST(?3 AS text[]))[array_position(CAST(?1 AS bigint[]), seq)] "
     "WHERE seq = ANY(?1)"
 )
+# Reads one row for each task.
+_STORED_TAGS = """
+SELECT NULL, jsonb_array_elements_text(entry -> 'selection' -> 'tags') FROM dibs_tasks WHERE namespace = ?1 OR ?2 = 1
+"""
 _RENEW = swap(swap(error_counts.RENEW, "min(", "least("), "max(", "greatest(")
 
 # Served by the primary keys; `dibs_calls` has the times. OFFSET keeps the planner from reading all jobs for a join.
@@ -97,4 +102,5 @@ REPLACED = {
     arrivals.COUNTS: swap(arrivals.COUNTS, arrivals.NEWEST, _NEWEST),
     arrivals.LAST_UNREAD: swap(arrivals.LAST_UNREAD, "dibs_jobs", "dibs_calls"),
     NEXT_IN_RANGE: _NEXT_IN_RANGE,
+    DECLARED_TAGS: f"{DECLARED_TAGS} UNION ALL {_STORED_TAGS}",
 }

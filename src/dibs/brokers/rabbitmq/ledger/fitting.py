@@ -45,8 +45,8 @@ def fit_snapshot(body: bytes, limit: int) -> list[bytes]:
             snapshot = replace(snapshot, executors=executors)
         elif snapshot.tasks is not None:
             snapshot = replace(snapshot, tasks=None)
-        elif (without_stacks := replace(snapshot, _stacks=msgspec.UNSET)) != snapshot:
-            snapshot = without_stacks
+        elif (bare := replace(snapshot, _stacks=msgspec.UNSET, _tags=msgspec.UNSET)) != snapshot:
+            snapshot = bare
         else:
             return []
         body = msgspec.json.encode(snapshot)

@@ -38,7 +38,7 @@ from dibs.ledger.job_info import (
 )
 from dibs.ledger.periods import HOUR
 from dibs.ledger.privacy import conceal_worker, for_operator
-from dibs.ledger.snapshot import MOST_RUNNING, Running, WorkerInfo
+from dibs.ledger.snapshot import MOST_RUNNING, Running, WorkerInfo, reported_tags
 from dibs.ledger.statistics import MINUTE
 from dibs.model.message import now_ms
 from dibs.model.url import Address
@@ -281,6 +281,9 @@ class RabbitLedger(TableLedger):
 
     def workers(self) -> list[WorkerInfo]:
         return list(map(conceal_worker, self._replies().ping(self._timeout)()))
+
+    def declared_tags(self) -> set[str]:
+        return reported_tags(self._replies().ping(self._timeout)())
 
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
         self.refresh()

@@ -48,6 +48,8 @@ class Presence:
         self.peers = Peers(streams, exchange, notify)
         #: See `WorkerInfo.errors`. Any thread may change it.
         self.errors: dict[str, str] = {}
+        #: See `Ledger.declared_tags`. Any thread may replace it.
+        self.tags: list[str] = []
         self._snapshot: WorkerInfo | None = None
         self._connection: AmqpConnection | None = None
         self._background = BackgroundTasks()
@@ -164,5 +166,5 @@ class Presence:
             return
         snapshot = self._snapshot
         if snapshot is not None:
-            snapshot = msgspec.structs.replace(snapshot, errors=snapshot.errors | self.errors)
+            snapshot = msgspec.structs.replace(snapshot, errors=snapshot.errors | self.errors, _tags=self.tags)
         self._notify(Notification(queue, msgspec.json.encode(snapshot), asked.get("correlation_id"), fit_snapshot))

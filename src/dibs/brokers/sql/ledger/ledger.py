@@ -17,7 +17,7 @@ from dibs.brokers.sql.failover import repeatable
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.ledger import stack_requests
 from dibs.brokers.sql.transitions import transaction
-from dibs.brokers.sql.workers import CLAIM_BITS, read_all
+from dibs.brokers.sql.workers import CLAIM_BITS, DECLARED_TAGS, read_all
 from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ledger.reports import TableLedger
@@ -26,6 +26,8 @@ from dibs.brokers.tables.states import RUNNING
 from dibs.ledger.job_info import Ending, JobInfo, JobSelection, Page
 from dibs.ledger.privacy import conceal_worker
 from dibs.ledger.snapshot import WorkerInfo
+from dibs.schedules.live_workers import tags_of
+from dibs.schedules.registrations import Registration
 
 _T = TypeVar("_T")
 
@@ -148,6 +150,14 @@ class SqlLedger(TableLedger):
                 if ours and (status := session.read_status(worker)) is not None and session.is_alive(worker):
                     found.append(conceal_worker(msgspec.structs.replace(status, queues=ours)))
         return sorted(found, key=lambda status: status.worker)
+
+    @repeatable
+    def declared_tags(self) -> set[str]:
+        sees_all = not (self._prefix or self._app_scope.has_app)
+        with self._engine.snapshot() as connection:
+            rows = connection.execute(DECLARED_TAGS, (self._prefix, int(sees_all))).fetchall()
+        workers = (msgspec.json.decode(member, type=Registration) for member, _ in rows if member)
+        return tags_of(workers) | {tag for _, tag in rows if tag}
 
     @repeatable
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:

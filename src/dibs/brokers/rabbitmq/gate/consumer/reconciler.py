@@ -21,6 +21,7 @@ from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
 from dibs.brokers.reconciling import Standing, find_standing
 from dibs.errors import DibsError
 from dibs.model.message import Message
+from dibs.schedules.live_workers import tags_of
 from dibs.schedules.registrations import Registration
 from dibs.schedules.task_catalog import unpack_catalog
 
@@ -49,6 +50,11 @@ class RabbitReconciler:
         self._arrived: deque[dict[str, Message]] = deque(maxlen=1)
         self._taken: dict[str, Message] = {}
         self._answering: Future[None] | None = None
+        self._show_tags(member)
+
+    def _show_tags(self, member: Registration) -> None:
+        if self._receiver.presence is not None:
+            self._receiver.presence.tags = sorted(tags_of([member]))
 
     @property
     def _is_known(self) -> bool:
@@ -62,6 +68,7 @@ class RabbitReconciler:
 
     def update(self, member: Registration) -> None:
         self._declared = replace(member, declared=b""), self._declared[1] + 1
+        self._show_tags(member)
         if self._join() is None or self._last_order[0] is None:
             self.standing = find_standing(member, ())
         self.report()
