@@ -263,7 +263,9 @@ BEGIN
         SELECT job_id, key, convert_to(value, 'UTF8') FROM jsonb_each_text(headers->'dibs-tags');
     END IF;
     IF options->'notify' IS DISTINCT FROM 'false' THEN
-        ignored := dibs_wake_2(queue);
+        -- A queue that dibs_wake_2 has listed needs no new count of locks.
+        ignored := CASE WHEN queue = ANY (nullif(current_setting('dibs.woken', true), '')::text[])
+                        THEN dibs_wake_1(queue) ELSE dibs_wake_2(queue) END;
     END IF;
     RETURN job_id;
 END $$;
