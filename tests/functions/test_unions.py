@@ -3,14 +3,16 @@
 import uuid
 from contextlib import closing
 from dataclasses import dataclass
-from typing import Any, Literal
+from typing import Annotated, Any, Generic, Literal, TypeVar
 
 import pytest
-from pydantic import BaseModel, EmailStr, Field, create_model
+from pydantic import BaseModel, BeforeValidator, EmailStr, Field, create_model
 
 from dibs import BadArguments, BadTask, Checkpoint, Dibs, Ended, ResultNotKept, Secret
 from tests.support.secret_keys import OLD
 from tests.support.waiting import TIMEOUT
+
+T = TypeVar("T")
 
 
 class Paid(BaseModel, frozen=True):
@@ -27,6 +29,11 @@ class Twin(Paid): ...
 
 class Payment(BaseModel, frozen=True):
     answer: Declined | Paid
+
+
+class Page(BaseModel, Generic[T]):
+    items: list[T]
+    number: int = 1
 
 
 @dataclass
@@ -150,14 +157,15 @@ def test_the_caller_of_a_fan_out_is_warned(app, caplog):
     assert "at result[0], JSON that may be from a value of type Paid arrives as Declined" in caplog.text
 
 
-def test_a_later_save_of_a_checkpoint_is_compared_too(app):
+def test_a_later_save_of_a_checkpoint_logs_its_change_and_does_not_fail_the_job(app, caplog):
     @app.task(name="pay")
     def pay(*, answers: Checkpoint[list[Declined | Paid]] = Checkpoint([])):
         answers.save([Declined(order=1)])
         answers.save([Declined(order=1), PAID])
 
-    with pytest.warns(UserWarning, match=rf"at answers\[1\], .*{ADVICE}"):
-        finish(app, pay.enqueue())
+    finish(app, pay.enqueue())
+
+    assert "at answers[1], a value of type Paid will arrive as Declined" in caplog.text
 
 
 def test_the_value_of_a_secret_is_compared_too(app, caplog, monkeypatch):
@@ -211,3 +219,54 @@ def test_a_loose_field_of_a_dataclass_that_pydantic_restores_is_compared(app):
 
 def test_the_normal_form_of_an_address_gets_no_warning(app):
     assert finish(app, taking(app, EmailStr | list[EmailStr]).enqueue("a@EXAMPLE.com")) == "'a@example.com'"
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "expected"),
+    [
+        (Annotated[EmailStr | list[EmailStr] | None, BeforeValidator(lambda text: text or None)], "", None),
+        (set[Annotated[str, BeforeValidator(str.lower)]] | Paid, {"A"}, {"a"}),
+    ],
+)
+def test_a_text_that_its_validator_converts_gets_no_warning(app, hint, value, expected):
+    assert finish(app, taking(app, hint).enqueue(value)) == repr(expected)
+
+
+def test_only_the_caller_validates_plain_json_that_is_returned_for_a_model(app):
+    seen = []
+    ticket = create_model("Ticket", code=(Annotated[Any, BeforeValidator(seen.append)], ...))
+
+    finish(app, giving(app, list[ticket], [{"code": 1}]).enqueue())
+
+    assert seen == [1]
+
+
+def test_a_generic_model_gets_its_parameters_without_a_warning(app, caplog):
+    assert finish(app, giving(app, Page[int], Page(items=[1])).enqueue()).items == [1]
+    assert not caplog.text
+
+
+def test_another_member_that_equals_the_result_is_returned(app, caplog):
+    assert finish(app, giving(app, Page[int] | Page[str], Page[str](items=[])).enqueue()).items == []
+    assert "result will arrive changed" in caplog.text
+
+
+def test_the_comparison_of_a_result_does_not_follow_a_cycle(app):
+    comparisons = []
+
+    class Node(BaseModel):
+        children: list["Node"] = []
+        _parent: Any = None
+        __hash__ = None
+
+        def model_post_init(self, _):
+            for child in self.children:
+                child._parent = self
+
+        def __eq__(self, other):
+            comparisons.append(self)
+            assert len(comparisons) < 100  # ends an endless comparison
+            return self.children == other.children
+
+    assert finish(app, giving(app, Node, Node(children=[Node()])).enqueue()).children
+    assert len(comparisons) < 100

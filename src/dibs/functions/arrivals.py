@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from dibs.errors import BadArguments
-from dibs.functions.round_trip import ChangeReporter
+from dibs.functions.round_trip import ChangeReporter, is_json_value
 from dibs.functions.secret_arguments import describe_secrets
 from dibs.functions.unions import describe_rival, has_choice
 from dibs.model.serialization.encrypted import has_secret
@@ -37,13 +37,15 @@ class ArrivalCheck:
 
     def compare_result(self, value: Any, data: bytes) -> tuple[str | None, str | None]:
         """Return the worker's warning if the result changes in a new way, and the job's note."""
+        if not self.has_choice and is_json_value(value):
+            return None, None  # it has no class to lose, and validators may have side effects
         with suppress(Exception):  # the caller gets the error for a result that does not fit
             restored = self._decoder.decode(data)
             warning, swap = self._changes.describe_result(self._name, value, restored)
             if not (warning or self._has_warned_of_secret) and has_secret(data):
                 warning = describe_secrets(value, restored)
                 self._has_warned_of_secret = warning is not None
-            return warning, swap and _SWAPPED + swap
+            return warning, _SWAPPED + swap if swap and value != restored else None
         return None, None
 
     def check_result(self, value: Any, data: bytes, note: str | None) -> None:

@@ -66,7 +66,7 @@ class ChangeReporter:
 
     def describe_new(self, name: str, sent: Any, received: Any) -> str | None:
         """Describe the changes to a parameter's value that were not described before, with the way out."""
-        if type(sent) is type(received) and _is_plain_json(sent) and sent == received:
+        if type(sent) is type(received) and is_json_value(sent) and sent == received:
             return None
         changes = _Comparison(self._with_pydantic.get(name)).run(sent, received, self._shapes[name])
         return self._describe(name, changes) if changes else None
@@ -93,7 +93,7 @@ class ChangeReporter:
         return f"{'; '.join(sentences)}. {' '.join(advice)}" if sentences else None
 
 
-def _is_plain_json(root: Any) -> bool:
+def is_json_value(root: Any) -> bool:
     pending = [root]
     for value in pending:
         if type(value) is dict and _TEXT.issuperset(map(type, value)):
@@ -115,9 +115,10 @@ class _Comparison:
         self._hint = hint
         self.changes: list[tuple[Path, str, str]] = []
         self._pending: list[tuple[Path, Any, Any, _Shape]] = []
+        self._seen: set[tuple[int, int]] = set()  # a private attribute may lead back to its parent
 
     def run(self, sent: Any, received: Any, shape: _Shape) -> list[tuple[Path, str, str]]:
-        if self._hint is not None and type(sent) is type(received) and type(sent) in SCALARS:
+        if self._hint is not None and type(sent) in SCALARS and (received is None or type(sent) is type(received)):
             return []  # a type such as `EmailStr` asks for its normal form
         self._pending.append(((), sent, received, shape))
         for part in self._pending:
@@ -185,7 +186,7 @@ class _Comparison:
                     self._add(path, ("index", index), item, equal[item], _inner(shape, index))
                 elif self._hint is not None and self._report_item((*path, ("index", index)), item):
                     return
-                elif not _is_plain_json(item) and type(item) not in arriving_kinds:
+                elif not is_json_value(item) and type(item) not in arriving_kinds:
                     change = f"a value of type {type(item).__name__} will arrive as another type"
                     self.changes.append((path, change, _CONVERT))
                     return
@@ -198,7 +199,7 @@ class _Comparison:
     def _report_item(self, path: Path, item: Any) -> bool:
         """Report an item that is missing from the set that arrives, although its class is allowed there."""
         allowed = self._classes_at(path)
-        if type(item) not in allowed or not _has_equality(type(item)):
+        if type(item) not in allowed or allowed == {str} or not _has_equality(type(item)):
             return False
         way_out = _TAG if len(allowed) > 1 else "Annotate and pass a list, for which the warning names the field."
         self.changes.append((path[:-1], f"an item of type {type(item).__name__} will be different", way_out))
@@ -240,8 +241,9 @@ class _Comparison:
             self.changes.append((path, *change))
 
     def _compare_record(self, path: Path, sent: Any, received: Any, shape: _Shape, names: tuple[str, ...]) -> None:
-        if _field_names(type(received)) is None:
+        if _field_names(type(received)) is None or (id(sent), id(received)) in self._seen:
             return
+        self._seen.add((id(sent), id(received)))
         fields = {field.name: field.type for field in shape.fields} if isinstance(shape, _RECORDS) else {}
         other = _IN_MODEL if shape is _IN_MODEL or _is_changed_model(sent, received) else None
         if other is not None and (extras := getattr(received, "__pydantic_extra__", None)):
@@ -280,7 +282,8 @@ def _is_changed_model(sent: Any, received: Any) -> bool:
 def _type_change(sent: Any, received: Any, shape: _Shape, role: str = "value") -> tuple[str, str] | None:
     """Describe how a value's type changes, if that matters, with the way out."""
     kind, arriving = type(sent), type(received)
-    if ((builtin := from_numpy(sent)) is not sent and type(builtin) is arriving) or is_lazy_text(sent):
+    is_origin = getattr(arriving, "__pydantic_generic_metadata__", {}).get("origin") is kind  # `Page` for `Page[int]`
+    if ((builtin := from_numpy(sent)) is not sent and type(builtin) is arriving) or is_lazy_text(sent) or is_origin:
         return None
     if shape is _IN_MODEL and sent == received:
         shape = None

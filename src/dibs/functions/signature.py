@@ -334,9 +334,9 @@ class Signature:
 
         check_secrets(f"Parameter {name!r} of task {self._name}", sent, arriving)
 
-    def _warn_of_change(self, name: str, sent: Any, arriving: Any) -> None:
+    def _warn_of_change(self, name: str, sent: Any, arriving: Any, *, may_warn: bool = True) -> None:
         if text := self._changes.describe_new(name, sent, arriving):
-            notices.warn(f"Parameter {name!r} of task {self._name}: {text}")
+            (notices.warn if may_warn else notices.log)(f"Parameter {name!r} of task {self._name}: {text}")
 
     def _check_result_annotation(self) -> None:
         """Warn before the first job if its result could not be read afterwards."""
@@ -502,7 +502,7 @@ class Signature:
         if type(value) not in SCALARS and has_secret(data):
             self._check_secrets(name, value, restored)
         if name in self._input_checks or (may_warn and (type(value) not in SCALARS or self._may_change_scalars)):
-            self._warn_of_change(name, value, restored)
+            self._warn_of_change(name, value, restored, may_warn=may_warn)
         return data
 
     def decode_checkpoint(self, name: str, data: bytes) -> Any:
@@ -610,7 +610,7 @@ class Signature:
 
     @LazyProperty
     def _result_decoder(self) -> msgspec.json.Decoder[Any]:
-        """The decoder of the result, which a worker never needs."""
+        """The decoder of the result, which a worker needs only for `_result_check`."""
         return self._decoder("return", self._hint_of("return"))
 
     @LazyProperty

@@ -1,5 +1,6 @@
 """A task's INFO lines reach the output and the job's log once. Those of a library need a level of the app."""
 
+import functools
 import io
 import logging
 import sys
@@ -129,6 +130,7 @@ def test_a_handler_without_a_level_gets_no_info_line(run, name, make, lines):
 @pytest.mark.parametrize(("level", "lines"), [(logging.NOTSET, ONLY_WARNING), (INFO, ["***", "heavy"])])
 def test_a_token_that_a_handlers_own_emit_hides_is_neither_printed_nor_stored(run, level, lines):
     class Hiding(StreamHandler):
+        @functools.wraps(StreamHandler.emit)
         def emit(self, record):
             record.msg = record.msg.replace("packed", "***")
             super().emit(record)

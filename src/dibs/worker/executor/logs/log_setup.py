@@ -106,7 +106,7 @@ def _may_hide(handler: logging.Handler) -> bool:
     """Tell whether a handler that gets no unasked record has its own `emit`, which might remove a token from it."""
     if handler.level or not isinstance(handler, logging.StreamHandler) or isinstance(handler, _Output):
         return False
-    return getattr(handler.emit, "__module__", "") not in {"logging", "logging.handlers"}
+    return getattr(handler.emit, "__globals__", {}).get("__name__") not in {"logging", "logging.handlers"}
 
 
 def _is_unasked(logger: logging.Logger, record: logging.LogRecord) -> bool:
