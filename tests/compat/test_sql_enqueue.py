@@ -55,12 +55,13 @@ def test_calls_keep_their_order_after_an_upgrade_and_warn_after_a_rollback(postg
     drain = "-c", "import shop; shop.app.drain()"
     old.python(*drain)
     postgres_world.sql("ALTER FUNCTION dibs.dibs_enqueue SECURITY DEFINER")
+    postgres_world.sql("CREATE FUNCTION dibs.dibs_enqueue(own integer) RETURNS integer LANGUAGE sql RETURN own")
 
     with psycopg.connect(postgres_world.url, autocommit=True) as connection:
         warnings = warnings_of(connection)
+        ids = [enqueue(connection, "ordered", {"page": 1, "text": ""}, delay=3600)]
         new.python(*drain)
-        calls = [(1, 3600), (1, 0), (2, 0)]
-        ids = [enqueue(connection, "ordered", {"page": page, "text": ""}, delay=delay) for page, delay in calls]
+        ids += [enqueue(connection, "ordered", {"page": page, "text": ""}) for page in (1, 2)]
         old.python(*drain)
         assert [read_job(connection, job_id)[0] for job_id in ids] == ["unfinished", "unfinished", "done"]
         assert warnings == []

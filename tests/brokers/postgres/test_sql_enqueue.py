@@ -179,7 +179,12 @@ def test_costs_defaults_and_checkpoints_are_stored_as_from_python(app, connectio
 
     @app.task(name="paint", limit=limits, fair="region", tags=("color", "shop", "region"))
     def paint(
-        size: float = 3, color: Color = Color.RED, shop: str = HOSTILE, region: UUID | None = None, *, done=Checkpoint(0)
+        size: float = 3,
+        color: Color = Color.RED,
+        shop: str = HOSTILE,
+        region: UUID | None = None,
+        *,
+        done=Checkpoint(0),
     ): ...
 
     app.drain()

@@ -107,11 +107,11 @@ class PipeliningClaimer(Claimer):
     @property
     def has_calls_to_admit(self) -> bool:
         """Whether a bulk change has left more gated calls than this worker has admitted so far."""
-        return self._jobs.gate.has_more_unmerged
+        return self._jobs.own_gate.has_more_unmerged
 
     def admit_calls(self) -> None:
         """Admit the next batch without a claim. No call has its priority or its fair turn before that."""
-        self._jobs.gate.has_more_unmerged = False
+        self._jobs.own_gate.has_more_unmerged = False
         self._poll()
         if self.parked.queues:
             with transaction(self._session, self._prefix) as changing:

@@ -271,6 +271,15 @@ BEGIN
 END $$;
 
 -- Redirects the public function. Its definition is edited, so it keeps what an administrator has set with ALTER.
-DO $$ BEGIN
-    EXECUTE replace(pg_get_functiondef('dibs_enqueue'::regproc), 'dibs_enqueue_call_1', 'dibs_enqueue_call_2');
+-- The application may have other functions of that name.
+DO $$
+DECLARE
+    definition text;
+BEGIN
+    FOR definition IN
+        SELECT pg_get_functiondef(oid) FROM pg_proc WHERE proname = 'dibs_enqueue'
+            AND oid IN (SELECT objid FROM pg_depend WHERE refobjid = 'dibs_enqueue_call_1'::regproc)
+    LOOP
+        EXECUTE replace(definition, 'dibs_enqueue_call_1', 'dibs_enqueue_call_2');
+    END LOOP;
 END $$;

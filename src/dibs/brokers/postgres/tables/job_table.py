@@ -261,7 +261,6 @@ class _Sent(NamedTuple):
 class PostgresJobTable(JobTable):
     """Belongs to one connection, because it remembers where that connection's scans may start. See `JobTable`."""
 
-    gate: PostgresGateTable  # pyright: ignore[reportIncompatibleVariableOverride] -- it is never replaced
     faults = (Refused,)
     rescheduling = {change: _RESCHEDULE.format(condition) for change, condition in RESCHEDULABLE.items()}  # noqa: RUF012
 
@@ -269,6 +268,8 @@ class PostgresJobTable(JobTable):
         self._clock = clock
         gate = PostgresGateTable(clock)
         self.gate, self._snapshots = gate, gate.snapshots
+        #: `gate`, with the members that only this engine has.
+        self.own_gate = gate
         self._bookmarks: dict[str, str] = {}
         #: For each state, the time before which no finished job is left to prune.
         self._pruned: dict[int, int] = dict.fromkeys((CANCELLED, DONE), _EARLIEST)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from dibs.brokers.reconciling import DISPUTED, mark_disputed
@@ -110,6 +110,11 @@ class Share:
         return self.task.limit_name if self.task.is_ordered and self.hold() else ""
 
 
+def lock(session: Session, prefix: str) -> None:
+    """Keep other workers from changing the rows of a namespace until the transaction ends."""
+    session.jobs.lock(session.connection, [f"passes of {prefix}"])
+
+
 def read(connection: Connection, prefix: str) -> Rows:
     """Return the rows of a namespace."""
     rows: Rows = {}
@@ -167,6 +172,13 @@ def store(connection: Connection, prefix: str, before: Rows, after: Rows) -> Non
         connection.executemany(_STORE, changed)
     if deleted:
         connection.executemany(_DELETE, deleted)
+
+
+def forget(session: Session, prefix: str, tasks: Collection[str]) -> None:
+    """Delete the rows of these tasks, so that the next worker that joins reads all their jobs again."""
+    if tasks:
+        lock(session, prefix)
+        store(session.connection, prefix, read(session.connection, prefix), {task: {} for task in tasks})
 
 
 def leave_out(connection: Connection, prefix: str, pairs: Iterable[tuple[str, str]]) -> None:

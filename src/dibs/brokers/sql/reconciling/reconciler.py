@@ -262,5 +262,5 @@ class SqlReconciler:
         with transaction(session, self._prefix, size=sum(1024 + len(job.body) for job in revised)) as changing:
             if revised:
                 session.jobs.lock_flows(session.connection, None)
-            session.jobs.lock(session.connection, [f"passes of {self._prefix}"])
+            passes.lock(session, self._prefix)
             yield changing
