@@ -16,9 +16,11 @@ from tests.support.waiting import job
 pytestmark = pytest.mark.everyday
 
 
-def start_worker(app):
+def start_worker(app, started=1):
     consumer = app.broker.consume(["default"], limit=1)
-    consumer.reconcile(Registration(started=1, queues=("default",), catalog=app.schedules._pack_catalog())).take()
+    consumer.reconcile(
+        Registration(started=started, queues=("default",), catalog=app.schedules._pack_catalog())
+    ).take()
     consumer.show(snapshot(["default"]))
     return closing(consumer)
 
@@ -42,6 +44,29 @@ def test_a_running_worker_declares_a_tag(stage):
 @pytest.mark.parametrize("tag", ["text", Header("text")], ids=str)
 def test_the_app_declares_a_tag(stage, tag):
     assert_spares_other_tasks(stage.world.open(), stage.app(tags=tag).tasks)
+
+
+def test_a_job_that_lacks_its_tasks_tag_matches_by_its_argument(stage):
+    app = stage.app(tags="text")
+    (task,) = ArgumentNames(app.tasks).tasks_with_tag({"text"})
+    broker, untagged = stage.world.open(), job("other", task=task, body=b'{"kwargs":{"text":7}}')
+    broker.send([untagged])
+
+    with start_worker(app):
+        found = JobSearch(broker, ArgumentNames({}), {"tags": {"text": "7"}}).read_all(UNFINISHED, prefers_tags=True)
+
+    assert [each.id for each in found.jobs] == [untagged.id]
+
+
+@on("postgres")
+def test_postgres_forgets_the_tags_of_a_removed_task(stage):
+    before = stage.app()
+    before.task(name="removed", tags="text")(lambda text: None)
+    with start_worker(before):
+        pass
+
+    with start_worker(stage.app(), started=3_600_000):
+        assert stage.world.open().ledger.declared_tags() == set()
 
 
 @on("postgres")

@@ -166,7 +166,7 @@ class Ledger(Protocol):
         """
         ...
 
-    def declared_tags(self) -> set[str]:
+    def declared_tags(self) -> set[tuple[str, str]]:
         """Return `tags_of` the workers. PostgreSQL also knows those of stopped workers. Raises as `workers` does."""
         ...
 

@@ -76,10 +76,10 @@ class WorkerInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     #: The ids of the private jobs with a progress note, which only their handles may get. See `conceal_worker`.
     _private: list[str] | msgspec.UnsetType = msgspec.UNSET
     #: Only in the answer to a ping on RabbitMQ. See `Ledger.declared_tags`.
-    _tags: list[str] | msgspec.UnsetType = msgspec.UNSET
+    _tags: list[tuple[str, str]] | msgspec.UnsetType = msgspec.UNSET
 
 
-def reported_tags(workers: list[WorkerInfo]) -> set[str]:
+def reported_tags(workers: list[WorkerInfo]) -> set[tuple[str, str]]:
     """Return the declared tags in these answers to a ping."""
     return {tag for worker in workers for tag in worker._tags or ()}  # noqa: SLF001 -- of this module
 

@@ -39,13 +39,20 @@ class Place(NamedTuple):
 
 
 class ArgumentScan:
-    """One part of a search, and what it could not read. For `tag_names`, an unknown task matches only by its tags."""
+    """One part of a search, and what it could not read.
+
+    `tag_names` has the tasks that declare each of some tags. For these, other unknown tasks match only by their tags.
+    """
 
     def __init__(
-        self, names: ArgumentNames, selection: JobSelection, start: Place, tag_names: Container[str] = ()
+        self,
+        names: ArgumentNames,
+        selection: JobSelection,
+        start: Place,
+        tag_names: Mapping[str, Container[str]] | None = None,
     ) -> None:
         self._names = names
-        self._tag_names = tag_names
+        self._tag_names = tag_names or {}
         self._selection = selection
         self._wanted = {term.name for term in selection.tags}
         #: No JSON encoder escapes these characters, so a job without them needs no decoding.
@@ -122,7 +129,7 @@ class ArgumentScan:
                     if bytes(arguments[term.name]).startswith((b"[", b"{")) and term.text in (text or ""):
                         self._nested.add(term.name)
                     return False
-                if term.name in self._tag_names and task not in self._names.tasks:
+                if task not in self._tag_names.get(term.name, (task,)) and task not in self._names.tasks:
                     doubts.append(self._untagged)
                 continue
             is_place = term.name.isdecimal()

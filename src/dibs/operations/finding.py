@@ -104,7 +104,8 @@ class JobSearch:
     def read_all(self, statuses: frozenset[Status], *, prefers_tags: bool = False) -> Matches:
         """Return all matches in these unfinished states. Unlike a page, it searches any number of arguments.
 
-        With `prefers_tags`, the name of a stored or declared tag does not match the arguments of unknown tasks.
+        With `prefers_tags`, the name of a stored or declared tag matches the arguments only of the app's tasks,
+        and of those that declare it.
         """
         narrow = replace(self._selection, statuses=statuses & (self._selection.statuses or statuses))
         if not self._needs_scan:
@@ -115,8 +116,9 @@ class JobSearch:
         tagged = {job.id for job in self._ledger.unfinished(with_tags).jobs}
         names = {term.name for term in narrow.tags}
         untagged = [job for job in jobs if job.id not in tagged]
-        self.tag_names, doubt = self._find_tags(names if untagged else set())
-        scan = ArgumentScan(self._names, narrow, Place(), self.tag_names if prefers_tags else ())
+        tags, doubt = self._find_tags(names if untagged else set())
+        self.tag_names = set(tags)
+        scan = ArgumentScan(self._names, narrow, Place(), tags if prefers_tags else None)
         scan.check(self._ledger, untagged)
         self.note = scan.describe() + self._caveat + doubt if scan.found or not scan.is_complete else ""
         for task in (task for task in self._names.private_with(names) if narrow.task in (None, task)):
@@ -125,14 +127,16 @@ class JobSearch:
             gap = f"{gap} {scan.gap}".strip()
         return Matches([job for job in jobs if job.id in tagged or job.id in scan.found], gap)
 
-    def _find_tags(self, names: set[str]) -> tuple[set[str], str]:
-        """Return the names that a task declares or a job has as a tag, and a sentence if the workers' are unknown."""
-        found = {name for name in names if self._names.tasks_with_tag({name}) or self._is_tag(name)}
+    def _find_tags(self, names: set[str]) -> tuple[dict[str, set[str]], str]:
+        """Return the names that are tags, each with the workers' tasks that declare it, and why those are unknown."""
+        found = {name: set[str]() for name in names if self._names.tasks_with_tag({name}) or self._is_tag(name)}
+        spellings = {text: name for name in names for text in (name, f"Header({name!r})")}
         try:
             # On RabbitMQ, only the log of schedules has the tags of workers before 0.6.0.
             for read in (self._ledger.declared_tags, lambda: tags_of(self._broker.schedules.members())):
-                declared = read() if found != names else ()
-                found |= {name for name in names if name in declared or f"Header({name!r})" in declared}
+                for task, tag in () if all(map(found.get, names)) else read():
+                    if tag in spellings:
+                        found.setdefault(spellings[tag], set()).add(task)
         except BrokerError as error:
             return found, f" The tags that workers declare could not be read: {error}"
         return found, ""

@@ -51,7 +51,9 @@ class LiveWorkers:
         return [catalog for catalog, queues in self._kinds if queue in queues or not queues]
 
 
-def tags_of(workers: Iterable[Registration]) -> set[str]:
-    """Return the values of `tags=` among these workers' tasks. A `Header` is given as its `repr`."""
+def tags_of(workers: Iterable[Registration]) -> set[tuple[str, str]]:
+    """Return each task of these workers with each value of its `tags=`. A `Header` is given as its `repr`."""
     catalogs = map(unpack_catalog, {worker.catalog for worker in workers if worker.catalog})
-    return {tag for catalog in catalogs for task in catalog.tasks.values() for tag in task.selection.tags}
+    return {
+        (name, tag) for catalog in catalogs for name, task in catalog.tasks.items() for tag in task.selection.tags
+    }

@@ -44,8 +44,10 @@ class Worker(NamedTuple):
 COLUMNS = ", ".join(Worker._fields)
 
 _ALL = f"SELECT {COLUMNS} FROM dibs_workers ORDER BY id"  # noqa: S608 -- of constants
-# Reads one row for each worker. An engine that stores tasks adds rows with a tag in the second column.
-DECLARED_TAGS = "SELECT member, CAST(NULL AS TEXT) FROM dibs_catalogs WHERE namespace = ?1 OR ?2 = 1"
+# Reads one row for each worker. An engine that stores tasks adds rows with a task and a tag in the other columns.
+DECLARED_TAGS = """
+SELECT member, CAST(NULL AS TEXT), CAST(NULL AS TEXT) FROM dibs_catalogs WHERE namespace = ?1 OR ?2 = 1
+"""
 _FREE_SLOT = """
 SELECT min(slot) + 1 FROM (SELECT -1 AS slot UNION ALL SELECT slot FROM dibs_workers) AS taken
 WHERE slot + 1 NOT IN (SELECT slot FROM dibs_workers)

@@ -48,9 +48,12 @@ _SET_GROUP = ByColumns(
     "UPDATE dibs_states SET error_group = (CAST(?3 AS text[]))[array_position(CAST(?1 AS bigint[]), seq)] "
     "WHERE seq = ANY(?1)"
 )
-# Reads one row for each task.
+# Reads one row for each task. A removed task keeps its row, so only the newest rows of each queue count.
 _STORED_TAGS = """
-SELECT NULL, jsonb_array_elements_text(entry -> 'selection' -> 'tags') FROM dibs_tasks WHERE namespace = ?1 OR ?2 = 1
+SELECT NULL, name, jsonb_array_elements_text(entry -> 'selection' -> 'tags') FROM (
+    SELECT *, max(started) OVER (PARTITION BY namespace, entry -> 'queue') AS newest
+    FROM dibs_tasks WHERE namespace = ?1 OR ?2 = 1
+) AS known WHERE started = newest
 """
 _RENEW = swap(swap(error_counts.RENEW, "min(", "least("), "max(", "greatest(")
 

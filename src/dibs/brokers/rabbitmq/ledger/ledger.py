@@ -282,7 +282,7 @@ class RabbitLedger(TableLedger):
     def workers(self) -> list[WorkerInfo]:
         return list(map(conceal_worker, self._replies().ping(self._timeout)()))
 
-    def declared_tags(self) -> set[str]:
+    def declared_tags(self) -> set[tuple[str, str]]:
         return reported_tags(self._replies().ping(self._timeout)())
 
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:

@@ -49,7 +49,7 @@ class Presence:
         #: See `WorkerInfo.errors`. Any thread may change it.
         self.errors: dict[str, str] = {}
         #: See `Ledger.declared_tags`. Any thread may replace it.
-        self.tags: list[str] = []
+        self.tags: list[tuple[str, str]] = []
         self._snapshot: WorkerInfo | None = None
         self._connection: AmqpConnection | None = None
         self._background = BackgroundTasks()

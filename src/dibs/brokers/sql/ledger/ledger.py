@@ -152,12 +152,12 @@ class SqlLedger(TableLedger):
         return sorted(found, key=lambda status: status.worker)
 
     @repeatable
-    def declared_tags(self) -> set[str]:
+    def declared_tags(self) -> set[tuple[str, str]]:
         sees_all = not (self._prefix or self._app_scope.has_app)
         with self._engine.snapshot() as connection:
             rows = connection.execute(DECLARED_TAGS, (self._prefix, int(sees_all))).fetchall()
-        workers = (msgspec.json.decode(member, type=Registration) for member, _ in rows if member)
-        return tags_of(workers) | {tag for _, tag in rows if tag}
+        workers = (msgspec.json.decode(member, type=Registration) for member, _, _ in rows if member)
+        return tags_of(workers) | {(task, tag) for _, task, tag in rows if tag}
 
     @repeatable
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
