@@ -25,7 +25,7 @@ def test_the_commands_print_what_the_guide_shows(shared_world, tmp_path):
         guide = re.sub(r"CET|\S+( s)? ago|for 41m 9s", "…", guide)
         for words, own in {"--error": groups["ProviderError"], "stack": hung.id, "show": letter.id}.items():
             guide = re.sub(rf"{words} \d\S+", f"{words} {own}", guide)
-        guide = re.sub(r"\n.*\[y/N\] y", " --yes", guide)
+        guide = re.sub(r"(\ndibs: Jobs by task.*)?\n.*\[y/N\] y", " --yes", guide)
         commands = [each for block in blocks(guide) if block.language == "console" for each in block.commands]
 
         wrong = [
