@@ -7,7 +7,7 @@ import sys
 import types
 from contextlib import closing
 from logging import ERROR, INFO, WARNING, StreamHandler, getLogger
-from logging.handlers import BufferingHandler, RotatingFileHandler
+from logging.handlers import BufferingHandler, RotatingFileHandler, WatchedFileHandler
 
 import flask
 import httpx
@@ -141,8 +141,9 @@ def test_a_token_that_a_handlers_own_emit_hides_is_neither_printed_nor_stored(ru
     assert run.withheld == ([] if level else ["Hiding"])
 
 
-def test_a_console_like_that_of_rich_and_a_rotating_file_withhold_no_line(run, tmp_path):
-    console, file = BufferingHandler(9), RotatingFileHandler(tmp_path / "log")
+@pytest.mark.parametrize("make", [logging.FileHandler, RotatingFileHandler, WatchedFileHandler])
+def test_a_console_like_that_of_rich_and_a_standard_file_withhold_no_line(run, tmp_path, make):
+    console, file = BufferingHandler(9), make(tmp_path / "log")
     console.console = types.SimpleNamespace(file=sys.stdout)
 
     with closing(file):

@@ -12,6 +12,7 @@ import logging
 import sys
 import traceback
 from collections.abc import Callable, Iterator
+from logging.handlers import BaseRotatingHandler, WatchedFileHandler
 from typing import TextIO
 
 from dibs.execution.outcome_log import prints
@@ -22,6 +23,12 @@ from dibs.worker.jsonlog import JsonFormatter
 
 _WITHHELD = (
     "a log handler gets no INFO lines, because the app sets no level; set one on the handler or its logger handler=%s"
+)
+_STANDARD_EMITS = (
+    logging.StreamHandler[TextIO].emit,
+    logging.FileHandler.emit,
+    BaseRotatingHandler.emit,
+    WatchedFileHandler.emit,
 )
 
 
@@ -106,7 +113,7 @@ def _may_hide(handler: logging.Handler) -> bool:
     """Tell whether a handler that gets no unasked record has its own `emit`, which might remove a token from it."""
     if handler.level or not isinstance(handler, logging.StreamHandler) or isinstance(handler, _Output):
         return False
-    return getattr(handler.emit, "__globals__", {}).get("__name__") not in {"logging", "logging.handlers"}
+    return getattr(handler.emit, "__func__", None) not in _STANDARD_EMITS
 
 
 def _is_unasked(logger: logging.Logger, record: logging.LogRecord) -> bool:
