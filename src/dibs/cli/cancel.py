@@ -59,7 +59,7 @@ restarted.
 
 Name the jobs by id, or select unfinished jobs with the filters of dibs jobs.
 As there, TAG=VALUE also matches an argument of a job that has no such tag.
-If a worker's task declares that tag, or other jobs have it, this needs --task
+If only other tasks declare that tag, or other jobs have it, this needs --task
 or --app. With filters, the command counts the jobs of each task and asks
 first. It cancels the jobs that it has counted, even if they have failed or
 become due since, and no later job. If --state leaves out running, it spares
