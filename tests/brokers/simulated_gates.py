@@ -9,6 +9,7 @@ from dibs.brokers.rabbitmq.gate.leader.rate_state import RateLimiter
 from dibs.brokers.rabbitmq.gate.leader.wait_queues import WaitEntry, WaitQueue
 from dibs.brokers.rabbitmq.gate.leader.waitlist import Waitlist
 from dibs.brokers.sql.gate.key_use import KeyUse
+from dibs.brokers.sql.transitions import Transaction
 from dibs.model import message
 from dibs.model.keys import read_keys
 
@@ -56,6 +57,8 @@ class SqlGate(SimulatedGate):
 
     def __init__(self, monkeypatch):
         super().__init__(monkeypatch, KeyUse, "candidate")
+        # The pruner follows the real clock, and a key whose state it has deleted does not catch up on a late start.
+        monkeypatch.setattr(Transaction, "prune_rate_states", lambda *_: 0)
         self._consumer = self.app.broker.consume(["default"], limit=1000)
         self._held = {}
 
