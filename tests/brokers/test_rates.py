@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from dibs.brokers import rates
 from dibs.model.keys import LONGEST, MAX_BURST, MAX_RATE, MIN_RATE, Keys, Terms, with_keys
-from dibs.model.message import Message
+from dibs.model.message import Delivery, Message
 from dibs.outcome import Dead, Done, RetryIn, Run
 
 NOW, HOUR = 1_700_000_000_000, 3_600_000
@@ -180,3 +180,45 @@ def test_starts_that_are_given_back_at_any_time_never_let_the_others_exceed_the_
     most = 3 + burst - 1
     assert len(starts) > 100
     assert min(later - first for first, later in zip(starts, starts[most:], strict=False)) >= 9000
+
+
+def test_many_starts_that_are_given_back_leave_the_whole_burst():
+    terms, state = Terms(rate=1, per=3_600_000, burst=70), None
+    granted = range(NOW, NOW + 700, 10)
+    for now in granted:
+        state = rates.after_start(state, terms, now)
+
+    for at in granted[:60]:
+        state = rates.after_return(state, terms, at)
+
+    for _ in range(60):
+        assert rates.opens_at(state, terms, now) == now
+        state = rates.after_start(state, terms, now)
+    assert rates.opens_at(state, terms, now) >= granted[60] + 3_600_000
+
+
+@pytest.mark.parametrize("burst", [2, 5, 30])
+def test_a_start_that_is_given_back_frees_no_more_than_if_it_had_never_counted(burst):
+    terms, draw = Terms(rate=7, per=9000, burst=burst), random.Random(burst)
+
+    for _ in range(100):
+        state, now, starts = None, NOW, []
+        for _ in range(30):
+            now += draw.choice([0, 0, 0, 1, 30, 400, 1286, 3000])
+            if len(starts) > 1 and draw.random() < 0.3:
+                state, exact = rates.after_return(state, terms, starts.pop(draw.randrange(len(starts)))), None
+                for at in starts:
+                    exact = rates.after_start(exact, terms, at)
+                assert state.free_at_us >= exact.free_at_us
+            elif rates.opens_at(state, terms, now) <= now:
+                state = rates.after_start(state, terms, now)
+                starts.append(now)
+
+
+@pytest.mark.parametrize(("rate", "burst", "is_given_back"), [(0.5, 1, True), (1, 70, True), (100, 10, False)])
+def test_an_unused_start_is_given_back_unless_the_burst_refills_within_a_second(rate, burst, is_given_back):
+    headers = {"dibs-keys": {"limit": "api", "rate": rate, "burst": burst}}
+
+    delivery = rates.as_unstarted(Delivery(message=replace(JOB, headers=headers), receipt=1))
+
+    assert delivery.is_unstarted is is_given_back

@@ -12,6 +12,7 @@ A cost is paid after the start: a job of cost 500 starts like any other, and clo
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 
 import msgspec
 from msgspec.structs import replace
@@ -99,16 +100,27 @@ def after_start(state: RateState | None, terms: Terms, now: int, cost: int = 1) 
     return RateState(now, max(due_us, now * 1000) + closed_us)
 
 
+def are_negligible(starts: Iterable[tuple[Terms, int]]) -> bool:
+    """Tell whether starts with these terms and costs may count although their jobs do not run."""
+    return sum(interval_us(terms, cost) for terms, cost in starts) <= _WORTH_RETURNING
+
+
 def as_unstarted(delivery: Delivery) -> Delivery:
     """Mark a delivery that will be released before its run, so that it need not wait for its rate again."""
     keys = read_keys(delivery.message.headers)
-    is_slow = keys is not None and longest_interval_us(keys) > _WORTH_RETURNING
+    limits = keys.limits if keys else ()
+    # A worker can fetch a whole burst ahead.
+    is_slow = any(interval_us(each.own_terms, max(each.cost, each.burst)) > _WORTH_RETURNING for each in limits)
     return replace(delivery, is_unstarted=True) if is_slow else delivery
 
 
 def after_return(state: RateState, terms: Terms, granted: int, cost: int = 1) -> RateState:
     """Return the state without an unused start from the time `granted`. Later starts keep their full intervals."""
     passed_us = abs(state.noted_at - granted) * 1000
+    if terms.rate and terms.burst > 1 and not terms.has_costs and granted <= state.noted_at:
+        # Each start added a whole interval, so the rest of one belongs to no later start. Without this, each of many
+        # unused starts would leave the time that has passed behind.
+        passed_us = max(0, passed_us - (state.free_at_us - granted * 1000) % interval_us(terms))
     return replace(state, free_at_us=state.free_at_us - max(0, interval_us(terms, cost) - passed_us))
 
 
