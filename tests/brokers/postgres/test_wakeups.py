@@ -90,3 +90,20 @@ def test_polling_slows_down_to_once_a_second_and_news_speeds_it_up(monkeypatch, 
     assert pauses[: len(first) + 2] == [*first, 0.2, 0.2]
     assert pauses[-2:] == [1.0, 1.0]
     assert polling.due == now + first[0]
+
+
+@pytest.mark.parametrize(("workers", "longest"), [(1, 0), (4, 0), (10, 0.06), (100, 0.2)])
+def test_a_worker_of_a_fleet_rests_after_wakeups_in_vain_until_it_wins(monkeypatch, workers, longest):
+    monkeypatch.setattr(wakeups, "time", type("Clock", (), {"monotonic": lambda: 0.0}))
+    polling, delays = wakeups.Polling(is_notified=True), []
+
+    for _ in range(9):
+        polling.call()
+        delays.append(polling.due)
+        polling.miss(workers, 0)
+    polling.win()
+    polling.call()
+
+    assert delays[:2] == [0, 0]
+    assert longest / 2 <= delays[-1] <= max(delays) <= longest
+    assert polling.due == 0

@@ -108,7 +108,7 @@ def test_a_claimed_job_does_not_wait_for_the_next_statement(postgres_world, monk
 
 
 @pytest.mark.usefixtures("no_upkeep", "no_polling")
-def test_a_step_of_a_chain_takes_nine_round_trips(postgres_world):
+def test_a_step_of_a_chain_takes_five_round_trips(postgres_world):
     with closing(Dibs(postgres_world.url)) as app:
         link = app.task(name="link", queue="a")(lambda value: value)
         call = link.prepare(1)
@@ -130,8 +130,8 @@ def test_a_step_of_a_chain_takes_nine_round_trips(postgres_world):
             consumer._mailbox.wait(consumer._mailbox.post(), HOUR)
         costs.append(connection.round_trips - before)
 
-    # Seven for the settle, one for the notifications and one for the claim. A new minute can add one.
-    assert costs.count(9) >= 9, costs
+    # Four for the settle and one for the claim. A new minute can add one.
+    assert costs.count(5) >= 9, costs
 
 
 @pytest.mark.long

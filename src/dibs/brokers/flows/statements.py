@@ -97,6 +97,10 @@ WHERE edge.job = ? AND step.job = edge.input ORDER BY place
 
 # Served by dibs_inputs_of.
 DEPENDENTS = f"SELECT input, job, must_succeed FROM dibs_inputs WHERE input {IDS}"
+DEPENDENT_STEPS = f"""
+SELECT step.* FROM (SELECT DISTINCT job AS id FROM dibs_inputs WHERE input {IDS}) AS edge
+CROSS JOIN (SELECT {STEP} FROM dibs_steps) AS step WHERE step.job = edge.id
+"""
 # Nearest first. The recursion stops at the limit.
 BELOW = f"""
 WITH RECURSIVE below (id) AS (

@@ -21,7 +21,7 @@ from dibs.brokers.flows.contract import Cause, Change, FlowSummary, Links
 from dibs.brokers.flows.reading import listed
 from dibs.brokers.flows.records import FlowRecord, read_call
 from dibs.brokers.flows.rules import SEEN, State, Step
-from dibs.brokers.flows.update import Effects, Update
+from dibs.brokers.flows.update import Effects, ReadAhead, Update
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import FLOW_ADDITIONS
 from dibs.ledger.job_info import Progress
@@ -51,11 +51,17 @@ class FlowTable:
     def __init__(self, connection: Connection, prefix: str = "") -> None:
         self._connection = connection
         self._prefix = prefix
+        self._ahead: ReadAhead | None = None
+
+    def read_ahead(self, jobs: Sequence[str]) -> None:
+        """Begin the reads of the next `apply`, which must only end these jobs."""
+        self._ahead = ReadAhead(self._connection, jobs)
 
     def apply(self, records: Sequence[FlowRecord], most_skips: int | None = None) -> Effects:
         """Apply records in order, and return what the broker must do. `most_skips` bounds `Effects.skipped`."""
+        ahead, self._ahead = self._ahead, None
         return Update(self._connection, self._prefix, holds_calls=self._holds_calls, most_skips=most_skips).run(
-            records
+            records, ahead
         )
 
     def ends_of(self, jobs: Collection[str]) -> dict[str, list[InputEnd]]:

@@ -79,6 +79,15 @@ class _FlowRow(msgspec.Struct, gc=False):
         self.changed = max(self.changed, step.changed)
 
 
+class ReadAhead:
+    """The first three reads of an update. They travel with the caller's next statement, which must change no flow."""
+
+    def __init__(self, connection: Connection, jobs: Sequence[str]) -> None:
+        self.jobs, ids = jobs, (listed(jobs),)
+        self.steps = connection.execute(statements.STEPS, ids), connection.execute(statements.DEPENDENT_STEPS, ids)
+        self.edges = connection.execute(statements.DEPENDENTS, ids)
+
+
 class Update:
     """Used once. See `FlowTable` for the arguments."""
 
@@ -106,8 +115,14 @@ class Update:
         #: The jobs that have fanned out, and may not be `NESTED` among the inputs of their parents yet.
         self._fan_outs: list[str] = []
 
-    def run(self, records: Sequence[FlowRecord]) -> Effects:
+    def run(self, records: Sequence[FlowRecord], ahead: ReadAhead | None = None) -> Effects:
         """Apply the records."""
+        if ahead is not None:
+            for step in (Step(*row) for found in ahead.steps for row in found):
+                self._old[step.job], self._steps[step.job] = step, replace(step)
+            self._dependents = {job: [] for job in ahead.jobs}
+            for name, job, must_succeed in ahead.edges:
+                self._dependents[name].append((job, must_succeed))
         self._load(_named(records))
         self._follow(records)
         self._store_inputs()

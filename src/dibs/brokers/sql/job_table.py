@@ -130,6 +130,8 @@ class JobTable(Protocol):
     faults: tuple[type[Exception], ...]
     #: The statements for unique and limited jobs.
     gate: GateTable
+    #: Each result costs a round trip, and statements wait for the next one.
+    is_remote: bool = False
     #: The statements of `reschedule`, each with its condition from `RESCHEDULABLE`.
     rescheduling: Mapping[Rescheduling, str]
 

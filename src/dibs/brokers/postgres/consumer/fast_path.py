@@ -21,6 +21,7 @@ from dibs.brokers.postgres.libpq.connection import PostgresConnection, ReadBlock
 from dibs.brokers.postgres.tables.job_table import PostgresJobTable
 from dibs.brokers.sql.consumer.claim import Claimer
 from dibs.brokers.sql.consumer.consumer import SqlConsumer
+from dibs.brokers.sql.job_table import QueueHead
 from dibs.brokers.sql.split_batch import SplitBatch
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.errors import BrokerError
@@ -124,6 +125,13 @@ class PipeliningClaimer(Claimer):
         self._next_poll = time.monotonic() + _POLL_LASTS
         return ready, due
 
+    def _peek(self) -> list[QueueHead]:
+        """The queues that had parked jobs need a snapshot in any case, so it shares the round trip."""
+        found = self._jobs.send_peek(self._connection, self.queues)
+        if gated := list(filter(self._jobs.own_gate.snapshots.had_parked, self.queues)):
+            self.parked.look(gated, self._jobs.now())
+        return self._jobs.read_heads(found)
+
     def _take(self, ready: list[str], due: Sequence[str], limit: int, is_reduced: bool) -> Sequence[Delivery]:
         if self.parked.queues or self.is_strict:
             got = super()._take(ready, due, limit, is_reduced)
@@ -154,6 +162,11 @@ class PipeliningConsumer(SqlConsumer):
         #: The fast path of outcomes is on. Their end events then come after the commit, and must store nothing.
         self.settles_at_once = False
 
+    @property
+    def fewest_workers(self) -> int:
+        """See `SqlReconciler.fewest_workers`."""
+        return 1 if self._reconciler is None else self._reconciler.fewest_workers
+
     def collect_if_cleared(self) -> Sequence[Delivery]:
         """Do as `collect_claims` for answered claims, if `without_paused` and `inspect` would do nothing."""
         self.claimer.read_claims()
@@ -172,7 +185,9 @@ class PipeliningConsumer(SqlConsumer):
 
     @contextmanager
     def _settling_in_transaction(self, batch: SplitBatch) -> Iterator[Transaction]:
-        with super()._settling(batch) as changing:
+        """The wake-ups travel with the commit. It is not synced, so it holds NOTIFY's lock only briefly."""
+        changing = Transaction(self._connection, self._jobs, self._prefix)
+        with self._session.write():
             fan_outs = [outcome for _, outcome in batch.rest if isinstance(outcome, FannedOut)]
             if has_flows := bool(fan_outs) or any(FLOW in each.message.headers for each, _ in batch.rest):
                 self._connection.execute(_KEEP_WORKER, (self._session.id,))
@@ -180,6 +195,7 @@ class PipeliningConsumer(SqlConsumer):
             yield changing
             if has_flows:
                 self._session.lease.renew_if_late()
+            self._session.notify(changing.changes)
 
     def _without_transaction(self) -> AbstractContextManager[Transaction]:
         return ReadBlock(self._connection, Transaction(self._connection, self._jobs, self._prefix))

@@ -34,7 +34,8 @@ _LEAST_GRACE = {"url": 0.0, "settings": 0.5, "function": 10.0}
 
 # The functions are served by the primary keys.
 _ATTACH = "SELECT dibs_attach_1(?, ?, ?, ?)"
-_SET_GRACE = "UPDATE dibs_workers SET lock = ? WHERE id = ? AND boot = ?"
+# A negative slot tells dibs_lock_offered_1 that this worker can wait for a key.
+_SET_GRACE = "UPDATE dibs_workers SET lock = ?, slot = -1 WHERE id = ? AND boot = ?"
 _RELOCK = "SELECT pg_try_advisory_lock(CAST(? AS bigint))"
 HEARTBEAT = "SELECT has_peers, has_cancels FROM dibs_beat_1(?, ?, ?)"
 _OWN_ROW = "SELECT 1 FROM dibs_workers WHERE id = ? AND boot = ? FOR UPDATE"

@@ -247,7 +247,7 @@ class ConsumerThread:
             mailbox.put(consumer.inspect(consumer.without_paused(claimed)), is_cut=claimer.is_cut)
         self._has_drained = not claimer.may_skip_poll
         if claimed or goes_ahead:
-            self._polling.hurry()
+            self._polling.win()
             self._polling.plan(math.inf)
             claimer.poll_if_due()
 
@@ -283,7 +283,7 @@ class ConsumerThread:
                 self._mailbox.wake_caller()
         requests.outcomes = []
         if not (batch.is_simply_done or requests.is_closing):
-            self._polling.hurry()  # an outcome may have freed a key, or made a job ready
+            self._polling.win()  # an outcome may have freed a key, or made a job ready
             self._read_news()  # the settle's own notification names the queues, so the claim needs no poll
 
     def _show_status(self) -> None:
@@ -311,7 +311,9 @@ class ConsumerThread:
         claimed = self._consumer.receive(room)
         self._mailbox.put(claimed, is_cut=self._consumer.claimer.is_cut)
         if claimed:
-            self._polling.hurry()
+            self._polling.win()
+        else:
+            self._polling.miss(self._consumer.fewest_workers, self._consumer.claimer.parked.backoff())
         if len(claimed) < room:
             self._polling.plan(self._consumer.timeout())
 
@@ -328,6 +330,11 @@ class ConsumerThread:
             self._next_comparison = math.inf
 
     def _wait(self, *, polls: bool) -> None:
+        while self._wait_once(polls=polls):
+            pass
+
+    def _wait_once(self, *, polls: bool) -> bool:
+        """Return True if only notifications came, and they need no turn because the worker rests."""
         mailbox, session, now = self._mailbox, self._session, time.monotonic()
         timeout = 0.0 if session.lease.has_cancels or self._must_admit else session.heartbeat_timeout()
         if polls:
@@ -337,16 +344,21 @@ class ConsumerThread:
         if mailbox.reconciler is not None:
             timeout = min(timeout, mailbox.reconciler.timeout())
         mailbox.announce()
-        for descriptor, _ in self._events.poll(max(0.0, timeout) * 1000):
+        events = self._events.poll(max(0.0, timeout) * 1000)
+        is_only_news = bool(events) and timeout > 0
+        for descriptor, _ in events:
             if descriptor == self._waker:
                 mailbox.for_thread.clear()
+                is_only_news = False
             else:
                 self._read_news(is_readable=True)
+        return is_only_news and time.monotonic() < self._polling.rest_end
 
     def _read_news(self, *, is_readable: bool = False) -> None:
         if queues := self._session.read_news(is_readable=is_readable):
-            self._consumer.claimer.expect(queues)
-            self._polling.hurry()
+            if time.monotonic() >= self._polling.rest_end:  # otherwise the poll after the rest finds them
+                self._consumer.claimer.expect(queues)
+            self._polling.call()
 
     def _reconnect(self) -> None:
         earlier = self._session.lease.identity

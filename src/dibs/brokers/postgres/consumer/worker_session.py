@@ -12,7 +12,7 @@ from dibs.brokers.postgres.consumer import lease, recovery, restoring
 from dibs.brokers.postgres.consumer.depths import PostgresDepths
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.session import PostgresSession
-from dibs.brokers.postgres.tables import job_table
+from dibs.brokers.postgres.tables import gate_snapshot, gate_table, job_table
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.sql.workers import Receipt, Worker, receipts_of
@@ -29,6 +29,10 @@ _SURVEY_EVERY = 0.2
 
 # Served by dibs_running: one worker's receipts are a range.
 _HELD = f"SELECT seq, receipt FROM dibs_states WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?"
+_FREQUENT = (
+    *(*job_table.FREQUENT, *gate_table.FREQUENT, *gate_snapshot.FREQUENT),
+    *(lease.HEARTBEAT, recovery.SUSPECTS, wakeups.WAKE_WAITERS),
+)
 
 
 class PostgresWorkerSession(PostgresSession, WorkerSession):
@@ -45,7 +49,7 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         connection.timeout = max(connection.timeout, lease.LEASE)
         try:
             super().__init__(database, connection)
-            connection.prepare([*job_table.FREQUENT, lease.HEARTBEAT, recovery.SUSPECTS, wakeups.WAKE_WAITERS])
+            connection.prepare(_FREQUENT)
             self.lease = lease.Lease(database, self, queues, earlier, lock)
             self.recovery = recovery.Recovery(self, self.lease, has_reconnected=earlier is not None)
             if earlier is None:

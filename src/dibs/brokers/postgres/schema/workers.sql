@@ -4,7 +4,7 @@
 -- so they exclude each other.
 CREATE TABLE dibs_workers (
     id                  bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
-    slot                bigint NOT NULL,  -- not used by this engine
+    slot                bigint NOT NULL,  -- negative if its claims can wait for a key
     pid                 bigint NOT NULL,
     started             bigint NOT NULL,
     host                text NOT NULL,

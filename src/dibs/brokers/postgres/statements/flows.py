@@ -85,6 +85,11 @@ REPLACED = {
     statements.INNER_FAN_OUTS: _INNER_FAN_OUTS,
     **_FOLLOWING,
     statements.BELOW: _BELOW,
+    statements.DEPENDENT_STEPS: swap(
+        swap(statements.DEPENDENT_STEPS, "CROSS JOIN", "CROSS JOIN LATERAL"),
+        "FROM dibs_steps)",
+        "FROM dibs_steps WHERE job = edge.id LIMIT 1)",
+    ),
     statements.WAITS_FOR: _WAITS_FOR,
     statements.NEEDED_BY: _NEEDED_BY,
     **{each: swap(each, "group_concat", "string_agg") for each in (listing.MEMBERS, picture_list.MEMBERS)},

@@ -5,15 +5,17 @@ Each scan starts at a bookmark from the previous read, so the dead rows of an ol
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Iterator, Mapping
-from itertools import chain
 from typing import Any, TypeVar
 
 import msgspec
 
-from dibs.brokers.sql.gate import limit_terms, lines
-from dibs.brokers.sql.gate.table import InLine, decode_keys
-from dibs.brokers.tables.connection import Connection
+from dibs.brokers.postgres.clock import ServerClock
+from dibs.brokers.postgres.tables import known_terms
+from dibs.brokers.sql.gate import covers, limit_terms, lines, rate_table
+from dibs.brokers.sql.gate.table import Header, InLine, decode_keys
+from dibs.brokers.tables.connection import Connection, Cursor
 
 #: The most jobs of a key's line that a snapshot reads. Such a line usually has room for few.
 _OF_KEY = 4
@@ -22,11 +24,15 @@ _MOST = 1000
 #: A queue without parked jobs gets a snapshot after this many checks for news. That moves its bookmark past the jobs
 #: that other workers took.
 _CHECKS_PER_SNAPSHOT = 256
+#: A snapshot includes the rate states of the last claim's keys, if there were at most so many.
+_FEW_RATED = 8
 
-_TAKE = "SELECT dibs_look_at_gate_1(?, ?, ?, ?, ?)"
+_TAKE = "SELECT dibs_look_at_gate_2(?, ?, ?, ?, ?, ?)"
 _PAGE = "SELECT CAST(dibs_line_1(?, ?, ?, ?, ?, ?) AS text)"
 _WOKEN = "SELECT CAST(dibs_woken_lines_1(?, ?, ?, ?, ?, ?) AS text)"
-_HOLDERS = "SELECT CAST(dibs_holders_1(?, ?) AS text)"
+_NEWS = f"SELECT CAST(dibs_holders_1(?, '{{}}') AS text), {limit_terms.HAS_PAUSES}, {limit_terms.HAS_COVERS}"
+#: The statements that a worker prepares.
+FREQUENT = _TAKE, _NEWS, known_terms.READ, rate_table.READ
 
 _T = TypeVar("_T")
 #: Each job's turn or 0, its `seq`, whether this is not its own queue, and its keys.
@@ -44,6 +50,14 @@ class Timers(msgspec.Struct, array_like=True):
     last_set: int
 
 
+class Woken(msgspec.Struct, array_like=True):
+    """All lines of one queue whose timers had run out at a moment, and its next timer."""
+
+    lines: _Woken
+    moment: int
+    next_wake: int | None
+
+
 class QueueSnapshot(msgspec.Struct, array_like=True):
     """The parked jobs of one queue at a snapshot."""
 
@@ -59,12 +73,15 @@ class QueueSnapshot(msgspec.Struct, array_like=True):
 
 
 class GateSnapshot(msgspec.Struct, array_like=True):
-    """The result of `dibs_look_at_gate_1`."""
+    """The result of `dibs_look_at_gate_2`."""
 
     #: None if the transaction has written. It may write more under the same xid or roll back, so it sets no bookmark.
     snapshot: str | None
     queues: dict[str, QueueSnapshot]
-    holders: _Holders
+    woken: dict[str, Woken | None]
+    #: The known jobs that still hold their keys, and the jobs that may have started since they were read.
+    still_holding: list[int]
+    new_holders: _Holders
 
 
 class _Bookmark(msgspec.Struct, array_like=True):
@@ -82,11 +99,14 @@ class _Bookmark(msgspec.Struct, array_like=True):
 class GateSnapshots:
     """The snapshots of one connection."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: ServerClock) -> None:
+        self._clock = clock
         self._bookmarks: dict[str, _Bookmark] = {}
         self._checks: dict[str, int] = {}
-        #: A snapshot of the server, and the jobs that held keys in it.
-        self._known_holders: tuple[str | None, list[int]] = None, []
+        #: A snapshot of the server, and by `seq` the keys of the jobs that held them in it.
+        self._seen: str | None = None
+        self._holders: dict[int, str] = {}
+        self._rated: Collection[str] = ()
         #: The arguments of the last `take`.
         self._queues: Collection[str] = ()
         self._prefix = ""
@@ -97,6 +117,7 @@ class GateSnapshots:
         #: For `read_ahead`: the pages that were begun since the snapshot, and what each reader has returned, by key.
         self._pages: list[_Page] = []
         self._ahead: dict[object, dict[str, Any]] = {}
+        self._terms = known_terms.KnownTerms()
         #: As they were at the last snapshot.
         self.numbers = limit_terms.Numbers()
 
@@ -106,9 +127,13 @@ class GateSnapshots:
 
     def has_parked(self, queue: str, has_news: bool) -> bool:
         """Tell whether a queue needs a snapshot, given the result of `dibs_gate_news_1`."""
-        mark = self._bookmarks.get(queue) or _Bookmark()
         self._checks[queue] = checks = self._checks.get(queue, 0) + 1
-        return has_news or mark != _Bookmark(mark.snapshot) or checks >= _CHECKS_PER_SNAPSHOT
+        return has_news or self.had_parked(queue) or checks >= _CHECKS_PER_SNAPSHOT
+
+    def had_parked(self, queue: str) -> bool:
+        """Tell whether the queue's last snapshot found anything."""
+        mark = self._bookmarks.get(queue)
+        return mark is not None and mark != _Bookmark(mark.snapshot)
 
     def take(self, connection: Connection, queues: Collection[str], prefix: str, wanted: int) -> None:
         """Take a new snapshot. See `GateTable.take_snapshot`."""
@@ -130,13 +155,14 @@ class GateSnapshots:
         """Return the last snapshot, or take it again if it was discarded."""
         if self._last is None:
             marks = msgspec.json.encode({queue: self._bookmarks.get(queue) or _Bookmark() for queue in self._queues})
-            found = connection.execute(
-                _TAKE, (marks.decode(), *self._known_holders, self._size(""), self._size("key"))
-            )
-            self.numbers = limit_terms.read(connection, self._prefix)
+            values = marks.decode(), self._seen, list(self._holders), self._size(""), self._size("key")
+            found = connection.execute(_TAKE, (*values, self._clock.now()))
+            states = rate_table.ask(connection, self._rated) if self._rated else None
+            self.numbers = self._terms.read(connection, self._prefix)
+            self._keep_rate_states(self._rated, states)
             self._last = taken = msgspec.json.decode(found.fetchone()[0], type=GateSnapshot)
             if taken.snapshot is not None:
-                self._known_holders = taken.snapshot, [seq for seq, _ in taken.holders]
+                self._seen, self._holders = taken.snapshot, self.holders(connection)
                 for name, queue in taken.queues.items():
                     self._bookmarks[name], self._checks[name] = _to_bookmark(taken.snapshot, queue), 0
         return self._last
@@ -153,16 +179,47 @@ class GateSnapshots:
             known |= dict.fromkeys(missing) | dict(read(connection, missing))
         return {key: known[key] for key in keys if known[key] is not None}
 
-    def read_holders(self, connection: Connection) -> Iterator[str]:
-        """Return the keys of the running jobs that hold theirs now. It waits only when the result is read."""
-        found = connection.execute(_HOLDERS, self._known_holders)
-        return (keys for (text,) in chain(found) for _, keys in msgspec.json.decode(text, type=_Holders))
+    def holders(self, connection: Connection) -> dict[int, str]:
+        """Return by `seq` the keys of the running jobs that held them at the snapshot."""
+        taken = self.read(connection)
+        return {seq: self._holders[seq] for seq in taken.still_holding} | dict(taken.new_holders)
+
+    def read_locked(
+        self, connection: Connection, keys: Collection[str], rated: Collection[str]
+    ) -> tuple[list[Header], dict[str, int]] | None:
+        """Return `Locked.holders` and `covered`, and read the rate states of `rated` in the same round trip.
+
+        None means that the first pause or cover has come since the snapshot, so the claim would not look for it.
+        """
+        self.discard_keys()
+        news = connection.execute(_NEWS, (self._seen,))
+        states = rate_table.ask(connection, rated) if rated else None
+        # After the running jobs, so that a job that fans out in between is not missed.
+        covered = dict.fromkeys(keys, 0) | covers.count(connection, keys) if self.numbers.has_covers else {}
+        started, has_pauses, has_covers = news.fetchone()
+        self._keep_rate_states(rated, states)
+        self._rated = rated if len(rated) <= _FEW_RATED else ()
+        if has_pauses > self.numbers.has_pauses or has_covers > self.numbers.has_covers:
+            return None
+        holders = self._holders | dict(msgspec.json.decode(started, type=_Holders))
+        return list(holders.values()), covered
+
+    def _keep_rate_states(self, keys: Collection[str], found: Cursor | None) -> None:
+        if found is not None:
+            self._ahead[rate_table.read] = dict.fromkeys(keys) | rate_table.to_states(found)
+
+    def woken_at(self, connection: Connection, queue: str, now: int) -> Woken | None:
+        """Return the snapshot's woken lines, unless other timers have run out at `now`."""
+        woken = self.read(connection).woken[queue]
+        return woken if woken and woken.moment <= now < (woken.next_wake or math.inf) else None
 
     def read_woken(self, connection: Connection, queue: str, now: int, future: int, most: int) -> _Woken:
         """Return the lines whose timers have run out at `now`, or were set after `future`."""
         timers = self.read(connection).queues[queue].timers
         if timers is None or (timers.first_wake > now and timers.last_set <= future):
             return []
+        if timers.last_set <= future and (woken := self.woken_at(connection, queue, now)):
+            return woken.lines
         values = queue, timers.first_wake, now, future, most, self._size("key")
         return msgspec.json.decode(connection.execute(_WOKEN, values).fetchone()[0], type=_Woken)
 
@@ -180,14 +237,15 @@ class GateSnapshots:
     ) -> Iterator[InLine]:
         """Yield the jobs of a queue, line and priority: those of the first page, and then growing pages."""
         _, line, rank = part
-        size = self._size(line)
+        size, step = self._size(line), _OF_KEY + 1
         while True:
             self._pages.append(page)
             self._keys |= {seq: keys for _, seq, _, keys in page}
             yield from ((-rank, *job) for job in page)
             if len(page) < size:
                 return
-            size, (turn, seq, _, _) = max(8 * size, wanted), page[-1]
+            step *= 8
+            size, (turn, seq, _, _) = max(step, wanted), page[-1]
             (text,) = connection.execute(_PAGE, (*part, turn, seq + 1, size)).fetchone()
             page = msgspec.json.decode(text, type=_Page)
 

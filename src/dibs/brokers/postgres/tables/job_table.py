@@ -262,6 +262,7 @@ class PostgresJobTable(JobTable):
     """Belongs to one connection, because it remembers where that connection's scans may start. See `JobTable`."""
 
     faults = (Refused,)
+    is_remote = True
     rescheduling = {change: _RESCHEDULE.format(condition) for change, condition in RESCHEDULABLE.items()}  # noqa: RUF012
 
     def __init__(self, clock: ServerClock) -> None:
@@ -326,11 +327,18 @@ class PostgresJobTable(JobTable):
             connection.executemany(_INSERT_BODY, large)
 
     def peek(self, connection: Connection, queues_json: str) -> list[QueueHead]:
+        return self.read_heads(self.send_peek(connection, json.loads(queues_json)))
+
+    def send_peek(self, connection: Connection, queues: Sequence[str]) -> Cursor:
+        """Send a `peek` with the next statement."""
         self._expire_bookmarks()
-        queues = json.loads(queues_json)
-        heads = []
         values = queues, [*map(self._bookmarks.get, queues)], [*map(self._snapshots.seen, queues)]
-        for queue, has_ready, due, bookmark, has_news, has_pauses in connection.execute(_PEEK, values):
+        return connection.execute(_PEEK, values)
+
+    def read_heads(self, found: Cursor) -> list[QueueHead]:
+        """Return the result of `send_peek`."""
+        heads = []
+        for queue, has_ready, due, bookmark, has_news, has_pauses in found:
             self._bookmarks[queue] = bookmark
             heads.append(QueueHead(queue, has_ready, due, self._snapshots.has_parked(queue, has_news), has_pauses))
         return heads

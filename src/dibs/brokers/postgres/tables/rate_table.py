@@ -89,6 +89,8 @@ class PostgresRateTable(RateTable):
         timers = self._snapshots.read(connection).queues[queue].timers
         if timers is not None and timers.first_wake > now:
             return timers.first_wake
+        if woken := self._snapshots.woken_at(connection, queue, now):
+            return woken.next_wake
         wake: int | None = connection.execute(_NEXT_WAKE, (queue, now)).fetchone()[0]
         return wake
 

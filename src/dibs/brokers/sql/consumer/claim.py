@@ -128,10 +128,13 @@ class Claimer:
     def _poll(self) -> tuple[list[str], list[str]]:
         """Return the queues that have ungated jobs to claim, and those among them that have due ones."""
         with self._session.read():
-            heads = self._jobs.peek(self._connection, self._queues_json)
+            heads = self._peek()
             now = self._jobs.now()
             times = self.parked.poll(heads, now)
         return self.state.on_poll(heads, times, now)
+
+    def _peek(self) -> list[QueueHead]:
+        return self._jobs.peek(self._connection, self._queues_json)
 
     def _take(self, ready: list[str], due: Sequence[str], limit: int, is_reduced: bool) -> Sequence[Delivery]:
         """Promote the due jobs of the queues `due`, then claim from the queues `ready` and from the gate."""

@@ -273,7 +273,8 @@ class SqlConsumer:
         if not mine.total:
             return lost
         with self._settling(mine) as changing:
-            recorded = changing.settle(mine, self._name, self._claimer.parked.ordered)
+            parked = self._claimer.parked
+            recorded = changing.settle(mine, self._name, parked.ordered, parked.crowded)
             # Before the wake-ups, after which these workers no longer count as idle.
             own = self._claimer.queues
             rivals = [queue for queue in recorded.blocked if queue not in own and session.has_idle_worker(queue)]

@@ -108,6 +108,10 @@ class KeyUse:
             found = self._gate.order.firsts(self._connection, keys)
             self._firsts |= {key: found[key].seq if key in found else None for key in keys}
 
+    def rated_keys(self, jobs: Iterable[Candidate]) -> set[str]:
+        """Return the keys of these jobs that can have a rate state."""
+        return {each.key for job in jobs for each in job.limits if each.terms.rate or self._numbers.has_pauses}
+
     def load_covers(self, keys: Iterable[str]) -> None:
         """Read at once how many pending jobs hold these keys."""
         if self._numbers.has_covers and (missing := set(filter(None, keys)).difference(self._covered)):
@@ -170,6 +174,14 @@ class KeyUse:
             self._used[key] += 1
         return None
 
+    def reserve(self, job: Candidate) -> bool:
+        """Do as `acquire`, but ignore rates, pauses and orders. Tell whether the job's keys have room."""
+        if self.find_full(job.capacities, job):
+            return False
+        for key in job.capacities:
+            self._used[key] += 1
+        return True
+
     def confirm(self, started: Iterable[Candidate]) -> dict[str, rates.RateState]:
         """Count only these of the acquired jobs for their rates, and return the rate states that have changed."""
         self._rate_states = dict(self._stored)
@@ -184,8 +196,7 @@ class KeyUse:
         return self._covered.get(key, 0)
 
     def _load_rate_states(self, jobs: Sequence[Candidate]) -> None:
-        rated = {each.key for job in jobs for each in job.limits if each.terms.rate or self._numbers.has_pauses}
-        if keys := rated.difference(self._stored):
+        if keys := self.rated_keys(jobs).difference(self._stored):
             found = dict.fromkeys(keys) | self._gate.rates.read(self._connection, keys)
             self._stored |= found
             self._rate_states |= found

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -14,17 +14,21 @@ from dibs.brokers.tables.connection import Connection
 from dibs.model.keys import Declared, Keys, RateOverride, Terms, latest_terms, running_of
 
 #: In place of a worker's id. The highest id counts, and workers' ids grow for 8 million starts.
-_BY_HAND = 2**63 - 1
-_IS_VALID = f"(worker = {_BY_HAND} OR worker IN (SELECT id FROM dibs_workers))"  # noqa: S608 -- of constants
+BY_HAND = 2**63 - 1
+_IS_VALID = f"(worker = {BY_HAND} OR worker IN (SELECT id FROM dibs_workers))"  # noqa: S608 -- of constants
 
-# Served by the primary keys and dibs_rates_paused. A worker's terms follow its number, and replace it. The rows
-# without a name are the two flags, and the others without a worker are holds.
-_READ = f"""
-SELECT worker, name, running, '' FROM dibs_limits WHERE namespace = ?1 AND {_IS_VALID}
-UNION ALL SELECT worker, name, 0, terms FROM dibs_terms WHERE namespace = ?1 AND {_IS_VALID}
+#: The values of `Numbers.has_pauses` and `has_covers`. Served by dibs_rates_paused and a primary key.
+HAS_PAUSES = "(SELECT max(paused_until) FROM dibs_rates WHERE paused_until > 0) IS NOT NULL"
+HAS_COVERS = "(SELECT max(job) FROM dibs_covers) IS NOT NULL"
+# Served by the primary keys. A worker's terms follow its number, and replace it. Of equal declarations, only the
+# newest is returned. The rows without a name are the two flags, and the others without a worker are holds.
+READ = f"""
+SELECT max(worker), name, running, '' FROM dibs_limits WHERE namespace = ?1 AND {_IS_VALID}
+    GROUP BY name, running, worker = {BY_HAND}
+UNION ALL SELECT max(worker), name, 0, terms FROM dibs_terms WHERE namespace = ?1 AND {_IS_VALID} GROUP BY name, terms
 UNION ALL SELECT 0, name, 0, '' FROM dibs_holds WHERE namespace = ?1 AND {_IS_VALID}
-UNION ALL SELECT 0, '', 0, '' WHERE (SELECT max(paused_until) FROM dibs_rates WHERE paused_until > 0) > 0
-UNION ALL SELECT 0, '', 1, '' WHERE (SELECT max(job) FROM dibs_covers) IS NOT NULL
+UNION ALL SELECT 0, '', 0, '' WHERE {HAS_PAUSES}
+UNION ALL SELECT 0, '', 1, '' WHERE {HAS_COVERS}
 ORDER BY 1, 4
 """  # noqa: S608
 _SET = """
@@ -73,9 +77,14 @@ def debounce_hold(debounce_ms: int) -> str:
 
 def read(connection: Connection, prefix: str) -> Numbers:
     """Return what counts now."""
+    return to_numbers(connection.execute(READ, (prefix,)))
+
+
+def to_numbers(rows: Iterable[tuple[int, str, int, str]]) -> Numbers:
+    """Return what counts according to the rows of `READ`."""
     found = Numbers()
     declared: list[tuple[str, Declared]] = []
-    for worker, name, running, terms in connection.execute(_READ, (prefix,)):
+    for worker, name, running, terms in rows:
         if terms:
             found.with_terms.add(name)
         if not name and running:
@@ -84,7 +93,7 @@ def read(connection: Connection, prefix: str) -> Numbers:
             found.has_pauses = True
         elif not worker:
             found.held.add(name)
-        elif worker != _BY_HAND:
+        elif worker != BY_HAND:
             declared.append((name, _decode(terms) if terms else running))
         elif terms:
             found.rates[name] = _decode_rate(terms)
@@ -107,17 +116,17 @@ def declare(connection: Connection, prefix: str, worker: int, limits: Mapping[st
 def override(connection: Connection, prefix: str, name: str, running: int | None) -> None:
     """Set a number by hand; None resets it."""
     if running is None:
-        connection.execute(_RESET, (prefix, _BY_HAND, name))
+        connection.execute(_RESET, (prefix, BY_HAND, name))
     else:
-        connection.execute(_SET, (prefix, _BY_HAND, name, running))
+        connection.execute(_SET, (prefix, BY_HAND, name, running))
 
 
 def override_rate(connection: Connection, prefix: str, name: str, rate: float | None, per: int | None) -> None:
     """Set a rate by hand; None resets it."""
     if rate is None:
-        connection.execute(_RESET_TERMS, (prefix, _BY_HAND, name))
+        connection.execute(_RESET_TERMS, (prefix, BY_HAND, name))
     else:
-        connection.execute(_SET_TERMS, (prefix, _BY_HAND, name, _encode_rate(rate, per)))
+        connection.execute(_SET_TERMS, (prefix, BY_HAND, name, _encode_rate(rate, per)))
 
 
 def _encode_rate(rate: float, per: int | None) -> str:

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from dibs.brokers import rates
 from dibs.brokers.rates import RateState
 from dibs.brokers.sql.gate.lines import FAIR, JOINT, RESTING
-from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.connection import Connection, Cursor
 from dibs.brokers.tables.occupied import queues_in
 from dibs.model.keys import Terms
 
@@ -99,9 +99,19 @@ class RateTable(Protocol):
 
 
 def read(connection: Connection, keys: Collection[str]) -> dict[str, RateState]:
-    """Return the states of these keys. `RateState.is_catching_up` has no column, because it shows in `idle_at`."""
+    """Return the states of these keys."""
+    return to_states(ask(connection, keys))
+
+
+def ask(connection: Connection, keys: Collection[str]) -> Cursor:
+    """Begin a `read`, which `to_states` completes."""
+    return connection.execute(READ, (json.dumps(list(keys)),))
+
+
+def to_states(found: Cursor) -> dict[str, RateState]:
+    """Return the states by key. `RateState.is_catching_up` has no column, because it shows in `idle_at`."""
     states = {}
-    for key, idle_at, *times in connection.execute(READ, (json.dumps(list(keys)),)):
+    for key, idle_at, *times in found:
         state = RateState(*times)
         states[key] = replace(state, is_catching_up=idle_at > state.idle_at)
     return states

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import time
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 
@@ -40,6 +41,8 @@ class SqlReconciler:
 
     def __init__(self, session: WorkerSession, member: Registration, *, prefix: str) -> None:
         self.standing = Standing()
+        #: Each of this worker's queues has at least this many workers.
+        self.fewest_workers = 1
         self.is_caught_up = False
         self._session = session
         self._prefix = prefix
@@ -175,6 +178,8 @@ class SqlReconciler:
             if limit := shares[name].held_limit():
                 _LOG.info("limit starts no job until the waiting jobs are in order task=%s limit=%s", name, limit)
         self._has_joined, self._version, self._roster, self._awaited = True, version, workers, awaited
+        served = Counter(queue for each in workers.registrations for queue in each.queues)
+        self.fewest_workers = min((served[queue] for queue in self._registration.queues), default=1)
         led = {name: share for name, share in shares.items() if workers.leader(name, share.task) == session.id}
         unfinished = {name: share for name, share in led.items() if name in awaited}
         self._pass = PassScan(prefix, workers, unfinished) if unfinished else None
