@@ -74,7 +74,7 @@ findings on every broker:
   limit-paused        keys are paused after Retry(pause_limit=True)
   limit-undeclared    jobs wait for a limit that no worker has
   limits-may-starve   a task needs two limits that other jobs can fill separately
-  rate-lacks-burst    a task has two rates, and one of them cannot catch up
+  rate-lacks-burst    a high rate, or one of two, cannot catch up
   jobs-outdated       workers are still applying a changed task to its jobs
   flows-stalled       jobs cannot start because a job of their flow is dead
   workers-too-old     workers lack schedules, unique jobs, limits, rates,

@@ -1,9 +1,11 @@
 """What the doctor finds in a PostgreSQL server."""
 
 import shlex
+from contextlib import closing
 
 import pytest
 
+from dibs import Dibs, Limit
 from dibs.cli.main import main
 from dibs.tools.doctor import postgres
 from tests.support.waiting import job
@@ -29,6 +31,21 @@ def test_a_healthy_server_has_no_finding(world):
     assert seen.diagnostics.server.startswith("PostgreSQL ")
     assert (seen.diagnostics.not_asked, seen.troubles) == ([], [])
     assert [finding.what for finding in found(seen).values()] == ["The server runs with fsync off."]
+
+
+def test_a_high_rate_with_waiting_jobs_needs_a_burst(world):
+    with closing(Dibs(world.url)) as app:
+        for name, terms in {
+            "slow": {"rate": 20},
+            "bursting": {"rate": 100, "burst": 5},
+            "fast": {"rate": 100},
+        }.items():
+            assert "rate-lacks-burst" not in findings(world.url)
+            app.task(name=name, limit=Limit(name, **terms))(lambda: None).enqueue()
+
+    note = findings(world.url)["rate-lacks-burst"]
+
+    assert (note.severity, note.mend) == ("note", "give it burst=10, and lower its rate by as much")
 
 
 def test_a_missing_schema_is_a_problem_and_is_not_created(postgres_world):

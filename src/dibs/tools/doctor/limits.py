@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 
 from dibs.brokers.gate import GateReport, LimitInfo
@@ -15,6 +16,11 @@ from dibs.tools.doctor.several_limits import check_several_limits
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 from dibs.tools.doctor.workers import is_too_old, report_too_old
 
+#: In ms. A start and its end take five round trips to PostgreSQL, so a shorter interval needs a burst.
+_SHORTEST_INTERVAL = 40
+#: The advised burst has the starts of so many ms.
+_BURST_LASTS = 100
+
 
 def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings, and a reminder of each limit that was set by hand."""
@@ -25,6 +31,7 @@ def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     yield from check_several_limits(snapshot.gating or Gating())
     for limit in snapshot.gate.limits:
         yield from _check_waits(snapshot, limit)
+        yield from _check_burst(snapshot, limit)
         values = [str(limit.allowed)] if limit.is_set_by_hand else []
         if limit.is_rate_set_by_hand and limit.rate:
             values.append(f"a rate of {format_rate(limit.rate, limit.per, has_costs=limit.has_costs)}")
@@ -82,6 +89,19 @@ def _check_waits(snapshot: DoctorSnapshot, limit: LimitInfo) -> Iterator[Finding
             what=f"Limit {limit.name!r} has {count(limit.paused_keys, 'paused key')}.",
             why="A job raised Retry(pause_limit=True). No job of its key starts until the pause ends.",
             mend=snapshot.command("limits resume", limit.name),
+        )
+
+
+def _check_burst(snapshot: DoctorSnapshot, limit: LimitInfo) -> Iterator[Finding]:
+    if snapshot.diagnostics.postgres is None or not (limit.waiting and limit.rate and limit.per) or limit.has_costs:
+        return
+    if limit.burst == 1 < limit.allowed and limit.per / limit.rate < _SHORTEST_INTERVAL:
+        yield Finding(
+            name="rate-lacks-burst",
+            severity="note",
+            what=f"Limit {limit.name!r} has a rate of {format_rate(limit.rate, limit.per)}, and no burst.",
+            why="Each start then needs its own round trips to the server, so jobs can start far below the rate.",
+            mend=f"give it burst={math.ceil(_BURST_LASTS * limit.rate / limit.per)}, and lower its rate by as much",
         )
 
 
