@@ -27,6 +27,7 @@ pytest.register_assert_rewrite(
     "tests.compat.versions",
     "tests.crash.outages",
     "tests.support.chaos_runs",
+    "tests.support.colliding_fleet",
     "tests.support.dashboard_forms",
     "tests.support.timed_calls",
 )
