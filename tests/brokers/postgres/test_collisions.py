@@ -51,8 +51,8 @@ TASKS = {
     "ordered": [Rule("ordered", running=1, is_ordered=True)],
     "fair": [EACH, Rule("paced", interval=500)],
 }
-#: The tasks whose races are too rare in a mix of all.
-EVERYDAY = {"pauses", "ordered"}
+#: The other tasks get a run of their own only at night.
+EVERYDAY = {"pauses"}
 
 
 @dataclass(eq=False)
