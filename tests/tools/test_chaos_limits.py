@@ -117,8 +117,14 @@ def test_faults_wait_for_workers_and_for_limited_jobs():
 
 
 def test_the_plan_mixes_limited_unique_and_plain_jobs_and_kills_the_leader():
-    orders = [order for order in orders_by_id(PLAN, "r").values() if order.series is None]
+    orders = [order for order in orders_by_id(PLAN, "r").values() if not (order.series or order.is_rushed)]
 
     assert {order.key for order in orders} == {None, *range(KEYS)}
     assert Counter(order.unique_key for order in orders) == {None: 6000} | dict.fromkeys(range(240), 5)
     assert sum(fault.kind == "owner" for fault in PLAN.faults()) == 18
+
+
+def test_all_producers_enqueue_their_rushes_at_the_same_times():
+    times = Counter(batch.at for each in (1, 2, 3) for batch in PLAN.batches(each) if batch.orders[0].is_rushed)
+
+    assert list(times.values()) == [3] * 30

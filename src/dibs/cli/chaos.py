@@ -58,7 +58,8 @@ unique jobs and limits:
   free at the end. Only a job that ran while the broker was down may overlap
   with others. "--limits unenforced" enqueues the same jobs without their keys,
   to show that this check then fails. Faults are skipped while the workers
-  recover from earlier ones.
+  recover from earlier ones. Batches of short jobs with a shared key are added,
+  so that the workers' claims collide on PostgreSQL.
 
 rates, order and debouncing:
   --limits also adds short series of calls whose key has a rate, an order or

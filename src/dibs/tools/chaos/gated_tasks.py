@@ -13,6 +13,8 @@ from dibs.tools.chaos.plan import LIMIT, PlannedJob
 from dibs.tools.chaos.tasks import ASYNC, EVENTS, PULSE, SOON, SYNC, app, awork, call_of, plain_app, saving, work
 
 _PER_KEY = Limit("chaos", running=LIMIT).by("key")
+#: It is never full, so every worker with a free slot competes for its lock on PostgreSQL.
+_RUSH = Limit("chaos rush", running=1000)
 
 
 def run_planned(key: int, order: PlannedJob) -> None:
@@ -35,6 +37,7 @@ def _limited_saving(key: int, items: int, *, last: Checkpoint[int] = Checkpoint(
 
 for _app in (plain_app, app):
     _app.task(name="limited", queue=SYNC, backoff=SOON, limit=_PER_KEY)(run_planned)
+    _app.task(name="rushed", queue=SYNC, backoff=SOON, limit=(_PER_KEY, _RUSH))(run_planned)
     _app.task(name="limited_saving", queue=SYNC, backoff=SOON, limit=_PER_KEY)(_limited_saving)
     _app.task(name="limited_once", queue=SYNC, backoff=SOON, limit=_PER_KEY, on_crash="bury")(run_once)
     _app.task(name="unique", queue=SYNC, backoff=SOON, limit=_PER_KEY, unique="unique_key")(_unique)
@@ -67,5 +70,5 @@ def gated_call_of(order: PlannedJob) -> tuple[AnyTask, tuple[Any, ...]]:
         return alimited, (order.key, order.seconds)
     if order.kind == "saving":
         return app.get_task("limited_saving"), (order.key, order.items)
-    limited = app.get_task("limited")
+    limited = app.get_task("rushed" if order.is_rushed else "limited")
     return limited.using(retries=1) if order.kind == "hopeless" else limited, (order.key, order)

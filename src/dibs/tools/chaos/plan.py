@@ -82,6 +82,8 @@ BROKER_EVERY = 20.0
 _KEY_WEIGHTS = (7, 2, 1)
 #: There is one unique key per `_JOBS_PER_UNIQUE` jobs. It gets `_CALLS` calls within `_CALLING` seconds.
 _JOBS_PER_UNIQUE, _CALLS, _CALLING = 25, 5, 0.1
+#: There is one rush per `_JOBS_PER_RUSH` jobs. Each producer adds `_RUSH_JOBS` jobs to it, among `_RUSH_KEYS` keys.
+_JOBS_PER_RUSH, _RUSH_JOBS, _RUSH_KEYS = 200, 30, 8
 #: For each rule: there is one series per so many jobs. It has so many calls within so many seconds, and lasts about
 #: so many seconds. A run has no series that would take more than half of it.
 _SERIES: dict[Rule, tuple[int, int, float, float]] = {
@@ -127,6 +129,8 @@ class PlannedJob(msgspec.Struct, frozen=True):
     cost: int = 1
     #: Its task has `on_crash="bury"`.
     is_once: bool = False
+    #: It also has a key that all jobs of rushes share.
+    is_rushed: bool = False
 
     @property
     def may_merge(self) -> bool:
@@ -215,6 +219,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             del orders[:size]
         times = sorted(dice.uniform(0, self.seconds * _PRODUCING) for _ in batches)
         timed = [*zip(times, batches, strict=True), *self._unique_calls(producer), *self._series_calls(producer)]
+        timed += self._rushes(producer)
         timed.sort(key=lambda each: each[0])
         return [PlannedBatch(number, at, batch) for number, (at, batch) in enumerate(timed)]
 
@@ -246,6 +251,17 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
                     if dice.randint(1, PRODUCERS) == producer:
                         yield at, tuple(orders[:size])
                     del orders[:size]
+
+    def _rushes(self, producer: int) -> Iterator[tuple[float, tuple[PlannedJob, ...]]]:
+        """Yield batches of short jobs that all producers enqueue at once, so that the workers' claims collide."""
+        dice = random.Random(f"{self.seed} rushes {producer}")
+        count = self.jobs // _JOBS_PER_RUSH if self.has_keyed_jobs else 0
+        for number in range(count):
+            keys = [(number * _RUSH_KEYS + dice.randrange(_RUSH_KEYS)) % KEYS for _ in range(_RUSH_JOBS)]
+            orders = (
+                PlannedJob("medium", dice.uniform(*_LENGTHS["medium"]), "", None, key, is_rushed=True) for key in keys
+            )
+            yield self.seconds * _PRODUCING * number / count, tuple(orders)
 
     def faults(self) -> list[PlannedFault]:
         """Return the faults in order of time, about one per second."""
