@@ -47,6 +47,16 @@ def test_a_frozen_holder_is_avoided_and_costs_a_tenth_of_the_time():
     assert avoided == (set(),) * 5 + ({"key"},) * 95
 
 
+def test_a_frozen_holder_is_avoided_although_better_jobs_keep_arriving():
+    crowding = Crowding()
+
+    for step in range(1, 5):
+        claim(crowding, NOW + step * 200, first=step * 100, gets=[step * 100])
+        _, avoided = claim(crowding, NOW + step * 200)
+
+    assert avoided == {"key"}
+
+
 def test_beside_ungated_jobs_only_a_job_that_was_passed_over_waits_and_seldom():
     crowding = Crowding()
 
