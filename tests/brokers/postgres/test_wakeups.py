@@ -1,13 +1,15 @@
 """Notifications wake workers at once without making commits wait, and polling finds what they leave out."""
 
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 
+from dibs import BrokerError, Dibs
 from dibs.brokers.postgres import wakeups
 from tests.brokers.postgres.conftest import heard_before_a_last_word
 from tests.brokers.postgres.consumers import hold, long_lease_fixture, no_polling_fixture  # noqa: F401
 from tests.conformance.asking import cancel_what_is_asked
+from tests.conformance.gated import Shop
 from tests.support.waiting import TIMEOUT, job, receive, until
 
 pytestmark = [pytest.mark.usefixtures("long_lease"), pytest.mark.everyday]
@@ -55,6 +57,21 @@ def test_a_long_transaction_takes_one_lock_and_notifies_once(postgres_world, lis
         caller.commit()
 
     assert heard_before_a_last_word(postgres_world, listener) == ["qa"]
+
+
+def test_a_notification_that_fails_does_not_cost_an_outcome(postgres_world):
+    with closing(Dibs(postgres_world.url)) as app, closing(Shop(app)) as shop:
+        shop.start(unique := shop.unique.enqueue(1))
+        postgres_world.sql(
+            "CREATE OR REPLACE FUNCTION dibs.dibs_wake_waiters_1() RETURNS void LANGUAGE plpgsql "
+            "AS 'BEGIN RAISE program_limit_exceeded; END'"  # as when the server's queue of notifications is full
+        )
+
+        with suppress(BrokerError):  # the consumer keeps the outcome, and tries again
+            shop.end(unique)
+
+        until(lambda: unique.status() != "running")
+        assert unique.status() == "done"
 
 
 def test_with_notify_off_nothing_notifies_and_polling_finds_the_job(postgres_world, listener):

@@ -161,6 +161,8 @@ class PipeliningConsumer(SqlConsumer):
         self.use_groups()
         #: The fast path of outcomes is on. Their end events then come after the commit, and must store nothing.
         self.settles_at_once = False
+        #: The last transaction of outcomes was not committed. The cause may be a wake-up, which is only a hint.
+        self._has_failed = False
 
     @property
     def fewest_workers(self) -> int:
@@ -187,6 +189,7 @@ class PipeliningConsumer(SqlConsumer):
     def _settling_in_transaction(self, batch: SplitBatch) -> Iterator[Transaction]:
         """The wake-ups travel with the commit. It is not synced, so it holds NOTIFY's lock only briefly."""
         changing = Transaction(self._connection, self._jobs, self._prefix)
+        notifies_apart, self._has_failed = self._has_failed, True
         with self._session.write():
             fan_outs = [outcome for _, outcome in batch.rest if isinstance(outcome, FannedOut)]
             if has_flows := bool(fan_outs) or any(FLOW in each.message.headers for each, _ in batch.rest):
@@ -195,6 +198,10 @@ class PipeliningConsumer(SqlConsumer):
             yield changing
             if has_flows:
                 self._session.lease.renew_if_late()
+            if not notifies_apart:
+                self._session.notify(changing.changes)
+        self._has_failed = False
+        if notifies_apart:
             self._session.notify(changing.changes)
 
     def _without_transaction(self) -> AbstractContextManager[Transaction]:
