@@ -33,7 +33,7 @@ def watch(broker, *bodies):
 def checks(monkeypatch):
     """A list that grows with each check that the waiting thread has completed."""
     done, check = [], results._Listener._check
-    monkeypatch.setattr(results._Listener, "_check", lambda listener: done.append(check(listener)))
+    monkeypatch.setattr(results._Listener, "_check", lambda listener: done.append(check(listener)) or done[-1])
     return done
 
 
@@ -53,6 +53,22 @@ def test_a_broker_that_is_collected_closes_its_listening_connection(postgres_wor
     gc.collect()
 
     until(lambda: not postgres_world.sql(_LISTENERS))
+
+
+def test_the_ends_of_other_jobs_hardly_make_a_long_wait_query(postgres_world, waiter, checks, monkeypatch):
+    monkeypatch.setattr(results, "_SHORTEST", 3600.0)
+    monkeypatch.setattr(results, "_LONGEST", 3600.0)
+    watch(waiter, b"1")
+    until(lambda: len(checks) == 2)
+    monkeypatch.setattr(results, "_DEAF_SHARE", 1e9, raising=False)  # as after a long wait
+
+    for _ in range(20):
+        postgres_world.sql('NOTIFY "dibs.ends"')
+    count = len(checks)
+    watch(waiter, b"2")
+
+    assert count <= 3
+    until(lambda: len(checks) > count)  # a new caller does not wait for that pause
 
 
 def test_many_callers_share_one_connection(postgres_world, waiter, checks):

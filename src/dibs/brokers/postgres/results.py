@@ -29,6 +29,8 @@ from dibs.system.polling import Waker, poll_for
 
 #: Seconds between two checks. The interval starts at the first value after any news, and doubles up to the second.
 _SHORTEST, _LONGEST = 0.002, 0.2
+#: After news about other jobs, the thread ignores news for this share of the time that the newest caller has waited.
+_DEAF_SHARE = 0.05
 #: Seconds between two attempts to connect.
 _RECONNECT = 0.5
 #: Seconds without a waiting caller after which the connection is closed.
@@ -86,6 +88,8 @@ class _Listener:
         self._is_closed = False
         self._connection: PostgresConnection | None = None
         self._has_warned = False
+        #: The monotonic time of the last `add`.
+        self._added = 0.0
 
     def add(self, job_id: str) -> Future[Ending | None]:
         """Return a future of the end of a job that exists."""
@@ -93,6 +97,7 @@ class _Listener:
             if self._is_closed:
                 raise BrokerUnavailable(f"The broker of {self._database.location} is closed.")
             _, waker = self._running = self._running or self._start()
+            self._added = time.monotonic()
             waker.wake()  # first, in case of an interruption; the thread needs the lock before it checks
             return self._watchers.add(job_id)
 
@@ -118,13 +123,17 @@ class _Listener:
         return thread, waker
 
     def _run(self, waker: Waker) -> None:
-        interval, used = _SHORTEST, time.monotonic()
+        interval, used, has_news = _SHORTEST, time.monotonic(), False
         while not self._stops(waker, is_idle=time.monotonic() - used >= _IDLE):
             try:
+                pause = 0.0
                 if self._watchers:
-                    self._check()
+                    if not self._check() and has_news:
+                        pause = min(_DEAF_SHARE * (time.monotonic() - self._added), _LONGEST)
+                        poll_for(waker).poll(int(pause * 1000))  # a new caller ends it
+                        interval = max(interval, pause)
                     used = time.monotonic()
-                has_news = self._wait(waker, interval if self._watchers else _IDLE)
+                has_news = self._wait(waker, interval - pause if self._watchers else _IDLE)
             except BrokerError as error:
                 self._give_up_connection(error)
                 has_news = self._wait(waker, _RECONNECT)
@@ -143,7 +152,8 @@ class _Listener:
             self._disconnect()
             return True
 
-    def _check(self) -> None:
+    def _check(self) -> bool:
+        """Resolve the futures of the jobs that have ended, and tell whether there were any."""
         connection = self._connection = self._connection or self._connect()
         begun = time.monotonic()
         with connection.reading():
@@ -153,6 +163,7 @@ class _Listener:
         self._watchers.resolve(ended)
         if not ended:  # the ends of other jobs cause constant news, which must not keep the server busy
             time.sleep(min(took, _LONGEST))
+        return bool(ended)
 
     def _connect(self) -> PostgresConnection:
         connection = self._database.connect()
